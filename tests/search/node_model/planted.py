@@ -1,7 +1,7 @@
-"""Deliberate bugs in the agent, which `make node-model-planted` plants and must then detect.
+"""Deliberate bugs in the agent's handling of secret files and sockets.
 
-The bugs affect secret files and sockets. The test steps that detect a bug must pass when they are
-replayed without the bug.
+`make node-model-planted` inserts each bug, and checks that the search finds it. The failing steps
+are then replayed without the bug, and must pass.
 """
 
 import re

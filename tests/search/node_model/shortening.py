@@ -12,10 +12,11 @@ from tests.search.node_model.violations import Violation
 def shorten(
     steps: list[str], violation: Violation, kinds: Collection[str], replays: int
 ) -> tuple[list[str], Violation]:
-    """Shorten `steps`, which caused `violation`; return the shorter steps and their violation.
+    """Shorten a failing sequence of steps; return the new steps and their violation.
 
-    Actions are removed, starting at the end, if the same kind of violation occurs without them.
-    `kinds` lists the kinds of violation to check for. `replays` is the maximum number of attempts.
+    The function removes actions and replays the rest, at most `replays` times. A removal is
+    accepted if the replay still fails in the same way as `violation`. `kinds` lists the kinds of
+    violation that a replay checks for.
     """
     for size in (16, 6, 2, 1, 1):
         end = len(list(_list_actions(steps)))

@@ -23,9 +23,10 @@ RETRY_S: Final = 15 + TICK_S
 
 class Story:
     def __init__(self, cleanup: ExitStack, kinds: Collection[str]) -> None:
-        """Start a node, and report only the types of violations listed in `kinds`.
+        """Start a new node for the story.
 
-        An agent that hangs or crashes is always reported.
+        `kinds` lists the kinds of violation to report. An agent that hangs or fails unexpectedly is
+        always reported.
         """
         self.node = Node(cleanup)
         self.steps: list[str] = []
@@ -60,7 +61,8 @@ class Story:
     def suspend(self, seconds: str) -> None:
         """Let time pass while the agent is suspended, then run the agent.
 
-        If a lease expires meanwhile, files and sockets are checked before the agent's next tick.
+        A lease may expire during that time. The test then also checks what programs can read before
+        the agent has had a chance to erase the file.
         """
         node = self.node
         owed = [len(place.model.owed) for place in node.places.values()]
@@ -107,11 +109,12 @@ class Story:
             self.node.start_agent()
 
     def hold(self, name: str, target: str, grip: str) -> None:
-        """Have a test program open the file `target` in the mount or volume `name`, and keep it.
+        """Make a test program open a secret file, and hold it open.
 
-        `grip` says how firmly the program holds the file: "open", "lock", "read-lease" or
-        "write-lease". The program runs as the service's account, or as the account "owner" if the
-        service cannot open the file.
+        `name` is the mount or volume, and `target` is the file's name. `grip` is "open" for a plain
+        open. The values "lock", "read-lease" and "write-lease" also lock the file in that way.
+
+        The program runs as the service's account. If that fails, it tries the test account "owner".
         """
         place = self.node.places[name]
         for account in (place.service, "owner"):

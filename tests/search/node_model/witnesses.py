@@ -31,7 +31,11 @@ def serve(pipe: Connection) -> None:
 
 
 def read_paths(paths: Iterable[str]) -> dict[str, bytes | Inode]:
-    """Return the content of each readable path, or its inode if a file lease blocks the read."""
+    """Read the files in `paths`, and return their contents by path.
+
+    Missing and forbidden files are left out. If a kernel lease (F_SETLEASE) blocks a read, the
+    file's inode takes the place of its content.
+    """
     found: dict[str, bytes | Inode] = {}
     for path in paths:
         try:
@@ -57,11 +61,12 @@ def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
 
 
 def hold(path: str, grip: str) -> tuple[int, str] | None:
-    """Open `path`, and try to take a lock or lease on the file.
+    """Open `path`, and try to lock the file in the way that `grip` names.
 
-    `grip` is "open", "lock", "read-lease" or "write-lease". Returns (file descriptor, `grip`). If
-    the kernel refuses the lock or lease, the second item is "open". Returns None if the file cannot
-    be opened.
+    `grip` is "lock", "read-lease" or "write-lease". It can also be "open", which takes no lock.
+
+    Returns the file descriptor and the grip obtained, which is "open" if the kernel refused the
+    lock. Returns None if the file cannot be opened.
     """
     try:
         fd = os.open(path, _FLAGS)

@@ -1,8 +1,7 @@
 """The random changes during a scale run: rotations, updates, agent restarts and drains.
 
-All random choices derive from the run's seed. A secret's value derives from that seed and the
-secret's name and version, so the expected content of every file can be computed from the store's
-records.
+The run's seed determines all random choices. Each secret value is computed from the seed, the
+secret's name and the version number. So the test can check any file without remembering the values.
 """
 
 import random
@@ -121,11 +120,11 @@ class Churn:
     def _longest_behind_s(
         self, rollout: str | None, taken: Mapping[str, Latency], started_s: float
     ) -> float:
-        """Return how long the slowest agent lagged behind a rotation, in seconds.
+        """Return the longest time that an agent took to acknowledge a rotation, in seconds.
 
-        The rotation was requested at the Unix time `started_s`, and `taken` has each agent's
-        latency since then. If `rollout` names a staged rollout, an agent's lag starts only when the
-        rollout reaches its node.
+        `started_s` is the Unix time of the request. `taken` says how long each agent took from
+        then. `rollout` is the id of the rotation's rollout, if any. Time spent waiting for earlier
+        groups of that rollout is not counted.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
         released_s = {target["node"]: _unix_s(target["released_at"]) for target in shown}

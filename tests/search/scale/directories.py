@@ -1,8 +1,8 @@
 """Gives simulated agents directories on one shared tmpfs, instead of a mount for each service.
 
-Thousands of mounts would lengthen the kernel's mount table for every process. So the agents treat
-plain directories as volumes that are already mounted, and the security of the tmpfs is verified
-only once. The real agent's code still plans the updates, and writes and wipes the files.
+Thousands of mounts would lengthen the kernel's mount table for every process. So each agent treats
+plain directories as volumes that are already mounted. The safety check for mounts runs only once,
+on the shared tmpfs. Everything else is the real agent's code.
 """
 
 import os

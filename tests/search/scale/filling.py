@@ -55,10 +55,12 @@ def fill(
 ) -> None:
     """Write `count` secrets, numbered from `first`, directly into the store of `manager`.
 
-    With SQLite, stop the manager first. With etcd, leave it running, because it runs etcd.
+    With SQLite, stop the manager first. With etcd, the manager must be running, because etcd stops
+    with it.
 
-    The values derive from `seed`. A nonzero `teams` spreads the secrets over that many teams, with
-    the labels `team=t0`, `team=t1` and so on. It also randomises their modification times.
+    The values are computed from `seed`. `teams` is the number of teams that share the secrets,
+    through labels such as `team=t0`. Unless it is 0, the secrets also get different modification
+    times.
     """
     data = manager.base / "data"
     engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE

@@ -7,16 +7,15 @@ from typing import Final
 
 FLAT: Final = 1.05
 FLAT_KB: Final = 8_192
-"""A process's memory use still counts as flat if it grows by no more than this.
+"""The growth in a process's memory that is always tolerated, and not reported as a leak.
 
-The last third of a run is compared with the middle third. Larger growth is reported as a leak if it
-also exceeds the factor `FLAT`.
+`FLAT` is a second, relative tolerance. A leak must exceed both.
 """
 RECEIPT_KB: Final = 2
 """The memory that a manager needs for each receipt.
 
-Each delivery adds a receipt, which is stored for as long as the version is. The check for memory
-leaks allows for this growth.
+Each delivery adds a receipt, which stays as long as the delivered version exists. The leak check
+does not count this expected growth.
 """
 LONG_ENOUGH_S: Final = 240.0
 """The minimum run length for checking memory; shorter runs are still filling caches."""
@@ -43,7 +42,7 @@ class Rotated:
     behind_s: float
     """The longest time that any agent took to acknowledge the newly assigned version.
 
-    The time that an agent waits for its turn in a staged rollout does not count.
+    In a staged rollout, waiting for earlier groups is not counted.
     """
 
 
@@ -96,8 +95,8 @@ class Findings:
 def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> list[str]:
     """Check the manager and the simulator for memory leaks; return a message for each leak.
 
-    The last third of `samples` is compared with the middle third. The manager is expected to grow
-    by the receipts that `rotations` created, so that memory is not counted.
+    A leak is growth from the middle third of `samples` to the last third. The memory for the
+    receipts of `rotations` is not counted. A run that is too short to judge gives no messages.
     """
     if len(samples) < 9 or samples[-1].at_s - samples[0].at_s < LONG_ENOUGH_S:
         return []
@@ -142,7 +141,7 @@ def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
 def behind_s(
     acked_s: Mapping[str, float], released_s: Mapping[str, float | None], asked_s: float
 ) -> float:
-    """Return how many seconds the slowest agent lagged behind a change.
+    """Return the longest time that an agent took to acknowledge a change, in seconds.
 
     The arguments are moments on one clock:
 
@@ -150,8 +149,8 @@ def behind_s(
     - `released_s`: when a staged rollout reached each agent.
     - `acked_s`: when each agent acknowledged the change.
 
-    An agent's lag normally runs from its release to its acknowledgement. For the rollout's first
-    group, it runs from the request instead, so that a slow start of the rollout counts too.
+    The time normally starts at the request, so a manager that begins slowly is noticed. For the
+    later groups of a staged rollout, it starts when the rollout reaches the agent.
     """
     first_s = min((moment for moment in released_s.values() if moment is not None), default=asked_s)
     later_s = {agent: moment for agent, moment in released_s.items() if moment and moment > first_s}

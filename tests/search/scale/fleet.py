@@ -87,11 +87,11 @@ class SimulatedFleet:
     ) -> None:
         """Create a fleet that has no agents yet.
 
-        Agents will join at the managers' `join_addresses`, and their names start with `prefix`.
-        `new_token(n)` must return a join token for n nodes.
+        `join_addresses` are the managers' addresses for join requests. `new_token(n)` must return a
+        join token for n nodes. `prefix` begins each agent's name.
 
-        A large fleet can be split over several processes. Give each a different `part` number, so
-        that agent names and IP addresses do not collide.
+        If several processes run a fleet, give each process a different `part` number. That keeps
+        the agents' names and IP addresses unique.
         """
         self._join_addresses = tuple(join_addresses)
         self._new_token = new_token

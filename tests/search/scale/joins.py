@@ -1,8 +1,9 @@
 """Adds simulated agents to a cluster through the join API, each with its own private key.
 
-After fifty requests from one IP address, a manager accepts only five per second from that address.
-So each client switches to a new source address before it reaches the limit. Keys and certificates
-are saved in the real agent's format.
+A manager slows an IP address down to five requests per second after its first fifty requests. To
+avoid that, the joining clients keep changing their source address.
+
+Keys and certificates are saved in the real agent's format.
 """
 
 import asyncio
@@ -24,14 +25,15 @@ from tests.search.scale.sources import address_of, source_address
 CALLERS: Final = 16
 """The number of agents that join the cluster concurrently.
 
-The number is limited because the joins share one CPU, and a manager closes a connection that stalls
-for more than 5 s.
+All joins share one CPU. With too many at once, a connection could stall for more than 5 s, and the
+manager would close it.
 """
 _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
-"""Where the source IP addresses for join requests begin, as an index for `address_of`.
+"""The number of the first source address that is used for join requests.
 
-All lower addresses are reserved for the agents' sessions.
+`address_of` turns such a number into an IP address. Lower numbers are reserved for the agents'
+sessions.
 """
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
@@ -41,10 +43,10 @@ async def join_all(
 ) -> None:
     """Join agents to the cluster; `places` maps each agent's name to its data directory.
 
-    `managers` lists the addresses to join at. One client runs for each join token in `tokens`, all
-    in parallel. They cannot share a token, because concurrent uses would conflict in the store.
+    `managers` has the addresses for join requests. Several clients share the work. Each has its own
+    join token from `tokens`, because concurrent uses of one token would conflict in the store.
 
-    `first` is the first client's number. A client's number selects its source IP addresses.
+    The clients are numbered from `first`. Each number has its own range of source addresses.
     """
     token = JoinToken.parse(tokens[0])
     cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)

@@ -2,9 +2,10 @@
 
     python -m tests.search.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
-The estimates are printed as a table. `--publish` also writes the table into docs/design/sizing.md.
-Each cost is the highest value of the runs in docs/design/reliability.md, unless the cost's
-docstring names another source. To update the costs, run `make scale` and edit `UnitCosts`.
+The estimates are printed as a table. `--publish` also writes it into docs/design/sizing.md.
+
+The costs are in `UnitCosts`. Each is the worst measurement in docs/design/reliability.md, unless
+its docstring names another source. To update them, run `make scale` and edit that class.
 """
 
 import argparse
@@ -52,9 +53,10 @@ class UnitCosts:
     delivery_ms: float = 3.8
     """A manager's CPU time for delivering a rotated secret to one agent.
 
-    This includes storing the receipt, sending the value, and handling the agent's report. The
-    figure comes from `make bench ARGS=groups` with three managers. It is scaled up from 500 agents
-    to 5,000, because each delivery costs more in a larger cluster.
+    This includes storing the receipt, sending the value, and handling the agent's report.
+
+    `make bench ARGS=groups` measured it with three managers and 500 agents. A delivery costs more
+    in a larger cluster, so the figure is extrapolated to 5,000 agents.
     """
 
 
@@ -81,9 +83,10 @@ class Layout:
 
     @property
     def memory_mb(self) -> float:
-        """A manager's memory use in the worst case, when only a bare majority of managers is up.
+        """A manager's memory use when as many managers are down as the cluster can tolerate.
 
-        It assumes one task, one task status and one receipt for each node.
+        This is the worst case, because the remaining managers serve all agents. The estimate
+        assumes that each node has one task and one receipt.
         """
         costs = self.costs
         each_kb = costs.node_kb + 2 * costs.record_kb + costs.receipt_kb
@@ -114,9 +117,9 @@ class Layout:
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """The megabytes of receipts that one secret version adds if it goes to every node.
+        """The size of the receipts for delivering one secret version to every node.
 
-        The result is (size in the store, size in memory).
+        The result is (megabytes in the store, megabytes in each manager's memory).
         """
         return (
             self.costs.sealed_kb * self.nodes / 1_000,

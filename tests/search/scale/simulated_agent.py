@@ -20,14 +20,16 @@ from tests.search.scale.directories import DirectoryTable
 TICK_S: Final = 1.0
 """The interval between a simulated agent's timer ticks.
 
-It is the longest interval that the session code allows, because ticks use most of the simulator's
-CPU time.
+Ticks use most of the simulator's CPU time. So they are as rare as the agent's session code allows.
 """
 
 
 @dataclass(slots=True)
 class HeldVersion:
-    """A secret version on an agent, with the monotonic times of its write and its ack."""
+    """A secret version that an agent has, and when the agent wrote and acknowledged it.
+
+    The times come from the monotonic clock.
+    """
 
     version: int
     written_s: float
@@ -36,7 +38,10 @@ class HeldVersion:
 
 
 class Witness:
-    """Records which version of each secret an agent has, and since when, across its restarts."""
+    """Records which version of each secret one agent has, and since when.
+
+    The record survives a restart of the agent.
+    """
 
     def __init__(self) -> None:
         self.held: dict[str, HeldVersion] = {}

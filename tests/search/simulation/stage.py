@@ -38,15 +38,18 @@ from tests.search.stories.stage import ACCOUNTS, Stage
 BEHIND_S: Final = 16 * HOUR
 """How far in the past the simulated clock starts.
 
-No test advances the clock this far, so simulated time never overtakes real time. The value is also
-less than the lifetime of a node's certificate.
+No story advances the clock this far, so simulated time never overtakes real time. The offset is
+shorter than the lifetime of a node's certificate, so that certificate is also valid in real time.
 """
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
-"""How long the next three writes take to commit under the fault "writing-late".
+"""The delays with which three writes commit under the fault "writing-late".
 
-The manager gets no response to any of them. The delays cover three cases: just after the manager's
-timeout, at once, and after the manager has already asked whether the write committed.
+The manager gets no response to any of these writes.
+
+- The first commits just after the manager's timeout.
+- The second commits at once.
+- The third commits only after the manager has asked for its outcome.
 """
 _PROGRAMS: Final = (("n1", "web", "db"), ("n2", "shop", "cache"), ("n3", "shop", "cache"))
 
