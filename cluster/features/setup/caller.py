@@ -1,7 +1,7 @@
-"""Saves the context of the cluster's first admin for the user who ran `sudo strongroom setup`.
+"""Gives the user who ran `sudo strongroom setup` a context as the cluster's first admin.
 
-The user's files are accessed with the user's uid and gid, not as root. A symbolic link in the home
-directory therefore cannot make setup write a file that the user has no right to write.
+Setup switches to the user's uid and gid to access their files. Otherwise a symbolic link in the
+home directory could trick root into overwriting any file.
 """
 
 import os
@@ -30,9 +30,9 @@ def save_context(user: pwd.struct_passwd, files: ContextFiles, context: Context)
 def give_context(user: pwd.struct_passwd, socket_path: str, record: Record) -> None:
     """Give `user` a context with which to act as the cluster's first admin.
 
-    The certificate is requested through the admin socket at `socket_path`. The context gets an
-    unused name, which is saved in `record` for later runs of setup. The context becomes the default
-    only if the user has no other.
+    The certificate comes from the admin socket at `socket_path`. No existing context is
+    overwritten. The new context's name is saved in `record` for later runs of setup. It becomes the
+    default context only if the user has no other.
     """
     files = ContextFiles(read_settings({**os.environ, "HOME": user.pw_dir}))
     with acting_as(user):

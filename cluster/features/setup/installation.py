@@ -119,10 +119,10 @@ class Installation:
 
 
 def find_python() -> Path:
-    """Return a Python interpreter for the systemd units.
+    """Return a Python interpreter for the systemd units. Raises Conflict if none is suitable.
 
-    The interpreter must have the same minor version as the running Python, be writable only by
-    root, and be outside the home directories, which the manager's unit cannot see.
+    The interpreter must have the same minor version as the running Python. Only root may be able to
+    change it. It must not be in a home directory, because systemd hides those from the manager.
     """
     for python in (Path(sys.executable).resolve(), Path("/usr/bin", _PYTHON)):
         # The manager's unit has ProtectHome.

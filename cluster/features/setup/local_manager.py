@@ -110,7 +110,8 @@ class LocalManager:
     def check_new_key_file(self) -> None:
         """Raise Conflict unless a new unlock key can be saved in the chosen key file.
 
-        The file may already exist only if an interrupted run of setup created it.
+        An existing file might hold another cluster's key. So it is accepted only if an interrupted
+        run of setup created it.
         """
         file, record = self._choices.unlock_key_file, self._record
         is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
@@ -123,9 +124,10 @@ class LocalManager:
             raise errors.Conflict(f"{file.parent} is no writable directory; correct {flag}")
 
     def require_key(self) -> None:
-        """Read the unlock key now, so that a missing key stops setup before a step needs it.
+        """Read the unlock key in advance, so that a missing key does not stop setup halfway.
 
-        If the manager is serving, it also checks that the key is correct. A dry run does nothing.
+        If the manager is serving, it is asked to verify the key. In a dry run, this method does
+        nothing.
         """
         if self._choices.dry_run:
             return
@@ -215,7 +217,7 @@ class LocalManager:
         self.wait_until_serving()
 
     def wait_until_serving(self) -> None:
-        """Wait until the manager serves requests, unlocking it if it cannot unlock itself."""
+        """Wait until the manager serves requests. Unlock the manager if necessary."""
         machine.wait_until(self._is_serving, self._explain_state)
         self._require_chosen_engine()
 
@@ -249,22 +251,25 @@ class LocalManager:
         self.wait_until_serving()
 
     def renew_credential(self) -> None:
-        """Replace systemd's stored copy of the unlock key if the manager no longer accepts it."""
+        """Replace systemd's stored copy of the unlock key, if that copy is outdated.
+
+        An outdated key would leave the manager locked after a reboot.
+        """
         if self._is_credential_outdated():
             self.give_key_to_systemd()
 
     def stop_loading_credential(self) -> None:
-        """Remove the drop-in file that makes systemd pass the unlock key to the manager.
+        """Stop systemd from passing the unlock key to the manager, by removing a drop-in file.
 
-        As long as that file exists, the manager starts only if systemd can decrypt the stored key.
+        With that file in place, the manager would fail to start once the stored key is unusable.
         """
         units.require_restart(self._record, units.MANAGER)
         units.remove_file(units.UNLOCK_DROP_IN, self._record)
 
     def delete_credential(self) -> None:
-        """Delete the systemd credential that holds the unlock key.
+        """Delete systemd's stored copy of the unlock key.
 
-        The user must supply the key first, so that the only copy is not deleted. Raises Conflict if
+        The user must first supply the key, to prove that another copy exists. Raises Conflict if
         the manager is still configured to unlock itself.
         """
         if fetch_status(self._choices)["unlocks_by_itself"]:

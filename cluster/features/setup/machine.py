@@ -78,9 +78,9 @@ def sudo_finds_commands() -> bool:
 
 
 def with_full_paths(advice: str) -> str:
-    """Make the commands in the message `advice` work even if sudo cannot find Strongroom.
+    """Return `advice` with the program's full path in each sudo command, where necessary.
 
-    If /usr/local/bin is not on sudo's PATH, the returned message gives the program's full path.
+    The full path is needed on machines where /usr/local/bin is not on sudo's PATH.
     """
     if sudo_finds_commands():
         return advice
@@ -145,10 +145,10 @@ def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
 
 
 def find_writable_by_others(path: Path, *, with_content: bool = False) -> Path | None:
-    """Return a file or directory that would let a non-root user change `path`, or None.
+    """Check that only root can change `path`. Return the first unsafe path found, or None.
 
-    Parent directories and the targets of symbolic links are checked too. With `with_content`, so is
-    everything below `path`.
+    The check covers the parent directories and the targets of symbolic links. With `with_content`,
+    it also covers everything below `path`.
     """
     content = list(path.rglob("*")) if with_content else []
     for part in (*reversed(path.parents), path, *content):
@@ -196,8 +196,8 @@ def require_free(address: Address, setting: str, file: Path) -> None:
 def require_reachable(host: str, listener: Address) -> None:
     """Raise Conflict unless connections to `host` arrive at this machine.
 
-    To find out, open a temporary server on `listener`, the manager's listening address. Then
-    connect to the same port on `host`.
+    The test briefly listens on `listener`, the address that the manager will use. It then connects
+    to that port through `host`.
     """
     with _listen(listener) as server:
         server.settimeout(_CONNECT_S)

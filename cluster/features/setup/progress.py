@@ -10,7 +10,7 @@ from strongroom.cluster.features.setup.record import Record
 
 
 def set_up(args: Namespace) -> None:
-    """Plan the setup that the flags ask for, and run it or, with `--dry-run`, print it."""
+    """Set up this machine as the flags specify. With `--dry-run`, only print the plan."""
     record = Record.load()
     choices = choose(args, record)
     steps = plan.plan_setup(choices, record)

@@ -1,8 +1,10 @@
 """The file setup.json, in which `strongroom setup` saves state for its next run.
 
-The file holds only facts that cannot be found by inspecting the machine, and no secrets. Follow-up
-work is recorded in advance, so that it is still done if setup is killed. For example, the need to
-restart the manager is recorded before the manager's settings are changed.
+The file holds only facts that cannot be found by inspecting the machine. It holds no secrets.
+
+Pending work is recorded in advance, so that the next run can finish it if setup is killed. For
+example, setup first records that the manager needs a restart, and then changes the manager's
+settings.
 """
 
 import os
@@ -18,9 +20,10 @@ SETTINGS_DIRECTORY: Final = Path("/etc/strongroom")
 _FILE: Final = SETTINGS_DIRECTORY / "setup.json"
 
 Goal = Literal["", "create", "restore", "worker", "manager"]
-"""The aim of a setup: create or restore a cluster, or join as a worker or manager.
+"""What a run of setup is meant to achieve.
 
-It is empty if the machine already belongs to a cluster.
+"create" and "restore" start a cluster. "worker" and "manager" join an existing cluster. "" means
+that the machine already belongs to a cluster.
 """
 
 

@@ -47,10 +47,10 @@ class Restore:
         return self.is_recovery_key or self.new_authorities
 
     def run(self, socket_path: str, engine: str, operator: str, unlock_key: str) -> None:
-        """Send the backup to a manager that has no cluster yet, and have it restored there.
+        """Restore the backup into a manager that has no cluster yet.
 
-        `socket_path` is the manager's admin socket. The restored cluster uses the storage engine
-        named `engine`, has an admin named `operator`, and is unlocked with `unlock_key`.
+        `socket_path` is the manager's admin socket. The other parameters configure the restored
+        cluster: its storage `engine`, its admin's name (`operator`), and its `unlock_key`.
         """
         old_key = credential_text(self.opening_key, "key") if self.needs_new_key else ""
         body = admin.RestoreRequest(

@@ -58,10 +58,10 @@ def require_restart(record: Record, *units: str) -> None:
 
 
 def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, bytes]:
-    """Return the entries of `files` that setup needs to write.
+    """Return the entries of `files` that are missing or outdated on this machine.
 
-    `files` maps each path to the content that this release ships. A file needs writing if it is
-    missing or has other content, unless the user has edited it.
+    `files` maps each path to its content in this release. A file that the user has edited is never
+    returned.
     """
     outdated = {}
     for path, content in files.items():
@@ -75,8 +75,8 @@ def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, byt
 def install(files: Mapping[Path, bytes], record: Record) -> None:
     """Write `files`, a mapping of path to content, and mark the affected units for restart.
 
-    An earlier `remove_file` may have saved the user's edited version of a file. That version is
-    then put back, and the given content is ignored.
+    If the user had edited a file before uninstalling it, `remove_file` saved that version. The
+    saved version is restored instead of the given content.
     """
     record.digests |= {hashlib.sha256(content).hexdigest() for content in files.values()}
     require_restart(record, *(FILES[path] for path in files if path in FILES))
@@ -120,7 +120,7 @@ def remove_file(path: Path, record: Record) -> None:
 def is_edited(path: Path, record: Record) -> bool:
     """Return whether the user has edited the file at `path`.
 
-    A file counts as edited if its digest matches nothing that setup installed or a release shipped.
+    An unedited file has a known digest: that of a released file, or of a file that setup wrote.
     """
     content, known = durable.read(path), record.digests | _RELEASED
     return content is not None and hashlib.sha256(content).hexdigest() not in known

@@ -1,8 +1,8 @@
 """Issues a certificate to a person who signed on at an identity provider or an LDAP directory.
 
-The certificate is valid for hours and is never renewed, so a person whose account is removed loses
-access when the certificate expires. The certificate is issued only if the sign-on settings have not
-changed since the person was authenticated. Source: ADR 0025.
+The certificate is valid for a few hours, and is never renewed. So a person whose account is removed
+loses access when it expires, at the latest. If the sign-on settings change during a login, no
+certificate is issued. Source: ADR 0025.
 """
 
 import hmac
@@ -60,9 +60,9 @@ class Admission:
     ) -> api.LoginEnrolment:
         """Issue an operator certificate to `who`, a person who has just been authenticated.
 
-        `sign_on` holds the settings that were used for the authentication. Raises Conflict if they
-        have changed since. If the person is refused, audits the reason and raises PermissionDenied.
-        A repeated request gets the same reply.
+        `sign_on` has the settings with which the person was authenticated. Raises Conflict if the
+        settings have changed since then. Raises PermissionDenied if the person is refused, and
+        records the reason in the audit log. A repeated request gets the same reply.
         """
 
         def decide(view: View) -> Decision[api.LoginEnrolment]:
@@ -152,9 +152,10 @@ def choose_role(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> membe
 
 
 def has_required_group(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> bool:
-    """Return whether a person in `groups` is allowed to sign on.
+    """Return whether a member of `groups` meets the group requirement for signing on.
 
-    If the settings list required groups, the person must be in one of them or in the admin group.
+    One of the required groups is enough, and so is the admin group. If no groups are required,
+    everybody passes.
     """
     allowed = sign_on.required_groups
     return not allowed or any(group in groups for group in (*allowed, sign_on.admin_group))
@@ -177,8 +178,8 @@ def check_requirements(sign_on: cluster.SignOnRecord, who: SignedOn) -> None:
 def _name_for_audit(view: View, who: SignedOn) -> str:
     """Return the operator name to write to the audit log for a login by `who`.
 
-    If the person already has an operator record, that record's name is used. A name derived from
-    the person's user name or email address could collide with another operator's name.
+    Two people's user names or email addresses can shorten to the same operator name. To avoid
+    naming the wrong person, the name in this person's own operator record is preferred.
     """
     try:
         found = find_operator(view, who)
@@ -195,11 +196,11 @@ def _name_for_audit(view: View, who: SignedOn) -> str:
 def _take_proof(
     operator: members.OperatorRecord, who: SignedOn, now_s: float
 ) -> tuple[members.TakenIdToken, ...]:
-    """Return the operator's list of used login proofs, extended by the current login's proof.
+    """Add this login's proof to the operator's used proofs, and return the new list.
 
-    A proof, such as an ID token, is accepted only once, so it stays on the list until it expires.
-    `who` carries the digest of the current proof. Raises PermissionDenied if that proof was used
-    before, or if the list is full.
+    A proof, such as an ID token, is accepted only once. So its digest, `who.digest`, stays on the
+    list until the proof expires. Raises PermissionDenied if the proof was used before, or if the
+    list is full.
     """
     taken = tuple(proof for proof in operator.taken if now_s < proof.until)
     if any(hmac.compare_digest(proof.digest, who.digest) for proof in taken):

@@ -8,8 +8,8 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 STORED_BYTES: Final = 400 * 1024
 """The maximum total size of the CA certificates stored in the sign-on settings.
 
-Two copies must fit into one transaction. One is in the settings. The other is in the API response,
-which is saved in case the client retries the request.
+The certificates must fit into one transaction twice. They are stored in the settings, and again in
+the response that is saved for retries.
 """
 
 
@@ -36,8 +36,8 @@ def check_authorities(authorities: str) -> str:
 
 
 def without_private_keys(stored: str) -> str:
-    """Remove any private keys from a stored CA file, so that it is safe in an API response.
+    """Return the `stored` CA file without any private keys, for use in an API response.
 
-    Older releases stored the uploaded file without removing private keys.
+    Older releases stored whatever file the user uploaded, even if it contained a private key.
     """
     return check_authorities(stored) if "PRIVATE KEY" in stored else stored
