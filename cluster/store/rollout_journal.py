@@ -4,17 +4,16 @@ A rollout's record lists all tasks that must get the change (its *targets*). If 
 rewritten after each group of tasks, the total cost would be quadratic in the number of tasks. So
 each step of a large rollout is stored as a separate record, with only the changed targets:
 
-    rollout r      all targets; steps = 2    includes the first two steps
-    step r/3       targets 40 to 59
-    step r/4       targets 60 to 79
+    the rollout's record     all targets, as they were after step 2
+    the record of step 3     only targets 40 to 59
+    the record of step 4     only targets 60 to 79
 
-The view merges the step records into the rollout, so readers see a single `RolloutRecord`, in this
-example with steps = 4. A write that replaces the `RolloutRecord` stores this merged state.
+The view merges these records, so readers see a single `RolloutRecord` with `steps` = 4. Replacing
+that record stores the merged state.
 
-A new step leaves the stored `RolloutRecord` unchanged, so the usual conflict check would miss the
-step. Therefore every write that depends on a large rollout also requires that the next step record
-does not exist yet (see `batch`). If a step and another write, such as pausing the rollout, are
-based on the same state, at most one of them succeeds.
+Suppose that an operator pauses the rollout just as step 5 is written. The step does not touch the
+stored `RolloutRecord`, so the usual check would find no conflict. Therefore each write that depends
+on a large rollout has an extra condition: the next step must not exist yet (see `batch`).
 
 This module does no I/O. Source: ADR 0029.
 """
@@ -66,10 +65,9 @@ def next_step_id(record: Record) -> str | None:
 def changed_places(
     before: Sequence[deliveries.RolloutTarget], after: Sequence[deliveries.RolloutTarget]
 ) -> list[int]:
-    """Compare two lists of a rollout's tasks, and return the indexes of changed or new entries.
+    """Return the indexes of the targets in `after` that are new, or differ from `before`.
 
-    The comparison uses `is`. That is enough, because a rollout reuses its unchanged entries and
-    never reorders them.
+    Comparing with `is` is enough: an unchanged target remains the same object at the same index.
     """
     return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
 
@@ -98,17 +96,17 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         super().__init__(deliveries.RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
-        """For each rollout id, the number of the last step that the rollout's own record includes.
+        """Maps each rollout id to the number of steps in its stored `RolloutRecord`.
 
-        This refers to the record in the storage engine. The view may have merged later steps too.
+        The merged copy in the view can have more steps.
         """
         self._behind: set[str] = set()
         """The ids of the rollouts that may have step records that are not yet applied."""
 
     def note(self, record: deliveries.RolloutRecord | deliveries.RolloutStepRecord) -> None:
-        """Remember that a rollout or one of its steps has arrived, so that `apply` merges them.
+        """Note that `record` has entered the view, so that `apply` merges its rollout later.
 
-        They are not merged at once, because a step may be loaded before its rollout.
+        Merging at once would not work, because a step may be loaded before its rollout.
         """
         if isinstance(record, deliveries.RolloutRecord):
             self._included[record.id] = record.steps
@@ -163,10 +161,9 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         return [Require(stored), Create(step)]
 
     def places_since(self, rollout: deliveries.RolloutRecord, steps: int) -> list[int] | None:
-        """Return the indexes of the entries in `rollout.targets` that recent steps have changed.
+        """Return the indexes of the targets that changed after step number `steps`.
 
-        `steps` is the number of the last step that the caller has seen. Returns None if the changes
-        since then are unknown, for example because the rollout's whole record was rewritten.
+        Returns None if that is unknown, for example because the whole record was rewritten since.
         """
         if not self._included[rollout.id] <= steps <= rollout.steps:
             return None

@@ -1,10 +1,11 @@
 """A manager's interface to the store: reads and writes typed records, and stores them encrypted.
 
-A storage engine copies whatever it is given to logs, snapshots and other machines. So each record
-is encrypted and authenticated (*sealed*) before the engine gets it, and is stored under a keyed
-hash of its kind and id (its *engine key*, or *blinded key*). The engine cannot search such data.
-Instead each manager keeps all records decrypted in memory, in the *view*, and reads only from
-there. The values of secrets stay sealed even in the view, until `open_value` is called.
+A storage engine copies its data to logs, snapshots and other machines. So each record is *sealed*
+(encrypted and authenticated) before the engine gets it. Its name in the engine is a keyed hash of
+its kind and id, called the *engine key* or *blinded key*.
+
+The engine cannot search such data. So each manager reads from its *view*, a decrypted copy of all
+records in memory. Secret values stay sealed even there, until `open_value` is called.
 
 A write never changes the view directly. It goes to the engine, and comes back through the engine's
 stream of changes, in the same order on every manager:
@@ -57,10 +58,10 @@ from strongroom.cluster.store.view import KEYRING, View
 APPLY_S: Final = 10.0
 """The timeout for a committed write to appear in this manager's view."""
 UPDATE_ATTEMPTS: Final = 64
-"""The maximum number of times that `SealedStore.update` tries a conflicting write.
+"""The maximum number of times that `SealedStore.update` tries a write.
 
-Each conflict means that another write succeeded. So up to this many concurrent writers of one
-record all succeed, even on different managers.
+A writer has to retry only when a competitor has succeeded. So the limit is enough for this many
+concurrent updates of one record.
 """
 FREE_ATTEMPTS: Final = 2
 """The number of lock-free attempts that `SealedStore.update` makes at a write.
@@ -207,7 +208,7 @@ class SealedStore:
     def keyring_revision(self) -> int:
         """The revision at which the current keyring was stored.
 
-        That keyring can decrypt all records at this revision or later.
+        Reading the store as of an earlier revision may need keys that this keyring lacks.
         """
         return self._cell.revision
 
@@ -255,11 +256,10 @@ class SealedStore:
         return await self._barrier.wait(since)
 
     async def catch_up(self, seen: ids.Revision) -> None:
-        """Wait until the view includes the revision `seen`, which a client got from some manager.
+        """Wait until the view includes `seen`, the newest revision that a client has seen.
 
-        This ensures that a client that switches managers never sees an older state. Raises
-        Unavailable if `seen` is from a newer incarnation than this store's, or if the store has not
-        reached that revision.
+        Thus a client that switches managers never sees an older state. Raises Unavailable if even
+        an up-to-date view is behind `seen`, for example because `seen` is from a newer incarnation.
         """
 
         def is_behind() -> bool:
@@ -278,10 +278,10 @@ class SealedStore:
             raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
-        """Mark the current point in the store's history with a dummy write; return its revision.
+        """Commit a dummy write, wait until the view has it, and return its revision.
 
-        Like `barrier`, this waits until the view is up to date. Unlike `barrier`, it guarantees
-        that anyone who watches the engine gets an event for exactly that revision.
+        Use this instead of `barrier` if a watcher of the engine must get an event for that
+        revision.
 
         Raises NoQuorum without a majority, and Unavailable if the view does not catch up in time.
         """
@@ -371,13 +371,13 @@ class SealedStore:
     async def update(
         self, decide: Callable[[View], steps.Write | None], attempts: int = UPDATE_ATTEMPTS
     ) -> int:
-        """Commit the write that `decide(view)` returns, retrying on conflicts.
+        """Commit the write that `decide(view)` returns, and return the resulting revision.
 
-        If a record changed before the commit, `decide` is called again with the newer view, so it
-        must have no side effects. `decide` returns None if there is nothing to write.
+        `decide` returns None if there is nothing to write.
 
-        Returns the resulting revision. Errors of `decide` and `commit` propagate, but a conflict
-        over a changed record is raised only after `attempts` tries.
+        If the commit raises StaleVersion or AlreadyExists, `decide` is called again with a newer
+        view. So it must have no side effects. After `attempts` tries, the error is raised. All
+        other errors are raised at once.
         """
         for attempt in range(attempts):
             # After conflicts, updates run one at a time: with many writers of one record each
@@ -403,14 +403,12 @@ class SealedStore:
         write: steps.Write | None = None,
         root_key: SecretBytes | None = None,
     ) -> int:
-        """Replace the store's encryption keys with `keyring`, and wait until they are in use here.
+        """Store `keyring`, a modified copy of the current keyring, and wait until it is in use.
 
-        `keyring` must be a modified copy of the current keyring. To store more in the same
-        transaction, pass either audit entries as `audit`, or a whole `write`. If both are given,
-        `audit` is ignored.
+        `write` is committed in the same transaction. Without `write`, the entries in `audit` are.
 
-        Pass `root_key` to encrypt the keyring with a new root key. Every manager must first have
-        called `expect_root_key` with that key.
+        Pass `root_key` to switch to a new root key. Every manager must first have passed that key
+        to `expect_root_key`.
 
         Raises StaleVersion if another manager replaced the keyring first, and Locked if there is no
         root key. The errors of `commit` can occur too.

@@ -18,10 +18,9 @@ from strongroom.cluster.store.records.signing import ImageSignatureRecord, Signi
 from strongroom.cluster.store.view import View
 
 MAX_WITHDRAWN_DIGESTS: Final = 256
-"""The maximum number of withdrawn images per team that nodes are told about.
+"""The maximum number of image digests in a team's list of withdrawn signatures.
 
-An image is withdrawn if the team has taken back its signature. If there are more, nodes get the
-most recent withdrawals.
+The list is sent to nodes. If it is too long, the oldest withdrawals are left out.
 """
 
 
@@ -65,8 +64,8 @@ def required_teams(view: View, service: ServiceRecord) -> list[str]:
 def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecord]:
     """Return the services whose images may have to satisfy `policy`.
 
-    A policy protects either a service or a secret. For a secret, the result has all services that
-    use it, even if only in older settings. Services with damaged records are skipped.
+    A secret's policy covers every service that uses the secret, even if only in an earlier spec.
+    Services with damaged records are skipped.
     """
     name_entry = view.names.get_intact(policy.id)
     if name_entry is None:
@@ -77,21 +76,20 @@ def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecor
 
 
 def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> set[str]:
-    """Return the teams that were added to `policy` after the last restore, if there was one.
+    """Return the teams that were added to `policy` since the last restore.
 
-    A restore may lose some of a team's signatures. An operator confirms the signatures by adding
-    the team again. If the cluster was never restored, all teams of the policy are returned.
+    The signatures of these teams count as complete. For the policy's other teams, the restore may
+    have lost some. If there has been no restore, all teams are returned.
     """
     present = view.cluster[CLUSTER_ID].record.first_version
     return {team for team, first_version in policy.teams.items() if first_version == present}
 
 
 def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
-    """Sort a team's `signatures` into two lists of image digests: signed and withdrawn.
+    """Split the image digests in a team's `signatures` into signed and withdrawn.
 
-    A signature that a restore has disabled goes into neither list. It is not valid until an admin
-    admits it. But if it were listed as withdrawn, nodes would take the secret files away from
-    containers that already run the image.
+    A signature that awaits admission after a restore is ignored. It is not valid yet. But listing
+    it as withdrawn would make running containers lose their files.
     """
     decided = (
         signature

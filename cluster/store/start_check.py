@@ -1,10 +1,9 @@
 """Checks at a manager's startup that the stored records match the audit chains.
 
-A running manager notices when a record is replaced by an older copy, because it remembers the
-records it has seen (see `history`). A restart loses that memory, so the manager relies on the
-tamper-evident audit chains instead. If an attacker puts old records into a stopped engine, the
-chains still list the newer writes. The check finds nothing if the attacker also truncates the
-chains to the same point in time (see the threat model).
+An attacker could replace a record with an older copy. A running manager notices that, because it
+remembers what it has seen (`history`). A restarted manager has forgotten, but the audit chains
+still list the newer write. The attack goes undetected if the chains are cut back to the same point
+in time (see the threat model).
 
 If old audit records were trimmed, the chains start at a checkpoint, whose *summary* lists the
 records that existed at that time. The chains and the summary together cover every record, so a
@@ -123,9 +122,8 @@ class ChainSummary:
     def report_faults(self, view: View) -> None:
         """Mark each record that contradicts the audit log as damaged in `view`.
 
-        If the audit log itself is broken too, all records of the same kind are marked. An attacker
-        may have replaced some of them with old copies as well, and a broken log cannot reveal
-        which.
+        If an audit chain is also broken, the record's whole table is marked. The unreadable part of
+        the chain could hide further tampering, such as an undone revocation.
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):
@@ -135,9 +133,10 @@ class ChainSummary:
 async def check_against_chains(store: SealedStore) -> int:
     """Compare the view with the audit chains, and report each mismatch as an integrity fault.
 
-    Returns the number of audit records read. Concurrent writes are harmless, because the check uses
-    the revision that the view had when the check began. The check restarts if the audit log was
-    trimmed meanwhile, or if the engine is unavailable.
+    Returns the number of audit records read.
+
+    The check works on one fixed revision, so concurrent writes are harmless. It starts again if a
+    concurrent trim may have caused a mismatch. It also retries while the engine is unavailable.
     """
     while True:
         try:
@@ -213,9 +212,8 @@ def contradiction(
     `present` is the stored record's kind and generation, or None if the record is absent. `history`
     is what the audit log says about the record.
 
-    `whole` means that the log covers the whole store, so an unlogged record is a contradiction.
-    This is true only after the first checkpoint, because the records that a new cluster starts with
-    are not logged.
+    If `whole` is true, a record that the log never mentions is a contradiction too. Pass true only
+    if there is a checkpoint. Until then, the log lacks the records that `init` created.
     """
     if history is None:
         return "a record exists that the audit chain does not contain" if whole else None

@@ -95,7 +95,7 @@ class Write:
     They come from `Leadership.guard`.
     """
     shares: tuple[Share, ...] = ()
-    """If this write combines several requests, each request's own steps and audit entry.
+    """The parts of a write that combines several requests: one `Share` per request.
 
     They are applied in addition to `steps` and `audit`.
     """

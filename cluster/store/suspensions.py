@@ -1,10 +1,10 @@
 """Keeps a manager running when its background work needs a damaged record.
 
-Reading a damaged record raises IntegrityError (see `tables`). Other unexpected errors stop the
-manager. But all managers read the same records, so this error would stop them all, and no manager
-would be left to report the damage. So the error aborts only the current run of a background job,
-and the job is listed as *suspended*. The job is retried, and succeeds once it no longer needs the
-damaged record.
+An unexpected error in a background job normally stops the manager. But a damaged record raises
+IntegrityError on every manager (see `tables`). If they all stopped, none could report the damage.
+
+So IntegrityError ends only the job's current run. The job is listed as *suspended*, and is retried.
+It succeeds once it no longer needs the damaged record.
 
 Source: docs/how-to/audit.md#integrity.
 """

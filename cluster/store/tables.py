@@ -1,10 +1,9 @@
 """The view's tables, which map ids to records and refuse to return damaged records.
 
 A record is *damaged* if it fails the checks of `ingest`, for example because it does not decrypt.
-The table may still have the record's earlier content. But the unreadable change may be a
-revocation, so using the earlier content or skipping the record would be as dangerous as trusting a
-forged record. Therefore every read that the record might affect fails (is *poisoned*). If the
-secret "a" is damaged:
+Its unreadable content might be a revocation. So it is unsafe to use its earlier content, and unsafe
+to skip it. Instead the record is *poisoned*: every read that it might affect fails. If the secret
+"a" is damaged:
 
     view.secrets["a"], .get("a")      raise IntegrityError
     view.secrets["b"], .get("b")      work as usual
@@ -60,9 +59,10 @@ class NameOrder:
             self._ids.insert(at, after.id)
 
     def ids(self, after: str, prefix: str) -> Iterator[tuple[str, str]]:
-        """Yield name and id of the records whose name comes after `after` and starts with `prefix`.
+        """Yield (name, id) for each record whose name starts with `prefix`, in name order.
 
-        Consume the iterator before any record changes.
+        Names up to and including `after` are skipped. Consume the iterator before any record
+        changes.
         """
         names = self._names
         first = max(bisect_right(names, after), bisect_left(names, prefix))
@@ -86,10 +86,10 @@ class NameOrders:
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """Maps labels to scopes, to find the indexes that a changed record may be in.
+        """Maps a label to scopes that require it, to find the indexes for a changed record.
 
-        A record in a scope has all of the scope's labels, so listing each scope under just one of
-        them is enough. The empty scope is listed under None.
+        Each scope is listed under only one of its labels, because any matching record has that
+        label. The empty scope is listed under None.
         """
 
     def of(self, scope: Mapping[str, str], records: Callable[[], Iterable[Record]]) -> NameOrder:
@@ -198,11 +198,12 @@ class Poisonable:
         self._damaged = None
 
     def poison_record(self, what: str, key: bytes, engine_key: Callable[[str], bytes]) -> None:
-        """Mark one record as damaged. `what` describes the damage, for error messages.
+        """Mark the record stored under the engine key `key` as damaged.
 
-        The record may be impossible to decrypt, so its id is unknown. It is identified by its
-        engine key, `key`, instead. Readers ask for records by id, so the table also needs
-        `engine_key`: a function that converts an id to an engine key.
+        `what` describes the damage, for error messages.
+
+        The mark cannot use the record's id, which may be unreadable. So later lookups call the
+        function `engine_key` to convert their id, and compare the result with `key`.
         """
         self._fault = self._fault or what
         self._engine_key = engine_key
@@ -304,9 +305,9 @@ class Table(Poisonable, Generic[R]):
 
         Only names that sort after `after` and start with `prefix` are included.
 
-        `scopes` is a list of label filters, and a record must match at least one. For example,
-        `[{"team": "a"}, {"team": "b"}]` selects the records of both teams. A filter with several
-        labels requires them all. Pass several filters only if the table's names are unique.
+        A record must have all labels of at least one scope in `scopes`. For example, `[{"team":
+        "a"}, {"team": "b"}]` selects the records of both teams. The results for the scopes are
+        merged by name, so use several scopes only if names are unique.
 
         Do not use the iterator after any record has changed.
         """
@@ -361,8 +362,8 @@ class SealedRow(msgspec.Struct, frozen=True, gc=False):
 class SealedValues(Poisonable):
     """The view's table of secret values, which stay encrypted in memory.
 
-    Each value's id is encrypted with it, so the table finds values by their engine key (a keyed
-    hash of the id). The constructor's argument `blind` is the function that computes this hash.
+    A value's id is inside the ciphertext, so the rows are keyed by engine key instead. The function
+    `blind` converts an id to its engine key.
     """
 
     def __init__(self, blind: Callable[[str], bytes]) -> None:

@@ -61,19 +61,18 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
 
 
 class SigningPolicyRecord(Record, frozen=True, kw_only=True):
-    """The teams that must sign an image before it may get a service's or a secret's files.
+    """The teams that must sign a container's image before the container gets certain files.
 
-    The id is the `name_id()` of that service or secret.
+    The policy protects one service or secret. Its id is the `name_id()` of that object.
     """
 
     kind = Kind.SIGNING_POLICY
     name: str
     teams: dict[str, int]
-    """The teams that must sign an image. The keys are team names.
+    """Maps each team that must sign to the `ClusterRecord.first_version` when it was added.
 
-    A restore can lose signatures, so the cluster must know whether a team was added before the last
-    restore. For that, each value is a copy of `ClusterRecord.first_version` from when the team was
-    added. Every restore increases that number.
+    Every restore raises `first_version`. So an outdated number shows that a restore has happened
+    since, which may have lost some of the team's signatures.
     """
 
     @property
