@@ -139,10 +139,11 @@ def with_allowed_ids(
 ) -> ServiceAssignment:
     """Return `service`, adjusted to the results of the account lookups in `known`.
 
-    A service that names an account gets that account's uid and gid.
+    A service that names an account gets that account's uid and gid. Other services need unused ids,
+    or their health check and on-change commands are disabled.
 
-    Other services need unused ids, or their health check and on-change commands are disabled. If an
-    operator chose the bad ids and the service is not mounted yet, it is refused instead. Its
+    The rule is stricter for ids that the cluster assigned to this service alone (`own_ids`). If
+    they are taken, no new mount is created, because their owner could read the files. The service's
     `fault` field then says why.
     """
     if service.account:
