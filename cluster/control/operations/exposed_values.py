@@ -107,11 +107,13 @@ class ExposedValues:
         return list(islice(self._creation_steps(secret, marked), RECORDS_PER_REQUEST))
 
     async def record(self, held: Versions, node: str, now_s: float) -> None:
-        """Store a digest of each value that an evicted node received, unless it is destroyed.
+        """Store digests of the secret values that an evicted node received.
 
-        `held` maps each secret's id to the version numbers that the node received. Call this before
-        marking those versions as exposed or rotating the secrets. Either action may destroy a
-        value, and its digest can then no longer be computed.
+        `held` maps each secret's id to the version numbers that the node received. Does nothing
+        before store format 3.
+
+        A value that is already destroyed gets no digest. So call this before marking the versions
+        as exposed or rotating the secrets, because either action may destroy a value.
         """
         left = sorted(held, reverse=True)
         complete = 0

@@ -81,9 +81,8 @@ def is_unfinished(view: View, root: AuthorityRecord) -> bool:
 def _derive_id(role: str, root: AuthorityRecord) -> str:
     """Return the id for an intermediate CA that is created together with a new root CA.
 
-    The id consists of `role` ("control" or "workload") and the root's serial number. This lets
-    `is_unfinished` find the CAs that belong to a root. Managers of earlier releases preserve an id,
-    so it is a safe place for this information.
+    The id contains the root's serial number, so that `is_unfinished` can find the CAs of that root.
+    A separate field would not do, because managers of earlier releases would drop it.
     """
     return role + root.id.removeprefix("root")
 

@@ -3,15 +3,15 @@
 A removed node's record stays, marked as revoked, so that the node can be told of its removal. The
 node's name can be reused at once.
 
-An eviction marks the versions that the node held as exposed, starts rotating their secrets, and
-returns a report. The node receives no version after the eviction is committed, because a receipt
-can be stored only while the node's record is unchanged.
+An evicted node receives nothing more: every delivery needs a receipt, and storing that receipt
+fails once the node's record has changed. An eviction can also mark versions as exposed, and start
+rotating their secrets. These versions are marked:
 
-The exposed versions are computed from the node's receipts. They also include other versions with
-the same value (`exposed_values`), and versions that the node reported after a restore
-(`rules.exposure.lost_exposure`). The mark is stored with each version, and a secret needs rotation
-while a marked version is in use. So a rotation clears that warning, and a rollback to a marked
-version brings it back.
+- Versions for which the node has a receipt.
+- Versions that the node reported after a restore (`rules.exposure.lost_exposure`).
+- Other versions with the same values (`exposed_values`).
+
+A secret needs rotation whenever a marked version is in use, also after a rollback to that version.
 
 An eviction stores no progress. If it is interrupted, repeating it completes the remaining work.
 """
@@ -317,7 +317,7 @@ class Evictions:
     async def _mark_values(
         self, principal: Principal, node_id: ids.NodeId
     ) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
-        """Mark every version whose value an evicted node knew as exposed.
+        """Set the "exposed" mark on every version whose value an evicted node knew.
 
         These are the versions that the node received, and any others with the same values. Returns
         their numbers, keyed by secret id.
@@ -342,9 +342,8 @@ class Evictions:
         node_id: ids.NodeId,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> None:
-        """Mark the versions that an evicted node received (`held`) as exposed.
+        """Mark the versions in `held` as exposed by the node's eviction, and end their overlaps.
 
-        A replaced version normally stays valid for an overlap period; marking ends that period.
         Versions whose value is already destroyed are skipped.
         """
         store = self.requests.store
@@ -373,10 +372,10 @@ class Evictions:
         """Start urgent rotations of the secrets whose current value an evicted node knew.
 
         `held` contains the versions that the node knew. Secrets without a rotation schedule are
-        skipped. Returns an error message for each secret whose rotation could not start.
+        skipped, because the manager does not know how to generate their values. It is safe to
+        repeat the call.
 
-        A retry may find a rotation already running. If no node has received its new value yet, no
-        second rotation is started.
+        Returns an error message for each secret whose rotation could not start.
         """
         failed: dict[ids.SecretId, str] = {}
         if self.scheduled is None:
@@ -474,10 +473,10 @@ def _with_exposure_marks(
 def scheduled_primary(
     view: View, secret_id: ids.SecretId, numbers: Collection[ids.VersionNumber]
 ) -> SecretRecord | None:
-    """Return the secret if a node's eviction should rotate it automatically, or else None.
+    """Return the secret if it has a rotation schedule and its primary version is in `numbers`.
 
-    `numbers` lists the versions that the node received. They must include the primary version, and
-    the secret must have a rotation schedule.
+    Otherwise return None. `numbers` lists the versions that a node received. Evicting that node can
+    rotate such a secret automatically.
     """
     stored = view.secrets.get(secret_id)
     if stored is None or stored.record.schedule is None:

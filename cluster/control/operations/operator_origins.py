@@ -23,7 +23,7 @@ from strongroom.cluster.store.view import View
 TIMEOUT_S: Final = 10.0
 """The timeout for searching the audit log, well below the timeout of the operator's command."""
 SAME_REQUEST_S: Final = 5.0
-"""How close in time an audit entry must be to an operator's creation to belong to it.
+"""The maximum time between an operator's creation and the audit entry that records it.
 
 An entry from another time may be about a different operator with the same name.
 """

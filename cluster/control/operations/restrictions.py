@@ -203,10 +203,9 @@ def describe_impact(
     """Build the API's report on the effects of reserving a node or confining a secret.
 
     - `leaving` lists the tasks that must stop. Tasks hidden from `principal` are only counted.
-    - `tagged` names other teams' services that already have the label for which the node is
-      reserved, and so could still run there.
-    - `retaining` names the nodes that keep files despite the change, because the files hold
-      versions that a restored backup lacks.
+    - `tagged` names services that already have the reserved label, although their operators have no
+      rights to that label. They could still run on the node.
+    - `retaining` names the nodes that keep lost versions despite the change.
     """
     tasks: list[api.AffectedTask] = [
         {"service": service.name, "node": node.name, "is_connected": _is_connected(view, node)}
