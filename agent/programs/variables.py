@@ -1,10 +1,11 @@
 """Turns a service's files into environment variables, for `exec --secrets-as-env`.
 
-The files are read by the process that becomes the program, after it has dropped its privileges. So
-no privileged process has a variable such as LD_PRELOAD, and a file's owner and mode still apply.
+The files are read only after privileges have been dropped. So file permissions still apply, and a
+secret named LD_PRELOAD cannot affect a privileged process.
 
-An environment variable cannot be wiped, so the program is terminated when a file's lease expires.
-Refusing to start with leased secrets would not be enough, because a lease can be added later.
+An environment variable cannot be wiped, so the program is terminated when a file's lease expires. A
+check at startup would not be enough, because a secret can get a lease later.
+
 `agent.mounts.generations` describes the layout of a service's files. Standard library only.
 """
 

@@ -97,11 +97,11 @@ def plan(
 ) -> Plan:
     """Return the actions that turn the `mounted` services (keyed by id) into `desired`.
 
-    Removals come first, because they free names and uids and must happen even if a later action
-    fails. A service whose new assignment is refused keeps its current files.
+    Removals come first. They free names and uids, and must happen even if a later action fails. A
+    service whose new assignment is refused keeps its current files.
 
-    Normally each service needs its own uid. `share_uid` lifts that rule. This is safe if Docker
-    mounts the volumes, because the files there do not belong to the service's uid.
+    `share_uid` lets several services have the same uid. This is safe if Docker mounts the volumes,
+    because the agent owns the files there.
     """
     wanted = {service.service_id: service for service in desired}
     refused = {i: fault for i, service in wanted.items() if (fault := find_fault(service))}
@@ -143,10 +143,10 @@ def _find_clashes(
     *,
     share_uid: bool,
 ) -> dict[str, str]:
-    """Find the services in `wanted` that have the same name or uid as another service.
+    """Find the services in `wanted` whose name or uid is taken by another service.
 
-    Returns {service id: error message}. In a clash, a service that is already in `mounted` wins.
-    Services in `refused` are not reported again. With `share_uid`, only names can clash.
+    Returns {service id: error message}. Services in `mounted` have priority. Services that are
+    already in `refused` are skipped. If `share_uid` is true, uids are not compared.
     """
     unchanged = [mounted[i] for i in refused if i in mounted]
     names = {service.name for service in unchanged}
@@ -197,11 +197,10 @@ def _list_actions(
 
 
 def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
-    """Return the settings of a service that cannot change without creating a new mount.
+    """Return the service's settings that decide who owns its mount.
 
-    They decide who owns the mount: the service's name, uid and gid, and whether it requires signed
-    container images. If it does, the agent owns the files, so that only checked containers get
-    them.
+    Changing any of them requires a new mount. Having a signing policy is one of them, because the
+    files then belong to the agent instead of the service.
     """
     return (service.name, service.uid, service.gid, service.signing is not None)
 

@@ -1,8 +1,10 @@
 """Tracks the agent's current connection to a manager, and decides when to reconnect.
 
-A second connection, the *successor*, is opened to replace the current connection after a
-certificate renewal, or to look for a working manager. `agent.session.session` handles the messages
-and explains the design. This module must not read a clock, generate random numbers or do any IO.
+At times the agent opens a second connection, the *successor*, which will replace the current one.
+It does so to use a renewed certificate, or to find a better manager.
+
+`agent.session.session` handles the messages and explains the design. This module must not read a
+clock, generate random numbers or do any IO.
 """
 
 from collections.abc import Callable
@@ -58,7 +60,7 @@ class Connection:
     capabilities: tuple[str, ...] = ()
     """The capabilities that the manager announced in its Welcome."""
     held_parts: tuple[wire.Held, ...] = ()
-    """Further messages that list the node's secret versions, if not all fit into Hello.
+    """The rest of the list of the node's secret versions, if it was too long for Hello.
 
     The agent sends these messages after the manager has replied to Hello.
     """
@@ -126,7 +128,7 @@ class HelloFacts:
 class Renewal:
     """The progress of renewing the node's certificate and switching to a new connection.
 
-    The agent also uses this state when it switches connections only to reach another manager.
+    A switch to another manager is tracked here too, although it needs no new certificate.
     """
 
     asked_until_s: float | None = None

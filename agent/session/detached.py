@@ -1,9 +1,11 @@
 """Decides which of a service's old files may remain after a new assignment arrives.
 
-Old files normally remain for a minute after an update, and for as long as an update keeps failing.
-But a secret that an operator has removed from the service must disappear at once. Such a secret is
-*detached*: the new assignment contains neither the secret nor a replacement with the same file
-name. Configs are not confidential, so they are removed only by a successful update.
+Old files normally remain for a minute after an update. If the update fails, they remain until it
+succeeds. But a *detached* secret, which an operator has removed from the service, must disappear at
+once.
+
+A secret does not count as detached if another secret takes over its file name. Configs are not
+confidential, so they are removed only by a successful update.
 
 This module does no IO. Source: docs/design/mounts.md#erasing.
 """
@@ -17,9 +19,9 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol import wire
 
 _USUAL_LEASE_S: Final = 60.0
-"""The assumed length of a file's lease if the file does not specify a length.
+"""The lease duration that is assumed for a file that specifies none.
 
-It is used only to find out which of several files has the shortest lease.
+It is used only to compare leases, never to expire a file.
 """
 _Leased = TypeVar("_Leased", wire.FileSpec, wire.Inserted)
 
@@ -31,10 +33,9 @@ def list_targets(service: wire.ServiceAssignment) -> set[str]:
 
 
 def as_assigned(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return `service` with all of its assigned files in `files`, even undelivered ones.
+    """Return `service` with its `files` field listing all the files that it should have.
 
-    If the node has no room for a service's files, the manager lists them in the field `withheld`
-    instead. This function copies them back.
+    If the node has no room for the files, the manager lists them in the field `withheld` instead.
     """
     return service if service.withheld is None else replace(service, files=service.withheld)
 
@@ -64,11 +65,10 @@ def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[
 def select_remaining(
     earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment
 ) -> wire.ServiceAssignment:
-    """Return the part of a service's old assignment that may remain after `newer` arrives.
+    """Return a service's old assignment, `earlier`, without the secrets that were detached.
 
-    This is `earlier` without the files that contain a detached (removed) secret. An old file may
-    remain if `newer` just puts another secret under the same file name. The leases of the remaining
-    files are updated from `newer`.
+    `newer` is the new assignment. Templates that contain a detached secret are left out too. The
+    remaining files have their leases updated from `newer`.
     """
     if newer.fault and newer.uid < 0 and newer.withheld is None:
         return earlier  # a manager's placeholder that does not say what is assigned
@@ -96,10 +96,10 @@ def select_remaining(
 
 
 def _choose_lease(file: wire.FileSpec, assigned: Sequence[wire.FileSpec]) -> wire.FileSpec:
-    """Return the file whose lease should apply to an old `file` that was renamed or replaced.
+    """Choose the lease for an old `file` that was renamed or replaced: the shortest one applies.
 
-    The candidates are `file` itself, and the new files in `assigned` that have the same secret or
-    the same file name. The candidate with the shortest lease wins.
+    `file` is compared with its successors in `assigned`, the new files. A successor has the same
+    secret or the same file name. Returns the file that has the shortest lease.
     """
     related = [f for f in assigned if f.secret_id == file.secret_id or f.target == file.target]
     leased = (candidate for candidate in (file, *related) if candidate.wipe_on_lease_loss)

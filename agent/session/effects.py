@@ -53,8 +53,8 @@ class ReportUse:
 class WipeLapsed:
     """Wipe the files whose lease has expired.
 
-    `services` has the affected services, each listing only the files that may remain. Their old
-    files from before a recent update are wiped too, because those could contain the same secrets.
+    Each service in `services` lists only the files that may remain. Its older sets of files are
+    wiped entirely, because they could contain the expired secrets.
     """
 
     services: tuple[wire.ServiceAssignment, ...]

@@ -1,8 +1,8 @@
 """Tracks a node's assignments, the secret values it has received, and its highest revision.
 
 This module ensures that a node never returns to an older revision. A received value is *staged*: it
-waits in memory, still encrypted, until it is written to a mount. `stage` adds values, `work` hands
-them to the main loop, and `record_results` discards the mounted values.
+waits in memory, still encrypted, until it is written to a mount. The methods `stage`, `work` and
+`record_results` take a value through these steps.
 
 A *suspended* service keeps its files and reports an error. The agent neither updates the service
 nor requests values for it. A service is suspended in three cases:
@@ -48,8 +48,8 @@ class Verdict(Enum):
     FOREIGN = auto()
     """The revision belongs to another history of the store, such as the one before a restore.
 
-    Each restore starts a new history (incarnation), with a higher counter and a new id. A history
-    is foreign if its counter is lower than the one that the node knows, or if only the id differs.
+    Each restore starts a new history (incarnation), with a higher counter and a new id. The node
+    accepts the history that it knows, and any with a higher counter. All others are foreign.
     """
 
 
@@ -78,10 +78,10 @@ class AssignmentState:
         Secrets that have since been removed from the service are omitted.
         """
         self._outdated: tuple[wire.ServiceAssignment, ...] = ()
-        """The old assignments of services whose update has not succeeded yet.
+        """The old assignments that are still mounted, because their update has not succeeded yet.
 
-        Their old files are still mounted, so the leases of those files must still be renewed in
-        time. Services without leases are left out.
+        The agent needs them to renew the old files' leases in time. Only assignments with leases
+        are listed.
         """
         self.unreadable: frozenset[wire.VersionKey] = frozenset()
         """The secret versions that a manager must resend, because their files cannot be read."""
@@ -163,11 +163,10 @@ class AssignmentState:
     def with_retained(
         self, services: Mapping[str, wire.ServiceAssignment]
     ) -> dict[str, wire.ServiceAssignment]:
-        """Add to `services` the existing files that the manager has told the node to retain.
+        """Return a copy of `services` that includes the files to retain after a restore.
 
-        After a restore from backup, the cluster may lack a secret version that this node has. The
-        manager cannot assign that version, so it tells the node to go on using its file. Returns a
-        new dict by service id.
+        A restored backup may lack a secret version that this node has. The manager cannot send that
+        version, so it tells the node to go on using the existing file.
         """
         merged = {
             i: with_retained_files(service, self._find_with_lapsed(i))
@@ -180,7 +179,8 @@ class AssignmentState:
     def lacks(self, services: Iterable[wire.ServiceAssignment], covers: Covers) -> bool:
         """Return whether the node lacks a secret value that it needs for `services`.
 
-        Suspended services are ignored. So are files whose lease has expired, according to `covers`.
+        Suspended services need no values. Nor do files whose lease has expired, for which `covers`
+        returns False.
         """
         active = (service for service in services if not self._find_suspension(service))
         return not version_keys(under_lease(active, covers)) <= set(self.held())
@@ -234,9 +234,8 @@ class AssignmentState:
     ) -> None:
         """Record the results of updating the mounts, and discard values no longer needed.
 
-        `lasting` has the ids of the services whose failure a retry cannot fix. Those services are
-        suspended. Pass `complete=False` if the update left out a file because its lease has
-        expired.
+        `lasting` has the ids of failed services for which a retry would be useless. They are
+        suspended. Pass `complete=False` if files were left out because their lease has expired.
         """
         if complete and not any(result.error for result in results):
             self._request_ids = ()
@@ -265,11 +264,10 @@ class AssignmentState:
         self._staged.want_again(version_keys(failed))
 
     def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
-        """Let failed services be retried if their assignment in `services` has changed.
+        """Resume the failed services whose assignment in `services` has changed.
 
-        This also recovers values that the agent discarded when a service failed. The manager has
-        sent them once, and does not resend them by itself. So if a new or changed service needs
-        such a value, the agent marks it to be requested again.
+        When a service fails, the agent discards its secret values without the manager knowing. If a
+        new or changed service needs those values, they are marked to be requested again.
         """
         if failed := version_keys(service for service, _ in self._failed.values()):
             changed = (s for i, s in services.items() if s != self.desired.get(i))
@@ -280,8 +278,7 @@ class AssignmentState:
     def resume_dropped(self) -> None:
         """Resume the services whose secret values were dropped because memory was short.
 
-        Their values are marked to be requested again. If the memory limit is too small for all of
-        them, some services keep waiting.
+        Their values will be requested again. Only as many services are resumed as fit into memory.
         """
         waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]
         sizes = {service.service_id: self._unmounted_bytes(service) for service in waiting}
@@ -369,9 +366,8 @@ class AssignmentState:
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
         """Return `service`, with its existing files filled in if the manager listed none.
 
-        A manager lists no files in two cases: it cannot deliver them, or the service's task has
-        moved to another node. The files that are already here can stay. They must appear in the
-        assignment, so that the agent notices when their leases expire.
+        A manager lists no files if it cannot deliver them, or if the service's task has moved away.
+        The node can keep the existing files, but must still track their leases.
 
         Return None if the service's mount must be removed instead.
         """
@@ -383,7 +379,7 @@ class AssignmentState:
         return msgspec.structs.replace(service, files=select_remaining(known, service).files)
 
     def _find_suspension(self, service: wire.ServiceAssignment) -> str:
-        """Return why the agent does not try to update `service`, or "" if it does try."""
+        """Return why updates of `service` are suspended, or "" if they are not."""
         if reason := service.fault or self._find_failure(service):
             return reason
         if not self._has_dropped(service):
