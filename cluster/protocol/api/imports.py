@@ -16,8 +16,7 @@ MARK_BYTES: Final = 32
 CREATED_AT_ONCE: Final = 32
 """The maximum number of secrets that one request creates.
 
-The request runs as one store transaction, which is limited to 128 operations. Creating a secret
-takes three operations.
+They must all fit into one store transaction, which is limited to 128 operations.
 """
 ROTATED_AT_ONCE: Final = 16
 COMPARED_AT_ONCE: Final = 50
@@ -27,11 +26,11 @@ class WithNonce(Body):
     """The base class of import requests, which adds a random `nonce` field."""
 
     nonce: bytes = b""
-    """Random bytes that make the request's body impossible to guess.
+    """Random bytes that stop an attacker from testing guesses of a secret value.
 
-    An attacker with the sender's private key could repeat the request, with the same request id and
-    a guessed secret value. A manager accepts a repetition only if the body is identical, so success
-    would confirm the guess. With a nonce, the attacker cannot reproduce the body.
+    A manager accepts a repeated request id only with an identical body. Without the nonce, a thief
+    of the sender's key could resend the request with a guessed value, and see whether it is
+    accepted.
     """
 
 
@@ -97,10 +96,10 @@ class MarksCompared(Written):
     same: list[str]
     """The secrets whose primary version matches the value digest (mark) in the request."""
     request_ids: dict[str, str]
-    """Request ids for the secrets that could not be compared, because they have no stored mark.
+    """A fallback for secrets that have no stored mark, keyed by the secret's name.
 
-    Each key is a secret's name. The value is the id of the request that stored the secret's primary
-    version. An older import may have embedded a mark in that id, which the client can check.
+    Each value is the id of the request that stored the primary version. Older imports embedded the
+    mark in that id, so the client can check it there.
     """
 
 
@@ -108,8 +107,8 @@ class MarksCompared(Written):
 def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
     """Create several secrets atomically.
 
-    Each value comes with a keyed digest (mark) for later comparison. If the request is rejected,
-    retry each secret in a separate request.
+    Each value comes with a keyed digest (mark) for later comparison. One rejected secret fails the
+    whole request. In that case, retry the secrets one by one.
     """
 
 
@@ -117,8 +116,8 @@ def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
 def import_versions(*, body: MarkedValues) -> VersionsImported:
     """Rotate several secrets to new values atomically.
 
-    Each value comes with a keyed digest (mark) for later comparison. If the request is rejected,
-    retry each secret in a separate request.
+    Each value comes with a keyed digest (mark) for later comparison. One rejected secret fails the
+    whole request. In that case, retry the secrets one by one.
     """
 
 
@@ -126,8 +125,9 @@ def import_versions(*, body: MarkedValues) -> VersionsImported:
 def compare_marks(*, body: MarkedNames) -> MarksCompared:
     """Check whether secrets still have the values that the caller imported.
 
-    Each keyed digest (mark) in the request is compared with the mark of the secret's primary
-    version. The caller must have stored that version and must still be allowed to change the
-    secret. After 10 mismatches, a version's mark never matches again. An empty list has no effect,
-    and can be used to test whether the cluster supports marks.
+    The request has a keyed digest (mark) of each expected value. The caller must have stored the
+    secret's primary version, and must still be allowed to change the secret. To prevent guessing, a
+    version stops matching after 10 wrong marks.
+
+    Send an empty list to test whether the cluster supports marks.
     """

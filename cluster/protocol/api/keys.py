@@ -43,9 +43,9 @@ class OpeningKey(TypedDict):
 class RootKeyState(Written, total=False):
     """The status of the root key and of its rotation.
 
-    `replaced_at` is when the root key was last replaced. `step` is the current step of a rotation,
-    or null, and `waiting` lists the managers that the step is waiting for. `unlock_keys` and
-    `recovery_keys` list the keys that can decrypt the root key.
+    `replaced_at` is the time of the last rotation. `step` is null unless a rotation is running.
+    `waiting` lists the managers that hold up the current step. The listed unlock keys and recovery
+    keys can decrypt the root key.
     """
 
     replaced_at: str | None
@@ -58,10 +58,10 @@ class RootKeyState(Written, total=False):
 
 
 class RootKeyRotation(RootKeyState):
-    """The response to a request to rotate the root key.
+    """The root key's status after a request to rotate it.
 
-    `started` is false if no new rotation began, because a rotation is running or has just finished.
-    The other fields give the root key's status in either case.
+    `started` says whether the request began a rotation. It is false if another rotation is running
+    or has just finished.
     """
 
     started: bool
@@ -98,9 +98,9 @@ def inspect_root_key() -> RootKeyState:
 def rotate_root_key(*, again: bool = False) -> RootKeyRotation:
     """Start a rotation of the root key.
 
-    A request within an hour of the previous rotation counts as a repetition, and does nothing. Set
-    `again` to rotate anyway. `again` is not needed if a key, operator or manager has been removed
-    since that rotation.
+    Within an hour of the previous rotation, the request counts as a duplicate and does nothing. Set
+    `again` to rotate anyway. Removing a key, operator or manager is a new reason to rotate, so the
+    next request needs no `again`.
     """
 
 
@@ -197,6 +197,6 @@ def rotate_unlock_key(name: str, *, body: UnlockKeyDraft) -> ChangedUnlockKey:
 def remove_unlock_key(name: str) -> ChangedUnlockKey:
     """Remove an unlock key.
 
-    A manager that is down can still be unlocked with the removed key, until that manager reconnects
-    to the cluster.
+    A manager that is down does not learn of the removal. It accepts the key until it has
+    reconnected to the cluster.
     """

@@ -12,11 +12,10 @@ class LabelChange(Body):
     add: Mapping[str, str] = {}
     remove: Sequence[str] = ()
     keep_services: bool = False
-    """Whether to allow a change that leaves a service with more access than its operators.
+    """Whether services may keep this secret or config if their deployers lose access to it.
 
-    A team or deployer can lose access to a secret or config when its labels change. By default, the
-    change is refused if their services still use that secret or config. If this field is true, the
-    change is made and the services keep their files.
+    Access is granted by label, so changing a label can take it away. By default, the change is
+    refused if an affected deployer or team still uses the object in a service.
     """
 
 
@@ -30,19 +29,18 @@ class LabelsChanged(Written):
 
 
 class ReadOnceWarning(TypedDict):
-    """Response fields with a warning: a program will not notice this rotation.
+    """Response fields that warn that a program will not notice a secret's rotation.
 
-    The warning appears if the secret has the label `read-once`, which says that a program reads the
-    value only once. A password with a hook gets no warning, because the hook gives the program the
-    new password.
+    They appear if the secret has the label `read-once`, meaning that the program never rereads it.
+    The exception is a password with a hook, because the hook updates the program directly.
     """
 
     read_once: NotRequired[str]
     """The value of the `read-once` label: `password` or `key`."""
     revokes_old_value: NotRequired[bool]
-    """Whether a hook revokes the old value. If so, the rotation cannot be undone.
+    """True if a hook will revoke the old value, so that the rotation cannot be undone.
 
-    The field is present only if `read_once` is present and the rotation calls a hook.
+    This field appears only together with `read_once`.
     """
 
 
@@ -53,7 +51,7 @@ class SignedBy(TypedDict):
     """
 
     signed_by: NotRequired[list[str] | None]
-    """The teams that must have signed a container's image before it gets secret files.
+    """The teams that must sign an image before its containers get secret files.
 
-    Absent if there is no signing policy. Null if the record of a policy is damaged.
+    The field is absent if there is no signing policy, and null if the stored policy is damaged.
     """

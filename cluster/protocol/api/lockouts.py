@@ -4,7 +4,10 @@ from typing import NotRequired, TypedDict
 
 
 class Lockout(TypedDict):
-    """A warning that a service's program will keep using a password that a hook revokes."""
+    """A warning that a program's logins will fail after a rotation.
+
+    The program keeps using the old password, even after the hook has revoked it.
+    """
 
     service: str
     secret: str
@@ -13,17 +16,16 @@ class Lockout(TypedDict):
     kind: str
     """How the program got the secret's value: `environment` or `wrapper`.
 
-    `environment` means `exec --secrets-as-env`. `wrapper` means the wrapper that `compose adopt`
-    puts around a container's command.
+    `environment` means that it runs under `exec --secrets-as-env`. `wrapper` means that `compose
+    adopt` wrapped its container's command to pass the value in.
     """
     program: str
     """The name of the program whose logins will fail; empty if `kind` is `wrapper`."""
     certain: bool
     """Whether the program's logins are certain to fail.
 
-    A program that is restarted after the rotation gets the new password, and can still log in. If
-    `kind` is `wrapper`, the manager might not know whether the node will restart the program. Only
-    then is this field false.
+    A restart would give the program the new password. This field is false if the node has not
+    reported whether it will restart the program. That happens only if `kind` is `wrapper`.
     """
 
 

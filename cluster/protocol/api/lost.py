@@ -29,13 +29,12 @@ class LostSecret(TypedDict):
 
 
 class NewDelivery(TypedDict):
-    """A preview of the files that a node will get when it is admitted after a restore.
+    """The new files that a node will get for one service when it is admitted after a restore.
 
-    The preview covers one service, and lists only files that the node does not have yet. If
-    `reported` is false, the manager does not know which files the node has, and lists them all.
-    Each entry of `secrets` has the form NAME:VERSION.
+    Secrets are listed as NAME:VERSION. `reported` is false if the node has not said which files it
+    already has. All files are then listed.
 
-    If `placed` is false, the service does not run on the node now, but might be placed there later.
+    `placed` is false if the service has no task on the node yet, but might get one.
     """
 
     node: str
@@ -50,15 +49,14 @@ class NewDelivery(TypedDict):
 class LostList(TypedDict):
     """A report on lost versions: versions that nodes have, but that the restored backup lacks.
 
-    `lost` is based on reports from the nodes. The nodes in `not_reported` have sent no report. The
-    nodes in `incomplete` have more versions than `lost` shows.
+    `lost` is compiled from the nodes' reports. `not_reported` names the nodes that sent no report.
+    `incomplete` names the nodes whose reports were truncated.
 
-    After a restore, each node waits until an admin admits it. `waiting` lists these nodes, and
-    `new` lists the files that they will then get. A waiting node is also in `ahead` if it has seen
-    newer data than the store has.
+    `waiting` names the nodes that an admin has yet to admit. `new` previews the files that they
+    will get. `ahead` names the waiting nodes that claim to have newer data than the store.
 
-    `old_passwords` lists further secrets, not in `lost`, whose stored password may be out of date:
-    a hook may have changed the password after the backup.
+    A hook may also have changed a password since the backup without any node reporting it.
+    `old_passwords` names the secrets that may be affected.
 
     `restored` says whether the store was ever restored, recovered or migrated. `paused` says
     whether rotations are paused.
@@ -78,8 +76,8 @@ class LostList(TypedDict):
 class Discard(Body):
     """A request to discard lost versions.
 
-    Each entry of `secrets` is NAME, NAME:VERSION or a secret's id. `all` selects every lost version
-    instead. `node` limits the request to one node; if empty, every node is affected.
+    List them in `secrets` as NAME, NAME:VERSION or a secret's id. Alternatively, set `all` to
+    discard every lost version. Set `node` to affect only that node.
     """
 
     secrets: Sequence[str] = ()
@@ -101,10 +99,10 @@ class Resumed(Written):
 
 
 class LostCredential(TypedDict):
-    """A PostgreSQL role that can still log in, but that no stored secret version refers to.
+    """A working PostgreSQL account (role) that belongs to no stored secret version.
 
-    For example, a hook created the role after the backup was made. `credential` is the role's name,
-    or empty if the PostgreSQL server could not be queried.
+    This happens after a restore, if a hook created the role after the backup. `credential` is the
+    role's name. It is empty if the server could not be queried.
     """
 
     secret: str
@@ -130,9 +128,8 @@ class Revocation(Body):
 def list_lost_versions() -> LostList:
     """List the versions that nodes have, but that the restored store lacks.
 
-    Each node reports its versions of secrets and configs, even before an admin has admitted the
-    node. A reported version also counts as lost if it exists in the store, but is not assigned to
-    the reporting node.
+    The list comes from the nodes' own reports, including nodes that are not admitted yet. A restore
+    can also lose the fact that a node should have a version. Such versions are listed too.
     """
 
 
@@ -140,7 +137,7 @@ def list_lost_versions() -> LostList:
 def rotate_lost_versions() -> LostList:
     """Rotate each secret that has both a lost version and a rotation schedule.
 
-    Lost versions on nodes that are not admitted yet are ignored. The response is the same as for
+    Only reports from admitted nodes are trusted for this purpose. The response is the same as for
     `GET /v1/lost-versions`.
     """
 
@@ -167,6 +164,6 @@ def list_lost_credentials() -> LostCredentialList:
 def revoke_lost_credential(*, body: Revocation) -> LostCredential:
     """Revoke a PostgreSQL role that belongs to no stored secret version.
 
-    A hook created the role for a secret, and tasks might still log in with it. So the request is
-    refused until all tasks that use the secret have a version from after the restore.
+    Tasks might still log in with the role, so rotate its secret first. The request is refused until
+    all of that secret's tasks have a version from after the restore.
     """

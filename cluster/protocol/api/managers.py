@@ -8,8 +8,8 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class LearnerRequest(Body):
     """A joining manager's request to be added to etcd as a learner (non-voting member).
 
-    `fresh` is true if the manager has no etcd data on its disk. The manager then cannot continue as
-    the member that an earlier attempt to join may have added.
+    `fresh` means that the manager has no etcd data on its disk. Without data, it cannot resume an
+    earlier attempt to join.
     """
 
     fresh: bool
@@ -18,9 +18,8 @@ class LearnerRequest(Body):
 class Unlocking(TypedDict):
     """How a manager is unlocked, and how well that protects the manager's data.
 
-    `by` says where the unlock key comes from. Each other field gives the protection against one
-    attacker: `stolen_disk` against a thief of the disk, `stolen_machine` against a thief of the
-    whole machine, and `root` against the machine's root user.
+    `by` says where the unlock key comes from. The other fields describe the protection against
+    three threats: a stolen disk, a stolen machine, and an intruder with root access.
     """
 
     by: str

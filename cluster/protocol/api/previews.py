@@ -18,9 +18,8 @@ from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 class SecretPlan(Body):
     """Several planned changes to one secret, to be validated together.
 
-    A client needs several requests to make these changes. With a plan, it can find errors before it
-    changes anything. `is_new` means that the secret would be created. Only then are `labels` and
-    `confine` used.
+    Making the changes takes several requests, so validating first avoids failing halfway. Set
+    `is_new` if the secret is to be created. `labels` and `confine` apply only to a new secret.
     """
 
     is_new: bool = False
