@@ -56,9 +56,9 @@ SECONDS: Final = {
     "200m": 200 * MINUTE,
 }  # fmt: skip
 LONGEST_S: Final = 7 * HOUR
-"""How far the fake clock may be ahead before further `pass_time` actions are skipped.
+"""The fake clock's lead over real time at which `pass_time` stops advancing it.
 
-Without a limit, certificates would expire: their renewal uses monotonic timers, which ignore the
+A larger lead would make certificates expire. Their renewal uses monotonic timers, which ignore the
 fake clock.
 """
 PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
@@ -70,8 +70,8 @@ PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     """Run `secret rotate --generate`; it must replace the value, or say that it is queued.
 
-    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
-    the "other" team.
+    `by` selects who runs the command: "admin", "owner" or "other". The owner is in the secret's
+    team, and "other" is an operator outside that team.
     """
     model, modelled = story.model, story.model.secrets[secret]
     require(modelled.hook or modelled.period_s)
@@ -107,9 +107,11 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
     """Run `secret rotate` with a value that the operator types.
 
-    `value` chooses a "new" value, or reuses the "current", an "earlier" or the "first" value. `by`
-    says who runs the command: "admin", a member of the secret's team ("owner"), or a member of the
-    "other" team.
+    `value` selects what to type. "new" is an unused value. "current", "earlier" and "first" repeat
+    a value from the secret's history.
+
+    `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
+    team). For a secret with a hook, the admin always acts.
     """
     modelled = story.model.secrets[secret]
     require(not story.model.is_hook_down(modelled))
@@ -135,10 +137,10 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
 
 
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
-    """Roll `secret` back by `back` versions; this must work unless the old value is destroyed.
+    """Run `secret rollback`, which must succeed unless the old value was destroyed.
 
-    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
-    the "other" team.
+    `back` says how many versions to go back. `by` selects the operator: "admin", "owner" (in the
+    secret's team) or "other" (outside that team). For a secret with a hook, the admin always acts.
     """
     modelled = story.model.secrets[secret]
     earlier = sorted(modelled.versions.keys() - {modelled.primary}, reverse=True)
@@ -199,9 +201,10 @@ def set_keep(story: Story, secret: str, keep: str) -> None:
 def prune(story: Story, secret: str, by: str) -> None:
     """Destroy the old values of `secret` with `secret prune --keep 0`, and check the result.
 
-    The versions that the command lists must be gone, and those in use must remain. `by` says who
-    runs the command: "admin", a member of the secret's team ("owner"), or a member of the "other"
-    team.
+    Every value that the command reports as destroyed must be gone. Values in use must remain.
+
+    `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
+    team).
     """
     modelled = story.model.secrets[secret]
     line, operator = f"secret prune {secret} --keep 0 --format json", _operator(modelled, by)
@@ -230,8 +233,8 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 def _require_delivered(story: Story, secret: Secret) -> None:
     """Skip the step if the current value of `secret` might not have reached a node yet.
 
-    The model learns a generated value only by reading it from a node's file. So while any node is
-    unreachable, the step requires that the value is already known and no rotation is in progress.
+    The model learns a generated value only from a node's file, and an outage can prevent that. So
+    during a node's outage, the step runs only if the value is known and no rotation is in progress.
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
@@ -240,8 +243,8 @@ def _require_delivered(story: Story, secret: Secret) -> None:
 def _is_overtaken(secret: Secret, said: str) -> bool:
     """Return whether a command failed only because a queued rotation overtook it.
 
-    When an operator changes `secret` by hand, a queued rotation can start at once. It may replace
-    the operator's value before the nodes have confirmed it. `said` is the command's standard error.
+    A manual change to `secret` lets a queued rotation start. That rotation can replace the new
+    value while the command is still waiting for the nodes. `said` is the command's standard error.
     """
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
@@ -267,13 +270,13 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
-    """Check that a command which reported success really replaced the value of `secret`.
+    """Check that `secret` really has a new value on the nodes, after a command said so.
 
-    No reachable node may still have the old value. Also, at least one of the secret's nodes must be
-    reachable, or else the new value cannot have arrived anywhere.
+    No reachable node may still have the old value, except in a pinned file. If all of the secret's
+    nodes are unreachable, the command should not have reported success.
 
-    For a rollback, pass the restored value as `earlier`. If a node still has that value, no node
-    needs to be reachable.
+    A rollback is an exception, because an unreachable node might still have the restored value.
+    Pass that value as `earlier`.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
@@ -293,8 +296,8 @@ def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -
 def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     """Pin a version of `secret` in an extra service of `team`, creating the service if needed.
 
-    `version` is "primary" or "previous", or "none" to remove the pin. `by` says whether the "admin"
-    or a "member" of the team runs the command.
+    `version` is "primary" or "previous". The value "none" removes the pin. If `by` is "admin", the
+    admin runs the command. Otherwise a member of `team` does.
     """
     model, modelled = story.model, story.model.secrets[secret]
     name, node = PINNING_SERVICES[team]
@@ -354,8 +357,8 @@ def toggle_unhealthy_service(story: Story) -> None:
 def evict(story: Story, node: str) -> None:
     """Run `node evict --rotate`, and check that its report is honest.
 
-    The report may list a secret as "must be rotated". For every other secret, the values that the
-    node had must now be useless to a thief: revoked, or no longer in use.
+    If the command succeeds, the node's secret values must be useless to a thief. Secrets that the
+    report lists as "must be rotated" are exempt.
     """
     model = story.model
     _require_spare(story, node)
@@ -422,9 +425,9 @@ def activate(story: Story, node: str) -> None:
 
 
 def _require_spare(story: Story, node: str) -> None:
-    """Skip the step unless the services `web` and `shop` each run on a node other than `node`.
+    """Skip the step if losing `node` would leave the service `web` or `shop` without a node.
 
-    The model learns generated values from the files of these services.
+    These services must keep running, because the model learns generated values from their files.
     """
     model = story.model
     require(not model.nodes[node].evicted)

@@ -5,8 +5,8 @@ mistake was in the model or in a check, correct it and run:
 
     python -m tests.search.stories.again build/stories/story-7000/observations.pickle
 
-Each observation is compared with the model's state as it was saved at that time. A correction that
-would change this state, such as a change to an action, therefore needs a real replay.
+This uses the saved states of the model, and does not recompute them. If your correction changes
+those states, replay the story instead. That applies, for example, to a corrected action.
 """
 
 import pickle
@@ -22,9 +22,9 @@ from tests.search.stories.story import Wait
 def judge(wait: Wait) -> list[Violation]:
     """Repeat the checks of one test step on its saved observations; return the violations.
 
-    After each step, the test waits for the cluster to match the model. `wait` holds everything
-    observed during that wait. The last observation decides, unless an earlier one shows a violation
-    that waiting cannot fix.
+    After each step, the test polls the cluster until it matches the model. `wait` holds those
+    observations. A permanent violation counts in any of them. Other violations count only in the
+    last.
     """
     violations = []
     for saved in wait.comparisons:

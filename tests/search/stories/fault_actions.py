@@ -35,10 +35,14 @@ def toggle_lease(story: Story, secret: str, seconds: str) -> None:
 
 
 def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
-    """Make a manager fail, and wait for `seconds`; skip this if no majority would remain.
+    """Make a manager fail, and then wait for `seconds`.
 
-    `which` is a manager's name, "duties" for the manager that runs the duties, or a node's name for
-    that node's manager. `how` names the fault, such as "stopped" or "lagging".
+    The step is skipped if the cluster would lose its majority. `how` names the fault, such as
+    "stopped" or "lagging". `which` selects the manager in one of three ways:
+
+    - A manager's name selects that manager.
+    - A node's name selects the manager to which the node is connected.
+    - "duties" selects the manager that runs the duties.
     """
     stage, failed = story.stage, story.model.outages.managers
     name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)
@@ -68,7 +72,7 @@ def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
 
 
 def fail_site(story: Story, node: str, how: str) -> None:
-    """Simulate the loss of a whole site: `node` and its manager fail at the same time.
+    """Simulate the loss of a data centre: `node` and the manager that serves it both fail.
 
     The manager therefore cannot report that the node is gone. `how` is "stopped" or "isolated".
     """

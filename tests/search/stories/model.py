@@ -53,10 +53,10 @@ class Version:
     When a hook replaces a password, the managers must later revoke the old password in Redis.
     """
     may_wait: bool = False
-    """Whether the managers are allowed to postpone revoking this version.
+    """Whether the managers may report this version as unrevoked, instead of revoking it.
 
-    This becomes true when an operator runs `secret rotate --give-up`, or stores the same value
-    again. `strongroom status` must then report that the revocation is pending.
+    This is allowed after an operator runs `secret rotate --give-up`. It is also allowed if an
+    operator has stored the same value again.
     """
     awaits_task: bool = False
     """Whether this replaced version must stay valid until a task has received the new version."""
@@ -78,15 +78,15 @@ class Secret:
     next_at: float = math.inf
     """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """The last time at which the test saw that a scheduled rotation was overdue.
+    """When the test last saw that a scheduled rotation was due; used only after a restore.
 
-    The model uses it as the earliest time at which the next version can have been created. It is
-    needed only after a restore, because otherwise the test waits for each due rotation.
+    After a restore, the test does not wait for due rotations. It may therefore notice a new version
+    only in a later step. The model assumes that the rotation happened no earlier than this time.
     """
     requests: list[float | None] = field(default_factory=list)
-    """The rotations that were requested, and may not have happened yet.
+    """The overlap, in seconds, of each requested rotation that might still be pending.
 
-    Each is represented by its overlap in seconds, or by None for the secret's default overlap.
+    None stands for the secret's default overlap.
     """
     queued: bool = False
     """Whether a rotation is queued, and must start when the previous rotation's overlap ends."""
@@ -97,17 +97,17 @@ class Secret:
     marked: set[str] = field(default_factory=set)
     """The values that the managers must mark as exposed, because an evicted node had them.
 
-    Unlike `exposed`, this omits values that were destroyed before the eviction. The managers have
-    no way to recognise those.
+    This is a subset of `exposed`. It omits values destroyed before the eviction, because the
+    managers can no longer recognise them.
     """
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
     """Passwords that an operator added or replaced without the hook."""
     unnoticed: set[str] = field(default_factory=set)
-    """The passwords that an operator added to Redis, and the managers cannot have noticed yet.
+    """Passwords that an operator added to Redis, and that the managers need not know of yet.
 
-    The managers notice such passwords the next time that the hook revokes a password.
+    The managers first notice them when the hook next revokes a password.
     """
     kept_off: str | None = None
     """The node that the secret's confinement excludes, if any."""
@@ -120,8 +120,8 @@ class Secret:
     def before(self) -> int | None:
         """The number of the version that was primary before the current one, or None.
 
-        Services can get this version in the file `NAME.previous`. Only lower numbers count, so a
-        version that was rolled back is never the result.
+        Services can get this version in the file `NAME.previous`. Versions newer than the primary
+        are ignored: after a rollback from 3 to 2, the result is 1.
         """
         return next((number for number in reversed(self.replaced) if number < self.primary), None)
 
@@ -147,9 +147,9 @@ class Secret:
     ) -> Version:
         """Make version `number` primary, and return the version that was primary before.
 
-        The model cannot always know the details, so the arguments are bounds. The change happened
-        between the times `earliest` and `latest`. Its overlap is one of those in `overlaps`, in
-        seconds, where None means the secret's default.
+        The exact time of the change is unknown, but lies between `earliest` and `latest`. The
+        overlap can be uncertain too, so `overlaps` lists its possible lengths in seconds. None
+        stands for the secret's default.
         """
         left = self.versions[self.primary]
         lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
@@ -189,9 +189,9 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that the secret's old versions need not stay valid until their overlaps end.
+        """Record that the overlaps of the secret's old versions are allowed to end early.
 
-        If `certainly` is true, they must in fact be out of use by the time `now`.
+        If `certainly` is true, they are required to end at `now`.
         """
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
@@ -284,10 +284,10 @@ class Observation:
 
 @dataclass(frozen=True)
 class Turn:
-    """A team member's turn to run a command, with the cluster's state just before it.
+    """Records which team member is running a command, and the cluster's state before it.
 
-    The test later compares with this state, to check that the member did not affect another team's
-    files without permission.
+    Afterwards, the test checks which files have changed. The member needs permission to affect
+    files outside their own team.
     """
 
     member: str
@@ -301,7 +301,10 @@ class Turn:
 @dataclass
 class Model:
     now: float
-    """The wall-clock time at which the current step began, or the fake clock last jumped."""
+    """The wall-clock time at the start of the current step.
+
+    It is also updated whenever the fake clock jumps.
+    """
     secrets: dict[str, Secret]
     services: dict[str, Service]
     nodes: dict[str, Node] = field(default_factory=lambda: {name: Node() for name in NODES})
@@ -354,7 +357,7 @@ class Model:
         return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
 
     def followers(self, secret: Secret) -> list[Place]:
-        """Return the files that must change when `secret` is rotated, as they pin no version.
+        """Return the files that follow the primary version of `secret`, rather than a pin.
 
         Each is given as (node, service, file name).
         """
@@ -401,9 +404,10 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Record that `node` was evicted, so a thief knows every value of `secret` that it had.
+        """Mark the values of `secret` that `node` has had as exposed, after its eviction.
 
-        `seen`, an observation of the cluster, shows which of these values were already destroyed.
+        `seen` is an observation of the cluster. It shows which values were already destroyed, and
+        so cannot be marked by the managers.
         """
         if had := self.had(node, secret):
             destroyed = seen.secrets[secret.name].destroyed - {secret.primary}

@@ -32,8 +32,8 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
     """Return the contents that each file is allowed to have during an outage.
 
-    Normally these are the contents in `assigned`. An unreachable node gets no updates, so it must
-    keep the files that it had when its outage began. Only files with a lease may disappear.
+    A reachable node must have the contents in `assigned`. An unreachable node must keep what it had
+    when its outage began, but may erase files that have a lease.
     """
     allowed = {at: contents for at, contents in assigned.items() if at[0] not in model.away}
     for fault in model.outages.nodes.values():
@@ -99,9 +99,9 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def _check_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that Redis still accepts an old password if no task has received the new one.
+    """Check that a rotation does not revoke the old password before any task has the new one.
 
-    This matters when a routine rotation happens while nodes are unreachable.
+    That could happen while nodes are unreachable. Urgent rotations are exempt.
     """
     for secret in model.secrets.values():
         if not (model.away and secret.hook and secret.replaced):
