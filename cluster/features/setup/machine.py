@@ -233,10 +233,10 @@ def _can_resolve(host: str) -> bool:
 
 
 def find_own_host(*, allow_leased: bool) -> str:
-    """Choose the IP address or host name at which other machines should reach this machine.
+    """Choose the address that this machine advertises to the rest of the cluster.
 
-    An address leased by DHCP may change after a reboot, so it is chosen only if `allow_leased` is
-    true.
+    An IP address is preferred, then the host name, then loopback. An address from DHCP may change
+    after a reboot, so it is used only if `allow_leased` is true.
     """
     if find_program("ip"):
         routes = json.loads(run("ip", "-json", "-4", "route", "show", "default") or "[]")
