@@ -2,9 +2,9 @@
 
 A change that affects a thousand nodes wakes a thousand sessions. If each session wrote separately,
 these writes would take most of the CPU time. So requests are queued, and workers write them in
-batches. An idle worker does not wait for a full batch: it takes whatever is queued. For requests
-that arrive one at a time, such as acks, workers can be set to pause after a batch, so that the next
-requests share a write.
+batches. An idle worker does not wait for a full batch: it takes whatever is queued. Some
+requests, such as acks, trickle in one at a time. For these, a worker can pause after each batch to
+let more accumulate.
 
 Urgent requests move to the front of the queue. If a batch skips the oldest request, the next batch
 is filled in order of arrival, so no request waits forever.
@@ -69,11 +69,11 @@ class Batcher(Generic[T]):
     async def do(self, item: T, key: Hashable, touches: frozenset[str]) -> None:
         """Queue `item` and wait until it is processed. Raises the item's error if it fails.
 
-        Give the same `key` to items that change the same records. They are then processed one at a
-        time and in order, so that a retry of one item cannot overwrite a later item.
+        Items with the same `key` are processed one at a time, in order. Use this for items that
+        change the same records, so that a retry cannot undo a later item.
 
-        `touches` holds the ids of the records that the item uses. They count towards the limit for
-        a batch, `max_keys`.
+        `touches` holds the ids of the records that the item uses. A batch may touch at most
+        `max_keys` different records.
         """
         await self.do_all([(item, key, touches)])
 

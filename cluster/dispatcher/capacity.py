@@ -1,9 +1,11 @@
 """Refuses services that exceed an agent's size or memory limits, before any value is sent.
 
-For a refused service, the agent is sent a placeholder without files. The agent then keeps the
-service's existing files and reports a failure, which `service ps` shows with the reason. If not all
-services fit, services that already have files on the node are preferred, and then the smallest
-services. Source: docs/design/internals.md#large-assignments.
+For a refused service, the agent gets a *placeholder*: an assignment with an error message instead
+of files. The agent keeps the service's existing files and reports the error, which `service ps`
+shows.
+
+If not all services fit, services that already have files on the node come first. After that,
+smaller services come first. Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterator
@@ -28,10 +30,9 @@ _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
 _DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
-"""The maximum number of different names by which a service's templates can insert values.
+"""The maximum number of different names that a service's templates can refer to.
 
-A template can refer to a secret or config in two ways: by its name, or by its file name. So this is
-twice the maximum number of secrets and configs per service.
+This allows two names for each secret or config of the service: its own name and its file name.
 """
 
 # Upper bounds of what an agent writes into an Ack and a Hello.
@@ -141,11 +142,11 @@ def _memory_bytes(service: ServiceAssignment) -> int:
 def _select_over_report_size(
     services: list[ServiceAssignment], count: int, has_files: Callable[[ServiceAssignment], bool]
 ) -> Iterator[ServiceAssignment]:
-    """Yield the services to refuse so that an older agent's messages stay small enough.
+    """Yield the services that must be refused because an older agent could not report on them.
 
-    Such an agent lists all its secret versions in a single Ack or Hello message, whose size is
-    limited. `count` is the total number of services on the node, including those already refused.
-    Services for which `has_files` is true are already on the node, and are refused last.
+    Such an agent lists all its secret versions in a single message of limited size. `count` is the
+    total number of services on the node, including those already refused. The function `has_files`
+    tells which services are already on the node. They are refused last.
     """
     ack_left = _REPORT_BYTES - _RESULT_BYTES * count
     # Those without files may each have a reason. They must not displace those with files.
@@ -166,10 +167,10 @@ def _select_over_report_size(
 def _with_withheld_files(
     stand_in: ServiceAssignment, service: ServiceAssignment
 ) -> ServiceAssignment:
-    """Return a refused service's placeholder (`stand_in`), with a list of the withheld files.
+    """Add the list of a refused service's files to its placeholder, `stand_in`.
 
-    The agent gets no contents for these files. It uses the list only to erase old files that no
-    longer belong to `service`.
+    Returns the new placeholder. The agent gets no contents for these files. It uses the list only
+    to erase old files that no longer belong to `service`.
     """
     files = tuple(replace(file, template=None) for file in service.files)
     return replace(stand_in, withheld=files)

@@ -1,8 +1,8 @@
 """Removes a confined secret from a node where a failed update has left it behind.
 
-An agent that cannot apply a service's new spec retains the files of the previous spec. One of these
-files may be a secret that is now confined to other nodes. In that case, the service is left out of
-one manifest, so that the agent removes the service's files.
+If an agent cannot apply a service's new settings, it keeps the old files. One of them may hold a
+secret that is no longer allowed on that node. The manager then leaves the service out of one
+manifest, which makes the agent remove the service's files.
 """
 
 from collections.abc import Iterable
@@ -28,8 +28,8 @@ class ConfinedFiles:
     ) -> dict[str, ServiceAssignment]:
         """Return `assignments` without the services that are stuck with a forbidden secret.
 
-        Such a service failed to update, so its old files remain, and one of them holds a secret
-        that is now confined to other nodes. Leaving the service out makes the agent delete the
+        When an update fails, the service's old files remain on the node. One of them may hold a
+        secret that is no longer allowed there. Leaving the service out makes the agent delete its
         files.
         """
         node = view.nodes.get(node_id) if view.has_confined_secrets else None
@@ -48,10 +48,10 @@ class ConfinedFiles:
         return {i: service for i, service in assignments.items() if i not in failed}
 
     def note_ack(self, sent: Iterable[str]) -> bool:
-        """Record that the agent has acknowledged a manifest with the service ids in `sent`.
+        """Record the agent's ack of a manifest. `sent` holds the manifest's service ids.
 
-        Returns True if the node had a forbidden secret at the last check. The caller must then
-        recompute the node's assignments.
+        Returns whether the node's assignments must be computed again. They must if the last call of
+        `withhold` found a secret that is not allowed on the node.
         """
         self._present = frozenset(sent)
         return self._is_watching

@@ -1,10 +1,11 @@
-"""Stores an agent's report of its blocked containers, and of whether it can start them.
+"""Stores an agent's report about its container engine, such as Docker.
 
-Programs that run without their files are stored in the same list as the blocked containers.
+The report lists the blocked containers, and says whether the agent can start them. Programs that
+run without their files are stored in the same list.
 
-The report is stored in the node's status rather than in a task's status, because a blocked
-container may name a service that has no task on the node or does not exist. The report cannot be
-verified, so it is only displayed, and no decision depends on it.
+The report goes into the node's status, because a blocked container need not belong to any task. Its
+service might not even exist. The report cannot be verified, so it is only displayed. No decision
+depends on it.
 """
 
 from dataclasses import dataclass

@@ -5,9 +5,10 @@ If only the agent was down, the program still runs on the original node, and wou
 when the agent reconnects. So the managers first ask the agents of both nodes whether a program uses
 the files:
 
-1. The original node's session asks its agent, and records the response in the *former task*.
-2. The session of the *replacement*, the node that has the task now, sees that record and asks its
-   own agent. Then it moves the task back, ends the former task, or leaves it unresolved. The rules
+1. The original node's session asks its agent. It stores the response in the record of the task
+   that moved away, the *former task*.
+2. The node that has the task now is the *replacement*. Its session sees that record, and asks its
+   own agent. If the two responses are conclusive, it decides which node keeps the task. The rules
    are in `control.rules.placement.returned_nodes`.
 
 The two sessions may be at different managers, so they talk only through the store. Each session has
@@ -62,13 +63,13 @@ class FormerTaskResolver:
     held: frozenset[VersionKey]
     """The secret versions that the agent had when it connected; set only for older agents.
 
-    An older agent cannot report whether a program uses its files. This set at least shows whether
-    the files still exist.
+    An older agent cannot report whether a program uses a former task's files. The manager can then
+    only check, with this set, whether the node still has those files.
     """
     _asked: frozenset[tuple[str, str]] = frozenset()
-    """The moved tasks covered by the last `UseRequest`, as (service id, old node's id).
+    """The former tasks about which the agent was last asked, as (service id, old node's id).
 
-    That request asks the agent whether programs are using the tasks' files.
+    The question, a `UseRequest`, is whether programs are using the services' files.
     """
     _number: int = 0
     """The sequence number of the last `UseRequest`. Responses to earlier requests are ignored."""
@@ -84,13 +85,13 @@ class FormerTaskResolver:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
     async def resolve(self, connection: AgentConnection) -> bool:
-        """Work out what happens to tasks that were moved to or from this node in an outage.
+        """Make progress on the former tasks for which this node is the old or the new node.
 
-        This stores the decisions that follow from the agent's reports so far. For any newly moved
-        task, it asks the agent whether a program is using the files.
+        Decisions that follow from the agent's reports so far are stored. For each new former task,
+        the agent is asked whether a program uses the files.
 
-        Returns False if the node's next manifest must wait for that response. Errors from the store
-        propagate.
+        Returns True if the node's next manifest may be sent, and False if it must wait for the
+        agent's response. Errors from the store propagate.
         """
         view = self.store.view
         if not self._asked and not view.has_former_tasks_concerning(self.node_id):
@@ -114,10 +115,9 @@ class FormerTaskResolver:
         return all(former.service.id in self._uses for former in own)
 
     def placeholders(self, view: View, agent: delivery.AgentFacts) -> dict[str, ServiceAssignment]:
-        """Return dummy assignments that make the agent keep the files of tasks that moved away.
+        """Return a placeholder for each former task whose files this node may keep, by service id.
 
-        The result is keyed by service id. A task is included only while the node may keep its
-        files.
+        A placeholder is an assignment without files. It makes the agent keep the files that it has.
         """
         if not view.has_former_tasks_concerning(self.node_id):
             return {}
@@ -145,10 +145,10 @@ class FormerTaskResolver:
     def _judge_former_task(
         self, view: View, former: returned_nodes.FormerTask
     ) -> FormerTaskState | None:
-        """Decide the state of a task that was moved away from this node during an outage.
+        """Return the new state of a task that was moved away from this node during an outage.
 
-        The state says whether the node may keep the task's files, and whether a program uses them.
-        Returns None if the agent has not reported that yet.
+        The state is `CLOSED` if the node must give up the task's files. Otherwise it shows whether
+        a program is known to use them. Returns None while the agent's response is outstanding.
         """
         if not returned_nodes.is_permitted(view, former):
             return FormerTaskState.CLOSED
@@ -239,8 +239,8 @@ def _select_retained(
 ) -> tuple[FormerTaskVersion, ...]:
     """Return the secret versions that a node may keep after its task has moved away.
 
-    These are the versions that the node still has according to its receipts, except for secrets
-    that the service no longer uses.
+    The receipts show which versions the node has. A version may stay only if the service still uses
+    its secret.
     """
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))

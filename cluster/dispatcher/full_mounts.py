@@ -1,9 +1,11 @@
 """Stops sending a service to an older agent after the service's tmpfs proved too small.
 
-Older agents do not declare the size of their mounts. Such an agent would keep the service's values
-in memory, and try to write them again at every change on the node. The mount size changes only when
-the agent restarts. So the service is sent again only in a new session, or after the service has
-changed.
+Older agents do not declare the size of their mounts, so the manager learns of the problem only from
+a failure. If it went on sending the service, the agent would hold the values in memory and retry at
+every change.
+
+The service is sent again when it changes. It is also sent in a new session, since a restarted agent
+may have larger mounts.
 """
 
 from dataclasses import dataclass, field

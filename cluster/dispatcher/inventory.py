@@ -1,9 +1,8 @@
 """Receives the list of a node's files, so that it can be compared with receipts after a restore.
 
-The list cannot be verified. It may come from a node that is not yet admitted, and that was evicted
-after the backup was made. So the list's size and transfer time are limited, and only well-formed
-ids and names are accepted. An unadmitted node is sent nothing but the request for the list, which
-is an empty message.
+The sender cannot be trusted: it could be a node that was evicted after the backup was made. So the
+list's size and transfer time are limited, and only well-formed ids and names are accepted. A node
+that is not yet admitted receives only the request for the list, which contains no data.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Issues one value to a node that requests it with its certificate (`POST /v1/issue`).
 
 A session pushes all of a node's files. This route lets a client with the node's private key fetch a
-single file, and must not reveal more than the session would. So the request can only select a file
-that is assigned to the node. The steps are the same as in `sessions`: write a receipt, wait until
+single file, but only a file that is assigned to the node. So it reveals nothing more
+than the session would. The steps are the same as in `sessions`: write a receipt, wait until
 the view is up to date, and check the assignment again. The value is encrypted to the client's
 public key.
 

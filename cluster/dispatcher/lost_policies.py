@@ -1,13 +1,12 @@
 """Keeps enforcing a signing policy that a node has, but that a restored store lacks. Pure.
 
-After a restore, a signing policy that was set after the backup is known only to the agents. If they
-dropped the policy, containers of any image would get the files. So each agent reports the teams
-whose signatures it requires, and the manager adds these teams to the node's assignments until the
-store's policies require them too.
+After a restore, only the agents know a policy that is newer than the backup. If they dropped it,
+containers of any image would get the files. So each agent reports which teams must sign its images.
+The manager adds these teams to the node's assignments, until the store requires them too.
 
-Such a policy stays marked with the incarnation from before the restore. The agent therefore reports
-it again in the next session, and nothing needs to be stored. A node that reports a false policy
-restricts only itself.
+The manager stores nothing about this. It sends the policy back marked with the old incarnation, so
+the agent reports the policy again in its next session. A node that reports a false policy restricts
+only itself.
 """
 
 from collections.abc import Iterable
@@ -38,9 +37,9 @@ class LostPolicies:
     """The signing policies that the agent has reported, by service name."""
 
     def add(self, view: View, reported: Iterable[HeldPolicy]) -> None:
-        """Record the signing policies that an agent reports from before the restore.
+        """Remember the signing policies in an agent's report that date from before the restore.
 
-        Malformed policies, and policies that the agent received after the restore, are ignored.
+        Malformed policies are ignored. At most `MAX_POLICIES` are remembered.
         """
         present = view.cluster[CLUSTER_ID].record.incarnation_unique
         for policy in reported:
@@ -49,9 +48,10 @@ class LostPolicies:
                 self.held[policy.service] = policy
 
     def select_missing(self, view: View) -> list[HeldPolicy]:
-        """Return the parts of the agent's signing policies that the store has lost.
+        """Return the agent's signing policies that are stricter than those in the store.
 
-        Each returned policy lists only the teams that the agent requires but the store does not.
+        Each returned policy lists only the required teams that are missing from the store's
+        policies.
         """
         missing = (
             replace(held, teams=_find_missing_teams(view, held)) for held in self.held.values()
@@ -61,10 +61,10 @@ class LostPolicies:
     def enforce(
         self, view: View, assigned: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return a node's assignments, with the signing policies that the store lost added back.
+        """Return a node's assignments, with the lost signing policies added back.
 
-        Once the store's own policy requires a team's signature again, this object stops adding that
-        requirement. An admin can then lift it in the usual way.
+        A required team is forgotten here as soon as the store requires that team again. Otherwise
+        an admin could never lift the requirement.
         """
         if not self.held:
             return assigned
@@ -100,8 +100,9 @@ def _find_missing_teams(view: View, policy: HeldPolicy) -> tuple[str, ...]:
 def _with_teams(view: View, service: ServiceAssignment, lost: HeldPolicy) -> ServiceAssignment:
     """Return a copy of `service` that also requires signatures from the teams in `lost`.
 
-    The resulting policy is marked as older than the restore. The restore may have lost signatures
-    too, and the mark tells the agent not to wipe a volume merely because a signature is missing.
+    Some signatures may be missing from the restored store too. So the policy is marked as older
+    than the restore. This tells the agent not to wipe a volume merely because a signature is
+    missing.
     """
     policy = service.signing or SigningPolicy(())
     added = sorted(set(lost.teams) - {entry.team for entry in policy.teams})
