@@ -16,15 +16,15 @@ from pathlib import Path
 from strongroom.lab.terminal.shell import LabError
 
 WHEELS = ".wheels"
-"""The directory of bundled wheels, from which tools/setup_venv.sh installs if it exists."""
+"""The directory of bundled wheels. If it exists, tools/setup_venv.sh installs from it."""
 IMAGES = "build/images"
 GUIDE = "OFFLINE.md"
 RAFTOS_LOCK = "lab/raftos/requirements.lock"
 RAFTOS_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
 """The pip options for installing the Raft library `raftos`.
 
-The options skip the library's dependencies, which cannot be installed on current Python versions,
-and make pip use the build tools that are already installed.
+Its dependencies are skipped, because they do not install on current Python versions. It is built
+with the tools that are already installed.
 """
 _LOCK = "requirements-dev.lock"
 _TIMEOUT_S = 900.0

@@ -51,14 +51,11 @@ def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
 
 
 def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> Layout | None:
-    """Find the running lab that the shell's environment variables point to.
+    """Return the layout of the running lab whose `env` file this shell has sourced, or None.
 
-    A user sets these variables by sourcing the lab's `env` file. Returns that lab's paths and
-    ports, or None in these cases:
-
-    - The variables are not set, or that lab is not running.
-    - `--directory` or `--runtime` selects a different lab.
-    - The command is neither `lab shell` nor an exercise command such as `--hint`.
+    This lets a user reach the lab from a second terminal. So it applies only to `lab shell` and to
+    exercise commands such as `--hint`. The result is also None if `--directory` or `--runtime`
+    selects a different lab.
     """
     if not (arguments.verb == "shell" or (arguments.verb == "task" and arguments.word)):
         return None

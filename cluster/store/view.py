@@ -9,10 +9,11 @@ The view has a table for each kind of record (`view.secrets[secret_id]`), and in
 other fields (`view.tasks_of_node(node_id)`). Only the values of secrets stay encrypted in
 memory (`SealedValues`).
 
-Only the module `ingest` changes the view. For each revision of the engine, `ingest` calls `put` or
-`drop` for each changed record. It then calls `publish`, which wakes the tasks that wait for that
-revision. If a record fails an integrity check, `ingest` calls `report_fault`, and reads that depend
-on that record then raise IntegrityError (see `tables`).
+Only the module `ingest` changes the view. It applies one revision at a time:
+
+1. It calls `put` or `drop` for each changed record. For a damaged record, it calls `report_fault`
+   instead, which makes later reads raise IntegrityError (see `tables`).
+2. It calls `publish`, which wakes the coroutines that wait for this revision.
 """
 
 import asyncio
@@ -210,10 +211,10 @@ def _receipt_terms(receipt: ReceiptRecord) -> Iterable[Term]:
 
 
 def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
-    """Yield the `(index name, value)` pairs under which the view indexes `secret`.
+    """Yield the index terms under which `secret` can be found. Most secrets have none.
 
-    These indexes list the few secrets that need special handling, such as those with a rotation
-    schedule. They save background jobs and `strongroom status` from scanning all secrets.
+    Only secrets that need attention are indexed, such as those with a rotation schedule. Background
+    jobs and `strongroom status` then need not scan all secrets.
     """
     if secret.schedule is not None:
         yield "secret.scheduled", ""
@@ -298,9 +299,10 @@ class View:
     ) -> None:
         """Create an empty view.
 
-        Both arguments are functions that compute a record's engine key. `blind_value(id)` is used
-        to look up secret values. `engine_key(kind, id)` is used to tell whether a requested record
-        is marked as damaged. Without it, one damaged record makes its whole table unreadable.
+        `blind_value(id)` returns the engine key of a secret value.
+
+        `engine_key(kind, id)` returns the engine key of any record. The view needs it to mark a
+        single record as damaged. If it is None, the record's whole table is marked instead.
         """
         self._engine_key = engine_key
         self.cluster = Table(ClusterRecord)
@@ -391,7 +393,7 @@ class View:
         collection.check_record(record_id)
 
     def services_with_damage(self, service_ids: Iterable[str]) -> frozenset[str]:
-        """Return the ids in `service_ids` whose services depend on a damaged record.
+        """Filter `service_ids` down to the services that depend on a damaged record.
 
         A service depends on its own record, and on its secrets, configs and signing policies.
         """
@@ -401,7 +403,7 @@ class View:
         return frozenset(filter(self._needs_damaged_record, service_ids))
 
     def _needs_damaged_record(self, service_id: str) -> bool:
-        """Return whether a service, or a secret, config or signing policy it uses, is damaged."""
+        """Return whether the service depends on a damaged record (see `services_with_damage`)."""
         try:
             service = self.services.get(service_id)
             if service is None:
@@ -451,14 +453,13 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Check quickly whether any former task could affect the node with `node_id`.
+        """Check quickly whether any former task could affect the given node.
 
-        A *former task* is a task that was moved away while its node was down. Returns True in two
-        cases:
+        A *former task* was moved away while its node was down. The result is True if this node has
+        one.
 
-        - The given node has a former task.
-        - Any node has reconnected and still keeps a former task's files. That task might have moved
-          to the given node.
+        The node could also be running the replacement of another node's former task. To be safe,
+        the result is therefore True whenever any reconnected node still keeps such a task's files.
         """
         own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.retained", ""))
@@ -466,20 +467,18 @@ class View:
     def histories_with_former_task_of(
         self, node_id: NodeId
     ) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Find the services whose task was moved off the given node while the node was down.
+        """Return the undamaged task histories that contain a former task of the given node.
 
-        A service counts only while the node may still need the task's files. Returns each service's
-        list of ended tasks, skipping damaged records.
+        A *former task* was moved away while the node was down. It counts only while the node may
+        still need its files.
         """
         return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
     def histories_with_retained_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Find the services whose files are still on a node that no longer has their task.
+        """Return the undamaged task histories in which a node still keeps an ended task's files.
 
-        This happens when a task is moved while its node is down. After reconnecting, the node keeps
-        the files if a program may still use them.
-
-        Returns each service's list of ended tasks, skipping damaged records.
+        Such a task was moved away while its node was down. The node has reconnected, and keeps the
+        files because a program may still use them.
         """
         return self.task_histories.intact(self._indexes.get("history.retained", ""))
 
@@ -494,10 +493,9 @@ class View:
     def receipts_of_task(
         self, service_id: ServiceId, node_id: NodeId
     ) -> tuple[Stored[ReceiptRecord], ...]:
-        """Return a service's receipts on a node, except for versions that the node has removed.
+        """Return the receipts for one service on one node, except those marked as dropped.
 
-        Removed versions are left out for speed: they accumulate with each rotation, and this method
-        runs for every acknowledgement from an agent.
+        Dropped receipts pile up with each rotation. Including them would slow down every ack.
         """
         return self.receipts.pick(self._indexes.get("receipt.task", f"{service_id}.{node_id}"))
 
@@ -506,10 +504,9 @@ class View:
         return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
-        """Return the services whose current or older settings refer to a secret.
+        """Return the services that refer to a secret in any of their specs.
 
-        Older settings count if they are saved for a rollback (`previous_spec`), or if tasks still
-        use them during a rollout.
+        That includes the spec saved for a rollback, and the old specs of an unfinished rollout.
         """
         return self.services.pick(self.service_ids_with_secret(secret_id))
 
@@ -534,7 +531,7 @@ class View:
 
     @property
     def holds(self) -> RolloutHolds:
-        """The index of tasks that a rollout holds back on an old secret version or old settings."""
+        """The index that says which tasks are still waiting for their turn in a rollout."""
         self.rollouts.check()
         return self._holds
 
@@ -548,10 +545,7 @@ class View:
         return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
 
     def secrets_owing(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the secrets for which a revocation or a queued rotation is still to be done.
-
-        Damaged records are skipped.
-        """
+        """Return the undamaged secrets that have a pending revocation or a queued rotation."""
         return self.secrets.intact(self._indexes.get("secret.owing", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
@@ -568,7 +562,7 @@ class View:
         return self.secrets.intact(self._indexes.get("secret.passing", ""))
 
     def secrets_exposed(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the undamaged secrets that have a version that was on an evicted node."""
+        """Return the undamaged secrets with a version that is marked as exposed."""
         return self.secrets.intact(self._indexes.get("secret.exposed", ""))
 
     def exposed_values_with(self, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
@@ -594,8 +588,7 @@ class View:
     def gives_rights(self, label: tuple[str, str]) -> bool:
         """Return whether putting `label` on an object affects access rights or quotas.
 
-        It does if a team has a grant for the label, a deployer is limited to it, or a project is
-        defined by it.
+        That is true for the labels of grants, of deployers and of projects.
         """
         for table in (self.teams, self.operators, self.projects):
             table.check()
@@ -719,10 +712,9 @@ class View:
         return tuple(changes)
 
     def _update_mounted_versions(self) -> Iterator[RecordChange]:
-        """Update the tasks' status records to show which secret versions are mounted.
+        """Copy the mounted versions from the receipts to the task statuses; yield the changes.
 
-        The versions are taken from the receipts. Only the records in memory change, which saves a
-        store write per task at each rotation. Yields a `RecordChange` for each updated status.
+        This happens only in memory, so that a rotation need not write every task's status.
         """
         for task in self._reported:
             stored = self.task_statuses.rows.get(task)
@@ -752,9 +744,11 @@ class View:
     def report_fault(self, kind: str, what: str, key: bytes | None = None) -> None:
         """Mark a record as damaged, so that every read that depends on it raises IntegrityError.
 
-        `what` describes the damage for the log and for `strongroom status`. `key` is the record's
-        engine key; with None, all records of the kind are marked. The mark stays until the manager
-        restarts, and other kinds of records stay usable.
+        `what` describes the damage, for the log and for `strongroom status`. `key` is the record's
+        engine key. If it is None, all records of `kind` are marked.
+
+        Other tables stay usable, unless they are derived from `kind`. The mark stays until the
+        manager restarts.
         """
         fault = IntegrityFault(kind, what)
         log.error("store.integrity", kind=kind, what=what)

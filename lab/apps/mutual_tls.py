@@ -7,8 +7,8 @@ PORT is a port on 127.0.0.1. WHO is the SPIFFE id that the peer's certificate mu
 spiffe://strongroom.internal/service/red. The client sends about ten requests a second, each on a
 new connection.
 
-Both sides print one line per request: the peer's SPIFFE id, the last eight hex digits of the serial
-number of the peer's certificate, and the outcome. If the connection fails, they print the error.
+Both sides print one line per request. It shows the peer's SPIFFE id, its certificate's serial
+number (the last eight hex digits), and the outcome. If the connection fails, they print the error.
 """
 
 import os
@@ -105,10 +105,9 @@ def call(port: int, who: str, times: int) -> int:
 
 
 def send_request(own: Certificate, plain: socket.socket, who: str) -> bool:
-    """Start TLS on the TCP connection in `plain`, and send one request.
+    """Send one request over TLS, and return whether the server `who` echoed it.
 
-    `own` provides the client's certificate. Returns True if the server has the SPIFFE id `who` and
-    echoes the request.
+    `who` is a SPIFFE id. `plain` is an open TCP connection. `own` is the client's certificate.
     """
     # The host name is the service's own: a certificate of another does not match it.
     with own.context().wrap_socket(plain, server_hostname=who.rpartition("/")[2]) as connection:

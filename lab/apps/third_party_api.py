@@ -133,9 +133,8 @@ class Ledger:
     def credentials(self) -> list[dict[str, object]]:
         """Return a dictionary for each credential, with its state and usage counters.
 
-        `calls` counts the accepted calls with that credential. `refused_since` counts all calls
-        that the API has refused since the credential was issued, including calls with other
-        credentials.
+        `calls` counts the accepted calls with that credential. `refused_since` counts refused calls
+        with any credential, starting when this credential was issued.
         """
         with self._lock:
             return [

@@ -31,8 +31,8 @@ UNLOCK_KEY = Path("/run/unlock/key")
 SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
 """The file in which demo.py saves the unlock key on disk.
 
-It is in the volume of the `operator` container, so that `docker compose down --volumes` deletes the
-key. If the demo had its own volume, that command would leave it behind.
+It is in the `operator` container's volume, which `docker compose down --volumes` deletes. That
+command would miss a volume that only the demo uses.
 """
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
@@ -223,8 +223,8 @@ def remove_context() -> None:
 def ensure_context(cluster: Cluster) -> None:
     """Make sure that `strongroom` commands can log in as the cluster's first admin.
 
-    If a test command fails, the admin gets a new certificate and CLI context. That is needed if the
-    old certificate is missing, has expired, or was issued before a restore.
+    The admin's certificate can be missing, expired, or invalid after a restore. So this function
+    tries a command. If that fails, it creates a new certificate and context.
     """
     try:
         known_nodes()
@@ -272,10 +272,10 @@ def is_ready(node: str) -> bool:
 
 
 def has_identity(cluster: Cluster, node: str) -> bool:
-    """Return whether the agent of `node` already has a certificate from an earlier join.
+    """Return whether the agent of `node` has joined a cluster before.
 
-    The script join_and_run.sh in the node's container writes this to a file. Raises BootstrapError
-    if the file does not appear in time.
+    The node's join_and_run.sh reports that in a file. Raises BootstrapError if the file does not
+    appear in time.
     """
     report = JOIN / node / "agent-state"
     wait_until(
@@ -289,12 +289,11 @@ def has_identity(cluster: Cluster, node: str) -> bool:
 def admit_nodes(cluster: Cluster) -> None:
     """Give a join token to each node that has not joined, and wait until the nodes are ready.
 
-    A cluster that was restored from a backup may already list a node of the same name. What happens
-    then depends on the agent in the node's container:
+    After a restore, the cluster already lists the nodes from the backup. There are two cases:
 
-    - If the agent has never joined, the old node is removed, and the agent joins as a new node.
-    - If the agent has joined before, it may have secrets that the backup lacks. The node is left
-      for an operator to check and admit.
+    - The node's container has a fresh agent. The listed node is removed, and the agent joins.
+    - The agent has joined before, so it may have secrets that the backup lacks. This function skips
+      the node. An operator must check and admit it.
     """
     known = known_nodes()
     labels: dict[str, dict[str, str]] = {}
@@ -367,7 +366,10 @@ def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[s
 
 
 def show_next_steps(cluster: Cluster) -> None:
-    """Print that the cluster is up, and how to save the unlock key if it is only in memory."""
+    """Print that the cluster is up.
+
+    If a lab's unlock key exists only in memory, also print how to save it.
+    """
     say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
     if not cluster.is_small and UNLOCK_KEY.exists() and not SAVED_KEY.exists():
         advise(
