@@ -21,10 +21,10 @@ _LONGEST_SUBJECT: Final = 255
 
 
 def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
-    """Return the writes that demote admins who are not in the new admin group.
+    """Return the writes that demote signed-on admins who are not in the admin group.
 
-    `sign_on` holds the new settings. Only operators who use sign-on are affected, and they get the
-    role `member`.
+    `sign_on` has the new settings, which name that group. The demoted operators get the role
+    `member`. Admins who do not use sign-on are unaffected.
     """
     return [
         Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
@@ -75,9 +75,9 @@ def hand_over(
 ) -> Decision[AdmittedOperator]:
     """Plan the write that gives an operator account, with its teams, to a new owner.
 
-    `subject` is the new owner's id at the identity provider. After a change of provider, `subject`
-    can be empty. The account then goes to the next person who signs on with the same user name or
-    email address, even an unverified one.
+    `subject` is the new owner's id at the identity provider. It may be empty if the cluster has
+    switched providers. The new owner is then whoever next signs on with the account's user name or
+    email address. The provider need not have verified that address.
 
     Raises Conflict if the transfer is unnecessary or impossible, for example because the new owner
     already has an account.
@@ -160,10 +160,10 @@ def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterato
 
 
 def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
-    """Return whether a future login could match the user name stored for `operator`.
+    """Return whether anybody could still sign on under the login name stored for `operator`.
 
-    That name is in `operator.claim`. For example, "ada" can never match if the settings in
-    `sign_on` identify people by email address.
+    The result is False if `sign_on` now identifies people by email address, but the stored name is
+    a plain name such as "ada".
     """
     names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
     return not names_by_email or operator.claim is None or "@" in operator.claim.value

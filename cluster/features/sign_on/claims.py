@@ -63,13 +63,13 @@ def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
 
 
 def is_issued_with(token: IdToken, access_token: str) -> bool:
-    """Return whether the provider issued the ID token together with `access_token`.
+    """Return False if the ID token shows that it was not issued with `access_token`.
 
-    The ID token's `at_hash` claim, a hash of the access token, proves this. If there is no such
-    claim, the result is True.
+    The ID token's optional `at_hash` claim is a hash of its access token. Without that claim, the
+    result is True.
 
-    The check matters because the access token is used to fetch more claims. With an access token
-    from their own OAuth client, an attacker could choose those claims.
+    The access token is used to fetch further claims. An attacker could forge those claims by
+    substituting an access token from their own OAuth client.
     """
     stated = token.claims.get("at_hash")
     if stated is None:

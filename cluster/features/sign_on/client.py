@@ -1,7 +1,7 @@
 """The OAuth client: sends requests to the identity provider and interprets error responses.
 
-If the client has a secret, a manager sends the requests that need it. Otherwise this code runs on
-the operator's machine. All calls block.
+This code normally runs on the operator's machine. But only managers know the OAuth client secret,
+so they send any requests that need it. All calls block.
 
 The request's nonce is a digest of the operator's public key, so the ID token is valid only for that
 key. Source: RFC 6749, RFC 7636, RFC 8628.

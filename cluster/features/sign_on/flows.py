@@ -77,8 +77,8 @@ def by_browser(
 def parse_redirect(target: str, state: str) -> Mapping[str, str] | None:
     """Return the query parameters of `target`, the URL that the browser was redirected to.
 
-    Returns None if the URL does not belong to this login. It must have the expected path, and
-    repeat `state`, the random value with which the login began.
+    Returns None if the URL does not belong to this login. The URL must have the expected path, and
+    contain `state`, the random value that identifies the login.
     """
     try:
         url = urlsplit(target)
@@ -177,13 +177,12 @@ def by_device_code(
 ) -> T:
     """Run the OAuth device flow: show a code, and poll until the person has entered it.
 
-    Three callbacks do the work:
+    - `start(challenge)` gets a device code from the provider, given the PKCE challenge.
+    - `show(url, code)` tells the person where to enter the code.
+    - `redeem(fields)` sends a token request. While the login is pending, it returns an OAuth error
+      code as a string.
 
-    - `start` takes the PKCE challenge, and gets a device code from the provider.
-    - `show` displays a URL and the code to enter there.
-    - `redeem` takes the fields of a token request, and tries to complete the login. It returns an
-      OAuth error code (a string) while the login is pending. Otherwise it returns the login's
-      result, which this function returns.
+    Returns the first result of `redeem` that is not a string. Raises Conflict on timeout.
     """
     verifier, challenge = _new_pkce(entropy)
     code = start(challenge)

@@ -1,9 +1,10 @@
 """Verifies OpenID Connect ID tokens. This module does no I/O.
 
-A token's claims are used only after the identity provider's signature has been verified. The
-token's nonce is the digest of the public key for which a certificate is requested, so a stolen
-token is useless without the matching private key.
-Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 8725.
+A token's claims are used only after the provider's signature has been verified.
+
+A person presents a token to get a certificate for their public key. The token's nonce is that key's
+digest, so a stolen token is useless without the private key. Tokens from a login by device code may
+lack this protection. Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 8725.
 """
 
 import hashlib
@@ -85,11 +86,11 @@ def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
 def read_id_token(
     text: str, keys: KeySet, sign_on: SignOnRecord, key_digest: str, now_s: float
 ) -> IdToken:
-    """Verify the ID token in `text`, and return it parsed.
+    """Verify and parse the ID token in `text`.
 
-    The token's nonce is checked against `key_digest`, the digest of the public key to be certified.
-    Raises UnknownKey if the signing key is not in `keys`, and PermissionDenied if the token is
-    invalid.
+    `keys` are the provider's signing keys. `key_digest` is the digest of the person's public key,
+    which is expected as the token's nonce. Raises UnknownKey if the token's signing key is not in
+    `keys`. Raises PermissionDenied if the token is invalid.
     """
     claims = signed_claims(text, keys)
     _check(claims, sign_on, now_s)
@@ -168,9 +169,8 @@ def _lacks(claim: str) -> str:
 def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
     """Raise PermissionDenied unless an ID token's `nonce` equals `key_digest`.
 
-    `key_digest` is the digest of the public key for which the person wants a certificate.
-    `device_codes` says whether logins by device code are allowed. Their tokens may have no nonce,
-    so a missing nonce is then accepted.
+    `key_digest` is the digest of the person's public key. A login by device code may produce a
+    token without a nonce. So a missing nonce is accepted if `device_codes` allows such logins.
     """
     if nonce is None and device_codes:
         return

@@ -1,15 +1,18 @@
 """Finds the operator record for a person who has signed on. Pure.
 
-A person is identified by an issuer (the identity provider) and a subject (their id there). Their
-operator name is derived from a claim, such as their email address. Different claims can produce the
-same name, so a matching name is never enough. The person is compared with each existing operator:
+A person is identified by an *issuer* (the identity provider) and a *subject* (their id there).
+Their operator name is derived from a claim, such as their email address. Different claims can
+produce the same name, so a matching name is not enough.
 
-    the operator has                                        the person
-    the same issuer and subject                             is that operator
-    another issuer or client, and the same verified claim   takes over that operator
-    the same name, and was released by `operator admit`     takes over that operator
-    the same name, derived from a different claim           gets a name with a suffix
-    the same name or claim in any other case                is refused
+The person gets an existing operator record in these cases:
+
+- The record has the person's issuer and subject.
+- The record is from a former provider or OAuth client, and a verified claim proves that the person
+  is the same.
+- An admin has used `operator admit` to release the record to whoever signs on with that name.
+
+Otherwise the person is new. If their name is taken by someone with a different claim, the name gets
+a suffix. If it is unclear whether a record is theirs, the login is refused.
 
 Source: ADR 0025.
 """
@@ -25,10 +28,10 @@ from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, 
 from strongroom.cluster.store.view import Stored, View
 
 ANY_SUBJECT: Final = ""
-"""A wildcard that replaces an operator's subject (their id at the identity provider).
+"""A wildcard for an operator's subject, which is their id at the identity provider.
 
-`operator admit` sets it so that the next person who signs on with the operator's name gets the
-account.
+`operator admit` sets it to release an account. The next person who signs on under the account's
+name becomes its owner.
 """
 _NOT_IN_NAMES: Final = re.compile(r"[^a-z0-9._-]+")
 _NOT_AT_ENDS: Final = "-._"
@@ -110,13 +113,11 @@ def _name_with_suffix(who: SignedOn) -> str:
 
 
 def _is_from_former_provider(operator: OperatorRecord, who: SignedOn) -> bool:
-    """Return whether `operator` last signed on with another provider or OAuth client.
+    """Return whether `who` could be `operator`, even though their subjects differ.
 
-    The comparison is with `who`, the current login. A person's subject (user id) can differ between
-    providers, and even between clients. So if the result is True, `who` may be this operator
-    despite having another subject.
-
-    The result is also True if the operator's subject is the wildcard `ANY_SUBJECT`.
+    A person's subject (user id) can change with the provider, and even with the OAuth client. So
+    the result is True if either has changed since the operator's last login. It is also True if the
+    operator's subject is the wildcard `ANY_SUBJECT`.
     """
     if operator.person is None:
         return False

@@ -1,14 +1,21 @@
 """Periodically compares the operators who signed on by LDAP with their directory entries.
 
-    the directory shows                              the operator
-    changed groups                                   gets the new groups and the matching role
-    a disabled, expired or inactive account          loses all certificates
-    none of the required groups                      loses all certificates
-    no entry, but other people in the same OU        loses all certificates
-    no entry, and no group that lists the person     loses all certificates
-    no entry, in any other case                      retains access; `status` warns
-    a missing membership that may just be hidden     retains the group; `status` warns
-    an error, or no account state or policy          retains access; `status` warns
+If a person's groups have changed, the operator gets the new groups and the matching role. The
+operator loses all certificates in these cases:
+
+- The account is disabled, expired or inactive.
+- The person is in none of the required groups.
+- The person's entry is gone.
+
+A missing entry might only be hidden from the cluster. So it counts as gone only with one of two
+proofs:
+
+- Other people in the same organisational unit are still visible.
+- The person was in at least one group, and has provably left each of those groups.
+
+In doubt, the operator retains access, and `strongroom status` warns. This applies after an error,
+and if the account's state or password policy cannot be read. Likewise, the operator retains a group
+if the membership may just be hidden.
 
 The check never deletes an operator, so a person whose account is re-enabled can just sign on again.
 Operators with expired certificates are checked too, since they may still have an open API stream.
@@ -61,9 +68,9 @@ class Verdict:
     why_ended: str = ""
     doubt: str = ""
     state_doubt: str = ""
-    """A warning that explains why the account's state (such as disabled) is unknown.
+    """A warning if the check could not tell whether the account is still enabled, or "".
 
-    It does not affect the person's logins.
+    This doubt does not prevent the person from logging in.
     """
 
 
@@ -101,11 +108,10 @@ def apply_verdict(
 ) -> OperatorRecord:
     """Return a copy of `operator`, updated with `verdict`, the result of an LDAP lookup.
 
-    The operator either gets their current groups and role, or loses all certificates. An
-    inconclusive lookup changes nothing.
+    If the person may still sign on, the copy has their current groups and role. If not, it has no
+    valid certificates. An inconclusive lookup changes nothing.
 
-    One group's DN can be spelled in several ways. `spellings` maps each spelling that a team uses
-    to the normalised DN.
+    `spellings` maps each group name that a team uses to the group's normalised DN.
     """
     if not verdict.entry or operator.claim is None:
         return operator
@@ -208,9 +214,10 @@ class DirectoryDuty:
     ) -> Write | None:
         """Prepare a write that saves the outcome of an LDAP check, for `strongroom status`.
 
-        `failure` says why the check failed, if it did, and `doubts` lists its warnings. `sign_on`
-        holds the settings that the check used. Returns None if those settings have changed since,
-        or if the same outcome is already stored.
+        `failure` is the check's error message, or "". `doubts` lists its warnings.
+
+        Returns None if this outcome is already stored. Also returns None if the outcome is stale,
+        because the settings in `sign_on` have changed during the check.
         """
         stored = view.sign_on.get(SIGN_ON_ID)
         if stored is None or stored.record != sign_on or sign_on.directory is None:
@@ -234,8 +241,8 @@ class DirectoryDuty:
 class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
     """Raised when the LDAP directory is unavailable during the periodic check of operators.
 
-    It is a separate type so that the check can catch it without also catching the store's
-    Unavailable errors.
+    Unavailable is not used for this, because the check must not confuse it with a failure of the
+    store.
     """
 
 

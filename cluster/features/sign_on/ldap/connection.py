@@ -179,13 +179,13 @@ class Connection(asyncio.Protocol):
         subtree: bool = True,
         limit: int = 0,
     ) -> list[searches.Entry]:
-        """Return the LDAP entries at or below the DN in `base` that meet all `conditions`.
+        """Search below the DN `base`, and return the entries that meet all `conditions`.
 
-        Only the listed `attributes` are fetched. If `subtree` is false, only `base` itself is
-        examined. The list is empty if `base` does not exist.
+        `base` itself is included. If `subtree` is false, nothing else is searched. Only the listed
+        `attributes` are fetched. The list is empty if `base` does not exist.
 
-        A positive `limit` caps the number of entries. Raises SearchFailed if the server cuts the
-        result short for any other reason.
+        A positive `limit` caps the number of entries. Raises SearchFailed if the server returns an
+        incomplete result, for example because of its own size limit.
         """
         self._decoder.session.search_request(
             escape_for_server(base),

@@ -8,8 +8,8 @@ from strongroom.cluster.features.sign_on.ldap.searches import ANY_ENTRY, Match
 async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Account]]:
     r"""Look up the name that a person typed at login, and return `(name, matching accounts)`.
 
-    With Active Directory, the directory's own domain may be stripped from the returned name, so
-    that `EXAMPLE\bob` becomes `bob`.
+    The returned name is normally `typed`. With Active Directory, it may lack the domain:
+    `EXAMPLE\bob` becomes `bob` if EXAMPLE is the directory's own domain.
     """
     found = await reader.fetch_by_name(typed)
     if found or reader.settings.preset != "ad" or not {"@", "\\"} & set(typed):

@@ -1,9 +1,8 @@
 """Rate-limits failed LDAP logins per client IP address and per account, across all managers.
 
-Each attempt is stored as a failure before the password is sent to the LDAP server. The failure is
-removed if the password turns out to be correct. An attacker therefore gains no extra guesses from
-parallel requests, multiple managers or a restart. A manager that cannot write to the store does not
-check passwords at all.
+Each attempt is counted as a failure in advance, before the password is checked. A correct password
+cancels that failure. So an attacker gains no extra guesses from parallel requests, several managers
+or a restart. If a manager cannot store the count, it does not check the password.
 """
 
 import hashlib
@@ -41,9 +40,8 @@ def entry_key(subject: str) -> str:
 def unknown_name_key(name: str) -> str:
     """Return the id of the record that counts failed logins for an unknown user name.
 
-    Unknown names are rate-limited like real accounts. But an unknown name may be a password that
-    was typed in the wrong place, and its full hash could be cracked. The id therefore contains only
-    a few digits of the hash.
+    Unknown names are rate-limited like real accounts. People sometimes type their password as the
+    name. So the id has only a few digits of the name's hash, too few to crack that password.
     """
     return f"name/{hashlib.sha256(name.strip().lower().encode()).hexdigest()[:_NAME_DIGITS]}"
 
@@ -78,13 +76,13 @@ def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
 
 
 def count_success(view: View, address: str, entry: str, counted_at_s: float) -> Write | None:
-    """Return the write that updates two failure counters after a successful login.
+    """Return the write that updates the failure counters after a successful login.
 
-    `entry` is the id of the account's counter, which is reset.
+    The account's counter, whose id is `entry`, is reset.
 
-    `address` is the id of the IP address's counter. This login was added to it in advance, at the
-    time `counted_at_s`, and only this login is removed. A full reset would let attackers clear
-    their failed guesses by logging in to their own account.
+    The IP address's counter, whose id is `address`, is not reset. Otherwise attackers could erase
+    their failed guesses by logging in to their own account. It loses only this attempt, which was
+    counted in advance at `counted_at_s`.
     """
     steps: list[Step] = []
     if (stored := view.failed_logins.get(entry)) is not None:

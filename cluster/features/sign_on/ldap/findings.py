@@ -17,11 +17,11 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 UNREAD: Final = "people whom the settings miss: "
-"""The prefix of a stored warning that says the LDAP settings overlook some people.
+"""The prefix that marks a stored warning as being about the LDAP settings.
 
-These warnings share the list `Directory.doubts` with warnings about individual operators, and the
-prefix tells the two apart. A separate field would not work while some managers still run an older
-release.
+Such a warning says that the settings overlook some people. It is stored in `Directory.doubts`,
+among the warnings about individual operators. It has no field of its own, because managers of older
+releases would not know that field.
 """
 _MAX_NAMED: Final = 10
 
@@ -64,10 +64,10 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _report_leavers(view: View) -> Iterator[Finding]:
-    """Yield a warning that names the operators whose access was ended by an LDAP check.
+    """Yield a warning that lists the operators who lost access in an LDAP check.
 
-    These people have probably left the organisation. Things that they created, such as join tokens,
-    may still give access. The warning therefore remains even if LDAP sign-on is turned off.
+    These people have probably left the organisation, but may have left join tokens or the like
+    behind. Those work without LDAP, so the warning remains even if LDAP sign-on is turned off.
     """
     operators = (
         stored.record for stored in view.operators.intact() if stored.record.removed_at is None

@@ -1,8 +1,8 @@
 """Matches LDAP groups to teams, regardless of case and spacing in the groups' DNs.
 
-Team membership is decided by an exact comparison of group names. An operator's record therefore
-lists each group under its normalised DN, and also under every other spelling of that DN that
-appears in a team. This module does no I/O.
+A team may spell a group's DN differently from the directory. But access checks compare group names
+exactly. So an operator's record lists each group in its normalised form, and also in every spelling
+that a team uses. This module does no I/O.
 """
 
 from collections.abc import Collection, Mapping

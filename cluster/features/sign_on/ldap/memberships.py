@@ -1,7 +1,10 @@
 """Finds the LDAP groups that an entry belongs to, directly or through nested groups.
 
-Normally a group lists its members by DN. With `--full-schema`, two more forms of membership are
-recognised: a group may list a person's `uid`, and a person's entry may name a primary group.
+Normally a group lists its members by DN. `--full-schema` adds two more forms of membership:
+
+- A group lists the person's `uid`.
+- The person's entry names a primary group.
+
 Source: RFC 2307.
 """
 
@@ -51,10 +54,10 @@ class Memberships:
     async def fetch_above(
         self, known: Iterable[str], first: Sequence[_Search] = ()
     ) -> frozenset[str]:
-        """Return the DNs in `known`, plus the DNs of all groups that contain those groups.
+        """Return the groups in `known`, together with all groups that contain them, as DNs.
 
-        Nested groups are followed for up to `MAX_DEPTH` levels. `first` holds extra LDAP searches
-        to run at the start. Any groups that they find are treated like those in `known`.
+        Nesting is followed for up to `MAX_DEPTH` levels. The LDAP searches in `first` can supply
+        further groups to start from.
         """
         is_full, groups = self._settings.full_schema, set(known)
         searches = [*first, *self._plan_by_dn(groups)]
@@ -91,8 +94,9 @@ class Memberships:
     async def _plan_by_uid(self, entry: Entry) -> list[_Search]:
         """Return the searches that would find the POSIX groups of the person in `entry`.
 
-        A POSIX group lists its members by `uid` (user name), so there is one search for each `uid`
-        of the person. A `uid` is skipped if two people share it.
+        A POSIX group lists its members by `uid` (user name), so there is one search for each of the
+        person's uids. A uid that two people share is skipped, because a group could mean either
+        person.
         """
         searches: list[_Search] = []
         for uid in entry.get_values("uid"):
@@ -103,10 +107,10 @@ class Memberships:
 
 
 def _list_spellings(dn: str) -> set[str]:
-    """Return the spellings of a DN with and without escaped `=` signs in its values.
+    """Return the spellings of `dn` to try in a search for the groups that contain it.
 
-    A search for group members needs both, because the LDAP server product 389 Directory Server
-    treats the two spellings as different DNs.
+    A `=` inside a value can be written with or without an escape. One LDAP server, 389 Directory
+    Server, treats these as different DNs, so both are needed.
     """
     normal = normalise_dn(dn) or dn
     escaped = escape_for_server(normal)
