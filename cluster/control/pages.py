@@ -92,9 +92,10 @@ def page_of(
 ) -> Page[E]:
     """Return a page of the records whose name starts with `prefix`, sorted by name.
 
-    A record is listed if `seen` returns true for it, and `shown` converts it to a list entry.
-    `scopes` speeds up the search. It is a list of label sets, and a record is considered only if it
-    has all the labels in one of the sets.
+    - `seen` returns whether to list a record.
+    - `shown` converts a record to a list entry.
+    - `scopes` speeds up the search, by skipping records whose labels hide them from the operator
+      (see `policy.scopes_of`).
 
     Raises InvalidRequest if `paging` is invalid, or if an unpaginated list would be too long.
     """

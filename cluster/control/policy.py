@@ -84,8 +84,7 @@ class Resource:
     is_outcome: bool = False
     """Whether this describes the object as it will be after a change of its labels.
 
-    Such a change is checked twice: with the old labels, and then with the new labels. A client who
-    reaches the second check already has access to the object, so a denial there need not hide that
+    The client has then already passed a check with the old labels. So a denial need not hide that
     the object exists.
     """
 
@@ -311,7 +310,7 @@ class Action(StrEnum):
     MANAGER_ACTIVATE = "manager.activate", SAME_MANAGER, JOINING_MANAGER
     """To mark a joining manager as active. Each manager requests this for itself.
 
-    It may repeat the request once it is active, so that a retry succeeds.
+    An active manager is allowed this action too, so that a retry succeeds.
     """
     MANAGER_RENEW = "manager.renew", SAME_MANAGER
     MANAGER_REMOVE = "manager.remove", ADMIN, ROOT
@@ -430,8 +429,8 @@ def sees_all(principal: Principal) -> bool:
 def scopes_of(principal: Principal) -> Sequence[Mapping[str, str]]:
     """Return an operator's scopes: the sets of labels that make an object visible to them.
 
-    An object must have all the labels in at least one scope. An operator who sees everything gets a
-    single, empty scope.
+    An object matches a scope if it has all of that scope's labels. One match is enough. An empty
+    scope matches everything.
     """
     if sees_all(principal):
         return ({},)

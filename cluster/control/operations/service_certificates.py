@@ -33,7 +33,7 @@ from strongroom.cluster.store.steps import Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 PER_LIFE: Final = 20
-"""The rate limit for a task's certificates: this many per certificate lifetime.
+"""The maximum number of certificates that a task can get within one certificate lifetime.
 
 A task normally needs two per lifetime, and another whenever its agent starts. The limit protects
 the audit log, which gets an entry for each certificate.
@@ -51,7 +51,7 @@ class ServiceCertificates:
         self._counted_ttl_s = 0.0
         """The lifetime of service certificates when the rate limit was last checked.
 
-        If the cluster's setting no longer matches, the counts start again from zero.
+        A new lifetime resets the counts, because it changes how many renewals are normal.
         """
 
     async def issue(
@@ -59,13 +59,13 @@ class ServiceCertificates:
     ) -> ServiceCertificate:
         """Issue a certificate for a service on a node, and record that in the audit log.
 
-        `csr` is the signing request, in DER. `agent` describes the node's agent, for example
-        whether it can verify image signatures.
+        `csr` is the signing request, in DER. `agent` says what the node's agent supports. Raises:
 
-        Raises PermissionDenied unless the service is configured to get a certificate, runs on the
-        node, and is allowed to run there. The message does not reveal which check failed. Raises
-        Unavailable if the audit entry cannot be written. Also raises InvalidRequest and
-        TooManyRequests.
+        - PermissionDenied if the node is not entitled to this certificate. The message does not say
+          why.
+        - InvalidRequest if `csr` is invalid.
+        - TooManyRequests if the task has reached its rate limit.
+        - Unavailable if the audit entry cannot be written.
         """
         request, agent = issuing.Request.of(csr), agent or AgentFacts(checks_images=False)
         store = self._requests.store
@@ -91,11 +91,10 @@ class ServiceCertificates:
         return ServiceCertificate(service.id, issued.chain, anchors, life_s)
 
     def would_fit(self, node_time_s: float, share: float) -> bool:
-        """Return whether a node with a wrong clock could use a certificate issued now.
+        """Return whether a node whose clock shows `node_time_s` could use a new certificate.
 
-        `node_time_s` is the time on the node's clock. If that clock is behind, the certificate must
-        already appear valid. If it is ahead, no more than the fraction `share` of the certificate's
-        lifetime may appear to have passed.
+        By that clock, the certificate must be valid already, and must not be too old. `share` is
+        the maximum age, as a fraction of the certificate's lifetime.
         """
         age_s = node_time_s - self._requests.clock.now_s()
         life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s
@@ -165,10 +164,10 @@ class ServiceCertificates:
 def _require_placement(
     view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
 ) -> tuple[ServiceRecord, Iterable[Step]]:
-    """Check that a service runs on a node and may get a certificate there.
+    """Raise PermissionDenied unless a service runs on a node and may get a certificate there.
 
-    Raises PermissionDenied otherwise. Returns the service's record and a set of write steps. Those
-    steps abort the transaction if the service, node or task changes after this check.
+    Returns the service's record, and store operations to commit with the certificate. They abort
+    the transaction if the service, node or task changes after this check.
     """
     node = view.nodes.get(node_id)
     task = view.tasks.get(task_id(service_id, node_id))
@@ -183,10 +182,10 @@ def _require_placement(
 
 
 def _renewal_step(view: View, task: Stored[TaskRecord]) -> Step:
-    """Return the write step for `task` in the transaction that issues its certificate.
+    """Return the store operation that guards `task` while its certificate is issued.
 
-    The step aborts the transaction if the task has changed meanwhile. While the services' CA is
-    being rotated, the step also marks the task's certificate as renewed.
+    It aborts the transaction if the task has changed. During a rotation of the workload CA, it also
+    marks the task's certificate as renewed.
     """
     mark = authorities.step_mark(view, authorities.WORKLOAD)
     if not mark or task.record.renewed_in == mark:

@@ -60,9 +60,8 @@ meanwhile.
 def check_name_free(view: View, principal: Principal, name: str) -> None:
     """Check that `principal` may create a service called `name`.
 
-    Raises AlreadyExists if a service has the name, or if the name is still reserved for the owners
-    of a removed service. The message is the same in both cases. Raises Conflict if `principal` has
-    already taken `MAX_NAMES` service names.
+    Raises AlreadyExists if the name is in use or reserved for someone else. The message does not
+    say which. Raises Conflict if `principal` has already taken `MAX_NAMES` service names.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
     reserved = name_entry.record.kept if name_entry is not None else None
@@ -92,10 +91,10 @@ def take_name(view: View, principal: Principal, name: str, service_id: ServiceId
 def reserve_name(
     view: View, principal: Principal, service: ServiceRecord, removed_at: float | None
 ) -> list[Step]:
-    """Return write steps to reserve a removed service's name for its former owners.
+    """Return store operations that reserve a removed service's name for its former owners.
 
-    The owners are the operators who control the service's labels. `removed_at` is the time of the
-    removal; pass None to free the name for everyone instead.
+    The owners are the operators who control the service's labels. If `removed_at` is None, the name
+    is freed instead. Store format 1 has no reservations, so there the name is always freed.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
     if name_entry is None:
@@ -137,7 +136,7 @@ class ServiceNames:
     async def give_up(self, context: RequestContext, name: str) -> Result[api.NameReleased]:
         """Release a removed service's reserved name, so that any operator can use the name.
 
-        Raises NotFound, Conflict.
+        Raises NotFound if the name is free already, and Conflict if a service still uses it.
         """
         check_service_name(name)
 
@@ -320,9 +319,11 @@ class Services:
     ) -> Result[api.ServiceChanged]:
         """Roll a service back by swapping its current and previous specs.
 
-        Raises Conflict if there is no previous spec, and InvalidReference if the previous spec uses
-        a removed secret. Raises StaleVersion if `expected_spec_number` is given and differs from
-        the number of the current spec.
+        Raises, among other errors:
+
+        - Conflict if there is no previous spec, or if a rollout has already rejected that spec.
+        - InvalidReference if the previous spec uses a removed secret.
+        - StaleVersion if `expected_spec_number` is given and is no longer current.
         """
 
         def resources(view: View) -> list[Resource]:
@@ -497,10 +498,10 @@ def service_resource(view: View, name: str) -> Resource:
 
 
 def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
-    """Return the keys of those labels of `service` that give someone access to it.
+    """Return the keys of the service's labels that give someone access to it.
 
-    The records of teams, operators and projects determine which labels give access. If any such
-    record is damaged, all of the service's label keys are returned.
+    A damaged team, operator or project record could refer to any label. If there is such a record,
+    all keys are returned.
     """
     is_unknown = any(table.has_damage for table in (view.teams, view.operators, view.projects))
     return [
@@ -555,13 +556,11 @@ def check_reach(
 def _reserve_references(
     view: View, before: ServiceSpec | None, after: ServiceSpec
 ) -> Iterable[Step]:
-    """Yield write steps to guard a service's new secrets and configs against races.
+    """Yield store operations that guard a service's new secrets and configs against races.
 
-    Someone might remove or rotate a secret just as a service starts to use it. Each step rewrites
-    the secret's record unchanged, so that the two transactions conflict.
-
-    `before` and `after` are the service's old and new settings. A switch to another version of a
-    secret is guarded too.
+    Someone might remove a secret just as a service starts to use it. Rewriting the secret's record
+    unchanged makes the two transactions conflict. The same is done when the service switches to
+    another version.
     """
     before_versions = (
         {(r.secret_id, r.version) for r in before.references} if before is not None else set()

@@ -1,9 +1,9 @@
 """Registers, lists and removes the public keys with which operators sign images.
 
-An operator need not prove possession of the private key, because registering someone else's key
-gives no advantage. A signature is credited only to the teams of the operator who submits it, and
-that operator could just as well sign the image with their own key. Each key can still be registered
-by only one operator, so that each signature has a single signer.
+An operator need not prove possession of the private key. Registering someone else's key gains
+nothing, because a signature counts only for the teams of the operator who submits it.
+
+Only one operator can register a given key, so each signature has a single signer.
 """
 
 from typing import Final
@@ -39,7 +39,8 @@ class SigningKeys:
     ) -> Result[api.SigningKey]:
         """Register an image signing key for the requesting operator.
 
-        Raises MalformedSigningKey, AlreadyExists, Conflict.
+        Raises MalformedSigningKey for an invalid key, and AlreadyExists if another operator has
+        registered it. Raises Conflict if, for example, the store must be upgraded first.
         """
         name = operator_name(context.principal)
         unread = Resource(Kind.SIGNING_KEY.value, owner=name)

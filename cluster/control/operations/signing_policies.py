@@ -1,10 +1,9 @@
 """Changes, previews and lists signing policies.
 
-A signing policy lists the teams that must have signed an image before the image may run as a
-certain service or receive a certain secret.
+A signing policy protects a service or a secret. It lists the teams that must have signed a
+container's image before the container gets the files.
 
-A policy is attached to the name of the service or secret. So it can be set before the object is
-created, and protect the object from the start. It also outlives the object, so that removing and
+A policy is attached to the object's name. So it can be set before the object is created, and
 recreating the object does not bypass the policy.
 """
 

@@ -77,10 +77,10 @@ class Teams:
     async def update(
         self, context: RequestContext, name: str, body: api.TeamUpdate
     ) -> Result[api.UpdatedTeam]:
-        """Change a team's members, groups and grants. Raises NotFound, InvalidRequest.
+        """Change a team's members, groups and grants. Raises NotFound or InvalidRequest.
 
-        The operators of a service may lose the right to use one of its secrets, while the service
-        would go on receiving it. Such a change raises Conflict, unless `body.keep_services` is set.
+        The change might leave a service with a secret that its operators are no longer allowed to
+        use. That raises Conflict, unless `body.keep_services` is set.
         """
         change = _checked_change(body)
 
@@ -104,8 +104,8 @@ class Teams:
     ) -> Result[api.RemovedTeam]:
         """Remove a team. Raises NotFound.
 
-        The operators of a service may lose the right to use one of its secrets, while the service
-        would go on receiving it. Such a removal raises Conflict, unless `keep_services` is set.
+        The removal might leave a service with a secret that its operators are no longer allowed to
+        use. That raises Conflict, unless `keep_services` is set.
         """
 
         def decide(view: View) -> Decision[api.RemovedTeam]:
@@ -198,8 +198,8 @@ def _levels(names: Mapping[str, api.LevelName]) -> Levels:
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
     """Return a copy of `team` with `change` applied.
 
-    After a restore, a team's members and groups wait for an admin's approval. If `change` sets a
-    level for one of them, the new level replaces the waiting membership.
+    After a restore, memberships wait for an admin's approval. A member or group named in `change`
+    stops waiting, and gets the new level.
     """
     for name, level in change.members.items():
         if level:

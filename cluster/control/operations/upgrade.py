@@ -37,10 +37,10 @@ def liveness_value(manager_id: ManagerId) -> str:
 
 
 def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[ManagerId]:
-    """Return the ids of the managers that hold an election key named `<prefix><id>`.
+    """Return the ids of the managers that announce a certain state, such as being alive.
 
-    A manager announces a state, such as being alive, by campaigning for such a key in the storage
-    engine. `holders` contains the current keys, as returned by `Engine.holders`.
+    A manager announces the state by campaigning for the key `<prefix><id>` in the storage engine.
+    `holders` contains the current keys, from `Engine.holders`.
     """
     names = (name for name in holders if name.startswith(prefix))
     return frozenset(ManagerId(name.removeprefix(prefix)) for name in names)

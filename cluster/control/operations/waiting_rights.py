@@ -166,10 +166,11 @@ def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
 
 
 def _require_operator(view: View, name: str) -> Require:
-    """Check that the operator `name` is active, before one of their rights is reinstated.
+    """Raise Conflict unless the named operator is active.
 
-    Raises Conflict otherwise, because the right could pass to a future operator with that name.
-    Returns a write step that aborts the transaction if the operator's record changes meanwhile.
+    Rights refer to operators by name. A right reinstated for an absent operator could pass to a
+    future operator with that name. The returned condition aborts the transaction if the operator's
+    record changes meanwhile.
     """
     stored = view.operators.get(name)
     if stored is None or stored.record.removed_at is not None:
