@@ -16,10 +16,10 @@ class ProjectLimits(Body):
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
     closed: bool | None = None
-    """Whether adding the project's label to an object is restricted.
+    """Whether outsiders are prevented from putting the project's label on their objects.
 
-    If true, only admins and operators with rights to that label may add it. Null leaves the setting
-    unchanged.
+    An outsider is an operator who is not an admin and has no rights to that label. Null leaves the
+    setting unchanged.
     """
 
 

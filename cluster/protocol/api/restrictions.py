@@ -7,10 +7,10 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class RestrictionChange(Body):
-    """A request to change which services a node accepts, or which nodes may get a secret.
+    """A request to add or remove restrictions.
 
-    For a node, each entry of `add` and `remove` is a label (`KEY=VALUE`) of the services that the
-    node accepts. For a secret, each entry is a constraint that a node must satisfy.
+    A node's restrictions are labels (`KEY=VALUE`), which select the services that it accepts. A
+    secret's restrictions are constraints, which select the nodes that may get it.
     """
 
     add: Sequence[str] = ()
@@ -35,27 +35,26 @@ class AffectedTask(TypedDict):
 
 
 class RestrictionImpact(Written):
-    """The effects of changing which services or secrets a node may have.
+    """The effects of reserving a node or confining a secret.
 
     `tasks` lists the tasks that the change stops. `tagged_services` and `retaining_nodes` warn of
-    access that unexpectedly remains.
+    access that the change does not end.
     """
 
     tasks: list[AffectedTask]
     hidden_tasks: int
     """The number of tasks omitted from `tasks` because the caller may not see their services."""
     tagged_services: list[str]
-    """Other teams' services that could still run on the node after it is reserved.
+    """Services that the reserved node accepts, but that an outsider controls.
 
-    A node that is reserved for a label accepts every service with that label. But before the
-    reservation, anyone could use the label as a mere tag. Each listed service has the label, and is
-    controlled by someone who has no rights to the label.
+    For example, a node reserved for `team=pay` accepts every service with that label. Somebody with
+    no rights to `team=pay` may have put the label on their service before the reservation.
     """
     retaining_nodes: list[str]
     """The nodes that lose access through this change, but keep their files for now.
 
-    After a restore, a node may have versions that the backup lacks. The node keeps those files
-    until an admin discards the lost versions.
+    These nodes have versions that a restored backup lacks. Their files stay until an admin discards
+    those versions.
     """
     needs_confirmation: bool
 

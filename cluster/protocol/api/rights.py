@@ -1,13 +1,12 @@
 """API operations on access rights that an admin must review.
 
-A *right* is a record that gives access, such as a team's grant or a join token. Rights need a
-review in two cases:
+A *right* is a record that gives access, such as a team's grant or a join token.
 
-A restore or quorum recovery can bring back rights that had been removed. So it *suspends*
-(disables) rights, until an admin *admits* (enables) or discards each of them.
+A restore can bring back rights that had been removed, and so can a quorum recovery. Both therefore
+*suspend* (disable) rights. An admin then either *admits* (enables) or discards each right.
 
-When an operator is removed, the rights that they created still work. An admin keeps or removes each
-of these *leftovers*.
+Rights also need a review when the operator who created them is removed. These *leftovers* still
+work, and an admin decides whether to keep them.
 """
 
 from collections.abc import Sequence
@@ -19,9 +18,8 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class Right(TypedDict):
     """An access right that an admin must review, such as a join token or a team's grant.
 
-    `command` is a suggested `strongroom` command, as a list of arguments. If a restore disabled the
-    right, the command enables it again. If a removed operator left the right behind, the command
-    removes it.
+    `command` holds the arguments of a suggested `strongroom` command. For a suspended right, the
+    command enables it. For a right whose creator was removed, the command deletes it.
     """
 
     id: str
@@ -40,7 +38,7 @@ class WaitingRightList(TypedDict):
 
 
 class RightChoice(Body):
-    """A request to enable or remove a right that a restore or quorum recovery disabled."""
+    """Selects a suspended access right, to be enabled or removed."""
 
     id: str
 
@@ -48,9 +46,8 @@ class RightChoice(Body):
 class DecidedRight(Written):
     """The response after an admin has enabled or removed a suspended right.
 
-    One request is normally enough. The exception is image signatures: an admin decides on a whole
-    group at once, but one request processes only a limited number. `remaining` counts the
-    unprocessed signatures. Repeat the request until `remaining` is 0.
+    A group of image signatures counts as one right, and can be too large for one request.
+    `remaining` counts the unprocessed signatures. Repeat the request until it is 0.
     """
 
     id: str
@@ -60,8 +57,8 @@ class DecidedRight(Written):
 class Leftover(Right):
     """An object that still gives access after its creator was removed, such as a join token.
 
-    This also applies indirectly. If Alice added the operator Bob and is then removed, the objects
-    that Bob created are Alice's leftovers too.
+    Indirect creations count too. Suppose that Alice added the operator Bob. When Alice is removed,
+    Bob's join tokens also become leftovers.
     """
 
     left_by: str

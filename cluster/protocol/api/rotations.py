@@ -34,8 +34,7 @@ class RotationDraft(Body):
     overlap_s: float | None = None
     """How long the previous version stays valid.
 
-    0 means that the rotation is urgent. Older versions that are still in their overlap then stop
-    being valid too.
+    0 makes the rotation urgent, which also ends the overlaps left from earlier rotations.
     """
     on_failure: FailureActionName | None = None
 
@@ -53,8 +52,8 @@ class Schedule(TypedDict):
 class ScheduleChanged(Written, LockoutWarnings):
     """The response to a change of a secret's rotation schedule.
 
-    A hook must finish revoking old versions even after it is replaced or removed from the schedule.
-    `revocations_owed` lists the versions that such a hook has not revoked yet.
+    The change may have removed a hook that had not finished revoking old versions. That hook is
+    still called for those versions, which `revocations_owed` lists.
     """
 
     name: str
@@ -76,8 +75,8 @@ class LoginCheck(TypedDict):
 class Rotation(TypedDict):
     """The progress of one rotation of a secret.
 
-    `operation` is the rotation's id. A rotation that has not started yet has the step `queued`. Its
-    only other fields are `done` and `settled`.
+    `operation` is the rotation's id. Until the rotation starts, `step` is `queued` and all optional
+    fields are absent.
     """
 
     operation: str
@@ -106,16 +105,15 @@ class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
     operation: str | None
     """The id of the secret's running rotation.
 
-    Normally this is the requested rotation. If `queued` is true, the request has to wait for an
-    earlier rotation. This field and `step` then describe that earlier rotation.
+    If `queued` is true, this is an earlier rotation that must finish before the requested rotation
+    can start. `step` then describes that earlier rotation too.
     """
     step: str
     queued: bool
     requested_operation: NotRequired[str | None]
     """The id of the requested rotation, whether it is running or queued.
 
-    Null if the request gets no rotation of its own, because the secret's next scheduled rotation
-    will do the work.
+    Null if the request was merged into the secret's next scheduled rotation.
     """
     requested_at: NotRequired[str]
     urgent: NotRequired[bool]
@@ -201,8 +199,8 @@ def schedule_secret(name: str, *, body: ScheduleDraft) -> ScheduleChanged:
 def unschedule_secret(name: str, *, hook: bool = False) -> ScheduleChanged:
     """Remove a secret's rotation schedule.
 
-    If the secret has a hook, the hook and the settings for generating values remain, for use in
-    rotations on request. Set `hook` to remove them too.
+    A secret with a hook keeps that hook and its value generator, so that it can still be rotated on
+    request. Set `hook` to remove them too.
     """
 
 

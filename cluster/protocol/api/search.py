@@ -50,10 +50,10 @@ def search_objects(
 ) -> SearchResult:
     """Search the secrets, configs, services or nodes that the caller may list.
 
-    An object matches if its name includes the text `contains`, ignoring case, and it has every
-    label in `label` (KEY or KEY=VALUE). With `attention`, only objects with a problem match.
+    `contains` filters by part of the name, ignoring case. Each `label` is a required label, given
+    as KEY or KEY=VALUE. `attention` selects only objects with a problem.
 
-    `sort=state` puts objects with a problem first. `sort=changed` puts the least recently changed
-    objects first; for nodes, it uses the last change of state. `sort=expires` orders secrets by
+    `sort=state` puts objects with a problem first. `sort=changed` sorts by the time of the last
+    change, oldest first. For nodes, only changes of state count. `sort=expires` sorts secrets by
     expiry time. Ties are sorted by name.
     """
