@@ -1,12 +1,12 @@
 """Stores the signing policies that say which container images may get a service's files.
 
-A policy names the teams that must sign an image, and lists the digests of the signed images. The
-teams are also saved with the service's files, in the mount's manifest. The digests are saved only
-here, because they are many and change independently of the files. Also, withdrawing a signature
-must work even if the files cannot be replaced.
+A policy names the teams that must sign an image, and lists the digests of the signed images. A
+service's mount records only the teams. The digests are stored here, because they are many and
+change independently of the files. This way, a signature can be withdrawn even if the mount cannot
+be updated.
 
-The policies are saved on disk. So after a reboot, the agent knows without a manager which
-containers must not start with an empty volume.
+The policies are saved on disk. So the agent knows which services are protected right after a
+reboot, before it reaches a manager.
 """
 
 from collections.abc import Iterable
@@ -44,15 +44,16 @@ class SigningPolicies:
         self._known = saved or {}
         """The image signing policies by service name.
 
-        A removed service's policy is retained, but without its image digests.
+        A policy stays after its service is removed, so that the service's Docker volumes remain
+        protected. Only its image digests are dropped.
         """
 
     def find(self, name: str) -> wire.SigningPolicy | None:
-        """Return the image signing policy for the mounted files of service `name`, or None.
+        """Return the signing policy that protects the mounted files of service `name`, or None.
 
         This can be stricter than the latest policy. Suppose that an update removes a team from the
-        policy, but fails to replace the files. That team's signature is then still required for the
-        old files.
+        policy, but the agent fails to write the new files. The old files then still require that
+        team's signature.
         """
         mounted = next(
             (service for service in self._table.mounted.values() if service.name == name), None
@@ -102,8 +103,8 @@ class SigningPolicies:
     ) -> tuple[wire.ServiceAssignment, ...]:
         """Save the image signing policies of `services`, and return the services ready to mount.
 
-        The returned services lack the image digests, which only this class stores. A service is
-        left out if it has a policy that this agent cannot enforce.
+        The policies in the result have no image digests, because mounts do not store those. A
+        service is left out if this agent cannot enforce its policy.
         """
         assigned = tuple(services)
         names = {service.name for service in assigned}
@@ -120,10 +121,11 @@ class SigningPolicies:
 
 
 def _prepare_for_mount(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Adjust a service that has a signing policy for mounting; return others unchanged.
+    """Return `service` in the form that its mount needs if it has a signing policy.
 
-    The policy's image digests are removed, because they are stored separately. A health check
-    command is disabled, because it could read the files from outside a signed image.
+    The policy's image digests are removed, because they are stored separately. A health check that
+    runs a command is disabled, because it could read the files from outside a signed image. A
+    service without a policy is returned unchanged.
     """
     if service.signing is None:
         return service

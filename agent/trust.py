@@ -1,16 +1,17 @@
 """Uses a trust token to replace a node's key, certificate and trusted CAs, but not its id.
 
-The token is enough to authenticate the cluster, so the root CA and the managers' addresses may have
-changed. `strongroom-agent trust` never replaces the identity of a running agent directly, because
-the agent could overwrite the new identity when it renews its old certificate. Instead, the command
-saves the new identity in a subdirectory. The process that has locked the data directory then
-installs that identity:
+The token is enough to authenticate the cluster. So this works even if the root CA and the managers'
+addresses have changed.
 
-    step                                      a crash afterwards leaves
-    1 new key saved in the subdirectory       a request that can be repeated with the same token
-    2 the cluster's incarnation saved there   the same
-    3 new identity saved there                an identity that the agent installs at its next start
-    4 identity moved to the data directory    the node with its new identity
+`strongroom-agent trust` first prepares the new identity in a subdirectory. It cannot replace the
+old identity directly, because a running agent could overwrite it during a renewal. The steps are:
+
+1. The command saves a new key in the subdirectory, and requests a certificate.
+2. It saves the cluster's incarnation there, and then the new identity.
+3. The process that has locked the data directory moves the identity into place.
+
+After a crash in step 1 or 2, the command can be repeated with the same token. After a later crash,
+the agent does step 3 at its next start.
 
 This module does blocking I/O. Source: docs/how-to/nodes.md#return-a-node.
 """
@@ -51,11 +52,11 @@ class TrustHandover:
         `addresses` lists managers as host:port, and defaults to the stored addresses. The call is
         safe to repeat after a lost response.
 
-        `name` is needed only if this is a new machine that replaces a lost node. Pass that node's
-        name, and also `addresses`. Without both, a machine that has never joined gets NotFound.
+        A new machine can take the place of a lost node. It must pass that node's `name` and also
+        `addresses`, or NotFound is raised.
 
-        Raises PermissionDenied if the token is for another cluster or node, and Unavailable if no
-        manager can handle the request.
+        Raises AlreadyExists if this machine has joined under another name. Raises PermissionDenied
+        if the token is not for this node, and Unavailable if no manager can handle the request.
         """
         old = self._data.load_identity()
         if old is None and not (name and addresses):
@@ -147,15 +148,14 @@ class TrustHandover:
 
 
 def superseded_by(trusted: RevisionPair, highest: RevisionPair) -> RevisionPair:
-    """Return what the node's highest revision must be so that it accepts the trusted cluster.
+    """Return the node's `highest` revision, reset if the node would reject the real cluster.
 
-    A node refuses any revision older than `highest`. Suppose that it was connected to a restored
-    copy of the cluster, such as a stolen copy or a test. The real cluster's revision, `trusted`,
-    could then look too old.
+    `trusted` is the revision of the real cluster, which a trust token has authenticated. The node
+    may have been connected to a restored copy of that cluster, such as a thief's. The copy has a
+    later incarnation, so the real cluster would look outdated.
 
-    If the history of `trusted` supersedes that of `highest`, `highest` is returned unchanged.
-    Otherwise it is reset to zero. Only its incarnation id remains, so that the manager can see
-    which history of the store the node's files come from.
+    A reset sets the revision to zero, but retains the incarnation's id. The manager can then see
+    that the node's files come from another incarnation.
     """
     cluster = Incarnation(trusted.counter, trusted.unique)
     if cluster.supersedes(Incarnation(highest.counter, highest.unique)):

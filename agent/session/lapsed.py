@@ -1,12 +1,12 @@
-"""Remembers which secret versions were wiped on lease expiry, but never their values.
+"""Remembers which secret versions the agent wiped because their lease expired.
 
-After a restore from backup, nodes report their versions, so that the cluster does not silently
-replace them with older ones. But a restore usually takes so long that leases expire, and their
-files are wiped. So a node must also report these wiped (*lapsed*) files.
+After a restore from backup, each node reports the versions that it has. This stops the cluster from
+silently replacing them with older ones. But a restore usually takes so long that leases expire. So
+a node must also report the files that it has wiped (*lapsed* files). Their values are never saved.
 
-If the backup lacks such a version, the file stays in the service's assignment with a lease of zero
-seconds. It is then never mounted, and the service goes without it instead of getting an older
-value. Source: docs/design/internals.md#after-a-restore.
+If the backup lacks such a version, the service goes without the file instead of getting an older
+value. The file stays in the service's assignment, marked so that it is never mounted. Source:
+docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Iterator
@@ -35,19 +35,18 @@ def has_lease(file: FileSpec) -> bool:
 
 
 def as_lapsed(source: Source) -> Source:
-    """Return a copy of `source` that is marked as lapsed, by a lease of zero seconds.
+    """Return a copy of `source` with a lease of zero seconds, so that it is never mounted.
 
-    `source` describes a file, or a secret that a template uses. A zero lease is always expired, so
-    the file or template is never mounted.
+    `source` describes either a file or an insert of a template.
     """
     return msgspec.structs.replace(source, wipe_on_lease_loss=True, lease_s=0.0)
 
 
 def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
-    """Yield `files`, marking each template as lapsed if it uses a lapsed secret version.
+    """Yield `files`, marking each template as lapsed if a secret in it has lapsed.
 
-    The mark is a lease of zero seconds. It is copied from the secret's own file in `files` to the
-    template's *insert*, the entry that says which version fills a placeholder.
+    A secret has lapsed if its own file in `files` has a lease of zero seconds. The template's
+    insert for that secret then gets the same lease.
     """
     files = tuple(files)
     lapsed = {(file.secret_id, file.version) for file in files if file.lease_s == 0}
@@ -60,7 +59,10 @@ def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
 
 
 class LapsedList:
-    """Stores the list of files whose lease has expired, so that it survives an agent restart."""
+    """Stores the list of files whose lease has expired, so that it survives an agent restart.
+
+    The list is in the agent's run directory, so it normally does not survive a reboot.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -75,7 +77,7 @@ class LapsedList:
         return self._saved
 
     def save(self, files: LapsedFiles) -> None:
-        """Write `files` to disk, unless they are unchanged since the last save.
+        """Save `files` in the run directory, unless they are unchanged since the last save.
 
         A failure is only logged, because it must not stop the wiping or delivery of files.
         """

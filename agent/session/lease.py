@@ -1,18 +1,14 @@
 """Tracks and stores the lease: how long files may stay without a manager's confirmation.
 
 An evicted node wipes its files when a manager tells it to. But a node that is cut off never hears
-that. For secrets where this matters, a service can ask for a *lease*: the agent keeps requesting a
-confirmation, and removes the file by itself if none comes. A file with `wipe_on_lease_loss` may
-stay until
+that. So a service can put a *lease* on a file (`wipe_on_lease_loss`). The agent keeps asking a
+manager to renew the lease, and removes the file if the lease runs out.
 
-    the time when the newest granted request was sent + the duration of the file's lease
+A renewal counts from the moment the request was sent, and is measured on CLOCK_BOOTTIME. So a slow
+network, a suspended machine or a changed date cannot extend the lease. A file can set its own
+duration. Otherwise the manager's response sets it.
 
-For example, with a lease of 60 s: a request is sent at second 100, and granted at 103. Unless a
-later request is granted, the file is removed at 160.
-
-If a file sets no duration, the duration in the manager's response applies. A lease starts when the
-request is sent, and is measured on CLOCK_BOOTTIME. So a slow network, a suspended machine or a
-changed date cannot extend the lease. `Lease` must not read a clock or do any I/O. Source:
+`Lease` must not read a clock or do any I/O. Source:
 docs/design/adr/0006-session-protocol.md#how-a-lease-is-counted.
 """
 
@@ -92,8 +88,8 @@ class Lease:
     def grant(self, connection_id: int, number: int, lease_s: float) -> Grant | None:
         """Record a manager's response to lease request `number`, and return the new lease.
 
-        Return None if a later request has already been granted. Also return None if this request
-        was never sent, was granted before, or was sent on another connection.
+        Returns None, leaving the lease unchanged, if that request is not pending on this
+        connection. The same happens if a later request has already been granted.
         """
         asked_on, sent_s = self._asked.get(number, (None, 0.0))
         if asked_on != connection_id:
@@ -114,11 +110,10 @@ class Lease:
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_response_overdue(self, connection_id: int, lease_s: float, now_s: float) -> bool:
-        """Return whether the manager is so late renewing the lease that another should be tried.
+        """Return whether a lease request has timed out, so that another manager should be tried.
 
-        The timeout is normally a third of the lease's length, `lease_s`. But finding another
-        manager can take `_SEARCH_S` seconds. For a short lease the timeout is therefore reduced,
-        where possible, so that the search ends before the lease expires.
+        The timeout is normally a third of `lease_s`, the lease's duration. It can be shorter for a
+        short lease, to leave time for finding another manager.
         """
         oldest = min(
             (sent for on, sent in self._asked.values() if on == connection_id), default=now_s

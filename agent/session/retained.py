@@ -38,13 +38,13 @@ def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
 def with_retained_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return the new assignment `assigned`, plus the files to retain after a restore.
+    """Return the assignment in `assigned`, extended by the files to retain after a restore.
 
     A restored backup may lack secret versions that this node has. The manager names those secrets
     in `assigned.retained`. Their files are taken from `mounted`, the service as it is on the node
     now.
 
-    Return None if the backup does not place the service on this node, and it is not mounted either.
+    Returns None if the service is assigned only to retain its files, but has no mount here.
     """
     if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_former_task_files`
@@ -71,11 +71,13 @@ def with_retained_files(
 def with_former_task_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return `assigned` with the files that may stay after the service's task has moved away.
+    """Select the files that a service may keep on this node after its task has moved away.
 
-    A program on this node may still be using the files. `mounted` describes the files that are here
-    now, and `assigned` says which secret versions the manager still allows. Return None if the
-    whole mount must be removed.
+    A program here may still be using them. `mounted` describes the existing files, and `assigned`
+    says which secret versions the manager still allows.
+
+    Returns a copy of `assigned` with the selected files, or None if the whole mount must be
+    removed.
     """
     if mounted is None or mounted.account != assigned.account:
         return None

@@ -15,27 +15,24 @@ manifest, the agent writes the files (the effect Apply) and sends an Ack. Start 
 Theory of operation
 -------------------
 A *connection* is one WebSocket to one manager, identified by a number. There is one current
-connection. The agent opens a second connection, the *successor*, after a certificate renewal, and
-when the manager has no majority, grants no lease or has a different clock. The successor becomes
-current when its first Snapshot is accepted. The phases of a connection:
+connection. To replace it, the agent opens a second connection, the *successor*. That happens after
+a certificate renewal, or if the manager is unfit: it has no majority, grants no lease, or has a
+different clock. The successor takes over when its first Snapshot is accepted.
 
-    OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
+A connection has three phases (`_HANDLERS` lists the messages that each allows):
 
-    phase      | Welcome | Values | Snapshot | Delta          | Lease | Certificate | Wipe | Refusal
-    OPENING    | SYNCING | -      | -        | -              | -     | -           | wipe | leave
-    SYNCING    | -       | stage  | accept   | ignore         | take  | store       | wipe | leave
-    STREAMING  | -       | stage  | accept   | accept, resync | take  | store       | wipe | leave
+- In OPENING, the agent waits for Welcome.
+- In SYNCING, it waits for a Snapshot, and ignores any Delta.
+- In STREAMING, it applies each manifest. If it sends Resync, it returns to SYNCING.
 
-"-" is a protocol violation: the agent closes the connection and connects to another manager. The
-message Managers, with their addresses, is stored in SYNCING and STREAMING, and is a violation in
-OPENING. Every wait has a time limit (`on_tick`).
+Wipe and Refusal are obeyed in every phase. If a message is not allowed in the current phase, the
+agent closes the connection and tries another manager. Every wait has a time limit (`on_tick`).
 
-Revisions. Each manifest names its point in the store's history: a number, within an *incarnation*
-of the store. A restore begins a new incarnation, with a higher counter and a new id. `highest` is
-the highest revision that was ever accepted, and is saved to disk before any part of it is applied.
-A lower incarnation, or an equal counter with another id, belongs to another history of the store:
-the agent reports it and keeps its files. A lower number means that the manager is behind: the agent
-connects to another one. So no order of messages can return a node to an older revision.
+Revisions. Each manifest has a revision: a number within an *incarnation* (history) of the store. A
+restore begins a new incarnation. `highest` is the highest revision that the agent ever accepted,
+and is saved to disk before it is applied. A manager that sends a lower number is behind, so the
+agent tries another. If the incarnation is older or unrelated, the agent reports that and keeps its
+files.
 
 Values arrive before the manifest that needs them, and are *staged*: they wait here, still
 encrypted. They are passed on with Apply, and are dropped when they are in a mount or cannot be
@@ -78,11 +75,10 @@ RETRY_FAILED_S: Final = 15.0
 """The delay before the agent retries a failed update of a service's files."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
-"""The longest lease that the agent assumes when timing its requests to an older manager.
+"""With an older manager, the agent renews its lease as if it lasted at most this long.
 
 A manager of an older release does not report that it has lost its majority. The agent finds out
-only when a lease request gets no response. Assuming a short lease makes those requests frequent. It
-does not make files expire sooner.
+only when a lease request gets no response, so it must ask often. Files do not expire any sooner.
 """
 _INCOMPLETE: Final = "a manifest is incomplete"
 
@@ -218,7 +214,8 @@ class Session:
     def on_trusted(self, highest: RevisionPair | None) -> None:
         """Handle the node's switch to a new identity from `strongroom-agent trust`.
 
-        The highest accepted revision is reset to `highest`, even if that is lower than before.
+        `highest` becomes the node's highest accepted revision. It can be lower than before, because
+        the node may have followed a false copy of the cluster.
         """
         self._holdings.highest = highest
         self._connections.backoff.reset()
@@ -267,14 +264,12 @@ class Session:
     ) -> _Todo:
         """Record the `results` of updating the mounts, and return effects that send the ack.
 
-        - `dropped`: the ids of the services that were removed.
-        - `unopened`: the secret versions whose received value could not be decrypted.
-        - `lasting`: the ids of services that will fail until their assignment changes or space is
-          freed.
-        - `unreadable`: the versions that a manager must resend, because their files could not be
-          read.
-
-        Received values are discarded from memory if they are now mounted, or are in `unopened`.
+        - `dropped` has the ids of the services that were removed.
+        - `lasting` has the ids of failed services for which an immediate retry would be useless.
+        - `unopened` has the secret versions that could not be decrypted. Their values are
+          discarded.
+        - `unreadable` has the versions that could not be read back from a mount. A manager must
+          resend them.
         """
         is_first_attempt = not self._holdings.unreadable
         self._holdings.unreadable = unreadable
@@ -546,8 +541,7 @@ class Session:
     def _resync(self, connection: Connection, now_s: float) -> _Todo:
         """Ask the manager for all assignments again, and for the values that the node lacks.
 
-        If the agent has just asked that and values are still missing, it closes the connection
-        instead.
+        If the previous such request did not help, the agent closes the connection instead.
         """
         if connection.resyncs:
             return self._connections.leave(connection, "values are missing", now_s)

@@ -1,8 +1,9 @@
 """Buffers encrypted secret values until they are written to a mount, within a memory limit.
 
-Current managers send values in batches that are well below the limit. The limit can still be
-reached, because older managers send all values at once, and because the values of temporarily
-failing services stay in the buffer. Values are then dropped, and only their sizes are remembered.
+When the buffer is full, values are dropped, and only their sizes are remembered. That is rare,
+because managers send values in small batches. But older managers send all values at once. Values
+also pile up while their services keep failing.
+
 This module must not decrypt a value or do any IO.
 """
 
@@ -26,19 +27,22 @@ class StagedValues:
         """The sizes of the values that were dropped to save memory."""
         self._size_bytes = 0
         self.unwanted: set[VersionKey] = set()
-        """The secret versions that only failed or waiting services need, which are of no use now.
+        """The secret versions that the agent has dropped and does not want for now.
 
-        The agent has dropped their values, and does not ask for them. Managers of older releases
-        resend them anyway.
+        Only suspended services, which get no updates at present, need these versions. Managers of
+        older releases resend them anyway.
         """
         self._leftover: frozenset[VersionKey] = frozenset()
         """The secret versions that were still buffered after the last update of the mounts."""
 
     def add(self, values: Mapping[VersionKey, SealedValue]) -> None:
-        """Add `values` to the buffer, and drop values while it exceeds the memory limit.
+        """Add `values` to the buffer. If the buffer overflows, drop values until it fits.
 
-        Values that no service can use now are dropped first. Next come values left over from the
-        last update of the mounts, and then the largest values.
+        Values are dropped in this order, and the largest first within each group:
+
+        1. Values that no service can use at present.
+        2. Values that the agent has already tried to mount, without success.
+        3. All other values.
         """
         for key, value in values.items():
             if key not in self.values:
@@ -57,10 +61,10 @@ class StagedValues:
         return len(self.values[key].sealed) if key in self.values else self.dropped.get(key, 0)
 
     def set_aside(self, keys: AbstractSet[VersionKey]) -> None:
-        """Drop the values of the versions in `keys`, and stop asking for them until `want_again`.
+        """Drop the values of the versions in `keys`, because no service can use them at present.
 
-        Call this after each update of the mounts. Pass the versions that are needed only by
-        services that will not be retried soon.
+        Call this after each update of the mounts. The agent does not request these values until
+        `want_again` is called.
         """
         for key in self.values.keys() & keys:
             self._drop(key)

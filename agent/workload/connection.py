@@ -4,10 +4,11 @@ Nothing here blocks or loops. `advance` does one step, and `agent.workload.serve
 connection advances next. Responses are not cached, so the next request already sees a rotated or
 withdrawn secret. A request is read only after the previous response has been sent.
 
-By default, the connection is closed once every request received so far has a response. Otherwise
-the workers of a forking program would inherit the connection and read each other's responses. With
-`Endpoint.keep_alive`, the connection stays open with no idle timeout, because some clients
-(Python's `http.client`) fail on a connection that the server has closed.
+By default, the connection is closed as soon as all its requests have been served. Otherwise the
+workers of a forking program would inherit it, and read each other's responses.
+
+With `Endpoint.keep_alive`, the connection stays open. It has no idle timeout, because clients such
+as Python's `http.client` fail if the server has closed their connection.
 """
 
 import json
@@ -96,8 +97,7 @@ class Connection:
     def awaited_events(self) -> int:
         """The epoll event that the server must wait for before it calls `advance` again.
 
-        The event is EPOLLOUT if a response is unsent or another request has already arrived.
-        Otherwise it is EPOLLIN.
+        It is EPOLLOUT while the server owes the client a response, and EPOLLIN otherwise.
         """
         return select.EPOLLOUT if self._unsent or self._pipelined else select.EPOLLIN
 

@@ -1,8 +1,8 @@
 """Checks that a service has the labels required by a volume's options or by `--label`.
 
 A service's name does not prove which team owns it, because any team can take an unused name. A
-label such as `team=shop` does: if a grant uses the label, only operators with that access can set
-it. The check fails if the service's labels are unknown.
+label such as `team=shop` can prove it. Once a grant uses that label, only operators with the
+granted access can set it. The check fails if the service's labels are unknown.
 
 This module uses only the standard library, because the `exec` command imports it.
 """
