@@ -7,8 +7,8 @@ operator loses all certificates in these cases:
 - The person is in none of the required groups.
 - The person's entry is gone.
 
-A missing entry might only be hidden from the cluster. So it counts as gone only with one of two
-proofs:
+A missing entry might only be hidden from the cluster. So it counts as gone only with proof (see
+`Reader.proves_person_gone`). For example, either of these is enough:
 
 - Other people in the same organisational unit are still visible.
 - The person was in at least one group, and has provably left each of those groups.
