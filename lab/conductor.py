@@ -2,9 +2,11 @@
 
 - 0: every check had the expected result.
 - 1: a check had an unexpected result.
-- 2: the command line is invalid, or the lab's directories or ports cannot be used.
-- 3: a step cannot be demonstrated on this machine. `make` would report this code as an error, so a
-  lab that `make` started exits with 0 instead, unless the environment variable `CI` is set.
+- 2: the lab could not start, for example because of an invalid flag or a busy port.
+- 3: a step cannot be demonstrated on this machine.
+
+`make` would show code 3 as an error. So under `make` it becomes 0, unless the environment variable
+`CI` is set.
 """
 
 import os
@@ -91,10 +93,9 @@ def _advise_more_rights(scenario: Scenario) -> str:
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
-    """Tell the user what a nonzero exit code means, and return `code` unchanged.
+    """If `make` started the lab, print what a nonzero exit `code` means. Return `code`.
 
-    This prints only if `make` started the lab, because `make` shows the code as a cryptic `Error
-    N`. Pass `meaning` to replace the standard explanation.
+    `make` itself prints only `Error N`. Pass `meaning` to replace the standard explanation.
     """
     if code and is_started_by_make():
         meaning = meaning or _MEANINGS[code]

@@ -71,8 +71,9 @@ Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compos
 def unlock_managers() -> dict[str, str]:
     """Unlock all locked managers, and return the state of every manager by name.
 
-    The state is `serving` for a working member of the cluster, and `empty` for a manager that has
-    not joined. It is `interrupted` if the manager began to join but did not finish.
+    - `serving`: the manager is a working member of the cluster.
+    - `empty`: it has not joined.
+    - `interrupted`: it began to join, and must try again.
     """
     states: dict[str, str] = {}
     tried: set[str] = set()
@@ -181,10 +182,10 @@ def watch_calls() -> tuple[int, int]:
 
 
 def observe_twitter() -> str:
-    """Check that the `twitter` service's API calls succeed, and return a line for the summary.
+    """Check that the `twitter` service's API calls succeed, and return a line to print.
 
-    The simulated API forgets its credentials when it restarts. So if it refuses the calls, the
-    service gets a new credential. Raises BootstrapError if that does not help.
+    The simulated API forgets its credentials when it restarts. So if the API refuses the calls,
+    this function rotates the credential. Raises BootstrapError if that does not help.
     """
     accepted, refused = watch_calls()
     if refused:

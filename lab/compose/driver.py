@@ -22,10 +22,9 @@ EXEC = ("docker-compose", "exec", "-T")
 API = ("python3", "-I", "/app/third_party_api.py")
 CONSOLE = "/run/console/sock"
 ISOLATION = "a container is no child of its agent, which can neither signal it nor give it files"
-"""The explanation that the lab prints when it skips a step that cannot run in containers.
+"""The reason that the lab prints for skipping the steps in which the agent starts a service.
 
-Such steps need the agent to start and isolate the service itself. The text is the value of
-`Capabilities.isolation`.
+In containers, Docker starts the services instead.
 """
 
 
@@ -63,11 +62,10 @@ class ContainerShell(Shell):
         return done
 
     def _rewrite_for_container(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
-        """Rewrite the command in `words` so that it runs in a container.
+        """Adapt the command in `words` to run in a container. Return (command, input file).
 
-        Containers cannot read files in the lab's private directory. If the command names such a
-        file, it is changed to read standard input instead. Returns the new command, and that file
-        or None.
+        Containers cannot read the lab's private directory. A file from there is passed on standard
+        input instead. The input file is None if the command needs no such file.
         """
         source = next((Path(word) for word in words if self._is_private(word)), None)
         match tuple(words):
@@ -90,9 +88,9 @@ class ContainerShell(Shell):
         return word.startswith(f"{self._layout.private}/")
 
     def _fetch(self, container: str, name: str) -> None:
-        """Move the credential file at the path `name` from `container` to this machine.
+        """Move a credential file out of `container`, into the lab's private directory.
 
-        The file is saved in the lab's private directory.
+        `name` is the file's path inside the container.
         """
         target = self._layout.private / Path(name).name
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -152,11 +150,11 @@ class ContainerLab(Lab):
         return [*EXEC, "third-party", *API, verb, CONSOLE, *arguments]
 
     def control(self, *words: str) -> Done:
-        """Repeat an attack with extra privileges, as a control experiment.
+        """Run the attack command in `words` with extra privileges, as a control experiment.
 
-        The attack has failed in the container of the service `red`. It must succeed here, to prove
-        that the attack itself works. The command in `words` runs as root in a new container, which
-        has red's secrets volume and may mount file systems.
+        If it succeeds here, its earlier failure was due to the isolation, not to a bug in the
+        attack. It runs as root in a new container that may mount file systems. That container has
+        the secrets volume of the service `red`.
         """
         volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]

@@ -3,10 +3,11 @@
 It differs from the tour of `make lab` in four ways:
 
 - The `bootstrap` container creates the cluster.
-- Docker drops some flags of the secrets' mount in the application's container.
+- Inside an application's container, the secrets mount lacks flags such as `noexec`, because Docker
+  drops them.
 - The attacker is root in a container.
-- A restarted manager unlocks itself, because the unlock key stays in a shared tmpfs volume as long
-  as another manager runs.
+- A restarted manager unlocks itself. It finds the unlock key in a shared tmpfs volume, which lasts
+  as long as any manager runs.
 """
 
 import json

@@ -2,9 +2,10 @@
 
     unlocker.py UID:GID FILE
 
-The manager runs hooks and has network access, so it must not see the directory of FILE. This
-program runs in a container of its own instead (packaging/small-cluster/unlock.yml), and sends the
-key over the admin socket, as `strongroom unlock` does. It writes the key nowhere.
+The manager is exposed to attack, since it runs hooks and has network access. So it must not see the
+directory of FILE. This program reads FILE in a separate container
+(packaging/small-cluster/unlock.yml). It sends the key over the admin socket, as `strongroom unlock`
+does, and never saves it.
 
 FILE may be missing at first, for example if it is on a USB stick or a network share. Until FILE
 appears, the manager stays locked unless a person unlocks it by hand.
@@ -29,10 +30,10 @@ MANAGER_ID: Final = 64010
 """The manager's uid and gid."""
 SOCKET: Final = Path("/run/strongroom/admin.sock")
 MARKER: Final = Path("/run/unlock/key")
-"""An empty file that this program creates where the manager expects an unlock key file.
+"""An empty stand-in for the manager's unlock key file.
 
-Its only purpose is to make `strongroom status` report that the manager is unlocked from a file. The
-real key goes over the admin socket.
+It makes `strongroom status` report that the key comes from a file. The real key goes over the admin
+socket.
 """
 HOST: Final = "/host"
 """The directory under which the host's paths are mounted in this container."""
@@ -49,9 +50,8 @@ FAILURE: Final = "cannot use the key file"
 def give_up_root(uid: int, gid: int) -> None:
     """Drop root privileges, and continue as the manager's user and group.
 
-    The process must still be able to read the unlock key file, whose owner is `uid` and `gid`. So
-    it keeps these as its real uid and gid, and only its effective and saved ids become the
-    manager's. `as_owner` can then switch between the two accounts.
+    `uid` and `gid` identify the owner of the unlock key file. They become the process's real ids,
+    so that `as_owner` can switch to them to read the file.
     """
     os.setgroups([])
     os.setresgid(gid, MANAGER_ID, MANAGER_ID)
@@ -92,8 +92,7 @@ def unlock(socket: Path, key_file: Path) -> bool:
 def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
     """Poll the manager's admin socket forever, and unlock the manager whenever it starts.
 
-    Each poll yields a status message and a number of seconds. This generator never sleeps, so the
-    caller must wait that long before it continues.
+    Each poll yields (status message, seconds until the next poll). The caller does the sleeping.
     """
     # A manager never locks again, and each of its starts creates a new socket.
     handled_start, result = None, ""
