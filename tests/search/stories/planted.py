@@ -1,8 +1,8 @@
-"""Plants bugs of release 0.2.0 in copies of the product, to check that `make stories` finds them.
+"""Checks that `make stories` finds real bugs, by reintroducing bugs from release 0.2.0.
 
-For each bug, `make stories-planted [ARGS="NAME ..."]` runs random sequences of operator actions
-until the expected violation occurs. It then replays the failing sequence without the bug, and that
-replay must pass.
+`make stories-planted [ARGS="NAME ..."]` plants each bug in a copy of the product. It runs random
+sequences of operator actions until the expected violation occurs. The failing sequence must then
+pass without the bug.
 """
 
 import subprocess
@@ -22,10 +22,10 @@ class Bug:
     """The kind of violation that reveals the bug, or "any"."""
     edits: tuple[Replacement, ...]
     first: int = 0
-    """The number of the story (random test sequence) at which the search for this bug starts.
+    """The number of the first story (random test sequence) to run in search of this bug.
 
-    Set it if the earlier stories do not reveal the bug, so that a slow machine does not use up its
-    time on them.
+    Use it to skip stories that are known to miss the bug. A slow machine could run out of time on
+    them.
     """
 
 

@@ -47,7 +47,7 @@ class ProcessStage(Stage):
             added = cluster.add_manager()
             self.addresses[added.name] = added.api, added.join
         self.manager, *self.others = cluster.managers
-        """`manager` creates, restores or recovers the cluster; the `others` then join it."""
+        """`manager` is the first manager, which sets up the cluster. The `others` join it."""
         self.agents: dict[str, AgentProcess] = {}
         self.former_operators: dict[str, Credential] = {}
         """The certificate that each operator had before the last call of `lose_managers`."""

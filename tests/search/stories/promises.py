@@ -57,12 +57,13 @@ def names(finding: str, name: str) -> bool:
 
 
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
-    """Return whether `strongroom status` reported a certain problem with `secret` in `seen`.
+    """Return whether `strongroom status` reported the expected problem with `secret`.
 
-    Either of these counts:
+    `seen` has the command's findings. Normally, a finding must name the secret and match the
+    regular expression `subject`.
 
-    - A message names the secret, and matches the regular expression `subject`.
-    - A message about failing rotations refers to `secret ls`, which shows this secret as failing.
+    A finding may also just count the failing rotations, and refer to `secret ls`. That is enough if
+    `secret ls` shows this secret as failing.
     """
     if any(
         names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
@@ -142,10 +143,10 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` warns about each service that pins the revoked version `number`.
+    """Check that `status` names each service that pins version `number`, which was revoked.
 
-    Pinned versions are normally not revoked. It does happen if the password was exposed, and the
-    pinning service belongs to a different team than the secret.
+    A pin normally prevents revocation. But a service outside the secret's own team must not keep a
+    stolen password valid, so such a pin is overridden.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

@@ -16,9 +16,10 @@ DOWN_AFTER_S: Final = 65
 
 
 def create_backup(story: Story, kind: str) -> None:
-    """Run `backup create`, and check that valid keys decrypt the backup and removed keys do not.
+    """Run `backup create`, and check which keys can decrypt the backup.
 
-    If `kind` is "increment" but there is no earlier backup to build on, a full backup is made.
+    Every valid key must work, and removed keys must be refused. If `kind` is "increment", the
+    backup is incremental, provided that there is an earlier backup to build on.
     """
     model, base = story.model, story.increment_base if kind == "increment" else None
     require(model.redis_runs)
@@ -37,8 +38,8 @@ def create_backup(story: Story, kind: str) -> None:
 def restore(story: Story, backup: str, key: str) -> None:
     """Destroy the data of all managers, and restore a backup while the agents keep running.
 
-    `backup` is "newest" or "oldest". `key` says whether to decrypt it with the "unlock" or the
-    "recovery" key. If the backup has no recovery key, the unlock key is used.
+    `backup` is "newest" or "oldest". If `key` is "recovery", the backup is decrypted with its
+    recovery key, provided that it has one. Otherwise the unlock key is used.
     """
     stage, lost = story.stage, story.model
     require(story.backups and lost.redis_runs)
@@ -100,13 +101,11 @@ def recover_quorum(story: Story) -> None:
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
     """Predict which unlock key and recovery key are valid after a restore.
 
-    `in_backup` holds the keys from the time of the backup. `used` is the key that decrypts the
-    backup:
+    `in_backup` has the keys from the time of the backup. `used` says which key decrypts the backup.
+    With "unlock", the cluster keeps the backup's unlock key. With "recovery", it gets a new unlock
+    key.
 
-    - "unlock": the restored cluster keeps the backup's unlock key.
-    - "recovery": the restored cluster gets a new unlock key.
-
-    The cluster keeps its recovery key only if that key has not changed since the backup.
+    If the recovery key has changed since the backup, the restored cluster has no recovery key.
     """
     keys = copy.deepcopy(story.model.keys)
     is_new = used == "recovery"
@@ -145,10 +144,10 @@ def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Plac
 
 
 def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
-    """Update `held`, the list of the nodes' files, for overlaps that have just ended.
+    """Remove from `held` the `NAME.previous` files that disappeared as their overlaps ended.
 
-    A node deletes a file `NAME.previous` when its overlap ends. This can happen between listing the
-    files and destroying the managers. Such files are removed from `held`.
+    `held` lists the nodes' files shortly before the managers were destroyed. An overlap can have
+    ended since that list was made.
     """
     for place in held.keys() - story.stage.read_files().keys():
         version = story.model.secrets[held[place].secret].versions.get(held[place].version)
@@ -222,7 +221,7 @@ def _evict_again(story: Story, node: str) -> None:
 
 
 def admit(story: Story, node: str) -> None:
-    """Admit `node`, or all waiting nodes if it is "all", with `node admit` after a restore.
+    """Run `node admit` for `node` after a restore; "all" admits every waiting node.
 
     A node that does not trust the restored cluster's CA gets a trust token instead.
     """
@@ -242,7 +241,7 @@ def admit(story: Story, node: str) -> None:
 
 
 def delay_admission(story: Story) -> None:
-    """Leave the nodes unadmitted for so long that managers would normally move their tasks.
+    """Wait before admitting the nodes, for as long as it normally takes to move their tasks.
 
     This sleeps in real time, because the timer that moves tasks ignores the fake clock.
     """
@@ -253,10 +252,11 @@ def delay_admission(story: Story) -> None:
 
 
 def replace_lost(story: Story, which: str, value: str) -> None:
-    """Resolve a lost version by rotating its secret by hand.
+    """Replace a lost version by rotating its secret by hand.
 
-    `which` selects the "first" or the "last" file with a lost version. If `value` is "surviving",
-    the value is exported from that file and stored again. Otherwise a new value is stored.
+    Several files may hold lost versions, and `which` picks the "first" or the "last". If `value` is
+    "surviving", that file's own value is exported from the node and stored again. Otherwise a new
+    value is stored.
     """
     model, recovery = story.model, story.model.recovery
     place, held = _choose_lost(story, which)
@@ -282,9 +282,10 @@ def replace_lost(story: Story, which: str, value: str) -> None:
 
 
 def discard_lost(story: Story, which: str) -> None:
-    """Give up lost versions with `backup lost`, so that the nodes get the backup's versions.
+    """Discard lost versions with `backup lost`, so that the nodes get the backup's versions.
 
-    `which` is "all", or selects the secret of the "first" or "last" file with a lost version.
+    If `which` is "all", this applies to every secret. Otherwise it applies to one secret: that of
+    the "first" or "last" file that holds a lost version.
     """
     recovery = story.model.recovery
     require(story.seen.lost)

@@ -24,9 +24,10 @@ from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
 SHORT_PATIENCE_S: Final = 4.0
-"""How long to wait for a violation to go away, if the run has reported its kind before.
+"""The reduced timeout for a kind of violation that this run has already reported.
 
-This is shorter than the normal timeout, so that known failures waste little time.
+The test waits for each violation to go away. Waiting the full time for known failures would slow
+the run down.
 """
 
 
@@ -138,10 +139,11 @@ class Runner:
         *,
         is_patient: bool = False,
     ) -> Outcome:
-        """Perform up to `limit` of `steps` on a new cluster, and stop at the first violation.
+        """Perform `steps` on a new cluster, and stop at the first violation.
 
-        After a violation or a replay, the cluster's logs are saved in the directory `logs`. If
-        `is_patient` is true, known kinds of violation get the full timeout, not `SHORT_PATIENCE_S`.
+        `limit` is the maximum number to take from `steps`. The cluster's logs are saved in the
+        directory `logs` after a violation, and always with `--replay`. `is_patient` turns off the
+        reduced timeout `SHORT_PATIENCE_S`.
         """
         options = self._options
         with ExitStack() as stack:

@@ -181,9 +181,10 @@ class Stage(abc.ABC):
         return done
 
     def pass_on_revision(self, operator: str) -> None:
-        """Make an operator's next command see the writes of all operators.
+        """Make the next command of `operator` see all earlier writes, whoever made them.
 
-        Managers guarantee only that operators see their own writes.
+        Normally, an operator is only sure to see their own writes. So this method gives the
+        operator the newest revision that any command has seen.
         """
         seen = self.contexts.seen(operator)
         if self._revision not in {"", seen.revision}:
@@ -207,9 +208,10 @@ class Stage(abc.ABC):
         self.record(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
 
     def pass_time(self, seconds: float) -> None:
-        """Advance the wall clock by `seconds`, and wake the managers' duties with a small write.
+        """Advance the fake wall clock by `seconds`, and make the managers notice.
 
-        The duties sleep on monotonic timers, so without the write they would not notice the jump.
+        The managers' duties sleep on monotonic timers, which ignore the jump. So this method also
+        makes a small write, which wakes them.
         """
         self.move_calendar(math.ceil(seconds))
         self.offset_s += math.ceil(seconds)
@@ -234,8 +236,8 @@ class Stage(abc.ABC):
     def observe(self, model: Model) -> Observation:
         """Return a snapshot of the cluster's files, Redis passwords and API responses.
 
-        The snapshot is not atomic, so the order matters: the state of rotations is read first. If
-        it says that a rotation has finished, the files and passwords already show the result.
+        The snapshot is not atomic, so the rotations are read before the files and passwords. A
+        rotation that appears as finished is then sure to be reflected in both.
         """
         began_s = time.monotonic()
         rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in ACCOUNTS}

@@ -128,9 +128,9 @@ def shrink(
 def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
     """Yield shorter or simpler variants of the failing `steps`, for `shrink` to try.
 
-    Most variants omit a block of consecutive steps. The block length starts at no more than `size`,
-    and is then halved repeatedly. Each item is (variant, current block length), so that the next
-    call can resume at that length.
+    Most variants leave out a block of consecutive steps. Long blocks are tried first, and `size` is
+    the maximum length. Each variant comes with its block length, which the caller can pass as the
+    next `size`.
     """
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
@@ -148,7 +148,7 @@ def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]
 
 
 def _secrets(steps: Sequence[Step]) -> list[str]:
-    """Return a list with the last secret that `steps` name, or an empty list if they name none.
+    """Return the last secret mentioned in `steps`, as a list of at most one name.
 
     A failure at the end of `steps` most likely involves that secret.
     """

@@ -16,10 +16,9 @@ from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage
 
 _NEAR_S: Final = 10 * MINUTE
-"""If a timed event is due within this many seconds, the fake clock jumps past it.
+"""The fake clock jumps past any timed event that is due within this many seconds.
 
-Such events are scheduled rotations and the ends of overlaps. Without the jump, the event could
-occur in the middle of the next test step.
+Otherwise a scheduled rotation, or the end of an overlap, could disturb the next test step.
 """
 _TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
 """The successive jumps of the fake clock while a test waits for a manager's timer.
@@ -28,16 +27,16 @@ A manager waits for a random time before an overdue rotation, and pauses between
 skip these delays.
 """
 _LATE_STEP_EVERY_S: Final = 5
-"""How often the fake clock keeps jumping after all jumps in `_TIMER_STEPS_S` have been made.
+"""The interval between further clock jumps, once `_TIMER_STEPS_S` is used up.
 
-A jump helps only if the manager's timer is already running. After a failover, the new manager may
-take 25 s of real time to start that timer, and so miss the first jumps.
+A jump speeds up only the timers that are already running. After a failover, a manager can take 25 s
+of real time to start its timer. The first jumps then come too early.
 """
 _TAKEOVER_S: Final = 10
 """Extra time to wait for a task to move off an unreachable node.
 
-The manager that places tasks may have failed too. Another manager needs this long to take over, and
-only then starts the one-minute delay before it moves the task.
+The manager that moves tasks may have failed too. Its successor needs this long to take over, before
+the usual one-minute delay even begins.
 """
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
 
@@ -65,9 +64,9 @@ def expect(condition: object, kind: str, detail: str) -> None:
 
 
 def _draw_timer_steps() -> Iterator[int]:
-    """Yield the jumps of the fake clock that make a manager's timer fire sooner.
+    """Yield how many seconds to advance the fake clock at each poll of the cluster.
 
-    The test takes one value, in seconds, each time that it polls the cluster. 0 means no jump.
+    The jumps make a manager's timer fire sooner. 0 means no jump.
     """
     yield from _TIMER_STEPS_S
     while True:

@@ -15,9 +15,8 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 def toggle_reservation(story: Story, node: str, team: str) -> None:
     """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    The node is reserved for the labels `team=TEAM` and `pool=TEAM`. Unlike `team`, the label `pool`
-    plays no part in the teams' access rights. `borrow_label` tests whether another team can exploit
-    that.
+    The reservation names two labels: `team=TEAM` and `pool=TEAM`. No access right covers the `pool`
+    label. `borrow_label` tests whether an outsider can use it to get onto the node.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
@@ -28,10 +27,10 @@ def toggle_reservation(story: Story, node: str, team: str) -> None:
 
 
 def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
-    """Forbid the delivery of `secret` to `node`, or lift the secret's existing confinement.
+    """Confine `secret` so that `node` cannot get it; if it is already confined, undo that.
 
-    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
-    the "other" team. An operator without `control` access to the secret must be denied.
+    `by` selects the operator: "admin", "owner" (in the secret's team) or "other" (outside that
+    team). The command must be denied unless that operator has `control` access to the secret.
     """
     modelled = story.model.secrets[secret]
     (other,) = MEMBERS.keys() - {modelled.team}
@@ -50,10 +49,12 @@ def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
 def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
     """Run `line`, a command that changes where tasks may run, and check its safeguards.
 
-    The command changes a node's reservation or a secret's confinement, and so may stop tasks. With
-    `--dry-run`, it must list exactly those tasks. Without `--yes`, it must refuse to stop any.
+    The change may stop tasks. With `--dry-run`, the command must list those that `operator` may
+    see, and count the rest. Without `--yes`, it must refuse to stop any. Both checks are skipped
+    while a node is unreachable, because its tasks are then uncertain.
 
-    Finally the command is run with `--yes`, and `after` becomes the story's model.
+    Finally, the command runs with `--yes`. `after` is the expected state, and becomes the story's
+    model.
     """
     model = story.model
     # Generated values are learned from files, so these two always keep a node.
@@ -89,7 +90,7 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
 def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
     """As a member of `team`, try to create the service `guest-TEAM`, or remove it if it exists.
 
-    The service asks to run on `node` and to use `secret`. Either may belong to the other team.
+    The service asks to run on `node` and to use `secret`, even if they do not belong to `team`.
     """
     model, name, member = story.model, f"guest-{team}", MEMBERS[team]
     require(model.allows(member, "control", team))
@@ -114,11 +115,11 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 
 
 def borrow_label(story: Story, team: str) -> None:
-    """Let a member of `team` try to get onto the other team's node by copying its label.
+    """Let a member of `team` try to run a service on a node reserved for a different team.
 
-    If necessary, an admin first reserves the node for a label such as `pool=blue`. The member then
-    creates a service with that label. The command is allowed to succeed; `team_promises` checks
-    that the node's files do not change.
+    The node is reserved for a label such as `pool=blue`. An admin sets that up first if necessary.
+    The member then creates a service with the same label. The command may succeed, but the node's
+    files must not change. `team_promises` checks that.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}

@@ -1,13 +1,14 @@
 """Checks that a member of one team cannot change the secret files of another team.
 
-The check compares the files before and after a member's command, and does not rely on the model's
-predictions. A file belongs to a team in any of these cases:
+The check compares the files before and after the member's command. It protects:
 
-- One of the team's services uses the file.
-- The file is on a node that is reserved for the team.
-- The file contains one of the team's confined secrets, on a node that the confinement excludes.
+- the files of the other team's services;
+- all files on the nodes that are reserved for the other team;
+- the other team's confined secrets, which must not appear on an excluded node.
 
-As an exception, a team may rotate or confine its own secret even if another team uses that secret.
+Members may still rotate or confine their own team's secrets, whoever uses them. The check is
+skipped if the member has `control` access to the other team. It is also skipped while a node is
+unreachable, because files then change by themselves.
 """
 
 from collections.abc import Iterator
