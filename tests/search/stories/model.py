@@ -48,9 +48,9 @@ class Version:
     ends_at: float = math.inf
     """The time from which the version must be out of use, unless a service pins it."""
     owed: bool = False
-    """Whether the managers still owe a revocation of this version.
+    """Whether the managers are obliged to revoke this version's password in Redis.
 
-    When a hook replaces a password, the managers must later revoke the old password in Redis.
+    This becomes true when a rotation with a hook replaces the version.
     """
     may_wait: bool = False
     """Whether the managers may report this version as unrevoked, instead of revoking it.
