@@ -1,9 +1,10 @@
-"""Collects the nodes' reports of files that a restored store lacks.
+"""Collects the nodes' reports about *lost files*: files that a restored store does not know.
 
-Each manager keeps in memory the reports of the nodes that connect to it. From store format 2 on, an
-admitted node's report is also saved in the node's status record, where other managers can read it.
-The report of a node that waits for admission is only displayed. No background duty acts on such a
-report, and it is saved only if the node is evicted.
+Each manager holds in memory the reports of the nodes that connect to it. An admitted node's report
+is also saved in the node's status, so that other managers can read it. This needs store format 2.
+
+A node that waits for admission is not trusted yet, so no background duty acts on its report. The
+report is displayed, and is saved only if the node is evicted.
 """
 
 from contextlib import suppress
@@ -30,7 +31,7 @@ from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
 
 MAX_EXPOSED: Final = 1_000
-"""The maximum number of a node's lost versions that are marked as exposed when it is evicted."""
+"""The maximum number of lost versions that evicting one node can mark as exposed."""
 
 
 class Report(NamedTuple):
@@ -91,10 +92,10 @@ class LostReports:
         return self._files.get(node_id)
 
     def list_unissued(self, node_id: str) -> list[LostVersion]:
-        """Return the versions that a node has reported having, but for which no receipt exists.
+        """Return the versions in a node's report for which the store has no receipt.
 
-        An eviction of the node stores this list, so it is cut to `MAX_EXPOSED` versions. Versions
-        of secrets that the store knows have priority.
+        The list is limited to `MAX_EXPOSED` versions, because evicting the node writes them all to
+        the store. Versions of secrets that still exist come first.
         """
         lost, secrets = self._files.get(node_id), self.store.view.secrets.rows
         versions = lost.list_unissued() if lost is not None else []
@@ -108,7 +109,7 @@ class LostReports:
         return status is not None and len(status.record.lost) >= lost_files.MAX_RECORDED
 
     def list_blocked_nodes(self) -> list[str]:
-        """Return the names of admitted nodes whose updates are blocked to protect lost files.
+        """Return the names of admitted nodes that get no updates, to protect their lost files.
 
         Only nodes that reported to this manager are covered. See `LostFiles.blocks_manifests`.
         """

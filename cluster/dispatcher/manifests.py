@@ -12,14 +12,14 @@ A service that cannot be delivered now is listed as a `placeholder`. If it were 
 would remove the service's files.
 
 A manifest also has the ids of the API requests that caused its changes, so that an operator can
-match the node's log with the audit log. The list of ids is computed when the manifest is sent, so a
-task that a rollout holds back gets the id together with the change. Changes are found by comparison
-with the session's previous manifest or, in a new session, with the node's last report. No decision
-may depend on these ids. Source: ADR 0017.
+match the node's log with the audit log. An id is sent together with its change, even if a rollout
+has delayed that change. To find the changes, the manifest is compared with the previous manifest. A
+new session compares it with the node's last report instead. The ids are only for logging, and must
+not affect any decision. Source: ADR 0017.
 
 **Older agents.** `AgentAbilities` protects nodes that still run an agent of 0.1.0:
 
-- Such an agent would write a template's text into the service's file, so it gets no service with a
+- Such an agent would write a template without filling it in, so it gets no service with a
   template.
 - It runs each command under the uid and gid that it receives, even if they belong to an account of
   the node. So for a service with ids outside the cluster's range, it gets the files but no
@@ -84,11 +84,13 @@ class _Known:
     """The secret version in each of a service's files, by file name; empty if unknown."""
 
     def lacks(self, target: str, key: VersionKey, primary: int) -> bool:
-        """Return whether putting version `key` into the file `target` is a change for the node.
+        """Return whether the file named `target` changes if it gets the version `key`.
 
-        It is if the node does not have that version. It is also a change if the file is being
-        rolled back to a version that the node has in another file. `primary`, the number of the
-        secret's primary version, is used to recognise that case.
+        That is assumed in two cases:
+
+        - The node does not have that version in any of the service's files.
+        - The file holds another version of the same secret, and `key` is now the primary version.
+          This happens after a rollback. `primary` is the primary version's number.
         """
         if key not in self.versions:
             return True
@@ -109,9 +111,11 @@ def manifest_of(
 ) -> Snapshot | Delta:
     """Build the next manifest for a node: a full Snapshot, or a Delta with only the changes.
 
-    `desired` holds the assignments that the node should have, and `sent` those it was sent so far.
-    `plan` is the difference between them. `revisions` holds the revisions of the previous manifest
-    and of this manifest. If the first is None, the result is a Snapshot.
+    - `revisions` is (revision of the previous manifest, revision of this manifest). If the first is
+      None, the result is a Snapshot.
+    - `desired` holds the assignments that the node should have.
+    - `sent` holds the assignments sent so far.
+    - `plan` is the difference between `sent` and `desired`.
     """
     base, revision = revisions
     if base is None:
@@ -199,8 +203,9 @@ class AgentAbilities:
     ) -> dict[str, ServiceAssignment]:
         """Return `assignments` without the features that this agent cannot handle safely.
 
-        For an older agent, services with templates are withheld. So are the commands of services
-        whose uid or gid is outside the range `allowed`.
+        If the agent cannot render templates, services with templates are withheld. If it does not
+        check uids and gids, a service loses its commands unless its ids are within `allowed`. Such
+        an agent also cannot get a service that uses a Unix account.
         """
         if not self.renders:
             assignments = {i: _without_templates(service) for i, service in assignments.items()}
@@ -209,14 +214,15 @@ class AgentAbilities:
         return {i: _without_unsafe_ids(service, allowed) for i, service in assignments.items()}
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
-        """Return a copy of an agent's `ack`, with the errors caused by placeholders corrected.
+        """Return a copy of an agent's `ack`, without the misleading errors about placeholders.
 
-        When a service cannot be delivered, the agent is sent a placeholder with an invalid uid, and
-        reports an error about that uid. The correction depends on why the placeholder was sent:
+        An agent reports every placeholder as a failure. The correction depends on why the
+        placeholder was sent:
 
-        - The service was refused: the error is replaced by the real reason, taken from `sent`.
-        - The service will follow in a later manifest: its result is removed.
-        - The service's task has moved to another node: the error is cleared.
+        - If the manager refused the service, the error becomes the manager's reason, taken from
+          `sent`.
+        - If the service will follow in a later manifest, its result is removed.
+        - If the service's task has moved to another node, the error is cleared.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
@@ -234,10 +240,10 @@ class AgentAbilities:
         return msgspec.structs.replace(ack, services=results)
 
     def reported(self, report: HealthReport, sent: Mapping[str, ServiceAssignment]) -> HealthReport:
-        """Return an agent's health `report`, with a note if it comes from a dummy check.
+        """Return an agent's health `report`, with a note added if the real check was not run.
 
-        If an older agent cannot safely run a service's health command, it is sent a command that
-        always succeeds. `sent` holds the assignments that the agent was sent.
+        An older agent cannot run every health command safely. It then gets a dummy command that
+        always succeeds. `sent`, the assignments sent to the agent, shows whether that happened.
         """
         service = sent.get(report.service_id)
         check = service.health if service is not None and self.is_blind else None
@@ -249,8 +255,9 @@ class AgentAbilities:
 def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
     """Return a substitute for `service` that makes the agent keep the service's existing files.
 
-    The substitute lists no files, so no receipt is written and no value is sent. It has an invalid
-    uid, so agents of all releases refuse it. Agents do not touch the files of a refused service.
+    The substitute deliberately has an invalid uid. Agents of all releases therefore refuse it, and
+    leave the service's files alone. It lists no files, so no receipt is written and no value is
+    sent. `reason` is the error message for operators.
     """
     is_replaced_check = service.health is not None and service.health.command == _ALWAYS_HEALTHY
     return ServiceAssignment(
@@ -283,11 +290,11 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
 def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
     """Make `service` safe for an older agent, which does not check uids and gids.
 
-    An id outside the range `allowed` might belong to a real user of the node. The returned copy
-    then has no commands, so that nothing runs as that user.
+    If an id is outside the range in `allowed`, it might belong to a real user of the node. The
+    service's commands are then removed, so that nothing runs as that user.
 
-    Such an agent cannot use named Unix accounts either. A service with an account gets an invalid
-    uid, which makes the agent refuse it.
+    Such an agent does not support Unix accounts. A service with an account is given an invalid uid,
+    so that the agent refuses the service.
     """
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)

@@ -93,10 +93,13 @@ class NodeAssignments:
         )
 
     def note_ack(self, sent: Assignments, *, is_last: bool) -> bool:
-        """Note an agent's acknowledgement, and return whether to recompute its assignments.
+        """Note an agent's ack, and return whether the node's assignments must be computed again.
 
-        `sent` holds the assignments sent so far. `is_last` says whether the agent acknowledged the
-        latest manifest. Update the receipts before calling this.
+        An ack can change them. For example, a secret's signing policy stops applying once the node
+        has deleted that secret.
+
+        `sent` holds the assignments sent so far. `is_last` says whether the ack is for the latest
+        manifest. Update the receipts before calling this.
         """
         is_due = is_last and self._confined_files.note_ack(sent)
         if not has_policies(self._store.view):

@@ -4,9 +4,9 @@ Only the manager with a node's session knows that the node is up. But placement 
 another manager, and must move the tasks of a node that is gone. So each manager writes a *status
 record* for the nodes that are connected to it:
 
-    event                           the node's record becomes
-    a session opens                 ready, with this manager and this session
-    no session for `DOWN_AFTER_S`   down, unless the record names a newer session by then
+- When a session opens, the node is recorded as ready. The record names the manager and the session.
+- After `DOWN_AFTER_S` seconds without a session, the node is recorded as down. This is skipped if
+  the node has connected to another manager meanwhile.
 
 A closed session alone does not mean that the node is down, because an agent that loses its manager
 connects to another manager within a second. The record of a connected node may wrongly say "down",
@@ -14,7 +14,7 @@ or name an old session. Such a record is corrected after the agent's next messag
 
 When records change, `Presence.on_change` wakes the sessions of the affected nodes.
 
-**Two agents with one identity** run after a machine was cloned. A second session does not prove
+If a machine is cloned, **two agents run with one identity**. A second session does not prove
 this, because a restarted agent may leave a dead connection behind. So when a different agent
 process opens a second session, the assignments are sent again over the older session. If a response
 arrives, both agents are running. The status record then names the older session as the node's
@@ -75,10 +75,9 @@ DOWN_AFTER_S: Final = 15.0
 SWEEP_S: Final = 2.0
 """The interval, in seconds, at which nodes' status records are compared with the open sessions."""
 SHOWN: Final = 3
-"""The length limit for the lists in the `status` warning about newer copies of the cluster.
+"""The maximum number of entries in each list that `later_incarnations` returns.
 
-Nodes can report that they have seen a newer, restored copy. The warning lists at most this many
-copies, and this many nodes for each.
+`strongroom status` shows these lists if nodes have seen a newer, restored copy of the cluster.
 """
 URGENT_NODES: Final = 64
 """A rotation or update is delivered with priority if it affects at most this many nodes.
@@ -90,9 +89,10 @@ _FOR_ALL: Final = frozenset(
 )
 """The record types that concern all nodes, so that any change wakes every session.
 
-Every agent needs the managers' current addresses, and needs new certificates when a CA is replaced.
-Signing policies and signatures can matter on any node too: a node may still have a protected secret
-even though none of its services uses that secret any more.
+- Managers: every agent needs their current addresses.
+- Authorities: every agent needs new certificates when a CA is replaced.
+- Signing policies and signatures: they also cover old files that remain on a node, so the node's
+  current services do not show whether it is affected.
 """
 
 
@@ -112,15 +112,15 @@ class Presence:
     _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
     """The status record that each open session has written, by session id."""
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
-    """The sessions that are open here although the node's stored status says otherwise.
+    """The sessions that seem open here, although the store says "down" or names another session.
 
-    Each session id maps to that status, and to the number of messages received when the mismatch
-    was noticed. If another message arrives, the session is alive and the status must be corrected.
+    Each session id maps to (the node's stored status, the session's message count at that time). If
+    the count grows, the session is alive, and the status must be corrected.
     """
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
-    """The nodes that claim to have seen a newer, restored copy of this cluster.
+    """The incarnation reported by each node that has seen a newer copy of this cluster.
 
-    Each node's id maps to the incarnation of that copy.
+    Such a copy comes from restoring a backup elsewhere, for example.
     """
     acks: AckWatch = field(init=False)
     lost: LostReports = field(init=False)
@@ -227,11 +227,11 @@ class Presence:
         return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
-        """Remember if a node has seen a newer incarnation of the store than this manager has.
+        """Remember a node that has seen a newer incarnation of the store than this manager's.
 
-        `obeyed` is the incarnation that the node says it follows. If that is newer, a restored copy
-        may have replaced this cluster. The manager only warns about this in `strongroom status`. If
-        it took action, one lying node could stop the cluster.
+        `obeyed` is the incarnation that the node reports. A newer incarnation suggests that a
+        restored copy has replaced this cluster. This causes only a warning in `strongroom status`,
+        so that a lying node cannot stop the cluster.
         """
         if self.store.incarnation.supersedes(obeyed) or not is_id(obeyed.unique):
             self._later.pop(node_id, None)
@@ -240,9 +240,10 @@ class Presence:
             log.warning("node.later_incarnation", node_id=node_id, incarnation=str(obeyed))
 
     def later_incarnations(self) -> list[tuple[str, list[str]]]:
-        """Return (incarnation, node names) for each newer copy of the cluster that nodes report.
+        """Return the newer copies of this cluster that nodes have seen, such as restored backups.
 
-        The most often reported copies come first. Both copies and names are limited to `SHOWN`.
+        Each item is (the copy's incarnation, names of the nodes that saw it). The copy seen by the
+        most nodes comes first. Each list has at most `SHOWN` entries.
         """
         names: dict[Incarnation, list[str]] = {}
         for node_id, incarnation in self._later.items():
@@ -283,7 +284,7 @@ class Presence:
         await self.store.update(decide)
 
     def _probe_older_sessions(self, before: Record | None, after: Record | None) -> None:
-        """Check for a cloned node when another agent process connects with a node's identity.
+        """Check whether a node has been cloned, after a different agent has connected as that node.
 
         `before` and `after` are the node's old and new status records. Each older session of the
         node is asked for an acknowledgement. If one responds, two agents are running.
@@ -320,10 +321,10 @@ class Presence:
                 await self.store.update(lambda view, gone=status: _without_rival(view, gone))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
 
     async def record_image_checks(self) -> None:
-        """Store whether each connected agent can verify images, where that is not stored yet.
+        """Store whether each connected agent can verify images, if the node's status lacks that.
 
-        The field for this, `checks_images`, exists only from store format 3 on. So it is missing
-        for nodes that connected before `strongroom upgrade finish` was run.
+        The field `checks_images` exists only from store format 3 on. So it is missing for nodes
+        that connected before the store was upgraded.
         """
         if self.store.view.format < FORMAT_3:
             return

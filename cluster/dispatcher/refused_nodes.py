@@ -1,9 +1,10 @@
 """Handles a node whose certificate is signed by the cluster, but is missing from the store.
 
-Such a node is refused a session. After a restore, the node may simply be waiting for an admin to
-admit it. Or the store may have lost the write that recorded the certificate. In both cases, the
-manager notes the node's certificate and which files the node has. An admin uses this information to
-decide whether to admit the node.
+Such a node is refused a session. It may simply be waiting for admission after a restore. Or the
+record of its certificate may have been lost, as in a revert to a snapshot.
+
+The manager notes the node's certificate and list of files. They help an admin decide whether to
+admit the node.
 """
 
 import asyncio
@@ -19,7 +20,10 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import Incarnation, NodeId
 
 HELLO_TIMEOUT_S: Final = 2.0
-"""The timeout for the first message (Hello) of a refused agent, which sends it at once."""
+"""How long to wait for the Hello message of an agent that is being refused.
+
+The timeout is short, because agents send Hello as soon as they connect.
+"""
 NOT_ACCEPTED: Final = (
     "this node's certificate is not accepted; after a restore or recovery, run "
     f"`strongroom node admit NAME`; otherwise {trust_advice('NAME')}"
@@ -35,9 +39,9 @@ async def hear_refused(
 ) -> str:
     """Collect information from a node that is refused a session, and return the error text.
 
-    The manager notes the certificate that the node showed (`presented`) and the node's network
-    address. If the node may need an admin's admission, the manager also receives the list of the
-    node's files.
+    For a known node, the manager notes its certificate (`presented`) and its network address. If
+    the node may need to be admitted, the manager also asks for its list of files. The node is
+    suspended if its certificate proves that a renewal is missing from the store.
     """
     view = parts.store.view
     stored = view.nodes.get(node_id)
@@ -61,7 +65,7 @@ async def hear_refused(
 
 
 def _obeys_later_incarnation(parts: SessionParts, node_id: NodeId, hello: wire.Hello) -> bool:
-    """Return whether the node was already served by a later incarnation of the store.
+    """Return whether the node has been connected to a newer copy of this cluster.
 
     For example, a backup was restored on other machines, and the node got its certificate there.
     """
