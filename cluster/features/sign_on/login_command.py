@@ -104,9 +104,9 @@ def _choose_context(
 ) -> tuple[str, str]:
     """Choose the context in which to save a login. Return `(context name, operator name)`.
 
-    The operator is the context's current owner, or "" for a new context. `place` identifies the
-    cluster. Raises AlreadyExists if the context belongs to another cluster, or does not use
-    sign-on.
+    The operator name is "" if the context does not exist yet. An existing context is reused only if
+    it came from a sign-on to the same cluster, which `place` identifies. Otherwise AlreadyExists is
+    raised.
     """
     wanted = check_name(name or DEFAULT_NAME)
     if not files.exists(wanted):

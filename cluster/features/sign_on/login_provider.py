@@ -116,7 +116,10 @@ class _Exchange:
 
 
 def _opener(*, opens: bool) -> Callable[[str], None]:
-    """Return a function that prints the provider's URL, and opens a browser if `opens`."""
+    """Return a function that shows the user the URL of the provider's login page.
+
+    If `opens` is true, the function also opens the URL in a browser.
+    """
 
     def open_page(address: str) -> None:
         if opens:

@@ -3,8 +3,8 @@
 If the OAuth client has no secret, the person's machine obtains the tokens and sends them to the
 manager. Otherwise the machine sends an authorisation code, which the manager exchanges for tokens.
 
-Anybody can send a code, so the manager must not become an open relay to the identity provider. The
-manager builds each request itself, limits the number of concurrent requests, and never returns a
+Anybody can send a code, and the manager then calls the provider with the client secret. To prevent
+abuse, the manager builds each request itself, and limits how many run at once. It never returns a
 token. It returns only a certificate for the public key with which the login was started.
 """
 
@@ -166,8 +166,8 @@ class Logins:
         """Verify the identity provider's `tokens`, and issue the person's certificate.
 
         `stored` holds the sign-on settings, and `request` is the certificate request. `proof` is a
-        digest by which a repetition of this login is recognised. If it is empty, the ID token's
-        digest is used.
+        digest that identifies this login, to detect repeated requests. It defaults to the ID
+        token's digest.
         """
         try:
             token = await self._keys.read(tokens.id_token, stored.record, request.digest)

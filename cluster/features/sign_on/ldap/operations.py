@@ -80,8 +80,8 @@ class DirectorySignOn:
     ) -> Result[SignOnSettings]:
         """Test the LDAP settings in `body`, and store them as the new sign-on settings.
 
-        The request must always include the password of the LDAP service account. The stored
-        password is never reused, so it cannot be leaked to a different server.
+        Every request must include the password of the LDAP service account. If the stored password
+        were reused, a request could have it sent to another server.
         """
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
         if (known := self._requests.get_stored_response(context)) is not None:
@@ -177,10 +177,10 @@ class DirectorySignOn:
     def _predict_login(
         self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
     ) -> tuple[str | None, str]:
-        """Predict what would happen if `who` logged in, and return `(operator name, refusal)`.
+        """Predict the outcome of a login by `who`, as `(operator name, error message)`.
 
-        The refusal is an error message, or "" if the cluster would allow the login. The name is
-        None if the login would fail before a name is chosen.
+        The message is "" if the cluster would allow the login. The name is None if the login would
+        fail before a name is chosen.
         """
         view, operator = self._requests.store.view, None
         limit = {failures.entry_key(account.subject): servers.settings.max_failures}
@@ -198,9 +198,12 @@ class DirectorySignOn:
     ) -> LoginEnrolment:
         """Verify `name` and `password` against LDAP, and issue an operator certificate.
 
-        A repeated request gets the same reply. Raises PermissionDenied if the login is refused,
-        TooManyRequests after too many failures, NotFound if LDAP sign-on is not configured, and
-        Unavailable if the LDAP servers fail.
+        A repeated request gets the same reply. Raises:
+
+        - PermissionDenied if the login is refused;
+        - TooManyRequests after too many failures;
+        - NotFound if LDAP sign-on is not configured;
+        - Unavailable if the LDAP servers fail.
         """
         request = Request.of(csr)
         sign_on, servers = self._get_servers()

@@ -17,10 +17,10 @@ class Preset(NamedTuple):
     has_binary_id: bool
     member_attributes: tuple[str, ...]
     person_keys: tuple[str, ...]
-    """The attributes of a person that are needed to find their POSIX and primary groups.
+    """The attributes of a person by which their POSIX and primary groups are found.
 
-    Such groups do not list their members by DN. Instead, these attributes are matched against the
-    group attributes in `group_keys`, such as `uid` against `memberUid`.
+    These groups do not list their members by DN. For example, a POSIX group has each member's `uid`
+    in its `memberUid`. `group_keys` lists the attributes on the group's side.
     """
     group_keys: tuple[str, ...]
 

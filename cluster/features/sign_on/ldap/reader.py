@@ -1,9 +1,11 @@
 """Queries an LDAP directory: finds a person, verifies a password, and resolves nested groups.
 
-All searches run as the *reader*, the cluster's LDAP service account. People are looked up one at a
-time, and groups one nesting level at a time. This avoids paged searches, which do not bypass
-OpenLDAP's size limit. It also avoids `memberOf` and Active Directory's LDAP_MATCHING_RULE_IN_CHAIN,
-for which OpenLDAP returns nothing.
+All searches run as the *reader*, the cluster's LDAP service account. Two limits of OpenLDAP shape
+the searches:
+
+- It limits the size of a result, even in a paged search. So people are looked up one at a time.
+- It returns nothing for the shortcuts `memberOf` and LDAP_MATCHING_RULE_IN_CHAIN. So nested groups
+  are resolved one level at a time.
 
 Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
@@ -87,8 +89,8 @@ class Reader:
     async def fetch_by_name(self, name: str) -> list[Account]:
         """Return the LDAP accounts whose login name is `name`.
 
-        More than one result means that the login is ambiguous. An account is also ambiguous if
-        another account has the same id, so in that case both are returned.
+        More than one result means that the login is ambiguous. If a second account shares the
+        matching account's id, it is returned too, whatever its name.
         """
         found = await self.fetch_accounts(
             [searches.Match(self.settings.name_attribute, name.encode())]
@@ -96,7 +98,10 @@ class Reader:
         return await self._add_twins(found)
 
     async def fetch_by_subject(self, subject: str) -> Account | None:
-        """Return the LDAP account with the stable id `subject`, or None if missing or ambiguous."""
+        """Return the LDAP account whose stable id is `subject`.
+
+        Returns None unless exactly one visible account has that id.
+        """
         value = read_subject(self.settings, subject)
         if value is None:
             return None
@@ -106,13 +111,11 @@ class Reader:
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
-        """Return the account in `found` together with its twin: another account with the same id.
+        """If `found` has exactly one account, return it with any *twin*: an account with its id.
 
-        Twins are possible only with a custom `--id-attribute`. Without that setting, or unless
-        `found` has exactly one account, `found` is returned unchanged.
-
-        The search ignores `--person-filter`, because a twin that the filter excludes may still be
-        an operator.
+        Otherwise `found` is returned unchanged. Twins are possible only with a custom
+        `--id-attribute`. The search ignores `--person-filter`, because an excluded twin may still
+        have an operator record.
         """
         if not self.settings.id_attribute or len(found) != 1:
             return found
@@ -122,7 +125,10 @@ class Reader:
         return await self._fetch_accounts(self.settings.base, [*self._keys, same_id], limit=2)
 
     async def fetch_by_dn(self, dn: str) -> Account | None:
-        """Return the account at `dn`, or None unless it is a person with a name and an id."""
+        """Return the account at `dn`.
+
+        Returns None if the entry is not a person, or lacks a visible name or id.
+        """
         if dn not in self._by_dn:
             found = await self._fetch_accounts(dn, [*self._people, *self._keys], subtree=False)
             self._by_dn[dn] = next(iter(found), None)
@@ -189,9 +195,9 @@ class Reader:
         )
 
     async def sees_people(self, base: str, *conditions: searches.Condition) -> bool:
-        """Return whether a search under `base` finds at least one person who meets `conditions`.
+        """Return whether the reader can find any person under `base` who meets `conditions`.
 
-        A person counts only if the reader has permission to search their name and id attributes.
+        The person's name and id must both be searchable, because logins and checks depend on them.
         """
         return await self._sees_any(base, *self._people, *self._keys, *conditions)
 
@@ -202,11 +208,11 @@ class Reader:
     # still sees others of the same kind, or sees that the unit is empty.
 
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
-        """Return whether there is proof that a missing person was removed, and not just hidden.
+        """Return whether a person who was not found is provably gone, and not just hidden.
 
-        An LDAP search finds nothing both for a deleted entry and for one that the reader has no
-        permission to see. To tell which, this method examines the person's last known location
-        (`dn`) and `groups`.
+        A search cannot tell a deleted entry from an entry that the reader has no right to see. So
+        this method looks for indirect proof, such as visible people in the same organisational
+        unit. `dn` and `groups` are the person's last known DN and groups.
         """
         unit = names.parent_of(dn)
         if not names.is_within(dn, self.settings.base):
@@ -227,11 +233,10 @@ class Reader:
         return all([await self.proves_group_left(group) for group in groups])
 
     async def _has_listing_group(self, groups: Collection[str]) -> bool:
-        """Return whether at least one of a person's `groups` must have listed them by DN.
+        """Return whether at least one of a missing person's former `groups` surely listed their DN.
 
-        If no group lists a missing person's DN any more, that suggests that they were deleted. But
-        POSIX groups and primary groups never list DNs. If the person may have been only in such
-        groups, the absence proves nothing, and the result is False.
+        Only then does the absence of the DN from all groups suggest that the person was deleted.
+        POSIX groups and primary groups do not list DNs in the first place.
         """
         posix = [group for group in groups if await self.sees(group, [POSIX_GROUP])]
         # In Active Directory, any one group may have been the primary group.
@@ -242,9 +247,10 @@ class Reader:
         return True
 
     async def proves_group_left(self, group: str) -> bool:
-        """Return whether a person's absence from `group` proves that they have left it.
+        """Return whether the reader would have seen a person's membership of `group`.
 
-        It proves nothing if the reader might lack permission to see the group's members.
+        If so, a person who was not found in the group has really left it. If not, access controls
+        may be hiding the membership.
         """
         base = self.settings.group_base
         any_group = [*self._with_members, POSIX_GROUP]
@@ -263,8 +269,8 @@ class Reader:
     async def _may_search(self, dn: str, attribute: str) -> bool:
         """Return whether the reader has permission to search by `attribute` in the entry at `dn`.
 
-        The test searches for "the attribute is present OR absent". That always matches, unless the
-        permission is missing (RFC 4511 §4.5.1.7).
+        The test uses a filter that is always true: "the attribute is present or absent". Without
+        the permission, even that filter does not match (RFC 4511 §4.5.1.7).
         """
         return await self.sees(dn, f"(|({attribute}=*)(!({attribute}=*)))")
 

@@ -49,13 +49,10 @@ async def fetch_sample(reader: Reader, group: str) -> Sample:
 
 
 async def _add_members(reader: Reader, group: Entry, sample: Sample) -> list[str]:
-    """Add some members of `group` to `sample`, and return the DNs of others to look up.
+    """Sample the members of `group`, and return the DNs that the caller still has to look up.
 
-    A group can have two kinds of members:
-
-    - People who are listed by `uid`, or have it as their primary group. They are fetched and added
-      to `sample`.
-    - People and groups that are listed by DN. Up to `SAMPLE_SIZE` of these DNs are returned.
+    Members that the group lists by DN are not fetched here. Up to `SAMPLE_SIZE` of their DNs are
+    returned. Members by `uid` or by primary group are fetched, and added to `sample`.
     """
     matches = [Match("gidNumber", number) for number in group.get_values("gidNumber")]
     rids = (int.from_bytes(sid[-RID_BYTES:], "little") for sid in group.get_values("objectSid"))

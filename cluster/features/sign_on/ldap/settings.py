@@ -105,8 +105,8 @@ def _read_dn(text: str, flag: str) -> str:
 async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: float) -> None:
     """Test the LDAP settings against every server, and raise InvalidRequest if a test fails.
 
-    Each server must have the admin group, the required groups and at least one visible person. An
-    empty group is not an error, because a script may add the members later.
+    On each server, the reader must find the admin group, the required groups and at least one
+    person. A group may be empty, because a script may add the members later.
     """
 
     async def verify_server(server: Servers) -> None:

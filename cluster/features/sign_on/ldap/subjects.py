@@ -1,11 +1,11 @@
 """Converts between an LDAP entry's id and the *subject*, the string that identifies a person.
 
 By default, the subject is the entry's UUID. With `--id-attribute`, an admin can choose another id,
-such as an employee number. If the admin later changes that flag or the search base, the same value
-could belong to a different person.
+such as an employee number. But the same number could mean a different person in another attribute,
+or under another search base.
 
-To prevent such a mix-up, a custom subject also includes the attribute's name. Unless the value is a
-UUID, it includes a digest of the search base too. This module does no I/O.
+So a custom subject also includes the attribute's name and a digest of the search base. The digest
+is omitted for a UUID, which is unique anyway. This module does no I/O.
 """
 
 import hashlib
@@ -37,9 +37,10 @@ def make_subject(settings: Directory, value: bytes) -> str:
 
 
 def read_subject(settings: Directory, subject: str) -> bytes | None:
-    """Convert a subject (stable user id) back to the value of the LDAP id attribute.
+    """Return the value of the LDAP id attribute from which `make_subject` made `subject`.
 
-    Returns None if `make_subject` could not have produced `subject` with these `settings`.
+    Returns None if `subject` does not fit the current `settings`, for example because the id
+    attribute has changed.
     """
     try:
         if not settings.id_attribute and PRESETS[settings.preset].has_binary_id:

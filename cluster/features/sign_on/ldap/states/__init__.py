@@ -3,7 +3,7 @@
 An account has *ended* if it is disabled, expired or inactive. The account's owner then loses their
 operator certificates.
 
-An account is merely *blocked* if, for example, its password has expired or too many wrong passwords
-have locked it. The owner then retains their certificates, because anybody can cause a lockout.
-Source: docs/design/directory-accounts.md.
+An account is merely *blocked* if its password has expired, or after too many wrong passwords, for
+example. The owner then keeps their certificates. Otherwise anybody could end a person's access by
+typing wrong passwords. Source: docs/design/directory-accounts.md.
 """

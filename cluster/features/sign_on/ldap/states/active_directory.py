@@ -45,10 +45,10 @@ class ActiveDirectory:
         self._now_s = now_s
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return "", which means that no server policy has deactivated the account.
+        """Return "", because Active Directory has no policy that deactivates accounts.
 
-        Unlike other LDAP servers, Active Directory has no such policies. Raises SearchFailed if the
-        account's expiry date is not readable.
+        Raises SearchFailed if the account's expiry date is not readable, since the account might
+        then have expired unnoticed.
         """
         _require(entry, "accountExpires")
         return ""
@@ -74,6 +74,9 @@ class ActiveDirectory:
 
 
 def _require(entry: Entry, attribute: str) -> None:
-    """Raise SearchFailed if the entry lacks an attribute that every account has."""
+    """Raise SearchFailed if `attribute` is missing from `entry`.
+
+    Use this for attributes that every account has. If one is missing, access controls hide it.
+    """
     if not entry.get_values(attribute):
         raise SearchFailed(f"the reader cannot read {attribute}")

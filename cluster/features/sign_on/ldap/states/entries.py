@@ -1,8 +1,9 @@
 """Reads LDAP entries, and distinguishes absent attributes from hidden attributes.
 
-A server omits an attribute from its response both when the attribute is absent and when access
-controls hide it. The filter `(!(name=*))` shows the difference: it matches only if the attribute is
-absent, is searchable by this client, and is defined in the schema (RFC 4511 §4.5.1.7).
+A server's response looks the same whether an attribute is absent or hidden by access controls. A
+search with the filter `(!(name=*))` tells the two apart. It matches if the attribute is really
+absent. It does not match if the attribute is hidden, or is unknown to the schema (RFC 4511
+§4.5.1.7).
 """
 
 from collections.abc import Sequence

@@ -41,10 +41,10 @@ def why_ended(entry: Entry, now_s: float) -> str:
 
 
 def _why_ended_by_shadow(entry: Entry, today: int) -> str:
-    """Return why the account is expired or inactive by Unix password ageing rules, or "".
+    """Return a message if the Unix password ageing rules have ended the account, or else "".
 
-    The rules use attributes such as `shadowExpire`, which mirror the fields in shadow(5). `today`
-    counts days since 1970. An expiry date of 0 or -1 means "never"; both are in common use.
+    The rules are those of shadow(5), with attributes such as `shadowExpire`. `today` is in days
+    since 1970. An expiry date of 0 or -1 means "never"; both are in common use.
     """
     if 0 < read_number(entry, "shadowExpire") <= today:
         return reasons.EXPIRED

@@ -106,11 +106,11 @@ class OpenLdap:
         return self._policies
 
     async def _fetch_defaults(self) -> list[str]:
-        """Return the DNs of the candidates for OpenLDAP's default password policy.
+        """Return the DNs of the password policies that may be OpenLDAP's default policy.
 
-        If the server's configuration is readable, it names the default. Usually it is not readable.
-        Then the candidates are the policies that no account refers to, because such a policy is
-        useful only as the default.
+        The server's configuration names the default, but is usually not readable. The fallback is
+        to return every policy that is assigned to no account. Such a policy would be pointless
+        unless it were the default.
         """
         if self._defaults is None:
             policies = await self._fetch_policies()

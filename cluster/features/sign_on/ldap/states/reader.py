@@ -1,10 +1,10 @@
-"""Determines whether an LDAP account is usable, with the rules of the detected server product.
+"""Determines whether an LDAP account is usable. The rules depend on the server product.
 
-At a login, the server applies its own policies when it verifies the password. Only the account's
-attributes are then left to check (`why_ended`).
+At a login, the server enforces its own policies while it verifies the password. So this module only
+has to check the account's attributes (`why_ended`).
 
-The periodic account check and `sign-on test` do not have the person's password. For them, this
-module also evaluates the server's policies.
+The periodic account check and `sign-on test` have no password to verify. In these cases, this
+module must evaluate the server's policies itself.
 """
 
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -69,10 +69,9 @@ class StateReader:
         return rule(entry, self._now_s)
 
     async def fetch_end(self, entry: Entry) -> AccountState:
-        """Return a state that says whether the account is disabled, expired or inactive.
+        """Find out whether the account has *ended*: whether it is disabled, expired or inactive.
 
-        Such an account is said to have ended. The account's own attributes are checked first, then
-        the server's policies.
+        Both the account's own attributes and the server's policies are checked.
         """
         if reason := self.why_ended(entry):
             return AccountState(reason)
