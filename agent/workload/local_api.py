@@ -1,13 +1,14 @@
 """Handles socket requests: services read their secrets, and root looks up services.
 
-A program can request its secrets over a socket instead of reading the files. The socket must not
-give the program anything that its mount lacks. So each response is read directly from the service's
-mount, and no request is forwarded to a manager. A file whose lease has expired is refused even
-before it is wiped. A service with an image signing policy is refused entirely, because the agent
-cannot verify the container image of a socket's client.
+A program can request its secrets over a socket instead of reading the files. The socket must give
+no more access than the files do. So each response is read from the service's mount, never from a
+manager. A file whose lease has expired is refused even before it is wiped.
 
-`agent.workload.socket` has the sockets, and passes the id of the service that a socket belongs to.
-Source: docs/reference/formats.md#workload-socket.
+A service that requires signed images cannot use its socket, because the agent cannot verify a
+client's container image.
+
+The sockets themselves are in `agent.workload.socket`. Source:
+docs/reference/formats.md#workload-socket.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -125,9 +126,10 @@ class LocalApi:
             raise Unavailable(_UNREADABLE) from None
 
     def find(self, service: str, name: str) -> FileSpec:
-        """Return the service's file whose file name, secret name or config name is `name`.
+        """Look up one of a service's files by `name`. `service` is the service's id.
 
-        Raises PermissionDenied if the service has no such file, or is not allowed to read it.
+        `name` is tried as a file name, then as a secret's name, and then as a config's name. Raises
+        PermissionDenied if no file matches that the service may read.
         """
         files = self._mounted_files(service)
         for file in files:

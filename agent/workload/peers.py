@@ -1,10 +1,11 @@
 """Identifies the process at the other end of a unix socket.
 
-A program that asks the agent for a secret has no credentials to authenticate with. So the agent
-asks the kernel which process has connected, and the client cannot forge this information. However,
-the process may since have exited and left the connection to a child. So the agent also obtains a
-*pidfd*, a file descriptor that refers to exactly that process, and refuses the connection once the
-process has exited. Source: unix(7), pidfd_open(2).
+A program that asks the agent for a secret has no credentials. So the agent asks the kernel which
+process has connected. The client cannot forge this information.
+
+That process could exit and leave the connection to a child. To notice this, the agent obtains a
+*pidfd*, a file descriptor for the process. The connection is refused once the process has exited.
+Source: unix(7), pidfd_open(2).
 """
 
 import os

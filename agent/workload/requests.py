@@ -1,9 +1,10 @@
 """Parses the bytes from a local socket into JSON-line or HTTP requests, without doing I/O.
 
-The h11 library decides what is valid HTTP and where a request ends. But h11 takes longer than all
-the other work of serving a secret. So the faster httptools parses the common case: a GET without a
-body that arrives in one read. httptools cannot replace h11, because it supports neither Vault's
-LIST method nor lines that end without CR.
+HTTP has two parsers. httptools handles the common case: a GET that arrives in one read and has no
+body. Everything else goes to h11.
+
+Neither parser is enough alone. h11 takes longer than all the other work of serving a secret.
+httptools rejects Vault's LIST method, and lines that end without CR.
 
 A request's body is read completely and discarded, so that it is never mistaken for the next
 request. Source: RFC 9112.
@@ -51,10 +52,10 @@ class RequestReader:
         self._partial: _AnyRequest | None = None
 
     def feed(self, received: bytes) -> HttpRequest | Mapping[str, object] | None:
-        """Parse `received`; return a request if it is now complete, or else None.
+        """Parse the next bytes from the client; return a request once it is complete, or None.
 
-        Empty `received` means end of input. After an `HttpRequest` is returned, pass its `rest`
-        field to the next call. Raises MalformedMessage.
+        Pass empty bytes at the end of input. An `HttpRequest` has any surplus bytes in its `rest`
+        field. Pass those to the next call. Raises MalformedMessage for invalid input.
         """
         if not self.is_http:
             line = self._line + received

@@ -1,15 +1,14 @@
 """A server for a unix socket: sets its permissions, and shares time and memory among its clients.
 
-One process and one event loop serve all services of a node, and also carry out rotations and wipes.
-A service that floods its socket, or never reads its responses, must not delay any other work. These
-limits confine the effect to the service's own socket:
+One event loop does all of the agent's work, including rotations and wipes. A service that misuses
+its socket must not delay that work. So each socket has these limits:
 
 - Clients beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
-- At most MAX_PERSISTENT connections stay open after a response. That leaves room for waiting
-  clients. So the server never has to close an idle connection, which a client could still use.
-- Each socket has its own epoll set, whose connections are served round-robin. The event loop spends
-  TURN_S at a time on a socket, however many clients the socket has.
-- While unsent responses total MAX_UNSENT_BYTES or more, further requests wait.
+- At most MAX_PERSISTENT connections stay open after a response. So there is always room for new
+  clients, without closing an idle connection.
+- The event loop serves a socket for TURN_S seconds at a time. The socket's clients take turns
+  within that time.
+- New requests wait while the unsent responses fill MAX_UNSENT_BYTES.
 
 The `handle` argument of `LocalServer` implements the operations. `agent.workload.connection`
 checks each client's uid, and `agent.workload.call` has the message format.
@@ -167,7 +166,10 @@ class _Listener:
                 return
 
     def _advance(self, connection: Connection) -> None:
-        """Serve `connection` for one step, or pause it if too much response data is unsent."""
+        """Let `connection` make progress on its current request.
+
+        A new request is postponed while other connections have too much unsent data.
+        """
         if self._unsent_bytes >= MAX_UNSENT_BYTES and not connection.response_bytes:
             self._watch(connection, 0)
             self._postponed[connection] = None

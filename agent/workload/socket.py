@@ -4,17 +4,16 @@ Some programs would rather ask for a secret than read a file. A program must get
 service's secrets, so a request never names a service. Instead, each service has its own socket, and
 every client that may connect to that socket is treated as the service.
 
-    socket                                       who is served        requests
-    <run dir>/workload/<service>/workload.sock   the service's uid    `ls`, `get`, HTTP
-    <run dir>/control.sock                       root and the agent   `service`, `status`,
-                                                                      `mount-points`
+A service's socket is `<run dir>/workload/<service>/workload.sock`. It serves `ls`, `get` and HTTP
+requests, but only to the service's uid. The control socket is `<run dir>/control.sock`. It serves
+`service`, `status` and `mount-points` requests to root and the agent's user.
 
 In containers, a service's socket is in a volume that only this service mounts, and every process
 that reaches it is served. A service gets the same response for a secret that does not exist and for
 a secret of another service.
 
-Paths contain the service's name, but everything else uses its id. That is because a program of a
-removed service may still run when a new service has its name, and must not get the new service's
+Paths contain the service's name, but everything else uses its id. A new service can take the name
+of a removed service whose programs are still running. Those programs must not get the new service's
 secrets.
 
 `ServiceSockets` decides which sockets exist, `agent.workload.server` serves each, and
@@ -69,8 +68,8 @@ class WorkloadServer:
     def keep_only(self, names: Collection[str]) -> None:
         """Remove the socket directories of all services that are not in `names`.
 
-        A running program of a removed service still has the old directory mounted. A later service
-        with the same name gets a new directory, so the old program cannot reach the new socket.
+        A removed service's program may still have its directory mounted. If a new service with the
+        same name reused the directory, that program could reach the new socket.
         """
         with suppress(FileNotFoundError):
             for directory in list(self._directory.iterdir()):
@@ -228,9 +227,9 @@ def _as_json(value: object) -> SecretBytes:
 class ServiceSockets:
     """Creates and removes each mounted service's socket and socket directory.
 
-    A removed service's programs may still run and see its socket directory. So a new service with
-    the same name must never reuse that directory. To ensure this even after a crash, the agent
-    deletes the directory before it unmounts the removed service's files.
+    A removed service's programs may still see its socket directory, so no new service must reuse
+    it. The directory is deleted before the service is unmounted. Then even a crash cannot leave it
+    behind.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""Builds the FastAPI application for each of a manager's HTTP servers from routers.
+"""Builds the FastAPI application for each of a manager's HTTP servers.
 
-Routes are copied into the application instead of included as routers: matching an included router
-costs more than a short request itself. Routes are tried in order, so the busiest come first. Every
-request that reaches a handler has passed FastAPI's middleware and its route's dependencies.
+Routes are copied out of their routers, because `include_router` makes matching slow: it would cost
+more than handling a short request. FastAPI's middleware and each route's dependencies still run as
+usual. Routes are tried in order, so the busiest come first.
 """
 
 import re
@@ -31,8 +31,8 @@ _MANY_PARAMETERS: Final = InvalidRequest(
 class DeferredRoutes(NamedTuple):
     """A group of routes that is not loaded until a request needs it.
 
-    When a request's path first matches the pattern in `paths`, the application calls `load`. It
-    appends the returned routes to its existing routes.
+    `load` is called the first time that `paths` matches the start of a request's path. The new
+    routes are tried after all existing routes.
     """
 
     paths: re.Pattern[str]

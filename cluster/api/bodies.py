@@ -1,8 +1,7 @@
 """Decodes JSON request bodies into instances of their declared `Body` classes.
 
-A msgspec struct is derived from each class to validate the JSON. msgspec's error messages may quote
-the body, which could contain a secret in the wrong field. So the errors raised by this module name
-only the field and the expected type.
+msgspec validates the JSON. Its error messages may quote the body, which could contain a secret. So
+this module replaces them with messages that name only the field and the expected type.
 """
 
 import operator
@@ -45,8 +44,8 @@ _UNKNOWN: Final = "Object contains unknown field "
 def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
     """Decode a JSON request body into an instance of the class given as `declared`.
 
-    Raises InvalidRequest if `content` is not valid for that class. The error message ends with
-    "see" and the text in `reference`, which by default names the API reference.
+    Raises InvalidRequest if `content` is not valid for that class. The error message points the
+    user to the API reference. Pass `reference` to name another document instead.
     """
     try:
         decoded = msgspec.json.decode(content, type=validated_type(declared))

@@ -1,16 +1,15 @@
 """Translates between HTTP requests and the operations in `cluster.control`.
 
-The operations know nothing of HTTP. So for every route, `Edge` turns the client's certificate into
-a *principal* (the authenticated caller and their current rights), and turns the operation's result
-into a response.
+The operations know nothing of HTTP. `Edge` gives them a *principal*: the caller, identified by the
+client's certificate, together with the caller's rights. It also turns their results into responses.
 
 A client may use a different manager for each request, and must still see its own writes. So each
 response carries the store's revision, and the client sends that revision with its next request.
 `Edge` then waits until this manager has caught up with the revision.
 
-`LocalEdge` serves the admin socket, which root on a manager's machine can use when no operator can
-log in. Every request on that socket runs as `local-root`, whose rights are defined in
-`cluster.control.policy`. The socket needs no certificate, and has none of the network API's limits.
+`LocalEdge` serves the admin socket. Root on a manager's machine can use that socket even if no
+operator can log in. It needs no certificate, and has none of the network API's limits. Its requests
+run as `local-root`, whose rights are defined in `cluster.control.policy`.
 """
 
 import asyncio
@@ -52,14 +51,12 @@ async def long_poll(
     wait_s: float,
     rest_s: Callable[[T], float] = lambda _found: 0.0,
 ) -> T:
-    """Wait until the store reaches a state that a client is waiting for.
+    """Wait up to `wait_s` seconds for the store to reach a certain state; return the last state.
 
-    `look` reads the current state, and `is_over` returns whether that state ends the wait. `look`
-    is called at once, and again whenever `view` changes. Its last result is returned, after at most
-    `wait_s` seconds.
-
-    `rest_s` takes the previous result, and returns how long to pause before calling `look` again.
-    With a pause, a burst of changes causes only one call.
+    - `look()` reads the state. It is called at once, and again whenever `view` changes.
+    - `is_over(state)` returns True to end the wait.
+    - `rest_s(state)` returns a delay before the next `look`, so that a burst of changes costs only
+      one call.
 
     The client could lose its rights during the wait. So `look` must check them each time, with
     `Edge.current`.
@@ -115,9 +112,8 @@ class Edge:
     def _refuse_operator(self, request: Request) -> None:
         """Raise NoQuorum if `request` comes from an operator.
 
-        Call this method when this manager is cut off from the majority. The manager cannot
-        authenticate operators reliably then, because other managers may have added or removed
-        operators without its knowledge.
+        Call this while this manager is cut off from the majority. Its list of operators may then be
+        out of date, so it cannot authenticate them reliably.
         """
         caller = caller_of(request.scope)
         if caller is None or caller.identity.kind is not Kind.OPERATOR:
@@ -165,9 +161,9 @@ class Edge:
     async def context(self, request: Request) -> RequestContext:
         """Authenticate a write request, and return the `RequestContext` that a write needs.
 
-        The context holds the principal, the request id and a digest of the request. A request
-        counts as a retry only if both its id and its digest match an earlier request. If the client
-        sent no id, a random id is used, and the request cannot be retried safely.
+        The context holds the principal, the request's id and a digest of the request. The id and
+        the digest let a manager recognise a retry. A request without an id gets a random one, and
+        cannot be retried safely.
         """
         principal = await self.principal(request)
         sent_id = request.headers.get(REQUEST_ID_HEADER)
@@ -196,7 +192,7 @@ class Edge:
 
     @asynccontextmanager
     async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:
-        """Count a request toward the limit on concurrent long polls while the block runs.
+        """Reserve one of the limited slots for long polls during the `with` block.
 
         If this manager loses the majority, the block is interrupted with NoQuorum, and the client
         tries another manager.
@@ -268,11 +264,10 @@ class LocalEdge(Edge):
 
 
 def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
-    """Add the cluster API to `admin`, the ASGI application of the admin socket.
+    """Return an ASGI application that serves both `admin` and the cluster API.
 
-    For a path under `/v1/`, the returned application calls `cluster()` to get the cluster API, and
-    forwards the request to it. While the manager is locked, `cluster()` raises an error, which
-    becomes the response. All other requests go to `admin`.
+    Paths under `/v1/` go to the application that `cluster()` returns. All other paths go to
+    `admin`. While the manager is locked, `cluster()` raises an error, which the client receives.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -1,7 +1,7 @@
 """Translates errors to HTTP responses.
 
-FastAPI's own validation response echoes the body, so a misspelt field would return the secret that
-was sent. The handlers here name the place and the kind of an error and never quote the input.
+FastAPI's own validation errors quote the request's body, which may contain a secret. The handlers
+here say only what is wrong and where. They never quote the input.
 """
 
 from collections.abc import Awaitable, Callable
@@ -25,10 +25,10 @@ log = structlog.get_logger(__name__)
 CLIENT_GONE: Final = 400
 REVISION_HEADER: Final = "strongroom-revision"
 _REVISION: Final = "strongroom.revision"
-"""The key under which `add_revision_header` stores its callback in a request's ASGI scope.
+"""The ASGI scope key for a callback that returns the store's revision.
 
-The error handler calls the callback to put the store's revision in a response header. Only
-authenticated requests have this key.
+`add_revision_header` sets it for authenticated requests. The error handler uses it, so that error
+responses have a revision header too.
 """
 
 
@@ -84,8 +84,8 @@ async def _validation_error(_request: Request, error: Exception) -> Response:
 def _describe_location(location: tuple[int | str, ...]) -> str:
     """Describe which part of a request failed validation, without quoting the client's input.
 
-    A query parameter is named, because the API declares its name. A key in the body is not named,
-    because the client chose it.
+    A query parameter's name is safe to show, because it comes from the API's declaration. A key in
+    the body comes from the client, and is left out.
     """
     if location[0] == "query" and len(location) > 1:
         return f"query parameter `{location[1]}`"

@@ -1,9 +1,10 @@
 """ASGI middleware that limits request rates, concurrent requests and body sizes.
 
-The limits are checked before any other work. A refused request's body is not read, so a refusal
-costs only microseconds. Authenticated clients are counted by identity instead of by certificate,
-because one identity can have many certificates. Other clients are counted by IP address. The module
-`cluster.api.refused` logs the clients that exceed a limit.
+The limits are checked before any other work, so a refusal normally costs only microseconds.
+
+An authenticated client's requests are counted by its identity, so extra certificates gain it
+nothing. Other clients are counted by IP address. `cluster.api.refused` logs the clients that exceed
+a limit.
 """
 
 import sys
@@ -29,8 +30,8 @@ CLOSE: Final = (b"connection", b"close")
 VALUE_BYTES: Final = 512_000
 """The maximum size of a request body that carries a secret's value.
 
-This limit is slightly above the maximum size of a secret. If a value is only a little too large,
-the route's handler refuses it, with a message that states the exact maximum.
+It is slightly above the maximum size of a secret. So a value that is barely too large still reaches
+the route's handler, which checks the exact limit.
 """
 LENGTH_DIGITS: Final = 18
 """The maximum number of digits in Content-Length. With more, the body counts as too large."""
@@ -77,8 +78,8 @@ class RateLimiter:
 class Limits:
     """ASGI middleware that limits each client's rate, the total concurrency, and body sizes.
 
-    `concurrency` limits two separate counts: the requests that are uploading a body, and the
-    requests that are being handled. So slow uploads do not block other requests.
+    Up to `concurrency` requests can be handled at once. As many again can be uploading their body,
+    so slow uploads do not block other requests. `FairSlots` shares both limits between the clients.
     """
 
     app: ASGIApp
@@ -167,10 +168,10 @@ class Limits:
 
 
 async def _receive_body(receive: Receive, limit: int) -> list[Message] | None:
-    """Read a request body and return its ASGI messages, even if the client disconnects early.
+    """Read a request body as ASGI messages. Return None as soon as it exceeds `limit` bytes.
 
-    Return None as soon as the body exceeds `limit` bytes. The size is checked while reading,
-    because a chunked body declares no length.
+    The size is checked while reading, because a chunked body declares no length. If the client
+    disconnects early, the messages so far are returned.
     """
     messages: list[Message] = []
     size = 0
