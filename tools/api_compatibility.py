@@ -1,9 +1,8 @@
 """Finds the changes between two OpenAPI documents that would break a client of the older API.
 
-A client breaks if a formerly valid request is rejected, or if it can get a response that the older
-document did not allow. Both cases need the same check: every value that the sender's schema allows
-must be valid in the receiver's schema. The sender is the old client for requests, and the new
-server for responses.
+The new server must accept every request that the old client can send. The old client must accept
+every response that the new server can send. So one check serves both directions: the receiver's
+schema must allow all that the sender's schema allows.
 
 Only the subset of JSON Schema that `cluster/api/openapi.py` writes is supported.
 """
@@ -15,7 +14,7 @@ from operator import ge, le
 from strongroom.cluster.api.openapi import Schema
 
 _LIMITS = {"minimum": ge, "exclusiveMinimum": ge, "maximum": le, "maxLength": le, "maxItems": le}
-"""Maps each JSON Schema limit to a function that tests whether two schemas are compatible.
+"""For each JSON Schema limit, how the sender's value must compare with the receiver's.
 
 For example, `maximum` maps to `le`: the sender's maximum must not exceed the receiver's.
 """
@@ -137,10 +136,9 @@ def _options(document: Schema, schema: Schema) -> list[Schema]:
 
 
 def _fits(sent: Schema, accepted: Schema) -> bool:
-    """Return whether a value of the sender's JSON type has a type that the receiver accepts.
+    """Return whether the schema `accepted` allows the JSON type of the schema `sent`.
 
-    `sent` and `accepted` are their schemas. For example, an integer fits where a number is
-    accepted. A schema without `type` accepts every type.
+    For example, "number" allows "integer". A schema without `type` allows every type.
     """
     types = sent.get("type"), accepted.get("type")
     return types[1] in {None, types[0]} or types == ("integer", "number")

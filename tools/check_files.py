@@ -13,7 +13,7 @@ from pathlib import Path
 
 PACKAGES = frozenset({"cluster", "agent"})
 LONG_MODULE_LINES, MAX_MODULE_LINES = 600, 900
-"""The line counts above which a module causes a warning and an error, respectively.
+"""The limits on a module's length: the first gives a warning, and the second an error.
 
 The warning asks whether the module has more than one purpose. Length alone is no reason to split.
 """

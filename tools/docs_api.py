@@ -246,10 +246,10 @@ def _rights() -> list[str]:
 
 
 def _reach(role: Role, action: Action) -> str | None:
-    """Describe on which objects `role` may perform `action`, for the table of rights.
+    """Return the note that follows `role` in the table of who may perform `action`.
 
-    Returns "" for all objects, and None for no objects. Otherwise returns a suffix for the role's
-    name, such as " (own labels)".
+    A note such as " (own labels)" limits the right to certain objects. An empty string means that
+    there is no limit. None means that the role lacks the right.
     """
     labels = {} if role is Role.MEMBER else {"scope": "x"}
     identity = SpiffeId("example", Kind.OPERATOR, "me")

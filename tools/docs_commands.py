@@ -118,11 +118,11 @@ def _entry(
 ) -> Iterator[str]:
     """Yield the lines of one command's entry in the reference: usage, summary and flags.
 
-    `leaf` is the command's parser. `title` is the section's title, such as "strongroom secret",
-    which is cut from the start of the usage.
+    `leaf` is the command's parser. `title` is the section's title, such as "strongroom secret". The
+    usage line does not repeat it.
 
-    `before` maps the section's earlier commands to their flags, and gains this command. If an
-    earlier command has many of the same flags, the entry lists only the differences.
+    `before` has the flags of the section's earlier commands. This function adds the current command
+    to it. If an earlier command shares many flags, the entry lists only the differences.
     """
     needed = [action for action in actions_of(leaf) if action.required or not action.option_strings]
     call = _REPEATED.sub(r"\1...", usage(leaf.prog, needed).removeprefix(title).strip())
@@ -140,10 +140,10 @@ def _entry(
 
 
 def _optional(leaf: argparse.ArgumentParser, common: set[str]) -> list[str]:
-    """Return the optional flags of one command, given its argument parser in `leaf`.
+    """Return the optional flags of the command whose parser is `leaf`.
 
-    `common` names the flags for connecting to a cluster. If the command has all of those, as most
-    commands do, they are left out of the result.
+    `common` names the flags for connecting to a cluster, which most commands share. They are left
+    out, unless the command has only some of them.
     """
     actions = [action for action in actions_of(leaf) if action.option_strings]
     uses_context = common <= {action.dest for action in actions}

@@ -1,12 +1,11 @@
 """Generates completion scripts for bash, zsh and fish from the command-line parsers.
 
-The scripts complete commands, flags, and the allowed values of flags. To complete the name of a
-secret, config, service or node, they run `strongroom completion SHELL --names`. That command gets
-the typed words on standard input, and has a timeout of under a second. The shell never expands the
-command's output.
+The scripts complete commands, flags, and the allowed values of flags. If nothing matches, they
+complete file names, because values, tokens and keys are read from files.
 
-If nothing else matches, the shell completes file names, because secret values, tokens and keys are
-read from files.
+Names of objects, such as secrets, come from `strongroom completion SHELL --names`. That command
+reads the typed words from standard input, and must finish in under a second. Its output is used
+literally, without shell expansion.
 
 Sources: bash(1) "Programmable Completion", zshcompsys(1), fish's complete(1).
 """

@@ -41,8 +41,8 @@ def threat_model_page() -> str:
 def _tests_of_threats() -> dict[str, set[str]]:
     """Map each threat's id to the tests that cover it, formatted as Markdown.
 
-    Most entries are just the path of a test file. Some tests disable a defence, to show that the
-    attack then works. Their entries have the form "TEST without DEFENCE".
+    Most entries are the path of a test file. A control test disables a defence, to show that the
+    attack then works. It is listed as "TEST without DEFENCE".
     """
     tests = ROOT / "tests"
     found: dict[str, set[str]] = defaultdict(set)

@@ -1,7 +1,9 @@
 """A mypy plugin that checks `response.get("field")` as strictly as `response["field"]`.
 
-By itself mypy accepts any key in `get` of a TypedDict, so a renamed field would silently read as
-None. It also assumes that a required field is present, although an older manager may not send it.
+The plugin changes two things about `get` on a TypedDict:
+
+- The key must be declared. Otherwise a renamed field would silently read as None.
+- Even a required field may be missing, because an older manager might not send it.
 """
 
 from collections.abc import Callable

@@ -12,9 +12,9 @@ SHARED = ("n1", "batch", "cache")
 
 
 def changed(model, before, after):
-    """Return whether the isolation check objects to a change made by "bob" of the team "red".
+    """Return whether `check_foreign_files` reports a violation when "bob" changes files.
 
-    `before` and `after` give the contents of the affected files.
+    Bob is a member of team red. `before` and `after` give the contents of the affected files.
     """
     if model.turn is None:
         model.begin_turn("bob", observation(files=before).files)
