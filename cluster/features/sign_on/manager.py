@@ -22,9 +22,9 @@ FINDINGS: Final = (directory_findings,)
 
 
 async def check_directory(holder: DutyHolder) -> None:
-    """Wait until LDAP sign-on is in use, then check operators' LDAP accounts periodically.
+    """Periodically check the operators' LDAP accounts, once LDAP sign-on is in use.
 
-    The checking code is not imported before then.
+    Until then, this duty only waits, and does not import `ldap/check.py`.
     """
     await _wait_for_directory(holder.store.view)
     from strongroom.cluster.features.sign_on.ldap.check import DirectoryDuty

@@ -36,7 +36,7 @@ LONGEST_TTL_S: Final = 24 * 3600.0
 DEMOTIONS_PER_WRITE: Final = 10
 """The maximum number of admins demoted per transaction after the admin group changes.
 
-The number is small because the record of a person with many groups is large.
+The limit is low because an operator's record lists all their groups, and so can be large.
 """
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
 _DOMAIN: Final = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)*")
@@ -104,11 +104,10 @@ class SignOn:
         return result
 
     async def _finish_demotions(self, principal: Principal) -> None:
-        """Demote every admin who uses sign-on but is not in the newly configured admin group.
+        """Demote the remaining signed-on admins who are not in the new admin group.
 
-        The transaction that stored the new settings has demoted at most `DEMOTIONS_PER_WRITE`
-        admins. This method handles the rest, including anybody who logged in during that
-        transaction.
+        The transaction that stored the new settings had room for only a few demotions. It may also
+        have missed an admin who signed on just before it.
         """
 
         def decide(view: View) -> Decision[dict[str, bool]]:
@@ -159,13 +158,13 @@ class SignOn:
     async def admit(
         self, context: RequestContext, name: str, *, subject: str = ""
     ) -> Result[api.AdmittedOperator]:
-        """Allow sign-on as the operator called `name`. The effect depends on their state:
+        """Allow a login as the operator called `name`.
 
-        - Removed: the record is deleted, so that the next login can use the name.
-        - Suspended by a restore: the record is reactivated. If it were deleted, somebody else could
-          take the name and inherit the team memberships.
-        - Active: the account is given to the person whose id at the identity provider is `subject`;
-          see `hand_over`.
+        - A removed operator's record is deleted, which frees the name for the next login.
+        - An operator whom a restore suspended is reactivated. The record stays, so that nobody else
+          can take the name and its team memberships.
+        - An active operator's account goes to a new owner (see `hand_over`). `subject` is that
+          person's id at the identity provider.
         """
 
         def decide(view: View) -> Decision[api.AdmittedOperator]:

@@ -1,8 +1,8 @@
 """Caches the identity provider's discovery document and signing keys on a manager.
 
-Fetches run in a thread, one at a time, and are rate-limited. An attacker who sends ID tokens with
-made-up key ids therefore can neither make the manager flood the provider nor block the manager's
-other work.
+An ID token with an unknown key id triggers a fetch, and anybody can send such tokens. So fetches
+are rate-limited, to protect the provider. They run one at a time in a thread, so that they do not
+block the manager's other work.
 """
 
 import asyncio
@@ -79,8 +79,8 @@ class ProviderKeys:
     async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
         """Return the identity provider's signing keys.
 
-        The keys are fetched again if the cache is at least `oldest_s` seconds old. Raises
-        Unavailable if that fails.
+        `oldest_s` is the age in seconds at which cached keys are fetched again. Raises Unavailable
+        if they cannot be fetched.
         """
         return (await self._get(sign_on, oldest_s))[1]
 
