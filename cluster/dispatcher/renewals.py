@@ -39,16 +39,17 @@ class Renewals:
         The agent connected with one certificate, and each renewal adds another.
         """
         self.is_from_other_incarnation = False
-        """Whether the agent's files are from another incarnation, for example after a restore.
+        """Whether the agent got its files from another incarnation of the store.
 
-        The certificates of its services may then come from a CA that this store lacks.
+        That is the case after a restore, for example. The services' certificates may then come from
+        a CA that this store does not know.
         """
         self._renewing: frozenset[str] = frozenset()
         """The ids of the services whose certificates the agent still has to renew early."""
         self._renews_in = ""
-        """The step of a CA rotation for which the node must renew its certificate, or "".
+        """The step of a CA rotation for which the agent was already asked to renew, or "".
 
-        The step is remembered so that the agent is asked only once per step.
+        This ensures that the renewal of the node's certificate is requested only once per step.
         """
         self._renewals = 0
 
@@ -95,8 +96,8 @@ class Renewals:
 
         After a restore, the certificates of all the node's services are renewed.
 
-        `renews_early` says whether the agent supports this request. If it is false, as for agents
-        of older releases, nothing is sent.
+        `renews_early` says whether the agent supports this request. Older agents do not. They are
+        sent nothing, and renew at their usual time.
         """
         late = self._services.to_renew(self._node_id)
         new, self._renewing = late - self._renewing, late

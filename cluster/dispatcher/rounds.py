@@ -1,4 +1,4 @@
-"""Divides a large delivery into rounds, each sent after the agent has acked the previous round.
+"""Divides a large delivery into *rounds*. The agent must ack each round before it gets the next.
 
 Rounds limit how many values the manager and the agent have in memory at once. They also keep the
 agent from writing files for so long that its connection times out. The smallest services are sent

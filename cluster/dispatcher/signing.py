@@ -1,8 +1,8 @@
 """Adds signing policies to a node's assignments, for the agent to enforce.
 
 A signing policy names the teams that must have signed a container's image. A service must satisfy
-the policies of its secrets. This includes a secret that was removed from the service, as long as
-the node may still have the file. Otherwise a failed removal would leave that file unprotected.
+the policies of its secrets. When a secret is removed from a service, the node might fail to delete
+the file. So the secret's policy goes on applying for as long as the node may still have that file.
 
 If a policy's record is damaged, the service gets no new files but keeps its existing files.
 """
@@ -66,8 +66,8 @@ class SigningAssignments:
     ) -> SigningPolicy | None:
         """Return the combined signing policy of a service on a node, or None if none applies.
 
-        Pass `may_hold` if the node may still have secrets that the service no longer uses. The
-        policies of those secrets are then included.
+        It combines the policies of the service and of its secrets. If `may_hold` is true, the node
+        may still have files from earlier deliveries. The policies of those secrets then count too.
         """
         if not signing.has_policies(view):
             return None

@@ -6,8 +6,8 @@ A timer starts when a session opens or a manifest is sent, and only an ack stops
 Reconnecting does not reset the timer, so a node that keeps losing its connection is detected too.
 
 When the time is up, the node's manager writes an "overdue" mark to the store, where all managers
-see it. Store formats before 3 have no such mark, so only the node's manager can then report the
-node.
+see it. Before format 3, the store cannot record this mark. The warning then appears only at the
+node's own manager.
 """
 
 from collections.abc import Collection, Iterator
@@ -31,9 +31,9 @@ from strongroom.cluster.store.view import View
 OVERDUE_S: Final = 15.0
 """The seconds that a node's ack may be outstanding before `strongroom status` reports the node."""
 ELSEWHERE_S: Final = 30.0
-"""The seconds after a node disconnects until this manager stops expecting the node's ack.
+"""How long this manager goes on expecting an ack after the node has disconnected.
 
-By then, the node may be connected to another manager.
+After that, the node may be sending its acks to another manager.
 """
 NAMED: Final = 10
 """The maximum number of nodes with overdue acks that `strongroom status` lists by name."""
@@ -107,8 +107,8 @@ class AckWatch:
     def _is_wrongly_overdue(self, node_id: NodeId) -> bool:
         """Return whether a node is recorded as overdue although no ack is outstanding.
 
-        This happens if the node's previous manager marks it as overdue after the node has already
-        sent its ack to this manager.
+        This can happen when a node switches managers. The old manager does not see the ack that the
+        new manager receives, and marks the node as overdue.
         """
         stored = self.store.view.node_statuses.get_intact(node_id)
         return (

@@ -11,9 +11,9 @@ each record, and replaces the record's name by a keyed hash.
     etcd                                the interface, implemented by requests to that process
     etcd_calls, etcd_channel            what to do when a request gets no reply
     etcd_watch                          the stream of changes
-    etcd_lease                          keys that expire: request ids and elections
+    etcd_lease                          keys that expire, used for request ids and elections
     etcd_membership                     adds and removes members
-    etcd_version, etcd_data, etcd_peer  keep the wrong version of etcd away from the data
+    etcd_version, etcd_data, etcd_peer  stop a wrong version of etcd from opening the data
     etcd_relay                          reaches members whose address has changed
 """
 

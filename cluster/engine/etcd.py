@@ -9,8 +9,8 @@ implements the retries and the timeout.
 Much of this module speeds up long listings. For every request, etcd counts all keys in the
 requested range, even if only one page is returned. If each page's range extended to the last key,
 listing 150,000 records would take two minutes of CPU time. So `RangeEstimator` chooses a range that
-should contain about one page, from the spacing of the keys read so far. The estimate affects only
-speed: each key is returned once and in order.
+should contain about one page. It judges by the spacing of the keys read so far. A bad estimate only
+costs time: each key is still returned once and in order.
 
 Sources: etcd's API guarantees, ADR 0002.
 """
@@ -40,16 +40,20 @@ Later requests can ask for more keys, once the size of the values is known.
 """
 CHUNK_GROWTH: Final = 10
 CHUNK_BYTES: Final = 4 << 20
-"""The total size of values at which a page of a listing ends, even if more keys were requested."""
-CHEAP_COUNT: Final = 10_000
-"""The maximum number of keys that are listed without splitting them into smaller ranges.
+"""The size limit for one page of a listing, in bytes.
 
-For every request, etcd counts all keys in the requested range, so larger ranges are slow.
+Once the values read add up to this size, the page ends, even if more keys were requested.
+"""
+CHEAP_COUNT: Final = 10_000
+"""The number of keys that etcd can count quickly.
+
+For every request, etcd counts all keys in the requested range. A listing with more keys than this
+is therefore split into smaller ranges.
 """
 _WIDTH: Final = 8
-"""The number of bytes of an etcd key that `RangeEstimator` converts to an integer.
+"""How many bytes of an etcd key, after its prefix, `RangeEstimator` reads as an integer.
 
-The bytes directly follow the key's prefix. The integers show how far apart two keys are.
+These integers show how far apart two keys are.
 """
 _SPACE: Final = 1 << 8 * _WIDTH
 _FASTER: Final = 4
@@ -62,8 +66,8 @@ A listing then skips empty regions faster.
 class EtcdEngine:
     """A storage `Engine` that talks to one member of an etcd cluster. Create it with `connect`.
 
-    The attribute `membership` adds and removes members. `recover_space` frees space only on the
-    local member, so it must be called on every manager whose member is full.
+    Use the attribute `membership` to add and remove members. Each member has its own database file,
+    so `recover_space` must be called on every manager whose database is full.
     """
 
     def __init__(
@@ -207,8 +211,8 @@ class EtcdEngine:
     async def _fetch_range(self, request: pb.RangeRequest) -> pb.RangeResponse:
         """Read a range of keys from etcd.
 
-        If the local member has not reached the requested revision yet, the read is repeated as a
-        linearizable read, which needs a majority.
+        A local read fails if the local member has not reached the requested revision yet. It is
+        then repeated as a linearizable read, which lets the member catch up but needs a majority.
         """
         try:
             return await self._calls.range(request)
@@ -282,9 +286,10 @@ class EtcdEngine:
             raise Unavailable(f"space could not be freed ({error.code().name}); retry") from None
 
     async def _clear_space_alarm(self) -> None:
-        """Clear the local member's NOSPACE alarm, which makes etcd refuse writes.
+        """Clear the local member's NOSPACE alarm. While such an alarm is set, etcd refuses writes.
 
-        The alarms of other members stay, because each member must be defragmented first.
+        The alarms of other members are left alone, because those members must free their own space
+        first.
         """
         status = await self._channel.ask(
             etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
@@ -339,7 +344,7 @@ class RangeEstimator:
         """The mean numeric distance between adjacent etcd keys, for each prefix with many keys."""
 
     def end(self, prefix: bytes, start: bytes, wanted: int) -> bytes | None:
-        """Estimate the key at which a range must end to contain `wanted` keys from `start` on.
+        """Return the end of a key range that begins at `start` and has about `wanted` keys.
 
         Returns None if the range should include all remaining keys that begin with `prefix`.
         """
@@ -358,10 +363,11 @@ class RangeEstimator:
         found: int,
         count: int,
     ) -> None:
-        """Update the estimated spacing of keys from etcd's reply for the range `start` to `end`.
+        """Update the estimated spacing of keys after reading the range from `start` to `end`.
 
-        `found` is the number of keys in the reply, and `count` is the number in the whole range.
-        `last` is the last key in the reply if the reply was truncated, and otherwise None.
+        etcd may have returned only the beginning of the range. `last` is then the last key
+        returned; otherwise it is None. `found` is the number of keys returned, and `count` is the
+        number in the whole range.
         """
         if end is None and count <= CHEAP_COUNT:
             self._gaps.pop(prefix, None)

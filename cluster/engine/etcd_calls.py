@@ -10,11 +10,10 @@ was applied. So every transaction has a random request id, and is sent to etcd i
 
 Of all copies of such a transaction, at most one is applied. The reply to any copy has the outcome:
 
-    reply                      meaning
-    "then"                     committed now
-    "else", record APPLIED     an earlier copy was committed, at the revision of the record
-    "else", record CANCELLED   the id was cancelled, so no copy will ever be committed
-    "else", no record          one of the caller's compares failed
+- If the "then" branch ran, this copy was committed.
+- If the record says APPLIED, an earlier copy was committed, at the revision of the record.
+- If the record says CANCELLED, no copy will ever be committed.
+- If the "else" branch found no record, one of the caller's compares failed.
 
 A request id is *cancelled* by writing its record before the transaction does. If no reply comes in
 time, the outcome stays unknown: the write may be in a member's Raft log, and be committed when a
@@ -42,9 +41,9 @@ from strongroom.cluster.protocol import errors
 
 APPLIED = b"+"
 CANCELLED = b"x"
-"""The value that is stored under a transaction's request id if it was cancelled.
+"""The value stored under a request id to say that its transaction was cancelled.
 
-If the transaction was committed, `APPLIED` is stored instead.
+A committed transaction has `APPLIED` instead.
 """
 READ_GIVE_UP_S: Final = 5.0
 RETRY_S: Final = (0.02, 0.1)
@@ -115,10 +114,10 @@ def outcome_of_cancellation(reply: pb.TxnResponse) -> interface.Committed | inte
 
 
 def outcome_of_record(kv: pb.KeyValue | None) -> interface.Committed | interface.Cancelled | None:
-    """Return a transaction's outcome from `kv`, the record stored under its request id.
+    """Return whether a transaction was committed or cancelled, or None if `kv` is None.
 
-    Returns None if `kv` is None. The transaction writes the record itself, so the record's revision
-    is the revision of the commit.
+    `kv` is the record under the transaction's request id. A committed transaction has written that
+    record itself, so the record also gives the revision of the commit.
     """
     if kv is None:
         return None
@@ -194,16 +193,13 @@ class EtcdCalls:
     ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Send a transaction repeatedly, until etcd replies or `give_up_s` seconds have passed.
 
-        Each attempt calls `build` with the id of an etcd lease, and sends the transaction that it
-        returns.
+        The function `build` takes the id of an etcd lease, and returns the transaction to send.
 
-        Normally returns etcd's reply. Returns OutcomeUnknown after a timeout, for example if there
-        is no majority.
+        Normally returns etcd's reply. After a timeout, returns OutcomeUnknown. If etcd reports a
+        full database, it may have applied the transaction anyway. The real outcome is then looked
+        up by `request_id`, and returned.
 
-        If etcd's database is full, etcd sends an error but may have applied the transaction. The
-        real outcome is then looked up by `request_id`, and returned.
-
-        Raises StorageFull or TransactionTooLarge only if it is certain that nothing was written.
+        Raises StorageFull or TransactionTooLarge, but only if nothing can have been written.
         """
         attempts = _Attempts()
         try:
@@ -256,9 +252,9 @@ class EtcdCalls:
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Return the outcome of a transaction for which etcd said "database space exceeded".
 
-        etcd may report that error even if it has applied the transaction, so this method looks up
-        the record of `request_id`. Raises StorageFull if the record is missing and no earlier
-        attempt can still be applied.
+        etcd may report that error even if it has applied the transaction, so the record of
+        `request_id` is looked up. If there is none, StorageFull is raised. But if an earlier
+        attempt could still be applied, the result is OutcomeUnknown.
         """
         request = pb.RangeRequest(key=etcd_channel.REQUEST + request_id)
         reply = await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
@@ -275,10 +271,11 @@ class EtcdCalls:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
 
     async def retry(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Call `ask`, which reads from etcd, until etcd replies or `READ_GIVE_UP_S` has passed.
+        """Repeat a read from etcd until it gets a reply, for at most `READ_GIVE_UP_S` seconds.
 
-        When the time is up, raises NoQuorum if the member was reached, and Unavailable if it was
-        not. Raises Compacted, StorageFull or InvalidRequest if etcd refuses the read.
+        The function `ask` performs the read. A timeout raises NoQuorum if the local member was
+        reachable, and Unavailable otherwise. If etcd refuses the read, the error is Compacted,
+        StorageFull or InvalidRequest.
         """
         reached = True
         try:
@@ -308,9 +305,10 @@ class EtcdCalls:
     async def fetch_compared(
         self, compares: Sequence[interface.Compare], revision: int
     ) -> interface.CompareFailed:
-        """Read the entries that `compares` tested in a transaction that failed at `revision`.
+        """Find out why a transaction failed, by reading the entries that its `compares` tested.
 
-        Raises the same errors as `retry`.
+        They are read as of `revision`, the revision of the failure. Raises the same errors as
+        `retry`.
         """
         reads = [_build_read(_stored_key_of(compare), revision) for compare in compares]
         reply = await self.retry(
