@@ -105,10 +105,10 @@ class Connection:
 
 
 class ConnectionRegistry:
-    """Tracks authenticated connections, and closes them on certificate expiry or revocation.
+    """Tracks authenticated connections, and closes them when their access ends.
 
-    Use the registry only from the event loop's thread. Connections are aborted, because an orderly
-    TLS shutdown would wait for the revoked peer.
+    It closes them abruptly, because an orderly TLS shutdown would wait for a peer that is no longer
+    trusted. Use the registry only from the event loop's thread.
     """
 
     def __init__(

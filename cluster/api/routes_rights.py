@@ -13,11 +13,10 @@ from strongroom.cluster.protocol.api import teams as team_api
 
 
 def routes(edge: Edge, requests: Requests) -> Router:
-    """Return the routes with which an admin reviews access rights.
+    """Return the routes with which an admin reviews two kinds of doubtful access.
 
-    A review is needed in two cases. A restore can bring back rights that had been withdrawn, so
-    restored rights are disabled until an admin confirms them. And a removed operator may have
-    created things that still give access, such as join tokens.
+    - Rights restored from a backup, which may have been withdrawn since.
+    - Things that a removed operator created and that still give access, such as join tokens.
     """
     waiting, leftovers = WaitingRights(requests), Leftovers(requests)
     router = Router(edge)

@@ -251,10 +251,7 @@ class Backups:
             )
 
     def _has_former_root_key(self, revision: int) -> bool:
-        """Return whether a backup made at `revision` may use an outdated root key.
-
-        That is the case if the root key has been replaced since then, or is being replaced now.
-        """
+        """Return whether the root key has been replaced since `revision`, even if only partly."""
         cluster = self.requests.store.cluster
         rotation = cluster.root_rotation
         resealing = rotation is not None and rotation.step is RootKeyStep.RESEAL
@@ -265,8 +262,8 @@ class Backups:
     ) -> AsyncGenerator[bytes, None]:
         """Take a snapshot of the store and its keys, and return the backup file as a stream.
 
-        `at` is the backup's timestamp. `is_confirmed` says whether a majority of managers has
-        confirmed that this manager's data is up to date.
+        `at` is the backup's timestamp. `is_confirmed` is false if the data might be outdated,
+        because no majority of managers has confirmed it.
         """
         store = self.requests.store
         if base is not None:

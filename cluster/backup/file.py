@@ -234,9 +234,8 @@ class BackupWriter:
 def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
     """Yield the parts of a backup file, and verify the SHA-256 at the end of the file.
 
-    `read(n)` must return `n` bytes, except at the end of the file. Raises InvalidRequest if the
-    file is not a backup or its format is too new. Raises IntegrityError if the file is truncated or
-    modified.
+    `read(n)` must return `n` bytes, except at the end of the file. Raises InvalidRequest for an
+    unknown file format, and IntegrityError for a damaged file.
     """
     start = read(len(MAGIC) + 2)
     if not start.startswith(MAGIC):

@@ -60,11 +60,10 @@ def _is_backup(path: Path) -> bool:
 
 
 def _find_break(increment: ListedBackup, files: int) -> str:
-    """Look for a gap in the chain of backups on which an incremental backup builds.
+    """Return an error message if an increment needs an earlier backup that is missing.
 
-    Returns an error message if a backup in the chain is missing, or else "". `files` is the number
-    of backups in the directory. The search takes no more steps than that, because forged files
-    could form a cycle.
+    Returns "" otherwise. `files` is the number of backups in the directory. It limits the search,
+    because forged files could form a cycle.
     """
     first = increment
     for _ in range(files):  # forged files could form a circle

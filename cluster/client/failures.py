@@ -83,10 +83,10 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
 
 
 def _local_advice(admin_socket: str) -> str:
-    """Return advice if this machine's manager is locked or otherwise not serving, or else "".
+    """Return advice on getting this machine's manager to serve, such as unlocking it.
 
-    A locked manager is the usual reason why no manager responds after a restart. The check needs
-    root access to the admin socket.
+    After a restart, a locked manager is the usual reason why no manager responds. Returns "" if the
+    manager is serving or cannot be asked. Only root can ask it.
     """
     from strongroom.cluster.client.admin_socket import send
     from strongroom.cluster.protocol.api.admin import read_local_status

@@ -34,13 +34,12 @@ class ExitCode(IntEnum):
 
 
 def open_streams(*, needs_output: bool) -> None:
-    """Make sure that standard input, output and error are open and usable.
+    """Make standard input, output and error usable, even if they were closed.
 
-    A closed stream is replaced with /dev/null. Characters that standard output cannot encode will
-    be printed as escapes.
+    A closed stream is replaced with /dev/null. Unencodable output is printed as escapes.
 
-    If standard output is closed and `needs_output` is true, the process exits instead. This keeps a
-    command from creating something, such as a token, that the user would never see.
+    With `needs_output`, a closed standard output ends the process instead. Otherwise the command
+    might create a token that nobody ever sees.
     """
     if sys.stdin is None:
         sys.stdin = open(os.devnull)  # noqa: SIM115, PTH123  # stays open

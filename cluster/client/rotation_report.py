@@ -75,10 +75,7 @@ def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
 def _list_owed_revocations(
     progress: api.RotationStatus, rotation: api.Rotation
 ) -> list[api.OwedRevocation]:
-    """Return the revocations that are still outstanding for a secret's old versions.
-
-    A version counts as old if it precedes the version that `rotation` created.
-    """
+    """Return the outstanding revocations of all versions older than the rotation's version."""
     version = rotation.get("version") or 0
     return [
         revocation
@@ -126,7 +123,7 @@ def _not_checked(check: api.LoginCheck) -> str:
 def describe_remains(
     progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
 ) -> Iterator[str]:
-    """Yield warnings about access that remains at the third party after a rotation.
+    """Yield warnings about ways into the third party's account that a rotation left open.
 
     There is a warning for each of these:
 

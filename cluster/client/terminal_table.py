@@ -39,7 +39,7 @@ _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", 
 _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
 """The columns that are removed last when a table is too wide for the terminal.
 
-A column loses this priority if it is mostly empty, or has the same value in every row.
+A column that says little loses this priority, for example if it is mostly empty.
 """
 _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
 """The important columns. If they do not fit, each value is printed below its row.
@@ -101,13 +101,10 @@ class _Column:
 
 
 def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
-    """Format a field's value as a list of strings for display.
+    """Format a field's value for display, as a list with one string per item.
 
-    A list or mapping gives one string per item, a scalar gives one string, and an unset value gives
-    an empty list.
-
-    `heading` is the name of the field's column, and selects the format. If `exact` is true, times
-    are absolute instead of relative.
+    A scalar is a single item, and an unset value has no items. The column's `heading` selects the
+    format. With `exact`, times are absolute instead of relative.
     """
     match value:
         case None | "" | "-":

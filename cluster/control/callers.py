@@ -25,8 +25,7 @@ from strongroom.cluster.store.view import Stored, View
 MOST_TEAMS: Final = 32
 """The maximum number of teams from which one operator can get rights.
 
-The limit exists because each write transaction checks that all of the operator's teams are
-unchanged, and transactions have a maximum size.
+Each team adds a check to the operator's transactions, and their size is limited.
 """
 TEAM_ROLES: Final = frozenset({OperatorRole.DEPLOYER, OperatorRole.MEMBER})
 """The roles that can get rights from a team; the other roles' rights do not depend on labels."""
@@ -88,10 +87,10 @@ def serial_text(serial: int) -> str:
 
 
 def principal_of(caller: Caller | None, view: View, address: str = "unknown") -> Principal:
-    """Look up an authenticated caller's current rights in `view`, and return a `Principal`.
+    """Look up a caller's current rights in `view`, and return a `Principal`.
 
-    Raises Evicted for a removed node. Raises Unauthenticated if the caller's record does not list
-    the certificate's serial number.
+    If `caller` is None, the result is an anonymous client at `address`. Raises Evicted for a
+    removed node, and Unauthenticated if the cluster does not accept the certificate.
     """
     if caller is None:
         return anonymous(address)

@@ -69,8 +69,8 @@ class Principal:
 class Resource:
     """The target of an action, such as a secret, with the facts that an access check needs.
 
-    An object that does not exist is given no labels. A deployer's access depends on labels, so a
-    deployer is denied, and cannot tell a missing object from another team's object.
+    An object that does not exist has no labels, so a deployer is denied access to it. A deployer
+    therefore cannot tell "not there" from "not yours".
     """
 
     kind: str
@@ -196,10 +196,10 @@ class Action(StrEnum):
     SECRET_ACCESS = "secret.access", ADMIN, AUDITOR, CONTROL
     """To list the operators and teams who can get or change a secret."""
     SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
-    """To mark the versions that an evicted node received as exposed.
+    """To mark versions as exposed when a node is evicted.
 
-    Root on a manager's machine is allowed this action, and `SECRET_ROTATE`, only because both are
-    part of evicting a node. Root cannot request either action separately.
+    Root on a manager's machine may evict nodes, and so needs this action and `SECRET_ROTATE`. Root
+    cannot request either action separately.
     """
     SECRET_ISSUE = "secret.issue", SAME_NODE
     CONFIG_CREATE = "config.create", ADMIN, CONTROL
@@ -231,7 +231,7 @@ class Action(StrEnum):
     ROLLOUT_RESUME = "rollout.resume", ADMIN, CONTROL
     ROLLOUT_ROLLBACK = "rollout.rollback", ADMIN, CONTROL
     HOOK_USE = "hook.use", ADMIN
-    """To set, test or remove a hook, or to choose a value that a hook will receive.
+    """To use a hook: for example to attach it to a secret, or to choose a value for it.
 
     This is restricted because a hook changes passwords in another system with the manager's rights.
     """

@@ -120,10 +120,9 @@ def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
 
 
 def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
-    """Yield the parts of a backup as it downloads, and reword any error about damage.
+    """Yield the parts of a backup during its download, and raise Unavailable on any damage.
 
-    Damage at this point means that the download was cut short. So the error becomes Unavailable,
-    with the advice to try again.
+    Damage at this point means that the download was cut short, so the user should try again.
     """
     try:
         yield from parts

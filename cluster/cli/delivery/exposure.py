@@ -56,8 +56,8 @@ def _secret_cell(receipt: api.Receipt) -> str:
 def _in_use_cell(receipt: api.Receipt) -> str:
     """Return the table cell that says whether a delivered version is still in use.
 
-    The text is "yes", "no" or "unknown". It is "unrevoked" if the version is out of use but has yet
-    to be revoked at the third party.
+    Besides "yes" and "no", there are two values. "unrevoked" means that the third party may still
+    accept the version. "unknown" means that the store no longer knows the version.
     """
     if receipt.get("live"):
         return "yes"

@@ -144,8 +144,7 @@ def _report(
 def describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
     """Yield lines that describe the effects of reserving a node or confining a secret.
 
-    The first lines name the tasks that lose their files. Further lines warn about services and
-    nodes that still have access despite the restriction.
+    They say which tasks lose their files, and what access remains despite the restriction.
     """
     for task in impact["tasks"]:
         late = "" if task["is_connected"] else ", once that node is connected again"

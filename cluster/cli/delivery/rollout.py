@@ -296,8 +296,8 @@ def warn_of_old_values(
 ) -> None:
     """Warn about programs that may still use the old value after a rollout.
 
-    A program may be restarting right now. So this function first waits up to `NOTIFICATION_WAIT_S`.
-    It stores the latest list of affected programs in `progress["not_notified"]`.
+    A restarting program first gets up to `NOTIFICATION_WAIT_S`, so that a quick restart causes no
+    warning. `progress["not_notified"]` is updated in place.
     """
     end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
     with suppress(ClusterError):  # the rollout's result is known
@@ -505,10 +505,9 @@ def _report_stop(
 def _report_timeout(
     args: Namespace, change: Change, progress: api.RolloutProgress | None, what: str, shortage: str
 ) -> ExitCode:
-    """Report that waiting for a rollout timed out, and return the exit code.
+    """After a timeout, print what the rollout still waits for, and return the exit code.
 
-    The message says what the rollout still waits for, and which commands show details. `what` names
-    the change, such as "version 3". `shortage` explains why tasks have no node to run on, or is "".
+    `what` names the change, such as "version 3". If some tasks have no node, `shortage` says why.
     """
     if args.format == "json":
         print_json({**change.output, "progress": progress})

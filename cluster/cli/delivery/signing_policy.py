@@ -20,11 +20,13 @@ from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, Inva
 
 @contextmanager
 def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> Iterator[None]:
-    """Set the signing policy of a service or secret that the `with` block will create.
+    """Set the `--signed-by` policy, if any, for an object that the `with` block will create.
 
-    The policy is set first, so that the new object is never unprotected. `kind` is "service" or
-    "secret". `preview` is a dry run of the request that creates the object. If the dry run fails,
-    no policy is set. Does nothing without `--signed-by`.
+    The policy comes first, so that the object is never unprotected. It stays even if the block
+    fails.
+
+    `kind` is "service" or "secret". `preview` is a dry run of the creation. If the dry run fails,
+    no policy is set.
     """
     if not args.signed_by:
         yield

@@ -184,10 +184,10 @@ def _validate_settings(args: Namespace) -> bool:
 
 
 def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitCode | None:
-    """Apply the `--confine` and `--signed-by` flags of `secret update`, and their `-rm` forms.
+    """Change a secret's confinement and signing policy, as the flags of `secret update` ask.
 
-    `has_settings` is true if the command also changes other settings, such as `--overlap`. Returns
-    the exit code if the command is finished, or else None.
+    Returns the exit code if the command is finished, or else None. `has_settings` means that the
+    command has further changes to make, such as `--overlap`.
     """
     from strongroom.cluster.cli.delivery.restrictions import update_confinement
     from strongroom.cluster.cli.delivery.signing_policy import agree_to_policy, update_policy

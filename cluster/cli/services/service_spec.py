@@ -223,8 +223,8 @@ def _given(
 ) -> service_specs.ServiceDraft:
     """Build a request body from the service settings that were given on the command line.
 
-    `present` is the service's current spec, or None for a new service. It fills the gaps if a flag
-    changes only part of a setting, such as the interval of a health check.
+    A flag may change only part of a setting, such as a health check's interval. The rest then comes
+    from `present`, the current spec. For a new service, `present` is None.
     """
     given = service_specs.ServiceDraft(
         name=args.name,

@@ -88,9 +88,9 @@ def show_tasks(args: Namespace) -> int:
 
 
 def _describe_node(row: _Row) -> str | None:
-    """Return the node's name, followed by its state if the node is not ready.
+    """Return a table cell for a node, such as "node1" or "node1 (down)".
 
-    This avoids a separate state column on a terminal.
+    Including the state saves a column on a terminal. The state "ready" is not shown.
     """
     node, state = row.get("node"), row.get("node_state")
     return node if state in {None, "ready"} else f"{node} ({state})"
@@ -117,10 +117,9 @@ def _all_tasks(response: api.TaskList) -> list[api.Task]:
 
 
 def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
-    """Return a placeholder task in the state "not placed", for the table of `service ps`.
+    """Return a placeholder task that makes a waiting container appear in `service ps`.
 
-    `blocked` is a container that waits for a service's files, on a node where the service has no
-    task.
+    `blocked` is the container. It waits because the service has no task on its node.
     """
     return {
         "node": blocked["node"],

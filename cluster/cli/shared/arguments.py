@@ -71,8 +71,8 @@ class Parser(argparse.ArgumentParser):
     def actions(self) -> Sequence[argparse.Action]:
         """The argparse actions of this parser's flags and positional arguments.
 
-        They are read from a private attribute of argparse, so the list may be empty in a future
-        Python. Use it only for optional hints, such as suggestions after a typo.
+        Use them only for optional hints. Argparse has no public list of them, so the result may be
+        empty in a future Python.
         """
         return getattr(self, "_actions", ())
 
@@ -572,7 +572,7 @@ def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -
 
 
 def warn_of_absent(owner: str, absent: Iterable[str], labels: Mapping[str, str]) -> None:
-    """Warn about each label in `absent`, which the user tried to remove but which is not set.
+    """Warn that the labels in `absent` cannot be removed, because they are not set.
 
     `owner` names the object, such as "service web". `labels` holds the labels that the object has.
     """

@@ -134,12 +134,13 @@ def remove_each(
     request_for: Callable[[str], ApiRequest[Named]],
     after_removal: Callable[[Named], None] = lambda _response: None,
 ) -> int:
-    """Remove the secrets or configs in `args.names`, with one request for each name.
+    """Remove each object in `args.names`, and return the exit code.
 
-    `noun` is "secret" or "config". `request_for` builds the API request for a name, and
-    `after_removal` is called with each response. Returns the exit code.
+    - `noun` is "secret" or "config".
+    - `request_for` builds the API request for one name.
+    - `after_removal` is called with each response.
 
-    With `--format json` and several names, the responses are printed as a single list.
+    With `--format json`, several responses are printed as a single list.
     """
     connection = connect(args)
     removed: list[Named] = []

@@ -22,10 +22,10 @@ class PrintedCommands:
         *,
         for_people: bool = False,
     ) -> None:
-        """Choose the flags that are appended to every command.
+        """Set how the printed commands will reach the cluster.
 
-        `context` adds `--context`, and `admin_socket` adds `--admin-socket` instead. With
-        `for_people`, comments are wrapped to the terminal's width.
+        If `admin_socket` is given, each command gets `--admin-socket`. Otherwise, if `context` is
+        given, each gets `--context`. `for_people` wraps comments to the terminal's width.
         """
         self._for_people = for_people
         self._flags = ("--context", context) if context else ()

@@ -202,9 +202,8 @@ class PlacementDuty:
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
         """Split the planned task changes into transactions.
 
-        Yields a pair for each transaction: its store operations, and a word for the audit log
-        ("removed" or "placed"). Each transaction is built only when it is needed, from the latest
-        state of the store.
+        Yields (store operations, audit text) pairs. Each is built lazily, from the latest state of
+        the store.
         """
         view = self._store.view
         # Removals first: a node must never hold two services with the same uid.

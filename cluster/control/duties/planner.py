@@ -163,10 +163,10 @@ class Planner:
         return False
 
     def is_current(self, task: TaskRecord) -> bool:
-        """Return whether the service and node of a planned task are unchanged since planning.
+        """Return whether a planned task may still be created.
 
-        The store can change while a large plan is being written. If the result is False, the task
-        must not be created, and the next plan reconsiders the task.
+        The result is False if its service or node has changed, which can happen while a large plan
+        is being written. The next plan then reconsiders the task.
         """
         service, node = self._view.services.get(task.service_id), self._view.nodes.get(task.node_id)
         if (

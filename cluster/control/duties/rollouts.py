@@ -196,9 +196,9 @@ class RolloutDuty:
     async def _roll_back(
         self, view: View, stored: Stored[RolloutRecord], after: RolloutRecord, now_s: float
     ) -> None:
-        """Start to roll back the rollout in `stored`, or pause it if a rollback is impossible.
+        """Start to undo the rollout in `stored`. If that is impossible, pause the rollout.
 
-        `after` is the rollout's newly computed state, which contains the reason for the rollback.
+        `after` is the rollout's newly computed state, and `after.reason` says why it is undone.
         """
         try:
             steps = rollbacks.begin(view, stored, after.reason, now_s)

@@ -270,8 +270,8 @@ class RotationMoves:
 def _overlap_s(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> float | None:
     """Return how long the old version stays valid after this rotation of a secret.
 
-    Normally this is the overlap that was requested. It is 0 if the old version became known to a
-    thief during the rotation, for example because a node that had it was evicted.
+    Normally this is the requested overlap. It is 0 if an eviction has exposed the old version since
+    the rotation started.
     """
     exposed_at = secret.primary.exposed_at
     is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
@@ -557,11 +557,7 @@ class RotationDuty:
     async def _plan_again(
         self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> None:
-        """Correct the time of a secret's next rotation, because it is too far in the future.
-
-        For example, a daily rotation is due in a year if the clock was a year ahead when it was
-        scheduled.
-        """
+        """Reschedule a rotation that a wrong clock has put too far in the future."""
         planned = self._with_next_time(stored.record, schedule, now_s).schedule
         steps = [Replace(stored, msgspec.structs.replace(stored.record, schedule=planned))]
         resource = Resource(Kind.SECRET.value, stored.record.name)

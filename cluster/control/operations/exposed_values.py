@@ -294,8 +294,10 @@ def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord]
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
     """Return whether `principal` may set the value of the secret named in `exposed`.
 
-    If the secret has a hook, only an admin may. Otherwise the secret's labels decide. For a removed
-    secret, the check uses the details that were saved in `exposed`.
+    If the secret has a hook, only an admin may. Otherwise the secret's labels decide.
+
+    A removed secret is judged by the details saved in `exposed`. But the result is False if that
+    secret had only reused a value that was exposed earlier.
     """
     stored = view.secrets.get(exposed.secret_id)
     if stored is None and exposed.inherited:
@@ -312,8 +314,8 @@ def _select_obsolete(
 ) -> Iterator[Stored[ExposedValueRecord]]:
     """Yield the digest records in `records` that can be deleted.
 
-    Each version that reuses an exposed value adds another record with the same digest. Such a
-    duplicate is no longer needed once that version is destroyed.
+    A version that reuses an exposed value gets a duplicate of the original record. The duplicate is
+    obsolete once its version is destroyed.
     """
     for exposed in records:
         stored = view.secrets.get(exposed.record.secret_id)

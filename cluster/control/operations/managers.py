@@ -69,9 +69,8 @@ class ManagerRemoval:
     ) -> Result[api.RemovedManager]:
         """Mark a manager, given by name or id, as being removed. This is idempotent.
 
-        `alive` holds the ids of the managers that are known to be running. Raises Conflict if too
-        few of the remaining managers are running to form a majority. Raises NotFound for an unknown
-        manager.
+        `alive` holds the ids of the running managers. Raises Conflict unless a majority of the
+        remaining managers is running. Raises NotFound for an unknown manager.
         """
 
         def decide(view: View) -> Decision[api.RemovedManager]:

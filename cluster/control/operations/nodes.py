@@ -244,9 +244,11 @@ class Evictions:
     ) -> Result[EvictionReport]:
         """Evict a node, and return a report of the eviction.
 
-        With `body.rotate`, the versions that the node held are marked as exposed, and the affected
-        secrets that have a schedule are rotated. Raises NodeNotFound and the store's errors. After
-        an error, completed work is not undone, and calling this again finishes the eviction.
+        With `body.rotate`, the node's versions are marked as exposed. Their secrets are rotated if
+        they have a schedule.
+
+        Raises NodeNotFound and the store's errors. After an error, call this again to finish the
+        eviction.
         """
         node_id = await self._ensure_evicted(context, name)
         try:
@@ -440,10 +442,9 @@ def _name_of(view: View, node_id: ids.NodeId) -> str:
 def _find_unmarked(
     view: View, held: dict[ids.SecretId, frozenset[ids.VersionNumber]], node: str, now_s: float
 ) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
-    """Yield (stored record, updated record) for each secret that lacks an exposure mark.
+    """Find the secrets whose versions in `held` are not all marked as exposed yet.
 
-    `held` contains the versions that the evicted `node` received. The updated record marks those
-    versions as exposed.
+    Yields each stored record with a copy that has the marks. `node` is the evicted node's name.
     """
     for secret_id in sorted(held):
         if (stored := view.secrets.get(secret_id)) is not None:

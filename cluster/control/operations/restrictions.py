@@ -150,10 +150,10 @@ def _apply(
     check: Callable[[Iterable[str]], tuple[str, ...]],
     absent: str,
 ) -> tuple[str, ...]:
-    """Return the labels or constraints in `present`, with the edits in `change` applied.
+    """Apply `change` to a restriction's current entries (`present`), and return the result.
 
-    `check` validates a list of entries. Removing an entry that does not exist raises Conflict, and
-    `absent` is the template for that error's message.
+    `check` validates a list of entries. Removing an unknown entry raises Conflict, with `absent` as
+    the message template. An empty or contradictory change raises InvalidRequest.
     """
     added, removed = set(check(change.add)), set(check(change.remove))
     if not added and not removed:

@@ -277,11 +277,11 @@ class Services:
     ) -> Result[api.ServiceChanged]:
         """Replace a service's settings (its spec), and roll out the change.
 
-        The old settings are saved for a rollback. With `skip_same`, identical settings are not
-        stored again, and the response has `unchanged` set.
+        The old spec is saved for a rollback. With `skip_same`, an identical spec changes nothing,
+        and the response says `unchanged`.
 
-        `expected_spec_number` guards against concurrent updates. If it is given and the service's
-        `spec_number` differs, StaleVersion is raised.
+        To detect concurrent updates, pass the `spec_number` that you last saw as
+        `expected_spec_number`. A mismatch raises StaleVersion.
         """
         if body.name not in {"", name}:
             raise errors.InvalidRequest("a service keeps its name; create another one instead")

@@ -149,10 +149,10 @@ def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> S
 
 
 def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
-    """Return write steps to delete an operator's obsolete signing keys from the store.
+    """Return store operations that finally delete an operator's removed signing keys.
 
-    A key is obsolete if it is marked as removed and no stored signature refers to it. The key with
-    the id `except_id` is spared. At most `MAX_KEYS` keys are deleted.
+    A removed key stays in the store while a signature refers to it. The key with the id `except_id`
+    stays too. At most `MAX_KEYS` keys are deleted.
     """
     removed = (
         stored

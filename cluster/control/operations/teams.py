@@ -244,7 +244,7 @@ def _without(levels: Levels, names: Levels) -> dict[str, Level]:
 
 
 def without_member(view: View, name: str) -> list[Step]:
-    """Return the write steps that take the removed operator `name` out of all teams.
+    """Return the store operations that take a removed operator out of all teams.
 
     Otherwise a new operator with the same name would inherit the memberships.
     """
