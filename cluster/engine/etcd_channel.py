@@ -2,8 +2,8 @@
 
 After an error, the sender must know whether etcd may have applied the request. gRPC's status codes
 do not say so directly, so `fate_of` classifies them. One error is misleading: a member may return
-"database space exceeded" after it has applied a transaction. The transaction has failed only if
-etcd has no record of its request id (see `etcd_calls`).
+"database space exceeded" after it has applied a transaction. `etcd_calls` then looks up the real
+outcome.
 
 A missing reply is the second problem. A member forwards each write to the leader. If that leader
 has died, the write is lost. The member reports the loss only after 7 seconds, although a new leader
@@ -55,9 +55,10 @@ OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_reconnect_backoff_ms", 250),
 )
 LATE_S: Final = 0.2
-"""How long a request waits for etcd's reply before polling for a new leader begins.
+"""The time after which a reply from etcd counts as late.
 
-This is longer than even a busy member needs to reply, but shorter than an election.
+While a reply is late, the manager polls etcd to see whether the leader has changed. The time is
+longer than even a busy member needs to reply, but shorter than an election.
 """
 POLL_S: Final = 0.025
 STATUS_S: Final = 0.5
@@ -106,7 +107,8 @@ def fate_of(error: grpc.aio.AioRpcError) -> Fate:
 def entry_of(kv: pb.KeyValue) -> Entry:
     """Convert a key-value pair from etcd into an `Entry`.
 
-    The key's first byte is removed. It only separates stored data from request ids and elections.
+    The first byte of the key is removed. That byte is a namespace: it says whether the key is for
+    data, a request id or an election.
     """
     return Entry(kv.key[1:], kv.value, kv.create_revision, kv.mod_revision)
 
@@ -223,7 +225,7 @@ class EtcdChannel:
 
 
 class NewTerm(Exception):  # noqa: N818  # an event, caught by the sender
-    """Raised if etcd elects a new leader while a request is pending, which may lose the request."""
+    """Raised for a pending request when etcd elects a new leader. The request may be lost."""
 
 
 @dataclass(slots=True, eq=False)
@@ -232,18 +234,18 @@ class _Outstanding:
 
     call: "grpc.aio.UnaryUnaryCall[Any, Any]"
     term: int
-    """The Raft term (election number) that was current when the request was sent.
+    """The newest known Raft term (election number) when the request was sent.
 
-    If the term was not known yet, it is filled in later.
+    If no term was known then, this is 0 until polling finds one.
     """
     is_given_up: bool = False
 
 
 class TermWatch:
-    """Sends requests to etcd, and cancels the pending requests when a new leader is elected.
+    """Sends requests to etcd, and stops waiting for their replies if the leader changes.
 
-    If a reply takes longer than `LATE_S`, one shared asyncio task starts to poll etcd for a new
-    leader. Faster requests cause no polling.
+    To detect a new leader, one shared asyncio task polls etcd. It runs only while some reply has
+    taken longer than `LATE_S`.
     """
 
     def __init__(self, channel: EtcdChannel) -> None:

@@ -2,8 +2,8 @@
 
 Before a manager starts etcd, it must know whether the installed version of etcd may open the data
 (`etcd_version`). etcd's own programs cannot be used for this check: the server opens the data for
-writing, and the read-only tools are not in the server's package. So this module parses the database
-file itself.
+writing, and the read-only tools might not be installed. So this module parses the database file
+itself.
 
 The database is a bbolt file: a B+ tree of named *buckets*, each of which is another tree. Only the
 pages needed for two small buckets are read, never one of Strongroom's records. If the file is
@@ -34,9 +34,9 @@ _BRANCH: Final = struct.Struct("=8xQ")
 _LEAF: Final = struct.Struct("=4xIII")
 """The layout of an element in a bbolt leaf page: key offset, key size and value size."""
 _BUCKET: Final = struct.Struct("=Q8x")
-"""The layout of a bbolt bucket header, from which the number of the root page is read.
+"""The binary layout of a bbolt bucket's header, which gives the bucket's root page.
 
-The number is 0 if the bucket's only leaf is stored inline after the header.
+A page number of 0 means that the bucket is small, and its entries directly follow the header.
 """
 _BRANCH_PAGE: Final = 1
 _LEAF_PAGE: Final = 2

@@ -2,8 +2,8 @@
 
 The manager runs this file as a script: `etcd_launch.py PARENT_PID PROGRAM ARGUMENT...`. The script
 asks the kernel for SIGKILL when the parent dies, and then executes PROGRAM. It imports no
-Strongroom module. A `preexec_fn` is not used for this, because it would run Python code in a fork
-of a threaded process, which can deadlock.
+Strongroom module. The alternative, a `preexec_fn`, could deadlock: it runs Python code after a
+fork, and the manager has threads.
 
 Source: prctl(2), PR_SET_PDEATHSIG: the signal is sent when the thread that started the process
 ends, and the setting survives execve.

@@ -9,8 +9,8 @@ attached to it. Leases have two uses here:
   with a lease that the winner keeps renewing. If the winner dies, the key disappears, and another
   manager can write it (`EtcdCampaigns`, `EtcdDuty`).
 
-A manager must never believe that a lease is valid after etcd has expired it. So a lease's age is
-counted from before it was requested, on a clock that keeps running while the machine is suspended.
+A manager must never believe that a lease is valid after etcd has expired it. So the manager starts
+its own timer before it requests the lease. That timer keeps running while the machine is suspended.
 
 Source: etcd's concurrency recipes, with one key per duty.
 """
@@ -32,16 +32,17 @@ from strongroom.cluster.host.system import Clock
 log = structlog.get_logger()
 
 ROLL_S = 60
-"""The seconds after which `RollingLease` switches to a new etcd lease.
+"""How long `RollingLease` uses one etcd lease before it creates the next, in seconds.
 
-All request ids on a lease expire together. Frequent switches keep these groups small.
+When a lease expires, etcd deletes all its request ids at once. A short period keeps these deletions
+small.
 """
 FEW_IDS: Final = 100
 IDLE_ROLL_S: Final = 600
-"""The seconds after which `RollingLease` switches to a new etcd lease in an idle cluster.
+"""How long `RollingLease` uses one etcd lease if the cluster is idle, in seconds.
 
-This replaces `ROLL_S` while the lease has fewer than `FEW_IDS` request ids. Switching less often
-saves disk writes, which happen whenever a lease is created or expires.
+The cluster counts as idle while the lease has fewer than `FEW_IDS` request ids. Each lease costs
+disk writes, so an idle cluster should create few leases.
 """
 MARGIN_S = 60
 CALL_S = 2.0
@@ -57,9 +58,10 @@ RECHECK_S: Final = 5.0
 
 
 class RollingLease:
-    """Provides the etcd lease that makes the records of new request ids expire.
+    """Supplies the etcd leases through which stored request ids expire.
 
-    A new lease is created periodically, and the previous lease is left to expire.
+    Many request ids share one lease. From time to time, a new lease is created for further ids, and
+    the old lease is left to expire.
     """
 
     def __init__(self, terms: etcd_channel.TermWatch, clock: Clock) -> None:
@@ -71,7 +73,7 @@ class RollingLease:
         self._granting = asyncio.Lock()
 
     async def current(self) -> int:
-        """Return the id of the etcd lease to which the next request id should be attached.
+        """Return the id of the etcd lease to use for the next transaction.
 
         The lease will last at least another `REQUEST_TTL_S` seconds. Raises AioRpcError or NewTerm
         if a new lease is needed and cannot be created.
@@ -119,7 +121,11 @@ async def revoke(channel: etcd_channel.EtcdChannel, lease: int) -> None:
 
 
 class EtcdDuty:
-    """A duty that this process has won. It counts as lost once its lease may have expired."""
+    """A duty that this process has won.
+
+    The duty's etcd lease is renewed in the background. If renewals fail until the lease could have
+    expired, the duty counts as lost.
+    """
 
     def __init__(
         self,
@@ -142,10 +148,9 @@ class EtcdDuty:
         self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
     def confirm(self, revision: int) -> None:
-        """Record that this process has won the duty, by a write at the given `revision`.
+        """Record the `revision` at which this process wrote the duty's key, and so won the duty.
 
-        Transactions use that revision, through `guard`, to check that no other process has taken
-        over.
+        The condition in `guard` then holds for as long as the key is unchanged.
         """
         self.guard = StillElected(self.guard.key, revision)
 
@@ -155,7 +160,7 @@ class EtcdDuty:
         return self._ended.is_set()
 
     async def lost(self) -> None:
-        """Wait until this process has lost the duty, or can no longer be sure that it holds it."""
+        """Wait until this process has lost the duty, or might have lost it."""
         await self._ended.wait()
 
     async def resign(self) -> None:
@@ -247,10 +252,9 @@ class EtcdCampaigns:
     async def _try_to_win(
         self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
     ) -> EtcdDuty | None:
-        """Try once to win a duty, and return None if another process holds it.
+        """Try once to win a duty. Return the duty, or None if another process holds it.
 
-        The parameters are those of `campaign`. A failed attempt revokes any etcd lease that it
-        created.
+        See `campaign` for the parameters. A failed attempt revokes its etcd lease.
         """
         read = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
         holders = (await self._channel.ask(etcd_channel.RANGE, read, timeout_s=CALL_S)).kvs
@@ -273,11 +277,11 @@ class EtcdCampaigns:
         return duty
 
     async def _write_duty_key(self, name: bytes, holder: str, lease: int, seen: int) -> int | None:
-        """Take the duty `name` by writing its etcd key, and return the revision of that write.
+        """Take the duty called `name` by writing its etcd key, and return the write's revision.
 
-        `seen` is the key's revision when it was last read, or 0 if the key was absent. If the key
-        has changed since, nothing is written and None is returned. This check also prevents a
-        delayed request from an earlier attempt from overwriting the key.
+        `seen` is the key's revision when it was last read, or 0 if the key was absent. The write
+        succeeds only if the key is still unchanged; otherwise the result is None. So a request that
+        was delayed cannot overwrite a newer winner.
         """
         key = etcd_channel.CAMPAIGN + name
         put = pb.PutRequest(key=key, value=holder.encode(), lease=lease)

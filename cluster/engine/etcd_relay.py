@@ -5,9 +5,9 @@ each other to form that majority. So etcd is started with this relay as its HTTP
 connects to a member's recorded address, the relay forwards the connection to the member's current
 address. etcd's member list, Raft log and votes are not modified.
 
-etcd expects a certificate for the recorded host, so the relay terminates TLS and opens a second TLS
-connection to the remote member. Every local user can reach the relay's port, so the relay requires
-a certificate from etcd's CA on both connections. Source: ADR 0033, RFC 9110 section 9.3.6.
+etcd expects a certificate for the old host. So the relay presents such a certificate itself, and
+opens a second TLS connection to the member. Both ends must show a certificate from etcd's CA,
+because any local user can reach the relay's port. Source: ADR 0033, RFC 9110 section 9.3.6.
 """
 
 import asyncio
@@ -61,10 +61,10 @@ class PeerRelay:
         addresses: Sequence[str],
         build_server_context: Callable[[str], ssl.SSLContext],
     ) -> None:
-        """Create a relay to the other etcd members, which are now at `addresses` (host:port).
+        """Create a relay. `addresses` lists where the other etcd members are now (host:port).
 
-        `build_server_context` returns a server-side TLS context with a certificate for the given
-        host. That context must require a client certificate from etcd's CA.
+        The function `build_server_context` takes a host name. It returns the TLS context with which
+        the relay poses as that host. The context must require a client certificate from etcd's CA.
         """
         self._settings = settings
         self._addresses = addresses
@@ -74,13 +74,13 @@ class PeerRelay:
         self._client.check_hostname = False  # `_connect` checks the member's name
         self._client.load_cert_chain(settings.peer_pem)
         self._names: Mapping[str, str] = {}
-        """The name of each etcd member, by the address that etcd has on record for it."""
+        """Maps each address in etcd's member list to the name of that member."""
         self._found_at: dict[str, str] = {}
         """The address at which each etcd member last responded, by member name."""
         self._connections: dict[asyncio.Task[None], str] = {}
-        """The open connections from etcd: for each asyncio task, the requested destination.
+        """Maps the asyncio task of each open connection to the address that etcd asked for.
 
-        The destination is "" until etcd has sent its CONNECT request.
+        The address is "" until etcd has sent its CONNECT request.
         """
 
     async def start(self) -> dict[str, str]:
@@ -104,8 +104,8 @@ class PeerRelay:
     async def _needs_no_relay(self, address: str) -> bool:
         """Return whether etcd may connect to `address` directly, without the relay.
 
-        The relay is needed only if etcd expects a member at `address`, and that member does not
-        respond there.
+        `address` is a member's new address. It might also be the recorded address of a different
+        member that has moved away. Only then must connections to it go through the relay.
         """
         if address not in self._names:
             return True
@@ -115,10 +115,10 @@ class PeerRelay:
         return peer is not None
 
     async def _follow_members(self) -> None:
-        """Keep the relay's copy of etcd's member list up to date, by polling.
+        """Poll etcd's member list, and close the relayed connections that are no longer needed.
 
-        When a member is removed or gets a new address, the connections for its old address are
-        closed.
+        A connection is closed once its member is removed, or once etcd has recorded the member's
+        new address.
         """
         own, identity = self._settings.own_peer_address, self._settings.peer_pem
         while True:
