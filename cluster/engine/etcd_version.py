@@ -2,8 +2,8 @@
 
 etcd comes from the machine's packages, so its version can change without the manager's knowledge.
 Some versions lose data after a crash, and etcd's data can only be upgraded by one minor version at
-a time. etcd itself does not refuse an upgrade that skips a version, and it refuses a downgrade only
-after it has opened the data for writing. So the manager checks the version before it starts etcd.
+a time. etcd's own checks are not enough. It accepts an upgrade that skips a version. It refuses a
+downgrade, but only after opening the data for writing. So the manager checks the version first.
 
 etcd has a *cluster version*: the oldest minor version among the members. It rises only after every
 member has been upgraded. Each member stores the cluster version with its data. The etcd program
@@ -29,8 +29,8 @@ For example, 3.5 is supported from 3.5.6 on. Older releases can lose data in a c
 FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
 """For each minor version of etcd, the first patch release without the stale-read bug.
 
-If the process of an older release is paused and resumed, even a linearizable read can return
-outdated data (etcd issue 20418).
+The bug shows when the etcd process is paused and then resumed. Even a linearizable read can then
+return outdated data (etcd issue 20418).
 """
 UPGRADE_PAGE: Final = "docs/how-to/upgrade.md#upgrade-etcd"
 
@@ -44,7 +44,8 @@ def parse_version(text: str) -> tuple[int, int, int]:
 def parse_cluster_version(text: str) -> Minor | None:
     """Parse etcd's cluster version into (major, minor).
 
-    Returns None if the members have not agreed on a version yet, which etcd may report as 3.0.0.
+    Returns None for a version below the supported range. This covers "3.0.0", by which etcd means
+    that its members have not agreed on a version yet.
     """
     minor = parse_version(text)[:2]
     return minor if minor >= min(OLDEST_PATCH) else None
@@ -56,9 +57,10 @@ def format_version(version: tuple[int, ...]) -> str:
 
 
 def accept_version(version: tuple[int, int, int], allowed_untested: str = "") -> str:
-    """Check that etcd `version` is supported, and return it as text. Raises Unavailable if not.
+    """Check that an etcd version is supported, and return it as text. Raises Unavailable if not.
 
-    `allowed_untested`: an untested minor version that the operator allows, such as "3.7".
+    A version that is too new to have been tested is accepted only if `allowed_untested` names its
+    minor version, such as "3.7".
     """
     text = format_version(version)
     minor = version[:2]
@@ -95,10 +97,11 @@ def next_minor(minor: Minor) -> Minor:
 
 
 def require_compatible(version: str, stored: Minor | None, of_peers: Minor | None) -> None:
-    """Raise Unavailable if running etcd `version` would skip a minor version or be a downgrade.
+    """Raise Unavailable if the installed etcd, of the given `version`, cannot use the data.
 
-    `stored` is the cluster version in the local member's data. `of_peers` is the cluster version
-    that the other members report. Either is None if it is unknown.
+    It must not be a downgrade, and must not skip a minor version. `stored` is the cluster version
+    in the local member's data. `of_peers` is the cluster version that the other members report.
+    Pass None for a version that is unknown.
     """
     known = [cluster for cluster in (stored, of_peers) if cluster is not None]
     if not known:

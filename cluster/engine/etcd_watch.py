@@ -1,16 +1,16 @@
-"""Follows etcd's stream of changes, and yields whole revisions, in order, each once.
+"""Follows etcd's stream of changes, and yields each revision complete, once, and in order.
 
-A manager keeps a copy of all records in memory, and updates the copy from this stream. A single
-missed change, such as a revocation, would leave the copy wrong. But the stream breaks whenever the
-etcd member restarts or loses its leader, and resuming the stream has four pitfalls:
+A manager updates its in-memory copy of the records from this stream. A single missed change, such
+as a revocation, would leave the copy wrong. But the stream breaks whenever the etcd member restarts
+or loses its leader. There are four pitfalls:
 
-- The revision in the header of a "created" or progress reply may be ahead of events that are still
-  to come (etcd issue 15220). So only delivered events move the point at which the stream resumes.
-- A compaction at exactly the wanted revision drops the removals of that revision, and etcd does not
-  report it. So a stream starts one revision earlier, and the extra revision is dropped here.
+- A reply without events may announce a revision whose events have not arrived yet (etcd issue
+  15220). So a broken stream resumes after the last event that did arrive.
+- If etcd has compacted its history up to the first wanted revision, that revision's deletions are
+  silently missing. So a stream starts one revision earlier, and the extra revision is discarded.
 - etcd may split a revision into fragments. They are joined before the revision is yielded.
-- A member that is stopped or cut off sends nothing, like an idle member. So a progress reply is
-  requested regularly, and silence ends the stream.
+- A stopped or isolated member is as silent as an idle member. So the member is pinged regularly,
+  and the stream ends if no reply comes.
 """
 
 import asyncio
@@ -44,8 +44,8 @@ async def watch(
 ) -> AsyncGenerator[WatchBatch, None]:
     """Yield the changes to keys that start with `prefix`, one batch per revision.
 
-    The changes start at `from_revision`. `prefix` must include the first byte of the etcd key,
-    which gives the key's category, such as `etcd_channel.DATA`.
+    The changes start at `from_revision`. `prefix` must begin with a namespace byte, such as
+    `etcd_channel.DATA`.
 
     A broken stream is reopened for as long as the channel is open. Raises Compacted if etcd has
     discarded a needed revision.
@@ -97,16 +97,16 @@ async def _follow_stream(
 
 
 class _Silence:
-    """A read timeout that cancels a gRPC stream when a read takes longer than `SILENCE_S`.
+    """Cancels a gRPC stream if it stays silent for `SILENCE_S` seconds during a read.
 
-    A single timer is reused, instead of starting a timer for each read.
+    One timer serves many reads, which is cheaper than a timeout for each read.
     """
 
     def __init__(self, call: "grpc.aio.StreamStreamCall[Any, Any]") -> None:
         self._call = call
         self._loop = asyncio.get_running_loop()
         self._since_s: float | None = None
-        """The event loop's time when the current read from the stream began, or None if idle."""
+        """When the current read began, by the event loop's clock; None between reads."""
         self._timer = self._loop.call_later(SILENCE_S, self._check_silence)
         self.was_too_long = False
 

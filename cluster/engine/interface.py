@@ -33,9 +33,9 @@ import msgspec
 from strongroom.cluster.protocol.errors import InvalidRequest, TransactionTooLarge
 
 MAX_OPERATIONS = 128
-"""The maximum number of writes in a transaction, and also the maximum number of conditions.
+"""The maximum number of writes in a transaction. The same limit applies to conditions.
 
-The engine itself uses one write and one condition to record the request id.
+Calling code gets one fewer of each, because the engine adds its own for the request id.
 """
 MAX_TRANSACTION_BYTES = 1_400_000
 """The maximum total size of the keys and values in one transaction."""
@@ -80,10 +80,10 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class StillElected(Unchanged, frozen=True):
-    """A transaction condition that requires the sender to still hold a duty.
+    """A transaction condition that is true while the sender still holds a duty.
 
-    `key` is the duty's name, and `mod_revision` is the revision at which the sender won the duty.
-    Duties are stored separately from ordinary keys. Get an instance from `Leadership.guard`.
+    Get an instance from `Leadership.guard`. Here `key` is the duty's name, not an ordinary key of
+    the store. `mod_revision` is the revision at which the sender won the duty.
     """
 
 
@@ -127,8 +127,8 @@ class Committed:
 class CompareFailed:
     """The outcome of a transaction that was not applied, usually because a condition was false.
 
-    `current` shows what the conditions found. For each condition, in order, it has the tested key's
-    entry, or None if the key did not exist. All entries are from the same revision.
+    `current[i]` is the entry that condition `i` tested, or None if that key did not exist. All
+    entries are from the revision at which the transaction failed.
 
     `current` is empty if the engine has discarded that revision, or if the transaction was
     cancelled.
@@ -159,9 +159,8 @@ Outcome = Committed | CompareFailed | OutcomeUnknown
 class Page:
     """One page of a listing: `entries` in key order, as they were at `revision`.
 
-    If `more` is true, `entries` is not empty, and the next page is requested with
-    `after=entries[-1].key`. That page may be empty, because the engine does not always know whether
-    further keys exist.
+    If `more` is true, this page has at least one entry, and more entries may follow. Request them
+    with `after=entries[-1].key`. The next page can turn out to be empty.
     """
 
     entries: tuple[Entry, ...]
@@ -221,9 +220,8 @@ class EngineStatus:
 class Leadership(Protocol):
     """A *duty* that this process has won: work that only one manager may do at a time.
 
-    A process that was paused may not know yet that it has lost the duty. So the holder adds the
-    condition `guard` to each of its transactions, and the engine refuses the writes of a former
-    holder.
+    A process can lose its duty without noticing, for example while it is paused. So it adds `guard`
+    to the conditions of each transaction. The engine then refuses its writes once the duty is lost.
     """
 
     @property
@@ -232,7 +230,7 @@ class Leadership(Protocol):
         ...
 
     async def lost(self) -> None:
-        """Wait until this process has lost the duty, or can no longer be sure that it holds it."""
+        """Wait until this process has lost the duty, or might have lost it."""
         ...
 
     async def resign(self) -> None:
@@ -373,9 +371,10 @@ def check_transaction(
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the exclusive upper bound of the keys that start with `prefix`, if there is one.
+    """Return the smallest key that sorts after all keys that start with `prefix`.
 
-    For example, the bound for `b'ab'` is `b'ac'`.
+    For example, the result for `b'ab'` is `b'ac'`. Returns None if there is no such key, as for an
+    empty prefix.
     """
     # The byte 0xff has no successor, so the last byte before such a run is increased.
     stem = prefix.rstrip(b"\xff")

@@ -1,8 +1,10 @@
 """The embedded storage engine for a single manager, which keeps the store in one SQLite file.
 
-This module runs the blocking methods of `SqliteFile` in threads, and adds watches and elections for
-duties. One thread does all writes, so writes need no lock. A second thread does all reads. Nothing
-is replicated, so a write is committed as soon as it is on disk. Source: ADR 0002.
+This module runs the blocking methods of `SqliteFile` in threads. One thread does all writes, so
+writes need no lock. A second thread does all reads. The module also implements watches, and the
+elections for duties.
+
+Nothing is replicated, so a write is committed as soon as it is on disk. Source: ADR 0002.
 """
 
 import asyncio
@@ -27,7 +29,7 @@ Result = TypeVar("Result")
 
 QUOTA_BYTES = 1 << 30
 RECHECK_S = 30.0
-"""How long a watch or a campaign waits for a change notification before it polls the database."""
+"""How often a waiting watch or campaign checks the database if no write wakes it sooner."""
 
 
 class SqliteEngine:
@@ -42,10 +44,10 @@ class SqliteEngine:
         self._closed = False
         self._duties: set[_Duty] = set()
         self._resigned: dict[bytes, int] = {}
-        """The duties that this process gave up while the disk was too full to record that.
+        """The duties that this process gave up, but could not delete because the disk was full.
 
-        The next campaign for such a duty first deletes the duty's old row. Each key is a duty's
-        name, and the value is the revision at which that duty was won.
+        Maps each duty's name to the revision at which it was won. The next campaign for the duty
+        deletes the old row first.
         """
 
     @classmethod
@@ -70,10 +72,10 @@ class SqliteEngine:
         return cls(file, clock)
 
     async def _write(self, work: Callable[[], Result]) -> Result:
-        """Run `work` in the writer thread, and return its result.
+        """Call the function `work` in the writer thread, and return its result.
 
-        If `work` changes the store, watches and campaigns are woken, even if this call is
-        cancelled.
+        If `work` changes the store, waiting watches and campaigns are woken. That happens even if
+        the calling task is cancelled meanwhile.
         """
         self._check_open()
         loop = asyncio.get_running_loop()
@@ -94,9 +96,10 @@ class SqliteEngine:
         return await asyncio.get_running_loop().run_in_executor(self._read_thread, work)
 
     async def _change(self, work: Callable[[], Result]) -> Result:
-        """Run the idempotent write `work` in the writer thread, and return its result.
+        """Call the function `work` in the writer thread, and return its result.
 
-        Raises Unavailable if the disk fails or another program has locked the database.
+        Raises Unavailable if the disk fails or another program has locked the database. `work` must
+        be safe to repeat, because that error invites a retry.
         """
         try:
             return await self._write(work)
@@ -234,9 +237,9 @@ class SqliteEngine:
     async def give_up(self, duty: "_Duty") -> None:
         """Release `duty`: delete its row, and wake the campaigns that wait for the duty.
 
-        If another program has locked the database, the deletion is retried until it succeeds.
-        Otherwise the duty would stay occupied until the manager restarts. If the disk is full, the
-        next campaign deletes the row.
+        A row that stayed behind would block the duty until the manager restarts. So if another
+        program has locked the database, the deletion is retried until it succeeds. If the disk is
+        full, the next campaign deletes the row.
         """
         self._duties.discard(duty)
         drop = partial(self._file.drop_duty, duty.guard.key, duty.guard.mod_revision)
