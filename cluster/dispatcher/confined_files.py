@@ -50,8 +50,8 @@ class ConfinedFiles:
     def note_ack(self, sent: Iterable[str]) -> bool:
         """Record the agent's ack of a manifest. `sent` holds the manifest's service ids.
 
-        Returns whether the node's assignments must be computed again. They must if the last call of
-        `withhold` found a secret that is not allowed on the node.
+        Returns True if the node may still hold a secret that is forbidden there. The caller must
+        then compute the assignments again, because the ack may report that the removal failed.
         """
         self._present = frozenset(sent)
         return self._is_watching

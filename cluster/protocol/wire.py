@@ -391,11 +391,10 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     Agents up to release 0.3.0 do not send this field, so it is None.
     """
     fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs that will not see a rotated value, keyed by program name.
+    """The programs that have secrets in their environment, and that no rotation restarts.
 
-    They have their secrets in environment variables, and nothing restarts them. Each value lists
-    the exceptions: the service's files that are not in the program's environment. Agents up to
-    0.4.0 omit this field.
+    Maps each program's name to the files that it did not get as variables. The program misses every
+    change to the service's other files. Agents up to 0.4.0 omit this field.
     """
 
 

@@ -316,7 +316,9 @@ class RolloutHolds:
         self._of_secret: dict[SecretId, _OpenRollout] = {}
         self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """For each secret, the services with an unfinished rollout whose old specs use it.
+        """For each secret, the services that still need the secret for an unfinished rollout.
+
+        Such a service has an old spec that refers to the secret.
 
         Without this index, listing the secrets would scan all rollouts for each secret.
         """

@@ -21,7 +21,7 @@ class Control:
     prefix: tuple[str, ...]
     """The command that wraps the attack, such as `setpriv` with the victim's uid."""
     words: tuple[str, ...] = ()
-    """The arguments for `attacker.py`; empty to use the same ones as in the blocked attack."""
+    """The arguments for `attacker.py`. If empty, the original attack's arguments are used."""
 
 
 ROOT = Control("root", ())

@@ -122,11 +122,10 @@ def _list_failed_requests(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the serial numbers of the certificates that one end of the connection has seen.
+    """Return the serial numbers of the other end's certificates, as logged by the process `end`.
 
-    `end` names the client's or the server's process. Each number appears once, oldest first, so a
-    new number shows a renewal. The server also calls itself once as a test, but its own
-    certificates are left out.
+    `end` names the client or the server. Each number appears once, oldest first, so a new number
+    shows a renewal.
     """
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.

@@ -99,8 +99,10 @@ _REGISTRY_OWNER: Final = re.compile(r"(?:[\w-]+\.)*([\w-]+)\.(?:com|io|org)(?::4
 def repository_of(image: str) -> str:
     """Return an image's short repository name, such as `postgres`.
 
+    Only the last two parts of the path are used, without the tag and without `library/`.
+
     - `registry.example/mirror/library/postgres:17` gives `postgres`.
-    - `registry.example.com/app` gives `example/app`, because a public domain names the vendor.
+    - `registry.example.com/app` gives `example/app`, because the host's name identifies the vendor.
     - `localhost:5000/app` is unchanged, because a private registry may hold a custom build.
     """
     parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]

@@ -298,7 +298,7 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     released_at: float | None = None
     """When the rollout allowed the task to get the change; None if it has not done so yet."""
     before: int | None = None
-    """The old version that the task keeps until its turn; for a service update, the old spec.
+    """The number of the old version, or old spec, that the task keeps until its turn.
 
     If None, the default in the `RolloutRecord` applies (`before_version`, `before_spec_number`).
     """
