@@ -27,7 +27,7 @@ def load_needs(root: Path) -> set[tuple[str, str]]:
     """Return the pairs of a feature and one that import-linter allows it to import."""
     linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
     (contract,) = (one for one in linter["contracts"] if one["type"] == "independence")
-    named = (_FEATURE.findall(line) for line in contract["ignore_imports"])
+    named = (_FEATURE.findall(line) for line in contract["ignored_imports"])
     return {(names[0], names[1]) for names in named if len(set(names)) == 2}
 
 
