@@ -87,7 +87,7 @@ def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
 def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
     """Managers with an engine that does not exist: told with what their log says."""
     broken = changed_lab(
-        place.root, "stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
+        place.root, "runtime/stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
     )
     done = place.run(repository=broken)
     assert done.returncode == DIFFERS, done.stdout + done.stderr
