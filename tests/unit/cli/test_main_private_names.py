@@ -43,11 +43,13 @@ def run(tmp_path, home):
     ],
 )
 def test_public_name_replaces_a_missing_private_one(module, private, name):
-    remove = f"import hashlib, threading, {private}; del {private}.{name}"
-    subprocess.run(
-        [sys.executable, "-c", f"{remove}; from strongroom.{module} import {name}; {name}()"],
-        check=True,
-    )
+    lines = [
+        f"import hashlib, importlib, sys, threading, strongroom.{module} as module",
+        f"del module.{name}",
+        f"sys.modules['{private}'] = None",
+        f"importlib.reload(module).{name}()",
+    ]
+    subprocess.run([sys.executable, "-c", "; ".join(lines)], check=True)
 
 
 def test_a_command_runs(run):
