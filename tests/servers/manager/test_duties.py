@@ -13,7 +13,7 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.dispatcher.presence import mark_down
 from strongroom.cluster.engine.interface import Engine, EngineStatus, OutcomeUnknown, Put
-from strongroom.cluster.manager import duties, writability
+from strongroom.cluster.manager import writability
 from strongroom.cluster.manager.duties import ORPHAN_AFTER_S, Duties
 from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.manager.writability import Writability
@@ -234,7 +234,7 @@ async def look_writes(looking: Writability) -> bool:
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A stall of the machine does not make a test slow."""
-    monkeypatch.setattr(duties, "SLOW_WRITE_S", PATIENCE_S)
+    monkeypatch.setattr(writability, "SLOW_WRITE_S", PATIENCE_S)
 
 
 @pytest.mark.usefixtures("patient")
@@ -344,7 +344,7 @@ async def test_view_that_lags_behind_writes_is_reported(
     assert looking.reason == ""
     await looking.store.close()
     await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
-    monkeypatch.setattr(duties, "SLOW_WRITE_S", 0.01)
+    monkeypatch.setattr(writability, "SLOW_WRITE_S", 0.01)
     # `look` waits for its whole limit, but on a busy disk the write alone can miss a short one.
     for limit_s in (0.3, 3.0, PATIENCE_S):
         monkeypatch.setattr(writability, "SLOW_TEST_S", limit_s)

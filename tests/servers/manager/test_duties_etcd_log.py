@@ -1,6 +1,6 @@
 """The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
 
-from strongroom.cluster.manager import duties, writability
+from strongroom.cluster.manager import writability
 from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
 from tests.harness.components.stores import initialised
@@ -15,7 +15,7 @@ def used_bytes(root):
 
 
 async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, monkeypatch):
-    monkeypatch.setattr(duties, "SLOW_WRITE_S", 60.0)  # a stall of the machine is no slow test
+    monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # a stall of the machine is no slow test
     async with etcd_cluster(tmp_path) as (member,):
         lab = await initialised(member.engine, seed)
         store = await lab.open("m1")
