@@ -31,6 +31,7 @@ _PASTE_START, _PASTE_END = b"\x1b[200~", b"\x1b[201~"
 _LINE_ENDS: Final = (b"\r", b"\n")
 _INPUT_MODES, _LOCAL_MODES, _KEYS = 0, 3, 6  # in the result of `tcgetattr`
 _CHUNK: Final = 4096
+_SIGNAL_CHECK_S: Final = 0.05
 
 
 def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
@@ -117,6 +118,10 @@ class _Keyboard:
     def _receive(self, pause_s: float | None) -> bool:
         if self.is_pasting and pause_s:
             pause_s = MARKED_PASTE_PAUSE_S
+        # A signal that arrives just before `select` does not interrupt it. In an endless wait, the
+        # handler that turns the echo off after Ctrl-Z would not run until a line was typed.
+        while pause_s is None and not select.select([self._source], [], [], _SIGNAL_CHECK_S)[0]:
+            pass
         received = b""
         if select.select([self._source], [], [], pause_s)[0]:
             with suppress(OSError):  # a hang-up

@@ -40,6 +40,16 @@ from strongroom.cluster.host import hidden_prompt as module
 module.read_lines = lambda prompts, _: [module.SecretBytes(getpass.getpass(*prompts).encode())]
 sys.exit(main(sys.argv[1:]))
 """
+WITH_PENDING_SIGNAL = """
+import _thread, signal, time
+from strongroom.cluster.host.hidden_prompt import read_lines
+def signal_without_interrupting():
+    while True:
+        time.sleep(0.5)
+        _thread.interrupt_main(signal.SIGCONT)
+_thread.start_new_thread(signal_without_interrupting, ())
+read_lines(["Value: "], "")
+"""
 
 
 class Shell:
@@ -178,6 +188,11 @@ def test_input_is_hidden_again_after_ctrl_z(shell, manager):
     assert shell.run("fg", f"{CREATE}\r\n\x1b[?2004h", "canary\r") == 0
     assert manager.only().body == b"canary"
     assert not shell.has_leaked()
+
+
+def test_input_is_hidden_again_if_the_signal_came_just_before_the_wait(shell, tmp_path):
+    (tmp_path / "pending.py").write_text(WITH_PENDING_SIGNAL)
+    assert shell.run("python pending.py", "Value: \x1b[?2004h", "canary\r") == 0
 
 
 def test_end_of_a_paste_that_began_before_the_prompt_is_not_stored(shell, manager):
