@@ -213,6 +213,17 @@ def test_a_key_that_was_opened_rewrites_as_the_created_one_does(
     assert open_seal_file(path, unlock_key)[0] == joined
 
 
+def test_first_advice_after_a_wrong_key_needs_no_unlocked_manager(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
+) -> None:
+    """After a power loss every manager is locked, so no command can list the keys."""
+    create_seal_file(path, unlock_key, CONTENTS, entropy)
+    with pytest.raises(PermissionDenied) as refusal:
+        open_seal_file(path, UnlockKey.generate(entropy))
+    _problem, first_advice, *_ = str(refusal.value).split("; ")
+    assert "`strongroom" not in first_advice
+
+
 @pytest.mark.threat("T-24")
 def test_a_wrong_key_is_told_from_a_damaged_file(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
