@@ -139,8 +139,17 @@ def test_workbook_prints_with_and_without_solutions(tab, visit, copy, variant):
 
 @pytest.mark.parametrize("size", [PHONE, PROJECTOR], ids=["phone", "projector"])
 @pytest.mark.parametrize(
-    "page", ["README", "how-to/teach-a-class", "how-to/upgrade", "workbook/README", "reference/cli"]
+    "page",
+    [
+        "README",
+        "how-to/handout",
+        "how-to/teach-a-class",
+        "how-to/upgrade",
+        "workbook/README",
+        "reference/cli",
+    ],
 )
 def test_page_is_no_wider_than_the_screen(tab, visit, page, size):
+    """On a narrow screen, the theme scrolls a wide text inside `.content`, not the whole page."""
     visit(f"docs/{page}.html", size=size)
-    assert tab.evaluate("document.documentElement.scrollWidth") <= size[0]
+    assert set(list_texts(tab, "html, .content", "node.scrollWidth - node.clientWidth")) == {0}
