@@ -260,6 +260,17 @@ def test_account_reads_exactly_the_sets_that_name_it_at_every_step(
     assert not (path / "public").is_symlink()
 
 
+@pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
+def test_new_owner_reads_its_set_from_the_moment_of_the_switch(path, monkeypatch, owner):
+    """A program that watches `..data` reads its file as soon as that link changes."""
+    mount = kernel(path)
+    mount.publish([File("public", SecretBytes(b"old"), mode=0o444)])
+    of_root = read_at_every_step(0, path / "..data/public", monkeypatch)
+    of_guest = read_at_every_step(GUEST, path / "..data/public", monkeypatch)
+    mount.publish([File("public", SecretBytes(b"new"), **owner, mode=0o444)])
+    assert set(zip(of_root, of_guest, strict=True)) == {(b"old", b""), (b"new", b"new")}
+
+
 def test_new_owner_is_shut_out_again_if_the_switch_fails(path, monkeypatch):
     mount, rename = kernel(path), os.rename
     mount.publish(files())
