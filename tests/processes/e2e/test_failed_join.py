@@ -49,7 +49,7 @@ def add_manager(cluster, fault):
         ("Presence.run = bug", r"KeyError at <string>:11.*manager\.failed"),
         pytest.param(
             "after_promotion(disk_full)",
-            r"OSError \(ENOSPC\) at <string>:8 .*manager/joining\.py:\d+",
+            r"OSError \(ENOSPC\) at <string>:8 .*membership/joining\.py:\d+",
             marks=pytest.mark.long,
         ),
     ],
