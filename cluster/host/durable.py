@@ -2,12 +2,17 @@
 
 The content is written to a temporary file of mode 0600, which is flushed and renamed. Then the
 directory is flushed. Use `NewFile` to write large content in pieces. Never use this module for a
-secret's value, which must not reach a disk. Source: rename(2), fsync(2), flock(2).
+secret's value, which must not reach a disk.
+
+A deleted or replaced file stays readable in the disk's free blocks. So use `erase` and
+`replace_and_erase` for a file that contains a key. Source: rename(2), fsync(2), flock(2), fcntl(2).
 """
 
 import fcntl
 import os
-from contextlib import suppress
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -41,9 +46,7 @@ def replace(path: Path, content: bytes, *, shared: bool = False, flush: bool = T
 
     A failed write raises OSError and leaves the old file intact.
     """
-    _write_temporary(path, content, str(os.getpid()) if shared else "tmp", flush=flush).replace(
-        path
-    )
+    _write_temporary(path, content, shared=shared, flush=flush).replace(path)
     if flush:
         flush_directory(path.parent)
 
@@ -60,6 +63,37 @@ def remove(path: Path) -> None:
     """Remove a file if it exists; the removal is durable on return."""
     path.unlink(missing_ok=True)
     flush_directory(path.parent)
+
+
+def erase(path: Path) -> None:
+    """Remove a key file durably if it exists, and then try to overwrite its content on the disk.
+
+    Content that somebody may still need is not overwritten: the target of a symbolic link, a file
+    with another hard link, and a file that is open elsewhere. A bind mount of the file itself
+    cannot be detected, and shows zeros afterwards. The limits in `advise_erasing` apply too.
+    """
+    if os.path.lexists(path):
+        with _overwriting_afterwards(path):
+            remove(path)
+
+
+def replace_and_erase(path: Path, content: bytes, *, shared: bool = False) -> None:
+    """Write a key file as `replace` does, and then overwrite the old content as `erase` does."""
+    erase(_temporary_path(path, shared=shared))  # a crash may have left a key in it
+    with _overwriting_afterwards(path):
+        replace(path, content, shared=shared)
+
+
+def advise_erasing(path: Path | str, *, sudo: bool = False) -> str:
+    """Return the advice on how to erase a key file, as a clause that begins with "erase it"."""
+    import shlex
+
+    # Given a symbolic link, `shred -u` would leave its target behind, filled with random bytes.
+    command = f"{'sudo ' if sudo else ''}shred -u {shlex.quote(os.path.realpath(path))}"
+    return (
+        f"erase it with `{command}` (rm and mv leave the key on the disk; flash memory, "
+        "copy-on-write file systems and snapshots can keep it even after shred)"
+    )
 
 
 def flush_directory(directory: Path) -> None:
@@ -117,10 +151,65 @@ def lock(path: Path) -> int:
     return descriptor
 
 
+@contextmanager
+def _overwriting_afterwards(path: Path) -> Iterator[None]:
+    """Overwrite the file that is now at `path`, once the block has durably removed or replaced it.
+
+    In the opposite order, a power cut could leave zeros in place of the only seal file. The open
+    descriptor keeps the file system from freeing the file's blocks in between.
+    """
+    descriptor = None
+    with suppress(FileNotFoundError):
+        descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+    if descriptor is None:
+        yield
+        return
+    try:
+        yield
+        # The change has happened. An error would tell the caller that the old file is still there.
+        with suppress(OSError):
+            _overwrite_if_unused(Path(f"/proc/self/fd/{descriptor}"))
+    finally:
+        os.close(descriptor)
+
+
+def _overwrite_if_unused(deleted: Path) -> None:
+    status = deleted.stat()
+    if not stat.S_ISREG(status.st_mode) or status.st_nlink > 0:
+        return
+    if not status.st_mode & stat.S_IWUSR:
+        deleted.chmod(_MODE)
+    with deleted.open("r+b") as file:
+        if not _is_open_elsewhere(file.fileno()):
+            file.write(bytes(status.st_size))
+            file.flush()
+            os.fsync(file.fileno())  # or the kernel would discard the zeros with the file
+
+
+def _is_open_elsewhere(descriptor: int) -> bool:
+    """Return whether a file is known to have another reader, such as a backup program.
+
+    Linux refuses a write lease on such a file. While we hold the lease, another `open` sends us a
+    signal. The harmless SIGURG is chosen for that, because the default would kill this process.
+    """
+    import signal
+
+    try:
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def _temporary_path(path: Path, *, shared: bool) -> Path:
+    return path.with_name(f".{path.name}.{os.getpid() if shared else 'tmp'}")
+
+
 def _write_temporary(
-    path: Path, content: bytes, suffix: str = "tmp", *, flush: bool = True
+    path: Path, content: bytes, *, shared: bool = False, flush: bool = True
 ) -> Path:
-    temporary = path.with_name(f".{path.name}.{suffix}")
+    temporary = _temporary_path(path, shared=shared)
     temporary.unlink(missing_ok=True)  # a crash may have left it
     # O_EXCL does not follow a symbolic link that an attacker put there.
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _MODE)

@@ -3,7 +3,8 @@
 import os
 import resource
 import stat
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -96,3 +97,85 @@ def test_a_lock_is_held_until_it_is_closed(tmp_path: Path) -> None:
         durable.lock(tmp_path / "lock")
     os.close(held)
     os.close(durable.lock(tmp_path / "lock"))
+
+
+Erase = Callable[[Path], None]
+each_erasure = pytest.mark.parametrize(
+    "erase",
+    [durable.erase, lambda path: durable.replace_and_erase(path, b"new")],
+    ids=["removed", "replaced"],
+)
+
+
+@contextmanager
+def key_file(path: Path) -> Iterator[Path]:
+    """Create a key file; yield a path that reads it even after its removal, without opening it."""
+    durable.create(path, b"key")
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}")
+    finally:
+        os.close(descriptor)
+
+
+@each_erasure
+@pytest.mark.parametrize("mode", [0o600, 0o400])
+def test_an_erased_key_is_overwritten(tmp_path: Path, erase: Erase, mode: int) -> None:
+    with key_file(tmp_path / "key") as old:
+        old.chmod(mode)
+        erase(tmp_path / "key")
+        assert old.read_bytes() == bytes(3)
+
+
+@each_erasure
+@pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to])
+def test_nothing_is_erased_through_a_link(
+    tmp_path: Path, erase: Erase, link: Callable[[Path, Path], None]
+) -> None:
+    with key_file(tmp_path / "key") as old:
+        link(tmp_path / "link", tmp_path / "key")
+        erase(tmp_path / "link")
+        assert old.read_bytes() == b"key"
+    assert durable.read(tmp_path / "link") != b"key"
+
+
+@each_erasure
+def test_a_reader_of_an_erased_file_gets_all_of_it(tmp_path: Path, erase: Erase) -> None:
+    with key_file(tmp_path / "key") as old, old.open("rb") as reader:
+        erase(tmp_path / "key")
+        assert reader.read() == b"key"
+
+
+@each_erasure
+def test_nothing_is_overwritten_before_the_change_is_durable(
+    tmp_path: Path, erase: Erase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_for_directories(descriptor: int) -> None:
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError("the disk failed")
+
+    with key_file(tmp_path / "key") as old:
+        monkeypatch.setattr(os, "fsync", fail_for_directories)
+        with pytest.raises(OSError, match="the disk failed"):
+            erase(tmp_path / "key")
+        assert old.read_bytes() == b"key"
+
+
+def test_a_failure_to_overwrite_does_not_fail_the_replacement(tmp_path: Path) -> None:
+    durable.create(tmp_path / "key", bytes(1_000_000))
+    with file_size_limit(65_536):
+        durable.replace_and_erase(tmp_path / "key", b"new")
+    assert (tmp_path / "key").read_bytes() == b"new"
+
+
+def test_a_key_that_a_crash_left_is_overwritten(tmp_path: Path) -> None:
+    with key_file(tmp_path / ".key.tmp") as left:
+        durable.replace_and_erase(tmp_path / "key", b"new")
+        assert left.read_bytes() == bytes(3)
+
+
+def test_the_advice_on_erasing_works_as_printed(tmp_path: Path) -> None:
+    path = tmp_path / "ada's unlock.key"
+    path.write_bytes(b"key")
+    subprocess.run(["sh", "-c", durable.advise_erasing(path).split("`")[1]], check=True)
+    assert names(tmp_path) == []
