@@ -73,6 +73,7 @@ MODULES = (
     "cluster/host/job_control.py",
     "cluster/host/memory.py",
     "cluster/host/platform.py",
+    "cluster/host/swap.py",
     "cluster/host/system.py",
     "cluster/host/system_calls.py",
     "cluster/host/tracebacks.py",

@@ -71,7 +71,9 @@ def lock_refusal() -> str:
     limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
     if limit == resource.RLIM_INFINITY:
         return ""
-    initial = _in_initial_user_namespace()
+    # Only in the host's user namespace does CAP_IPC_LOCK lift the limit. Root of a rootless
+    # container has the capability only in its own namespace.
+    initial = in_initial_user_namespace()
     if initial and has_capability(_CAP_IPC_LOCK):
         return ""
     remedy = "set LimitMEMLOCK=infinity or `ulimit -l unlimited`"
@@ -108,9 +110,8 @@ def keep_without_root() -> None:
         ctypes.CDLL(None).munlockall()
 
 
-def _in_initial_user_namespace() -> bool:
-    # Only there does CAP_IPC_LOCK lift the limit. Root of a rootless container has the capability
-    # only in its own namespace.
+def in_initial_user_namespace() -> bool:
+    """Return whether this process is in the host's own user namespace."""
     try:
         return Path("/proc/self/ns/user").stat().st_ino == _INITIAL_USER_NAMESPACE
     except FileNotFoundError:  # a kernel without user namespaces

@@ -19,7 +19,7 @@ from strongroom.agent.output import FAILED, print_result
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.id_owners import owners_within
 from strongroom.agent.workload.call import Refused, call
-from strongroom.cluster.host import memory
+from strongroom.cluster.host import memory, swap
 from strongroom.cluster.host.checks import Check, Strength, check_if, weakest
 from strongroom.cluster.protocol.dev_paths import get_default_path
 from strongroom.cluster.protocol.parsing import flag, path_flag
@@ -89,18 +89,6 @@ def _check_capabilities() -> Check:
         yes="may mount: kernel mounts and exec work",
         no="may not mount (CAP_SYS_ADMIN); each service needs a given volume, and exec is off",
     )
-
-
-def _check_noswap() -> Check:
-    try:
-        os.close(linux.new_tmpfs("strongroom-doctor", {"noswap": None}, linux.ATTR_CLOSED))
-    except PermissionError:
-        return Check("tmpfs noswap", Strength.WEAK, "cannot be tried without CAP_SYS_ADMIN")
-    except OSError as error:
-        strength = Strength.INSECURE if memory.active_swaps() else Strength.WEAK
-        needs = "needs Linux 6.4 and no user namespace; keep swap off"
-        return Check("tmpfs noswap", strength, f"{error.strerror}; {needs}")
-    return Check("tmpfs noswap", Strength.SECURE, "supported")
 
 
 def _check_swap() -> Check:
@@ -213,7 +201,7 @@ def _volume_checks(volume: Path) -> list[Check]:
 _CHECKS: tuple[Callable[[], Check], ...] = (
     _check_kernel,
     _check_capabilities,
-    _check_noswap,
+    swap.check_noswap,
     _check_swap,
     _check_memory_lock,
     _check_core_dumps,

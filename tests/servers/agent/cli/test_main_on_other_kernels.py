@@ -113,7 +113,7 @@ def test_mount_in_a_user_namespace_is_refused_with_the_kernels_reason(tmp_path: 
     words = [*IN_USER_NAMESPACE, sys.executable, "-c", SWAP_ACTIVE, str(swaps), str(tmp_path)]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert "unprivileged tmpfs" in done.stdout, done.stderr
-    assert "run swapoff" in done.stdout
+    assert "`sudo swapoff -a` and `sudo systemctl mask swap.target`" in done.stdout
 
 
 SWAP_ALLOWED = """
