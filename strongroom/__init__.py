@@ -7,7 +7,7 @@ the agent that runs on each node.
 import os
 import sys
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 
 def _leave_no_bytecode() -> None:

@@ -36,8 +36,6 @@ MACHINE_ONLY: Final = {
 }
 """Commands that set up the machine itself, and what does the same where it may be changed."""
 ELSEWHERE: Final = {
-    ("upgrade", "sudo find"): "tests/processes/release/test_named_owners.py",
-    ("upgrade", "strongroom service update shop"): "tests/processes/release/test_named_owners.py",
     (
         "disasters#the-majority-is-lost-for-good",
         "strongroom",

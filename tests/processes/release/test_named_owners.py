@@ -1,4 +1,4 @@
-"""An upgraded agent closes the open directories of 0.6.0, and the manual's steps prepare for it."""
+"""An upgraded agent closes the open directories of 0.6.0, and the upgrade steps prepare for it."""
 
 import shlex
 import subprocess
@@ -9,13 +9,13 @@ from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V6, Site, of_release
 from tests.processes.e2e.how_to_pages import commands_of
 
-pytestmark = pytest.mark.needs_root
+pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 
 OWNER, GROUP, NOBODY = 33, 34, 65_534
 
 
 def test_only_the_accounts_that_were_named_beforehand_keep_their_file():
-    find, name_group = commands_of("upgrade#to-070")
+    find, name_group = commands_of("../../CHANGELOG#upgrade-to-070")
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         node = site.add_agent(V6)
