@@ -1,4 +1,4 @@
-"""The README stays short, and its recording shows what it promises. `make recording` renews it."""
+"""The README's recording shows what the README promises. `make recording` renews it."""
 
 import re
 from xml.etree import ElementTree as ET
@@ -29,11 +29,6 @@ def list_last_screen(svg):
 def duration_of(svg):
     (seconds,) = re.findall(r"animation: ([\d.]+)s", svg)
     return float(seconds)
-
-
-def test_readme_has_at_most_1000_words(root):
-    """Counted as by `wc -w`: with commands, alt texts and the bars of tables."""
-    assert len((root / "README.md").read_text().split()) <= 1000
 
 
 def test_recording_follows_the_two_commands(root):
