@@ -15,6 +15,7 @@ from strongroom.agent.cli.ls import format_table
 from strongroom.agent.config import DEFAULT_RUN_DIRECTORY
 from strongroom.agent.mounts.file_sets import decode_manifest
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, USAGE, fail, print_result
+from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, explain_unmet
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.protocol.ids import check_service_name, check_target
@@ -83,10 +84,24 @@ def run(arguments: argparse.Namespace) -> int:
     except InvalidName as error:
         return fail(error.message, USAGE)
     except (FileNotFoundError, PermissionError):
-        message = f"{root} has no files of this service; run this as root, and check --run-dir"
+        message = (
+            f"{root} has no files of this service{_fetch_reason(arguments)}; run this as root, and "
+            "check --run-dir"
+        )
         return fail(message, NOT_FOUND_OR_NOT_PERMITTED)
     except OSError as error:
         return fail(f"{error.strerror}; the value was not written completely")
+
+
+def _fetch_reason(arguments: argparse.Namespace) -> str:
+    """Return " (REASON)" if the agent tells this user why the service has no files, else ""."""
+    try:
+        call(arguments.run_dir / "control.sock", "service", arguments.service)
+    except Refused as refusal:
+        return f" ({refusal})"
+    except (OSError, ValueError):
+        pass  # an export needs no agent
+    return ""
 
 
 def _is_output_a_pipe() -> bool:

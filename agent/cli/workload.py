@@ -41,7 +41,7 @@ def ask(socket: str, operation: str, name: str | None = None) -> bytes:
     except Refused as refusal:
         raise CallFailed(fail(str(refusal), code_of(refusal.code))) from None
     except FileNotFoundError:
-        advice = "does this run as a service? see --socket"
+        advice = "does this run as a service? see --socket, and `strongroom service ps NAME`"
         if dev_paths.get_dev_directory():
             advice = "put `strongroom-agent exec --service NAME --` before this command"
         code = fail(f"no socket at {socket}; {advice}")

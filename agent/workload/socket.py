@@ -45,6 +45,8 @@ log = structlog.get_logger(__name__)
 CONTROL_SOCKET = "control.sock"
 WORKLOAD_SOCKET = "workload.sock"
 WORKLOAD_DIRECTORY = "workload"
+_FAILURE_LENGTH = 500
+"""How much of a mount's failure is passed on. A refusal must fit one line of the protocol."""
 
 _Owner = tuple[str, int, int]
 """A service's name, uid and gid."""
@@ -164,7 +166,9 @@ class ControlServer:
         describe: Callable[[str], ServiceDescription | None],
         status: Callable[[], Mapping[str, object]],
         is_in_session: Callable[[], bool] = lambda: True,
+        get_mount_failure: Callable[[str], str | None] = lambda _name: None,
     ) -> None:
+        self._get_mount_failure = get_mount_failure
         self._is_in_session = is_in_session
         self._describe = describe
         self._status = status
@@ -203,6 +207,8 @@ class ControlServer:
 
     def _explain_missing(self, name: str) -> str:
         if self._is_in_session():
+            if failure := self._get_mount_failure(name):
+                return f"service {name!r} has no files here: {failure[:_FAILURE_LENGTH]}"
             return (
                 f"service {name!r} is not placed on this node (check the name with "
                 "`strongroom service ls`)"

@@ -87,13 +87,26 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
 
 async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_dir, tmp_path):
     """A unit that binds the service's directory would start if an empty one were there."""
-    config = AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, inodes=4)
+    config = AgentConfig(
+        data_dir=tmp_path / "data",
+        run_dir=run_dir,
+        inodes=4,
+        docker_plugin=tmp_path / "plugin.sock",
+    )
     async with served(TlsPeer(ASSIGNED)) as manager:
         enrol(config, manager)
         async with running(config):
             await until(lambda: any(ack.services[0].error for ack in manager.acks))
             assert not (config.mount_root / "red").exists()
-            assert "see `strongroom service ps " in await try_exec(run_dir)
+            failure = manager.acks[-1].services[0].error
+            said = await try_exec(run_dir, wait="0.3")
+            assert "see `strongroom service ps " in said
+            assert said.count(failure) == 2, "when the wait begins, and when it ends"
+            assert "is not placed" in await try_exec(run_dir, "rde")
+            assert failure in await swarm_error(config, "a")
+            export = await start_agent_command("export", "red", "--run-dir", str(run_dir))
+            done = await finished(export)
+            assert (done.code, failure in done.stderr) == (3, True)
 
 
 async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
