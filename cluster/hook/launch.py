@@ -27,6 +27,7 @@ def main() -> None:
     # 1 byte, not 0: no dump fits, and a core_pattern that is a program ignores 0 (core(5)).
     limit = 0 if resource.getrlimit(resource.RLIMIT_CORE)[1] == 0 else 1
     resource.setrlimit(resource.RLIMIT_CORE, (limit, limit))
+    _drop_oom_protection()
     refused = ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
     if refused or os.getppid() != int(parent_pid):
         sys.exit(NOT_STARTED)
@@ -36,6 +37,16 @@ def main() -> None:
         os.execve(program, [program, *arguments], {"PATH": PATH})  # noqa: S606  # checked by the hook directory
     except OSError:
         sys.exit(NOT_STARTED)
+
+
+def _drop_oom_protection() -> None:
+    """Reset the low OOM score of the manager's unit, so that the kernel kills a hook first."""
+    try:
+        with open("/proc/self/oom_score_adj", "r+b", buffering=0) as score:  # noqa: PTH123  # no slow import
+            if score.read().startswith(b"-"):
+                os.pwrite(score.fileno(), b"0\n", 0)
+    except OSError:
+        pass  # a sandbox without this file gave the manager no score either
 
 
 if __name__ == "__main__":

@@ -90,6 +90,12 @@ def test_memory_reaches_no_disk(root: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", UNITS)
+def test_daemon_outlasts_ordinary_programs_when_memory_runs_out(root: Path, name: str) -> None:
+    """By default, systemd stops a whole unit when the kernel kills one hook or check in it."""
+    assert {"OOMScoreAdjust=-900", "OOMPolicy=continue"} <= set(unit(root, name).splitlines())
+
+
+@pytest.mark.parametrize("name", UNITS)
 def test_systemd_does_not_give_up(root: Path, name: str) -> None:
     """It stops restarting after 5 starts within 10 s, unless a unit says otherwise."""
     text = unit(root, name)

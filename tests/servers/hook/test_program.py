@@ -18,6 +18,7 @@ from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.host.mounts import require_mounting
 from tests.servers.hook.calls import CALL, SECOND, VALUE
 
 
@@ -89,6 +90,24 @@ def test_crashing_hook_is_not_dumped(hooks: HookDirectory, tmp_path: Path) -> No
     assert not is_dumped(launched, tmp_path)
     if not Path("/proc/sys/kernel/core_pattern").read_text().startswith("|"):
         assert is_dumped([hook], tmp_path)
+
+
+@pytest.mark.needs_root
+@pytest.mark.threat("T-217")
+@pytest.mark.control("T-217", without="cluster/hook/launch.py::main")
+@pytest.mark.parametrize(("managers", "hooks_score"), [("-900", "0"), ("200", "200")])
+def test_hook_does_not_inherit_protection_from_the_oom_killer(managers, hooks_score) -> None:
+    """The score is a plain file here, because a container may not lower the real one."""
+    require_mounting()
+    score = "/proc/self/oom_score_adj"
+    prepare = f'mount -t tmpfs none /proc; mkdir /proc/self; echo {managers} >{score}; exec "$@"'
+    manager = ["unshare", "--mount", "sh", "-ec", prepare, "sh"]
+    launcher = [sys.executable, "-I", "-S", launch.__file__, str(os.getpid())]
+    hook = ["/bin/cat", score]
+    assert (
+        subprocess.check_output([*manager, *launcher, *hook], text=True).split()[0] == hooks_score
+    )
+    assert subprocess.check_output([*manager, *hook], text=True).split()[0] == managers
 
 
 def is_dumped(command: list[str], directory: Path) -> bool:
