@@ -30,6 +30,7 @@ from strongroom.agent import linux
 from strongroom.agent.cli.exec import Arguments, execute
 from strongroom.agent.cli.features import import_for_exec
 from strongroom.agent.output import FAILED
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _AGENT: Final = 0
 _STANDARD_STREAMS: Final = (0, 1, 2)
@@ -109,4 +110,5 @@ def _run_command(connection: int, server: int, inherited: Iterable[int]) -> NoRe
 
 
 if __name__ == "__main__":
+    forbid_dumps()
     serve()

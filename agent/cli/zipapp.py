@@ -79,6 +79,7 @@ MODULES = (
     "cluster/host/tracebacks.py",
     "cluster/protocol/__init__.py",
     "cluster/protocol/dev_paths.py",
+    "cluster/protocol/dumps.py",
     "cluster/protocol/errors.py",
     "cluster/protocol/ids.py",
     "cluster/protocol/lifetimes.py",

@@ -25,6 +25,7 @@ from strongroom.agent.programs.launch import BROKEN_PIPE, OUTPUT_LOST, Launch, c
 from strongroom.cluster.host import job_control, memory
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.host.tracebacks import report_uncaught
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 STALLED_S: Final = 10.0
 """How long the copying of output may stall after the program has exited."""
@@ -227,7 +228,7 @@ def _run_copier(copier: Copier, run: Callable[[Copier], None]) -> NoReturn:
         for number in job_control.CATCHABLE:
             # It must outlive the program, to pass on its last output.
             signal.signal(number, signal.SIG_IGN)
-        linux.prctl(linux.PR_SET_DUMPABLE, 0)
+        forbid_dumps()
         with suppress(OSError):
             memory.lock_memory()
         run(copier)

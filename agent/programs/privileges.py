@@ -19,6 +19,7 @@ from typing import Final
 from strongroom.agent import linux
 from strongroom.agent.programs import seccomp
 from strongroom.agent.programs.launch import complain
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 # Limits for health checks and `on-change` commands, see
 # docs/design/exec.md#resource-limits. They run in the agent's systemd unit, so they must not
@@ -87,7 +88,6 @@ def _count_processes(uid: int) -> int:
 
 def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
     """Drop all privileges permanently, for this process and its children."""
-    _forbid_dumps()
     # The order matters: the bounding set and the groups can be changed only while this process is
     # still root.
     last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
@@ -97,6 +97,7 @@ def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
     os.setgroups(groups)
     os.setresgid(gid, gid, gid)
     os.setresuid(uid, uid, uid)
+    forbid_dumps(soft_limit=1)  # after setresuid, which may make the process dumpable again
     linux.clear_capabilities()
     # End this process when its parent dies. It comes after setresuid, which clears the setting.
     linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -106,12 +107,3 @@ def drop_rights(uid: int, gid: int, groups: Sequence[int] = ()) -> None:
         linux.set_seccomp_filter(seccomp.build_filter())
     else:
         complain(f"weak: no system-call filter for {os.uname().machine}")
-
-
-def _forbid_dumps() -> None:
-    # 1 byte, not 0: it is too small for any dump, and the only limit that also stops a piped
-    # core_pattern, which ignores 0 (core(5)). A hard limit of 0 stays, because raising it needs a
-    # capability.
-    hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
-    limit = 1 if hard == resource.RLIM_INFINITY else min(1, hard)
-    resource.setrlimit(resource.RLIMIT_CORE, (limit, limit))

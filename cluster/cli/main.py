@@ -7,7 +7,6 @@ the requested command is imported.
 
 import atexit
 import gc
-import resource
 import sys
 from argparse import SUPPRESS, Namespace
 from collections.abc import Sequence
@@ -18,6 +17,7 @@ from strongroom import __version__
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
 from strongroom.cluster.client.output import ExitCode, complain, open_streams
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
     "daily work": {
@@ -132,10 +132,8 @@ def command_module(name: str) -> _CommandModule:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     if argv is None:
-        # Started as a program, not by a test. A core dump could contain a secret value. The hard
-        # limit stays at 1 byte, which no dump fits: a manager's hooks and its engine need it.
-        hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0 if hard == 0 else 1))
+        # Started as a program, not by a test. A core dump could contain a secret value.
+        forbid_dumps(soft_limit=0)
         gc.set_threshold(_COLLECT_AT)
         # Python would search all objects for cycles at the exit, which takes a tenth of a command.
         atexit.register(gc.freeze)

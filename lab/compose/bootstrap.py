@@ -25,6 +25,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from strongroom.cluster.protocol.dumps import forbid_dumps
+
 ADMIN = Path("/run/managers")
 JOIN = Path("/run/join")
 UNLOCK_KEY = Path("/run/unlock/key")
@@ -423,4 +425,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    forbid_dumps()
     sys.exit(main())

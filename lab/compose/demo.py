@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from strongroom.cluster.host import durable
+from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.lab.compose import bootstrap
 from strongroom.lab.compose.bootstrap import (
     DEMO,
@@ -115,7 +116,7 @@ def unlock(manager: str) -> None:
 def start_cluster() -> None:
     """Create or unlock the cluster, and wait for its nodes."""
     if UNLOCK_KEY.exists():  # a lab that `up` created has its key only there
-        durable.replace(SAVED_KEY, UNLOCK_KEY.read_bytes())
+        durable.replace_and_erase(SAVED_KEY, UNLOCK_KEY.read_bytes())
     states = unlock_managers()
     bootstrap.create_cluster(LAB, states)
     if SAVED_KEY.exists():  # for managers that join, or return after a kill
@@ -265,4 +266,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    forbid_dumps()
     sys.exit(main())

@@ -24,6 +24,7 @@ from strongroom.cluster.client.credentials import credential_text
 from strongroom.cluster.host.memory import lock_memory
 from strongroom.cluster.host.written_files import read_credential_file
 from strongroom.cluster.protocol.api import admin as api
+from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 MANAGER_ID: Final = 64010
@@ -125,6 +126,7 @@ def main(owner: str, key_file: str) -> None:
     `owner` is the account that owns `key_file`, in the form `UID:GID`.
     """
     give_up_root(*map(int, owner.split(":")))
+    forbid_dumps()
     with suppress(OSError):  # STRONGROOM_MEMLOCK may forbid it, as for the manager
         lock_memory()
     MARKER.touch(0o600)

@@ -23,6 +23,7 @@ from strongroom.cluster.features.hook_programs.postgresql_statements import make
 from strongroom.cluster.features.hook_programs.server import MANUAL, ONE_ROLE, Server, read_server
 from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 
@@ -182,4 +183,5 @@ def main(verb: str, description: str, directory: str) -> None:
 
 
 if __name__ == "__main__":
+    forbid_dumps()
     main(*sys.argv[1:])

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.agent import linux
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _CLONE_NEWUSER: Final = 0x10000000
 _RUN: Final = Path("/run")
@@ -42,9 +43,11 @@ def enter_user_namespace() -> None:
     """Enter new user and mount namespaces with a private /run, keeping the uid and gid."""
     uid, gid = os.geteuid(), os.getegid()
     linux.unshare(_CLONE_NEWUSER | linux.CLONE_NEWNS)
+    linux.prctl(linux.PR_SET_DUMPABLE, 1)  # otherwise the next three files belong to root
     Path("/proc/self/setgroups").write_text("deny")
     Path("/proc/self/uid_map").write_text(f"{uid} {uid} 1")
     Path("/proc/self/gid_map").write_text(f"{gid} {gid} 1")
+    forbid_dumps()
     make_run_private()
 
 

@@ -16,6 +16,7 @@ from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
 from strongroom.cluster.host import memory
 from strongroom.cluster.protocol.dev_paths import get_default_path
+from strongroom.cluster.protocol.dumps import forbid_dumps
 from strongroom.cluster.protocol.parsing import path_flag
 
 if TYPE_CHECKING:
@@ -197,4 +198,4 @@ def _switch_to_service_user(place: _Place) -> None:
     os.setresuid(uid, uid, uid)
     linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
     # After a change of uid the kernel resets this to its default, which may allow dumps.
-    linux.prctl(linux.PR_SET_DUMPABLE, 0)
+    forbid_dumps()

@@ -9,8 +9,10 @@ import sys
 from importlib import import_module
 
 from strongroom.cluster.cli.main import main
+from strongroom.cluster.protocol.dumps import forbid_dumps
 
 if __name__ == "__main__":
+    forbid_dumps()
     import_module("strongroom.cluster.features.ui.server")
     sys.stdin.read()
     # In a container the environment may name a port, which another dev cluster has taken.

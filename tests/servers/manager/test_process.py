@@ -48,12 +48,11 @@ sys.stdin.read()
 """
 CRASHING = """
 import ctypes, os, resource
-from types import SimpleNamespace
 from strongroom.cluster.manager import process
 hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
 assert hard != 0
 resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
-process.resource = SimpleNamespace(**{{**vars(resource), "setrlimit": lambda *_: None}})
+resource.setrlimit = lambda *_: None
 process.harden()
 {then}
 os.abort()
