@@ -65,12 +65,14 @@ def accept_version(version: tuple[int, int, int], allowed_untested: str = "") ->
     text = format_version(version)
     minor = version[:2]
     if is_untested(text):
-        if format_version(minor) == allowed_untested:
+        untested = format_version(minor)
+        if untested == allowed_untested:
             return text
         raise Unavailable(
             f"etcd {text} is not tested with this release; install etcd "
-            f"{format_version(max(OLDEST_PATCH))}, or restart the manager with "
-            f"`--allow-untested-etcd {format_version(minor)}`; see {UPGRADE_PAGE}"
+            f'{format_version(max(OLDEST_PATCH))}, or set `allow_untested_etcd = "{untested}"` in '
+            "manager.toml and restart the manager (without that file, start it with "
+            f"`--allow-untested-etcd {untested}`); see {UPGRADE_PAGE}"
         )
     if minor not in OLDEST_PATCH:
         raise Unavailable(f"etcd {text} is too old; install 3.5.6 or later (or 3.4.22)")

@@ -231,7 +231,8 @@ async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> L
     if config.peer_address not in voters:
         raise errors.Conflict(
             f"this manager's member does not vote at {config.peer_address}; recover on one that "
-            "does, or if this one moved, start it with the --advertise that it had"
+            "does, or if this one moved, restart it with the address that it had: set `advertise` "
+            "in manager.toml, or pass --advertise"
         )
     up = await engine_start.find_reachable(voters)
     unreachable = tuple(address for address in voters if address not in up)

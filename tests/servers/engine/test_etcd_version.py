@@ -1,7 +1,11 @@
 """Which etcd versions are accepted, and on which data."""
 
+import re
+from pathlib import Path
+
 import pytest
 
+from strongroom.cluster import config
 from strongroom.cluster.engine.etcd_version import (
     Minor,
     accept_version,
@@ -31,6 +35,17 @@ def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
 def test_unsound_versions_are_refused(version: tuple[int, int, int], why: str) -> None:
     with pytest.raises(Unavailable, match=why):
         accept_version(version)
+
+
+def test_the_advised_line_of_manager_toml_allows_an_untested_version(tmp_path: Path) -> None:
+    """systemd starts an installed manager, so its operator cannot pass a flag."""
+    with pytest.raises(Unavailable) as refusal:
+        accept_version((3, 10, 1))
+    (line,) = re.findall(r"`([^`]+)` in manager\.toml", refusal.value.message)
+    file = tmp_path / "manager.toml"
+    file.write_text(line)
+    settings = config.load(file, {"name": "m1", "advertise": "127.0.0.1"})
+    assert accept_version((3, 10, 1), settings.allow_untested_etcd) == "3.10.1"
 
 
 def test_the_flag_allows_one_untested_version_and_nothing_else() -> None:

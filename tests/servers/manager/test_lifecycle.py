@@ -68,7 +68,7 @@ async def test_an_engine_that_is_missing_is_named_before_there_is_a_key(config: 
     config = replace(config, etcd=config.data_dir / "no-etcd")
     async with lifecycle(config) as life:
         await life.check_engine("sqlite")
-        with pytest.raises(Unavailable, match=r"no etcd program at .*`strongroom manager run"):
+        with pytest.raises(Unavailable, match=r"no etcd program at .* in manager\.toml"):
             await life.check_engine("etcd")
 
 
