@@ -36,8 +36,6 @@ UNPROTECTED = """
 from strongroom.cluster.protocol import dumps
 dumps.forbid_dumps = lambda *_, **__: None
 """
-    "import strongroom.cluster.protocol.dumps as d; d.forbid_dumps = lambda *_, **__: None"
-)
 
 
 @pytest.mark.threat("T-216")
