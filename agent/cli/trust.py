@@ -9,7 +9,7 @@ import select
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from strongroom.agent.cli.join import DEFAULT_DATA_DIRECTORY, read_token
+from strongroom.agent.cli.join import DEFAULT_DATA_DIRECTORY, advise_on_start, read_token
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
 from strongroom.cluster.protocol.addresses import join_address
 from strongroom.cluster.protocol.ids import check_name
@@ -117,5 +117,5 @@ def _install(data: "DataDirectory") -> str | None:
                 return "its running agent uses it now"
             select.select((), (), (), _POLL_S)  # `time.sleep` fails under libfaketime
         else:
-            return "start its agent with `strongroom-agent run`"
+            return advise_on_start(data.path)
     return None

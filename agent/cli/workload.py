@@ -1,13 +1,12 @@
 """Sends the requests of `strongroom-agent get` and `ls` to the agent, and prints any errors.
 
 Applications wait for these commands, so this module avoids the slow imports of argparse and
-pathlib.
+pathlib. It imports what prints an error only after a failure.
 """
 
 import os
 import sys
 
-from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, OK, code_of, fail
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.protocol import dev_paths
 
@@ -38,26 +37,39 @@ def ask(socket: str, operation: str, name: str | None = None) -> bytes:
     """
     try:
         return call(socket, operation, name)
-    except Refused as refusal:
-        raise CallFailed(fail(str(refusal), code_of(refusal.code))) from None
-    except FileNotFoundError:
-        advice = "does this run as a service? see --socket, and `strongroom service ps NAME`"
-        if dev_paths.get_dev_directory():
-            advice = "put `strongroom-agent exec --service NAME --` before this command"
-        code = fail(f"no socket at {socket}; {advice}")
-    except PermissionError:
-        message = f"{socket} belongs to another service"
-        code = fail(message, NOT_FOUND_OR_NOT_PERMITTED)
-    except ConnectionRefusedError:
-        code = fail(f"no answer on {socket}; is the agent running?")
-    except (OSError, ValueError) as error:
-        code = fail(str(error))
-    raise CallFailed(code)
+    except (Refused, OSError, ValueError) as error:
+        raise CallFailed(_report(error, socket)) from None
+
+
+def _report(error: Exception, socket: str) -> int:
+    """Print why a request to `socket` failed, and return the exit code."""
+    from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, code_of, fail
+    from strongroom.cluster.host.platform import advise_on_unit
+
+    match error:
+        case Refused():
+            return fail(str(error), code_of(error.code))
+        case FileNotFoundError():
+            advice = "does this run as a service? see --socket, and `strongroom service ps NAME`"
+            if dev_paths.get_dev_directory():
+                advice = "put `strongroom-agent exec --service NAME --` before this command"
+            elif of_unit := advise_on_unit("agent"):  # an agent that stops removes its sockets
+                advice += f"; {of_unit}"
+            return fail(f"no socket at {socket}; {advice}")
+        case PermissionError():
+            return fail(f"{socket} belongs to another service", NOT_FOUND_OR_NOT_PERMITTED)
+        case ConnectionRefusedError():
+            advice = advise_on_unit("agent") or "is the agent running?"
+            return fail(f"no answer on {socket}; {advice}")
+        case _:
+            return fail(str(error))
 
 
 def print_value(socket: str, name: str, end: bytes = b"") -> int:
     """Write the value of the secret `name`, then `end`, to stdout. Return the exit code."""
     if sys.stdout is None:  # after `>&-` the socket would get descriptor 1, and the output
+        from strongroom.agent.output import fail
+
         return fail("standard output is closed; the value was not requested")
     try:
         rest = memoryview(ask(socket, "get", name) + end)
@@ -68,5 +80,7 @@ def print_value(socket: str, name: str, end: bytes = b"") -> int:
         while rest:
             rest = rest[os.write(output, rest) :]
     except OSError as error:
+        from strongroom.agent.output import fail
+
         return fail(f"standard output: {error.strerror}; the value was not written completely")
-    return OK
+    return 0

@@ -4,6 +4,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.host.platform import advise_on_unit
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
 from strongroom.cluster.protocol.https_client import LineStream, stream_lines
@@ -130,6 +132,8 @@ def _socket_advice(socket_path: str) -> Iterator[None]:
             "run this command as root, start the manager with `strongroom manager run`, or name "
             "its socket with --admin-socket"
         )
+        if socket_path == DEFAULT_ADMIN_SOCKET and (of_unit := advise_on_unit("manager")):
+            advice = f"run this command as root, and {of_unit}"
         if not socket_path.endswith(".sock"):
             advice = (
                 "--admin-socket takes the next word as the socket's path, so put other arguments "

@@ -1,6 +1,9 @@
-"""Error messages for running Strongroom on an unsupported operating system or Python build."""
+"""Messages that depend on the operating system, the Python build, or the installation."""
 
+import os
 import sys
+
+from strongroom.cluster.protocol.dev_paths import get_default_path
 
 NOT_LINUX = (
     "Strongroom runs only on Linux, and so do the commands that manage a remote cluster; to try it "
@@ -20,3 +23,14 @@ def explain_missing_module(error: ImportError) -> str:
         f"this Python ({sys.executable}) was built without {library} and lacks the module "
         f"{error.name}; install Strongroom with your distribution's Python, or with conda's or uv's"
     )
+
+
+def has_unit(daemon: str) -> bool:
+    """Return whether the systemd unit of `daemon`, "manager" or "agent", is installed."""
+    return os.access(get_default_path(f"/etc/systemd/system/strongroom-{daemon}.service"), os.F_OK)
+
+
+def advise_on_unit(daemon: str) -> str:
+    """Return advice for a `daemon` that does not respond, or "" if it has no systemd unit."""
+    advice = f"check the {daemon} with `systemctl status strongroom-{daemon}`"
+    return advice if has_unit(daemon) else ""

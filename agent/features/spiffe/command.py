@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strongroom.agent import linux
+from strongroom.agent.cli.exec import advise_on_agent
 from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
@@ -84,7 +85,7 @@ def run(arguments: argparse.Namespace) -> int:
     except Refused as refusal:
         return fail(str(refusal), code_of(refusal.code))
     except (OSError, ValueError) as error:
-        return fail(f"{error}; is the agent running with --run-dir {arguments.run_dir}?")
+        return fail(f"{error}; {advise_on_agent(arguments.run_dir)}")
     if place is None:
         return fail("--files needs --socket", USAGE)
     return _serve(place)
