@@ -79,6 +79,18 @@ def test_agent_without_the_capability_is_sent_away(seed, monkeypatch) -> None:
     simulate(lose_minority, seed)
 
 
+def test_agent_logs_a_lost_session_only_when_the_reason_changes(seed) -> None:
+    async def story(cluster: Cluster) -> None:
+        for _ in range(2):
+            before = count(cluster, "session.lost")
+            await cluster.restart("m1", after_s=60)
+            await asyncio.sleep(30)
+            # The connection ends, and then no new one can be opened.
+            assert count(cluster, "session.lost") - before in {1, 2}
+
+    simulate(story, seed, managers=1, agents=1)
+
+
 def test_agents_keep_session_and_files_while_there_is_no_majority(seed) -> None:
     async def story(cluster: Cluster) -> None:
         await deliver_everywhere(cluster)
