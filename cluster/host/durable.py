@@ -85,11 +85,15 @@ def replace_and_erase(path: Path, content: bytes, *, shared: bool = False) -> No
 
 
 def advise_erasing(path: Path | str, *, sudo: bool = False) -> str:
-    """Return the advice on how to erase a key file, as a clause that begins with "erase it"."""
-    import shlex
+    """Return the advice on how to erase a key file, as a clause that begins with "erase it".
 
+    The advised command uses sudo if `sudo` is true, or if this process runs under sudo.
+    """
+    import shlex  # noqa: PLC0415  # every command loads this module, and few get here
+
+    shred = "sudo shred" if sudo or "SUDO_USER" in os.environ else "shred"
     # Given a symbolic link, `shred -u` would leave its target behind, filled with random bytes.
-    command = f"{'sudo ' if sudo else ''}shred -u {shlex.quote(os.path.realpath(path))}"
+    command = f"{shred} -u {shlex.quote(os.path.realpath(path))}"
     return (
         f"erase it with `{command}` (rm and mv leave the key on the disk; flash memory, "
         "copy-on-write file systems and snapshots can keep it even after shred)"
@@ -192,7 +196,7 @@ def _is_open_elsewhere(descriptor: int) -> bool:
     Linux refuses a write lease on such a file. While we hold the lease, another `open` sends us a
     signal. The harmless SIGURG is chosen for that, because the default would kill this process.
     """
-    import signal
+    import signal  # noqa: PLC0415  # every command loads this module, and few get here
 
     try:
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)

@@ -275,9 +275,10 @@ def rewrite_seal_file(
 ) -> None:
     """Replace the seal file at `path` atomically and durably with the encrypted `contents`.
 
-    The unlock keys in `seal_key.key_ids` can decrypt the new file. Raises OSError.
+    The unlock keys in `seal_key.key_ids` can decrypt the new file. The old file is erased, because
+    a removed unlock key would still decrypt it. Raises OSError.
     """
-    durable.replace(path, _pack(seal_key, contents, entropy))
+    durable.replace_and_erase(path, _pack(seal_key, contents, entropy))
 
 
 def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents, SealKey]:

@@ -7,6 +7,7 @@ from typing import Final
 from strongroom.cluster.backup.reading import check_files, read_covers
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.api import admin as api
 
@@ -58,7 +59,7 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
 
 
 def remove_unused_key(socket_path: str, key_file: str, error: errors.ClusterError) -> None:
-    """After a failed restore, delete the unlock key file that was created for it.
+    """After a failed restore, erase the unlock key file that was created for it.
 
     The operator can then repeat the same command. If the restore might have succeeded despite
     `error`, the file stays and a warning is printed.
@@ -67,7 +68,7 @@ def remove_unused_key(socket_path: str, key_file: str, error: errors.ClusterErro
         if isinstance(error, _REFUSALS) and not isinstance(error, errors.MalformedMessage):
             status = admin_socket.send(socket_path, api.read_local_status())
             if status.get("state") == "empty":
-                Path(key_file).unlink()
+                durable.erase(Path(key_file))
                 return
     warn(
         f"if `strongroom status --admin-socket {socket_path}` still shows the state empty, the key "

@@ -24,6 +24,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from strongroom.cluster.config import Config
+from strongroom.cluster.host import durable
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.membership.admission import JOIN_PURPOSE, JoinSecrets
 from strongroom.cluster.manager.storage import engine_start
@@ -110,11 +111,11 @@ class Joiner:
                 # Admitted with these keys and interrupted later, perhaps already as a voter.
                 raise errors.PermissionDenied(_ADMITTED_BEFORE) from None
             # Never admitted with these keys. The next attempt may have another unlock key.
-            self.config.seal_file.unlink()
+            durable.erase(self.config.seal_file)
             raise
         except errors.Conflict:
             if is_first_attempt:  # refused, as for its etcd: the data directory stays empty
-                self.config.seal_file.unlink()
+                durable.erase(self.config.seal_file)
             raise
         key = SecretBytes(pending.hpke_private)
         try:

@@ -174,7 +174,12 @@ def test_a_key_that_a_crash_left_is_overwritten(tmp_path: Path) -> None:
         assert left.read_bytes() == bytes(3)
 
 
-def test_the_advice_on_erasing_works_as_printed(tmp_path: Path) -> None:
+def test_the_advice_on_erasing_works_as_printed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SUDO_USER", "ada")
+    assert "`sudo shred -u /unlock.key`" in durable.advise_erasing("/unlock.key")
+    monkeypatch.delenv("SUDO_USER")
     path = tmp_path / "ada's unlock.key"
     path.write_bytes(b"key")
     subprocess.run(["sh", "-c", durable.advise_erasing(path).split("`")[1]], check=True)

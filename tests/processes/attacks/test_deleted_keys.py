@@ -1,0 +1,94 @@
+"""What a thief finds of deleted keys in the raw bytes of an ext4 file system."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from strongroom.cluster.client.context_files import Context, ContextFiles, Settings
+from strongroom.cluster.features.docker_api import command as bundles
+from strongroom.cluster.host import durable
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.seal.unlock import UnlockKey, create_seal_file, rewrite_seal_file
+from tests.unit.seal.contents import CONTENTS
+
+pytestmark = pytest.mark.needs_root
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    """Mount a new ext4 file system, whose image is beside the mount point."""
+    image, mount_point = tmp_path / "disk.img", tmp_path / "disk"
+    mount_point.mkdir()
+    subprocess.run(["mkfs.ext4", "-q", image, "16M"], check=True)
+    subprocess.run(["mount", "-o", "loop", image, mount_point], check=True)
+    yield mount_point
+    subprocess.run(["umount", "--lazy", mount_point], check=True)
+
+
+def read_raw(disk: Path) -> bytes:
+    return disk.with_suffix(".img").read_bytes()
+
+
+def replace_seal_file(disk: Path) -> bytes:
+    entropy, path = Entropy(), disk / "seal"
+    seal_key = create_seal_file(path, UnlockKey.generate(entropy), CONTENTS, entropy)
+    for_new_key = seal_key.for_keys([UnlockKey.generate(entropy).half], entropy)
+    rewrite_seal_file(path, for_new_key, CONTENTS, entropy)
+    return seal_key.start
+
+
+def save_context(disk: Path) -> bytes:
+    """Create or renew a context, and return the part of its key that is secret."""
+    files = ContextFiles(Settings(disk, None))
+    key_pem = files.pending_key("lab")
+    files.save(Context("lab", "admin", "admin", "lab", (), "", (), 0, 0, key_pem))
+    return key_pem.reveal().splitlines()[2]
+
+
+def renew_context(disk: Path) -> bytes:
+    old_key = save_context(disk)
+    save_context(disk)
+    return old_key
+
+
+def remove_context(disk: Path) -> bytes:
+    old_key = save_context(disk)
+    ContextFiles(Settings(disk, None)).remove("lab")
+    return old_key
+
+
+def replace_bundle(disk: Path) -> bytes:
+    old_key = os.urandom(32)
+    for key in (old_key, old_key, b"new"):
+        bundles._write_key(disk / "key.pem", key)
+    return old_key
+
+
+each_deletion = pytest.mark.parametrize(
+    "delete", [replace_seal_file, renew_context, remove_context, replace_bundle]
+)
+
+
+@each_deletion
+def test_a_deleted_key_is_not_on_the_raw_disk(disk, delete):
+    old_key = delete(disk)
+    assert read_raw(disk).count(old_key) == 0
+
+
+@each_deletion
+def test_without_overwriting_a_deleted_key_is_on_the_raw_disk(disk, delete, monkeypatch):
+    monkeypatch.setattr(durable, "_overwrite_if_unused", lambda _deleted: None)
+    old_key = delete(disk)
+    assert read_raw(disk).count(old_key) > 0
+
+
+def test_a_repeated_export_leaves_a_mounted_key_readable(disk):
+    key, mounted = disk / "key.pem", disk / "in-container"
+    bundles._write_key(key, b"key")
+    mounted.touch()
+    subprocess.run(["mount", "--bind", key, mounted], check=True)
+    bundles._write_key(key, b"key")
+    assert mounted.read_bytes() == b"key"
