@@ -124,7 +124,7 @@ FAILOVER = Scenario(
 LOCKED = Scenario(
     name="locked",
     tutorial="docs/tutorial/scenarios.md#locked-managers",
-    summary="after a power cut the cluster restarts locked; a stolen disk is useless; unlock it",
+    summary="after a power cut the cluster restarts locked; its disks need the key; unlock it",
     steps=(
         setting.STEP,
         power_cut.CUT_POWER,

@@ -131,7 +131,8 @@ START_LOCKED = Step(
 STEAL_DISK = Step(
     "What a stolen disk reveals",
     """The thief has a manager's whole data directory (the store, the log and the seal file) and
-    unlimited time.""",
+    unlimited time. That is useless only if no unlock key was ever written to the same disk: even a
+    deleted file stays readable there.""",
     _steal_disk,
     (*MANAGERS, _THIEF),
 )

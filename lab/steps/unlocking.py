@@ -85,8 +85,8 @@ STEP = Step(
         choices=("at once", "when you give it a key", "never"),
         answer="when you give it a key",
         evidence=("managers that are ready",),
-        explanation="""The chain of keys begins with your unlock key, which no manager stores. Keep
-        it elsewhere, and a stolen disk is useless.""",
+        explanation="""The chain of keys begins with your unlock key, which no manager stores. A
+        stolen disk is useless if that key was never written to it.""",
         ideas=(Idea.ENCRYPTION,),
         can_be_shown=lambda _lab: True,
     ),

@@ -56,7 +56,8 @@ strongroom status --admin-socket $LAB/m1/admin.sock
 strongroom unlock --admin-socket $LAB/m1/admin.sock --unlock-key-file safe/envelope-2
 """,
     lesson="""A manager's disk cannot be decrypted without the unlock key, so a stolen disk is
-    useless. In return, a person or another machine must supply the key after each start. The
-    nodes kept running, so the services kept their files while the manager was locked.""",
+    useless, provided that the key was never written to it: a deleted file stays readable. In
+    return, a person or another machine must supply the key after each start. The nodes kept
+    running, so the services kept their files while the manager was locked.""",
     set_up=_set_up,
 )

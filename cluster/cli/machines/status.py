@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from strongroom.cluster.cli.shared.arguments import Parser, set_api_handler
 from strongroom.cluster.client import output
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
-from strongroom.cluster.client.summaries import list_api_addresses
+from strongroom.cluster.client.summaries import list_api_addresses, qualify_sealed
 from strongroom.cluster.protocol.api import status as api
 from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
@@ -154,6 +154,8 @@ def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) ->
     if rows:
         output.say("")
         output.print_table(("NAME", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"), rows)
+    if caveat := qualify_sealed(unlocking for _, unlocking in managers):
+        output.warn(caveat)  # scripts read the standard output
 
 
 def _counts(nodes: object) -> str:

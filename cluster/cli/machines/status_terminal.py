@@ -9,6 +9,7 @@ from strongroom.cluster.client import finding_report
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
 from strongroom.cluster.client.output import cell
 from strongroom.cluster.client.readable import counted, exact_time
+from strongroom.cluster.client.summaries import qualify_sealed
 from strongroom.cluster.client.terminal import Span, Tone, tone_of, write_line, write_wrapped
 from strongroom.cluster.client.terminal_table import print_fitted
 from strongroom.cluster.protocol.api.managers import Unlocking
@@ -234,3 +235,5 @@ def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) ->
         write_line()
         headings = "MANAGER", "UNLOCKED BY", "STOLEN DISK", "STOLEN MACHINE", "ROOT"
         print_fitted(headings, rows, exact=True)
+    if caveat := qualify_sealed(unlocking for _, unlocking in managers):
+        write_wrapped(Span(f"{caveat}.", Tone.FAINT))

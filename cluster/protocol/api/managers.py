@@ -19,7 +19,8 @@ class Unlocking(TypedDict):
     """How a manager is unlocked, and how well that protects the manager's data.
 
     `by` says where the unlock key comes from. The other fields describe the protection against
-    three threats: a stolen disk, a stolen machine, and an intruder with root access.
+    three threats: a stolen disk, a stolen machine, and an intruder with root access. The value
+    `sealed` assumes that no unlock key was ever written to the manager's disk.
     """
 
     by: str

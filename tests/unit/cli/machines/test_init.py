@@ -260,6 +260,15 @@ def test_status_of_a_locked_manager(run: Run, admin: Canned) -> None:
     ]
 
 
+@pytest.mark.parametrize("disk", ["sealed", "open"])
+def test_status_says_what_sealed_assumes(run: Run, admin: Canned, disk: str) -> None:
+    how = {"by": "tpm", "stolen_disk": disk, "stolen_machine": "open", "root": "open"}
+    admin.on("GET /admin/status", (200, {"name": "m1", "state": "locked", "unlocking": how}))
+    done = run("status", "--admin-socket", admin.endpoint)
+    assert ("no unlock key was ever written" in done.err) == (disk == "sealed")
+    assert done.out.splitlines()[-1].split() == ["m1", *how.values()]
+
+
 def test_status_names_both_lives_of_a_restored_cluster(run: Run, admin: Canned) -> None:
     cluster = {"incarnation": "2.b", "previous_incarnation": "1.a", "managers": [], "findings": []}
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "serving", "cluster": cluster}))

@@ -120,8 +120,12 @@ async def test_pipes_and_a_chosen_format_get_the_released_lines(
     piped = run("status").out
     assert piped.startswith("cluster      ")
     assert "\nunhealthy: manager m2 is down or locked; start it, then run `strongroom" in piped
-    assert look(status, "--format", "table") == piped
     assert look(status, "-q") == "unlocked\n"
+    assert run("status", "--format", "table").out == piped  # still on the terminal of `look`
+
+
+async def test_sealed_comes_with_its_assumption(ailing: Founded, look) -> None:
+    assert '"sealed" assumes that no unlock key was ever written' in look(await read(ailing))
 
 
 async def test_a_manager_without_a_majority_calls_no_node_ready(ailing: Founded, look) -> None:
