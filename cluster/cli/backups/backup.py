@@ -110,7 +110,7 @@ def add_commands(parser: arguments.Parser) -> None:
         "--new-unlock-key-file",
         metavar="FILE",
         help="with a recovery key or --new-authorities: write the new unlock key of the cluster to "
-        "this new file (0600)",
+        "this new file (0600), best on a removable disk",
     )
     restore.add_switch(
         "--new-authorities",
@@ -172,7 +172,11 @@ def _add_key_verbs(verbs: arguments.Verbs) -> None:
         "receives only the part that encrypts backups. Store the key offline, away "
         "from the backups.",
     )
-    create.add_argument("--output", metavar="FILE", help="write the key to a new file (0600)")
+    create.add_argument(
+        "--output",
+        metavar="FILE",
+        help="write the key to a new file (0600) instead of the terminal; - is standard output",
+    )
     arguments.set_api_handler(create, _create_key)
 
     ls = verbs.add_parser("ls", help="list the recovery keys")
@@ -423,7 +427,7 @@ def _show_step(step: str) -> None:
 
 def _create_key(args: Namespace) -> None:
     from strongroom.cluster.backup.keys import RecoveryKey
-    from strongroom.cluster.client.credentials import keep_new_key
+    from strongroom.cluster.client.credentials import advise_moving_key, keep_new_key
     from strongroom.cluster.host.system import Entropy
 
     connection = connect(args)
@@ -438,7 +442,8 @@ def _create_key(args: Namespace) -> None:
         raise
     in_file = args.output not in {None, "-"}
     if in_file:
-        line = f"recovery key {response.get('id')} is in {args.output}: move it off this machine"
+        advice = advise_moving_key(args.output)
+        line = f"recovery key {response.get('id')} is in {args.output}: {advice}"
         output.print_result(args, response, line, name=response.get("id"))
     else:
         output.warn(f"this is recovery key {response.get('id')}; it opens all backups from now on")

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from strongroom.cluster.cli.shared.printed_commands import PrintedCommands, choose_free_name
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
+from strongroom.cluster.client.credentials import advise_moving_key
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, new_name
 from strongroom.cluster.client.output import cell, say, warn
 from strongroom.cluster.protocol.api import admin as api
@@ -36,7 +37,8 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
     say(f"the cluster of {as_of} is restored")
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
-        say(f"the new unlock key is in {args.new_unlock_key_file}: move it off this machine")
+        advice = advise_moving_key(args.new_unlock_key_file)
+        say(f"the new unlock key is in {args.new_unlock_key_file}: {advice}")
     say("the root key is new, and no other unlock keys or recovery keys are valid now")
     warn(
         "the commands below may include nodes, operators and keys that were removed after the "

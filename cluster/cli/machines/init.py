@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _EPILOG = """\
 The unlock key unlocks every manager after a start. It is shown or written only once, and the
-cluster does not store it: keep it away from the managers' disks.
+cluster does not store it. Never write it to a manager's disk, where a deleted file stays readable.
 """
 
 
@@ -82,7 +82,7 @@ def _init(args: Namespace) -> int:
     if args.unlock_key_file is None and not printed and not sys.stdout.isatty():
         raise InvalidRequest(
             "standard output is not a terminal, so the unlock key will not be printed; write it "
-            "to a new file with --unlock-key-file FILE"
+            "to a new file with --unlock-key-file FILE, or print it with --unlock-key-file -"
         )
     for warning in lifetimes.list_lifetime_warnings(args.node_ttl, args.service_ttl):
         warn(warning)
@@ -115,7 +115,8 @@ def _init(args: Namespace) -> int:
     say(f"cluster {reply['cluster_id']} ({context.trust_domain}) is up on {args.engine}")
     say(f"you are operator {context.operator} ({context.role}); context {context.name} is ready")
     if args.unlock_key_file:
-        say(f"the unlock key is in {args.unlock_key_file}: move it away from this machine")
+        advice = credentials.advise_moving_key(args.unlock_key_file)
+        say(f"the unlock key is in {args.unlock_key_file}: {advice}")
     _advise_to_move_the_key(context, reply["join_addresses"])
     return 0
 

@@ -290,7 +290,10 @@ def _add_new_key(parser: Parser) -> None:
         "name", metavar="NAME", help="a name for the key: the person or system that holds it"
     )
     parser.add_argument(
-        "--output", metavar="FILE", help="write the key to a new file (0600); - is standard output"
+        "--output",
+        metavar="FILE",
+        help="write the key to a new file (0600) instead of the terminal, but not on a manager's "
+        "disk; - is standard output",
     )
     add_connection(parser)
 
@@ -325,18 +328,25 @@ def _create(
     """
     from strongroom.cluster.backup.keys import UnlockKey
     from strongroom.cluster.client.credentials import keep_new_key
+    from strongroom.cluster.host.durable import advise_erasing
     from strongroom.cluster.host.system import Entropy
 
     key = UnlockKey.generate(Entropy())
     keep_new_key(args.output, key.text(), "unlock key")
     try:
-        return connection.send(request_for(key.for_cluster()))
+        response = connection.send(request_for(key.for_cluster()))
     except ClusterError:
         output.warn(
             f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
             "key"
         )
         raise
+    if args.output not in {None, "-"} and args.format != "json" and not args.quiet:
+        output.warn(
+            f"if {args.output} is on a manager's disk, make and check a copy elsewhere, then "
+            + advise_erasing(args.output)
+        )
+    return response
 
 
 def _report(

@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from strongroom.cluster.host import memory
+from strongroom.cluster.host import durable, memory
 from strongroom.cluster.host.checks import Check, Strength, check_if
 from strongroom.cluster.host.system import Clock
 
@@ -191,7 +191,7 @@ def provider_check(file: Path, data_dir: Path, owner: int) -> Check:
             name,
             Strength.INSECURE,
             f"{file} is on the same disk as the data that it opens; keep it on a tmpfs, or unlock "
-            "by hand",
+            f"by hand; once you have a copy on another machine, {durable.advise_erasing(file)}",
         )
     return Check(
         name, Strength.WEAK, f"{file} is enough to open the seal file; unlocking by hand is safer"
@@ -320,7 +320,12 @@ def left_behind_checks(
         names = ", ".join(map(str, closed))
         found.append(Check(NAME, Strength.WEAK, f"no permission to search {names}; run as root"))
     return found or [
-        Check(NAME, Strength.SECURE, "no unlock key, token or admin's key in a home directory")
+        Check(
+            NAME,
+            Strength.SECURE,
+            "no unlock key, token or admin's key in a home directory; a deleted key may "
+            "still be on the disk",
+        )
     ]
 
 
@@ -332,7 +337,8 @@ def _find_keys_and_tokens(place: Path, data_dir: Path) -> Iterator[Check]:
             yield Check(
                 NAME,
                 Strength.INSECURE if same else Strength.WEAK,
-                f"{path} is an unlock key, which opens the seal file: move it to another machine",
+                f"{path} is an unlock key, which opens the seal file: make and check a copy on "
+                f"another machine, then {durable.advise_erasing(path)}",
             )
         elif head.startswith(_TOKEN):
             yield Check(NAME, Strength.WEAK, f"{path} is a join token that may be valid: remove it")

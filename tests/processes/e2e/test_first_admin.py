@@ -34,7 +34,7 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
                 str(manager.base / "run"),
             )
             done = here.run("doctor", *words, "--format", "json")
-            details = [one["detail"] for one in json.loads(done.stdout)]
+            details = [one["detail"].replace("`", "") for one in json.loads(done.stdout)]
             return {word for one in details for word in one.split() if str(here.home) in word}
 
         context = here.home / "strongroom/contexts/default.json"
