@@ -67,21 +67,15 @@ def replace_bundle(disk: Path) -> bytes:
     return old_key
 
 
-each_deletion = pytest.mark.parametrize(
+@pytest.mark.parametrize(
     "delete", [replace_seal_file, renew_context, remove_context, replace_bundle]
 )
-
-
-@each_deletion
-def test_a_deleted_key_is_not_on_the_raw_disk(disk, delete):
+def test_a_deleted_key_is_not_on_the_raw_disk(disk, delete, monkeypatch):
     old_key = delete(disk)
     assert read_raw(disk).count(old_key) == 0
-
-
-@each_deletion
-def test_without_overwriting_a_deleted_key_is_on_the_raw_disk(disk, delete, monkeypatch):
+    (disk / "control").mkdir()
     monkeypatch.setattr(durable, "_overwrite_if_unused", lambda _deleted: None)
-    old_key = delete(disk)
+    old_key = delete(disk / "control")
     assert read_raw(disk).count(old_key) > 0
 
 
