@@ -56,9 +56,13 @@ dumps.forbid_dumps = lambda *_, **__: None
 )
 def test_command_gives_no_dump_to_a_crash_handler(tmp_path, command, limits):
     script, *words = command.split()
-    for source, is_dumped in ((PROBE, "False"), (UNPROTECTED + PROBE, "True")):
+
+    def probe(source):
         argv = ["prlimit", f"--core={limits}", sys.executable, "-c", source, ROOT / script, *words]
-        assert subprocess.check_output(argv, cwd=tmp_path, text=True).split()[-1] == is_dumped
+        return subprocess.check_output(argv, cwd=tmp_path, text=True).split()[-1]
+
+    assert probe(PROBE) == "False"
+    assert probe(UNPROTECTED + PROBE) == "True"
 
 
 @pytest.mark.needs_root
