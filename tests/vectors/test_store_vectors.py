@@ -55,7 +55,8 @@ def test_increments_of_format_2_open() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "store_format"), [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5)]
+    ("name", "store_format"),
+    [("backup_v0_3_0", 3), ("backup_v0_4_0", 4), ("backup_v0_5_0", 5), ("backup_v0_7_0", 6)],
 )
 def test_backups_of_later_store_formats_open(name: str, store_format: int) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())
@@ -72,7 +73,8 @@ def test_backups_of_later_store_formats_open(name: str, store_format: int) -> No
 
 
 @pytest.mark.parametrize(
-    "name", ["backup_v1", "backup_v2", "backup_v0_3_0", "backup_v0_4_0", "backup_v0_5_0"]
+    "name",
+    ["backup_v1", "backup_v2", "backup_v0_3_0", "backup_v0_4_0", "backup_v0_5_0", "backup_v0_7_0"],
 )
 def test_records_with_keys_are_written_again_byte_for_byte(name: str) -> None:
     known = json.loads((HERE / f"{name}.json").read_text())

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from tests.harness.clusters.running import wait_until
-from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, Release, Site
+from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, Release, Site
 
 _QUESTIONS_1: Final = (
     "secret ls", "secret inspect db-password", "secret where db-password", "secret rotation made",
@@ -35,9 +35,10 @@ _QUESTIONS_5: Final = (
     "service ps linked", "operator ls", "audit query",
 )  # fmt: skip
 _QUESTIONS_6: Final = ("secret inspect revoked", "secret rotation revoked", "service ps revoked")
+_QUESTIONS_7: Final = ("service inspect absolute", "service ps absolute")
 _QUESTIONS: Final = {
     V1: _QUESTIONS_1, V2: _QUESTIONS_2, V3: _QUESTIONS_3, V4: _QUESTIONS_4, V5: _QUESTIONS_5,
-    V6: _QUESTIONS_6,
+    V6: _QUESTIONS_6, V7: _QUESTIONS_7,
 }  # fmt: skip
 """By the release whose story created the objects."""
 

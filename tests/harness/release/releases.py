@@ -56,8 +56,9 @@ V3: Final = Release("0.3.0", REPOSITORY / "build" / "release-0.3.0", 3)
 V4: Final = Release("0.4.0", REPOSITORY / "build" / "release-0.4.0", 4)
 V5: Final = Release("0.5.0", REPOSITORY / "build" / "release-0.5.0", 5)
 V6: Final = Release("0.6.0", REPOSITORY / "build" / "release-0.6.0", 5)
+V7: Final = Release("0.7.0", REPOSITORY / "build" / "release-0.7.0", 6)
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
-RELEASED: Final = (V1, V2, V3, V4, V5, V6)
+RELEASED: Final = (V1, V2, V3, V4, V5, V6, V7)
 OLDER: Final = frozenset(RELEASED[:-1])
 """`.ci/run` opens their stored data in tests/vectors; only `make test-all` runs their programs."""
 

@@ -8,7 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from tests.harness.clusters.running import RunningCluster, empty_cluster
-from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, Release, Site
+from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, V7, Release, Site
 from tests.harness.release.story import Told, tell
 from tests.harness.release.third_party import CredentialServer
 
@@ -29,12 +29,15 @@ _STORIES = {
     (V5, NEW, "sqlite"): (V1, V2, V3, V4, V5),
     (NEW, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
     (V6, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (NEW, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (V7, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
     (V2, V2, "sqlite"): (V1, V2),
     (V3, V3, "sqlite"): (V1, V2, V3),
     (V4, V4, "sqlite"): (V1, V2, V3, V4),
     (V5, V5, "sqlite"): (V1, V2, V3, V4, V5),
     (V6, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
-    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (V7, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
     (V1, V1, "sqlite"): (V1,),
     (V1, V1, "etcd"): (V1,),
     (V2, V2, "etcd"): (V2,),
@@ -42,6 +45,7 @@ _STORIES = {
     (V4, V4, "etcd"): (V2, V3, V4),
     (V5, V5, "etcd"): (V2, V3, V4, V5),
     (V6, V6, "etcd"): (V2, V3, V4, V5, V6),
+    (V7, V7, "etcd"): (V2, V3, V4, V5, V6, V7),
 }
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.harness.release.comparison import COUNTS, WORDS, lost, without_own
-from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, Release
+from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, Release
 from tests.harness.release.story import Told, lines
 from tests.processes.release.conftest import Tellings
 
@@ -77,10 +77,18 @@ def test_the_story_of_0_5_0_is_refused_only_where_it_means_to_be(told: Tellings)
     ], refused
 
 
+@pytest.mark.long
 def test_the_story_of_0_6_0_succeeds_and_shows_a_repair(told: Tellings) -> None:
     _, promised = told(V6, V6)
     assert [result for result in promised[-len(lines(V6)) :] if result.code] == []
     assert any('"repair"' in result.stdout for result in promised[-len(lines(V6)) :])
+
+
+def test_the_story_of_0_7_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+    _, promised = told(V7, V7)
+    refused = [result for result in promised[-len(lines(V7)) :] if result.code]
+    assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused
+    assert "--yes" in refused[0].stderr
 
 
 def _broken(promised: Told, given: Told) -> list[str]:

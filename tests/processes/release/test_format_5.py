@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V5, V6, Site, with_today
+from tests.harness.release.releases import NEW, V5, V6, V7, Site, with_today
 from tests.harness.release.third_party import CredentialServer
 
 pytestmark = pytest.mark.needs_root
@@ -16,7 +16,7 @@ def list_lockouts(site):
     return [one["why"] for one in findings if one["code"] == "lockout_expected"]
 
 
-@pytest.mark.parametrize(("writer", "reader"), with_today([V5, V6]), ids=str)
+@pytest.mark.parametrize(("writer", "reader"), with_today([V5, V6, V7]), ids=str)
 def test_a_lockout_that_one_release_stored_is_announced_by_the_other(writer, reader):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V5, V6, Site, of_release
+from tests.harness.release.releases import NEW, V5, V6, V7, Site, of_release
 from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = pytest.mark.needs_root
@@ -47,7 +47,7 @@ def convert_files(node):
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
 
 
-@pytest.mark.parametrize("earlier", [V5, V6], ids=str)
+@pytest.mark.parametrize("earlier", [V5, V6, V7], ids=str)
 def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back(earlier):
     with empty_cluster() as cluster, ExitStack() as stack:
         site = Site.found(cluster, NEW, NEW)

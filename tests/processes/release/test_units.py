@@ -4,14 +4,14 @@ import pytest
 
 from strongroom.cluster.features.setup import units
 from strongroom.cluster.features.setup.record import Record
-from tests.harness.release.releases import RELEASED, V4, V6
+from tests.harness.release.releases import RELEASED, V4, V7
 from tests.processes.e2e import under_systemd
 from tests.processes.e2e.under_systemd import base, systemd  # noqa: F401  # fixtures
 
 pytestmark = pytest.mark.needs_root
 
 
-@pytest.mark.parametrize("release", [V4, V6], ids=str)
+@pytest.mark.parametrize("release", [V4, V7], ids=str)
 def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
     """The units of manager and agent, and the one for an application in the release's manual."""
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")

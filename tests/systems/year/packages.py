@@ -13,7 +13,7 @@ import tomllib
 from tests.harness.host.booted import UID
 from tests.processes.e2e.how_to_pages import ROOT
 
-RELEASES = {"0.4.0": "e9b62155", "0.5.0": "6f64bc6a", "0.6.0": "01b9878f"}
+RELEASES = {"0.4.0": "e9b62155", "0.5.0": "6f64bc6a", "0.6.0": "01b9878f", "0.7.0": "64a77e55"}
 
 
 def git(*words):

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
+from tests.processes.e2e.how_to_pages import PAGES, ROOT, SETUP, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application
-from tests.systems.year.owner import SECRETS, SETUP, new_owner
+from tests.systems.year.owner import FIRST_SETUP, SECRETS, new_owner
 
 pytestmark = pytest.mark.needs_root
 
@@ -133,7 +133,8 @@ def growth_to_three_managers(owner):
         owner.type(m1, command)
     for number in (2, 3):
         machine = owner.add_machine(f"m{number}", f"10.0.0.{number}")
-        owner.copy(m1, machine, f"m{number}.token", "/root/unlock.key")
+        owner.copy(m1, machine, f"m{number}.token")
+        owner.copy_unlock_key(machine)
         owner.type(machine, join.replace("m2", machine.name))
         owner.install_hook(machine)
     assert sorted(m1.ok("strongroom manager ls -q").split()) == ["m1", "m2", "m3"]
@@ -155,7 +156,8 @@ def three_new_addresses(owner):
 def a_restore_onto_a_new_machine(owner):
     m1, new = owner.desk, owner.add_machine("new", "10.0.0.9")
     m1.ok("test -e last.backup || strongroom backup create last.backup")
-    owner.copy(m1, new, "last.backup", "/root/unlock.key")
+    owner.copy(m1, new, "last.backup")
+    owner.copy_unlock_key(new)
     for name in owner.machines.keys() & {"m1", "m2", "m3"}:
         owner.machines.pop(name).power_off()
     printed = owner.type(new, commands_of("backup#restore")[0].replace("FILE", "last.backup"))
@@ -216,23 +218,23 @@ def test_an_installation_survives_its_first_year():
     events = [event for name, event in names.items() if name in chosen]
     with new_owner(days_ago=sum(DAYS.get(event, 0) for event in events)) as owner:
         release = packages.RELEASES["0.4.0"] if an_upgrade in events else None
-        owner.type(owner.add_machine("m1", "10.0.0.1", release), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1", release), SETUP if release else FIRST_SETUP)
         owner.deploy()
         for event in events:
             owner.live_through(event)
             assert len(owner.typed) <= YEAR[event], owner.typed
 
 
-def test_an_installation_of_0_6_0_is_upgraded():
+def test_an_installation_of_0_7_0_is_upgraded():
     """The year begins with 0.4.0, whose units and store format an upgrade must also replace."""
 
-    def an_upgrade_from_0_6_0(owner):
-        an_upgrade(owner, "0.6.0")
+    def an_upgrade_from_0_7_0(owner):
+        an_upgrade(owner, "0.7.0")
 
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.6.0"]), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES["0.7.0"]), SETUP)
         owner.deploy()
-        owner.live_through(an_upgrade_from_0_6_0)
+        owner.live_through(an_upgrade_from_0_7_0)
 
 
 def test_a_restore_that_no_node_survived_ends_with_a_password_that_works():
@@ -242,7 +244,7 @@ def test_a_restore_that_no_node_survived_ends_with_a_password_that_works():
         owner.desk.ok("strongroom backup create last.backup")
 
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1"), SETUP)
+        owner.type(owner.add_machine("m1", "10.0.0.1"), FIRST_SETUP)
         owner.deploy()
         owner.live_through(a_backup)  # its rotation revokes the backup's password
         owner.live_through(a_restore_onto_a_new_machine)

@@ -1,0 +1,45 @@
+"""One release continues what another stored in format 6: a shorter lifetime, and a new root CA."""
+
+import pytest
+
+from strongroom.agent.identity import DataDirectory
+from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.release.releases import V7, Site, with_today
+
+pytestmark = [
+    pytest.mark.needs_root,
+    pytest.mark.parametrize(("writer", "reader"), with_today([V7]), ids=str),
+]
+
+
+def test_the_end_of_longer_certificates_is_remembered(writer, reader):
+    reduce = ("ca", "update", "--service-ttl", "10m")
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, V7, V7)
+        admin, (manager,) = site.admin, cluster.managers
+        site.add_agent(V7)
+        site.restart(manager, writer)
+        end = admin.json(*reduce)["longer_certificates_end_at"]
+        assert end
+        site.restart(manager, reader)
+        admin.ok("key", "rotate")  # writes every record again
+        assert admin.json(*reduce)["longer_certificates_end_at"] == end
+
+
+def test_a_new_root_that_one_release_began_is_finished_by_the_other(writer, reader):
+    rotate = ("ca", "rotate", "root", "--yes")
+    with empty_cluster() as cluster:
+        site = Site.found(cluster, V7, V7, "--service-ttl", "20s")
+        admin, (manager,), node = site.admin, cluster.managers, site.add_agent(writer)
+        load_identity = DataDirectory(node.data_dir).fetch_identity
+        old_roots = load_identity().bundle.roots
+        node.stop()  # so that the rotation waits
+        site.restart(manager, writer)
+        begun = admin.json(*rotate, "--detach")
+        site.restart(manager, reader)
+        assert admin.json(*rotate, "--detach")["id"] == begun["id"]
+        node.start()
+        admin.ok(*rotate)
+        wait_until(lambda: load_identity().bundle.roots != old_roots, "the node has the new root")
+        admin.ok("service", "create", "red", "--certificate")
+        assert node.read("red", "tls.crt")
