@@ -32,7 +32,7 @@ def owner_of(port: int) -> str:
     for process in Path("/proc").iterdir():
         if process.name.isdigit() and inodes & set(_socket_inodes(process)):
             return f"pid {process.name} ({_command(process)})"
-    return "a process of another user"
+    return "a process of another user, or one that hides its sockets, such as `strongroom ui`"
 
 
 def _is_free(port: int) -> bool:
