@@ -1,18 +1,15 @@
 """The steps of `strongroom setup` that configure, start and unlock this machine's manager."""
 
-import os
-import sys
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client import admin_socket
-from strongroom.cluster.client.checkouts import warn_if_in_checkout
-from strongroom.cluster.client.credentials import credential_text, pinned_root, read_unlock_key
+from strongroom.cluster.client.credentials import credential_text, pinned_root
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.setup import machine, settings_file, units
 from strongroom.cluster.features.setup.choices import Choices
+from strongroom.cluster.features.setup.key_keeper import KeyKeeper
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
 from strongroom.cluster.features.setup.restore import Restore
 from strongroom.cluster.features.setup.settings_file import SETTINGS
@@ -65,6 +62,7 @@ class LocalManager:
         self._choices = choices
         self._record = record
         self._socket = str(choices.settings.admin_socket)
+        self.key = KeyKeeper(choices, record)
 
     def check_machine(self) -> None:
         """Raise Conflict if the manager could not run here."""
@@ -93,7 +91,10 @@ class LocalManager:
                 "--unlock systemd needs systemd 250 or later; use --unlock person"
             )
         if CREDENTIAL.exists() and not settings.seal_file.exists():
-            raise errors.Conflict(f"{CREDENTIAL} has the key of an earlier cluster; move it away")
+            raise errors.Conflict(
+                f"{CREDENTIAL} has the key of an earlier cluster; if you have another copy of that "
+                f"key or need none, {durable.advise_erasing(CREDENTIAL, sudo=True)}"
+            )
         if self._is_up():
             self._require_chosen_engine()
 
@@ -107,22 +108,6 @@ class LocalManager:
                 f"behind NAT, set it in {SETTINGS} and restart the manager"
             )
 
-    def check_new_key_file(self) -> None:
-        """Raise Conflict unless a new unlock key can be saved in the chosen key file.
-
-        An existing file might hold another cluster's key. So it is accepted only if an interrupted
-        run of setup created it.
-        """
-        file, record = self._choices.unlock_key_file, self._record
-        is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
-        flag = "--new-unlock-key-file" if self._choices.restore else "--unlock-key-file"
-        if os.path.lexists(file) and not (is_ours and file.lstat().st_uid == 0):
-            raise errors.Conflict(
-                f"{file} exists and may be another cluster's key; name a new file with {flag}"
-            )
-        if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
-            raise errors.Conflict(f"{file.parent} is no writable directory; correct {flag}")
-
     def require_key(self) -> None:
         """Read the unlock key in advance, so that a missing key does not stop setup halfway.
 
@@ -131,7 +116,7 @@ class LocalManager:
         """
         if self._choices.dry_run:
             return
-        self._key_text()
+        self.key.get_text()
         if self._is_up() and self._fetch_state() == State.SERVING:
             self._unlock()
 
@@ -163,21 +148,20 @@ class LocalManager:
     def start(self) -> None:
         """Create the manager's system user if necessary, and start the manager's systemd unit."""
         machine.run("systemd-sysusers", ACCOUNT_FILE)
+        if self.key.may_have_been_shown and not self._choices.settings.seal_file.exists():
+            # A killed run's request could still create the cluster after we call its key void.
+            units.require_restart(self._record, units.MANAGER)
         units.start(units.MANAGER, self._record)
 
-    def save_new_key(self) -> None:
-        """Generate an unlock key and write it atomically to the chosen key file."""
+    def create_key(self) -> None:
+        """Generate an unlock key, and give it to the user before any cluster depends on it."""
         request = admin.generate_unlock_key(engine=self._choices.engine)
-        key_text = admin_socket.send(self._socket, request)["unlock_key"]
-        self.check_new_key_file()
-        # Not `create`: a USB stick may have no hard links.
-        durable.replace(self._choices.unlock_key_file, f"{key_text}\n".encode())
-        warn_if_in_checkout(self._choices.unlock_key_file)
+        self.key.hand_over(admin_socket.send(self._socket, request)["unlock_key"])
 
     def create_cluster(self) -> None:
-        """Create the cluster with the unlock key from the key file, and wait until it serves."""
+        """Create the cluster with the new unlock key, and wait until it serves."""
         body = admin.InitRequest(
-            unlock_key=self._key_text(),
+            unlock_key=self.key.get_text(),
             engine=self._choices.engine,
             trust_domain="strongroom.internal",
             operator=FIRST_OPERATOR,
@@ -191,8 +175,8 @@ class LocalManager:
         self.wait_until_serving()
 
     def restore_cluster(self, restore: Restore) -> None:
-        """Restore the cluster from a backup, using the unlock key in the chosen key file."""
-        restore.run(self._socket, self._choices.engine, FIRST_OPERATOR, self._key_text())
+        """Restore the cluster from a backup, and wait until it serves."""
+        restore.run(self._socket, self._choices.engine, FIRST_OPERATOR, self.key.get_text())
         self.wait_until_serving()
 
     def join_cluster(self, join_token: SecretBytes) -> None:
@@ -203,7 +187,7 @@ class LocalManager:
         body = admin.JoinRequest(
             managers=self._choices.join_addresses,
             token=credential_text(join_token, "join token"),
-            unlock_key=self._key_text(),
+            unlock_key=self.key.get_text(),
         )
         if self._fetch_state() in {State.EMPTY, State.LOCKED}:
             try:
@@ -243,9 +227,9 @@ class LocalManager:
         """Store the unlock key as a systemd credential, and test it by restarting the manager."""
         self.require_key()
         words = ("systemd-creds", "encrypt", "--name=unlock-key", "-", "-")
-        sealed = machine.run(*words, stdin=self._key_text())
+        sealed = machine.run(*words, stdin=self.key.get_text())
         units.require_restart(self._record, units.MANAGER)
-        durable.replace(CREDENTIAL, f"{sealed}\n".encode())
+        durable.replace_and_erase(CREDENTIAL, f"{sealed}\n".encode())
         units.install(units.find_outdated(UNLOCK_FILES, self._record), self._record)
         units.start(units.MANAGER, self._record)
         self.wait_until_serving()
@@ -278,20 +262,7 @@ class LocalManager:
                 f"{units.MANAGER}` and {SETTINGS}, remove it, and restart the manager"
             )
         self.require_key()
-        durable.remove(CREDENTIAL)
-
-    @cached_property
-    def _unlock_key(self) -> SecretBytes:
-        file = self._choices.unlock_key_file
-        if not file.exists() and not sys.stdin.isatty():
-            raise errors.Locked(
-                f"setup needs the cluster's unlock key, and {file} does not exist; name its file "
-                "with --unlock-key-file"
-            )
-        return read_unlock_key(str(file) if file.exists() else None)
-
-    def _key_text(self) -> str:
-        return credential_text(self._unlock_key, "unlock key")
+        durable.erase(CREDENTIAL)
 
     def _is_up(self) -> bool:
         return machine.is_listening(self._socket)
@@ -300,11 +271,11 @@ class LocalManager:
         return fetch_status(self._choices)["state"]
 
     def _unlock(self) -> None:
-        key_text, file = self._key_text(), self._choices.unlock_key_file
+        key_text, file = self.key.get_text(), self._choices.unlock_key_file
         try:
             self._send_key(key_text)
         except errors.PermissionDenied as error:
-            if file.exists():
+            if file is not None and file.exists():
                 error.add_note(f"setup has read {file}; name a valid key with --unlock-key-file")
             raise
 

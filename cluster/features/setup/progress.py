@@ -1,21 +1,30 @@
 """Runs or prints the steps of a setup plan."""
 
+import sys
 from argparse import Namespace
 from collections.abc import Sequence
+from contextlib import redirect_stdout
 
 from strongroom.cluster.client.output import say
 from strongroom.cluster.features.setup import machine, plan, report
-from strongroom.cluster.features.setup.choices import choose
+from strongroom.cluster.features.setup.choices import Choices, choose, choose_key_file
 from strongroom.cluster.features.setup.record import Record
 
 
 def set_up(args: Namespace) -> None:
     """Set up this machine as the flags specify. With `--dry-run`, only print the plan."""
     record = Record.load()
-    choices = choose(args, record)
+    # A program that reads the unlock key from a pipe must get nothing else.
+    is_piping_key = choose_key_file(args, record) is None and not sys.stdout.isatty()
+    with redirect_stdout(sys.stderr if is_piping_key else sys.stdout):
+        _carry_out(choose(args, record), record)
+
+
+def _carry_out(choices: Choices, record: Record) -> None:
     steps = plan.plan_setup(choices, record)
     if choices.dry_run:
         _show(steps)
+        report.warn_of_swap(choices)
         return
     plan.begin(choices, record)
     _run_steps(steps)
@@ -23,6 +32,7 @@ def set_up(args: Namespace) -> None:
     for line in report.describe_result(choices):
         say(machine.with_full_paths(line))
     report.advise_on_passwords(choices)
+    report.warn_of_swap(choices)
 
 
 def remove(*, dry_run: bool) -> None:

@@ -30,13 +30,13 @@ class Restore:
 
     @classmethod
     def load(cls, args: Namespace) -> Self:
-        """Read the unlock key or recovery key from the file named on the command line.
+        """Read the unlock key or recovery key from the named file, or from standard input.
 
         Raises ClusterError if the key does not decrypt the backup.
         """
         is_recovery_key = args.recovery_key_file is not None
         what = "recovery key" if is_recovery_key else "unlock key"
-        text = read_credential(str(args.recovery_key_file or args.unlock_key_file), what)
+        text = read_credential(args.recovery_key_file or args.unlock_key_file, what)
         key = RecoveryKey.parse(text) if is_recovery_key else UnlockKey.parse(text)
         OpenBackup.open(args.restore[0], key, *args.restore[1:]).check()
         return cls(args.restore, text, is_recovery_key, args.new_authorities)

@@ -30,8 +30,10 @@ _RELEASED: Final = frozenset({
     # SHA-256 of files that releases have shipped, and that people installed by hand.
     "799ba4791429ce110af881f23845f9b61e4a9fe68b915067c6a826bb8448ec29",  # manager, 0.1.0
     "b4c92b82f6bb719ca6c7a34a461b2b1330229f088f0be2b6785ab5e69e21de35",  # manager, to 0.4.0
+    "b98c7e1cb06a1b01364d48c0bddc32ba3f887980a32fbcb0c1e39f15f2a60283",  # manager, to 0.7.0
     "7ab19b11641911d3bc0739dd8eb81d0fd08a3b6415cfd39c686c1427be366d52",  # agent, 0.1.0
     "1a2632b672dac93a0556e205126ff2b99b26c5108d517533455b4e583250d28a",  # agent, to 0.4.0
+    "06b161844920d6716dad1fef80435bcc845f4f587e79f272d0f7be8aa98136bc",  # agent, to 0.7.0
     "f39666d5d7acb704824bfbad541f15fd9104cd12140d184362d375f165d7106d",  # socket, to 0.3.0
     "49109cb588071bc538c7308068b08dbe74926c8cb3863b32dbf5511c18ad1978",  # bin/strongroom
 })  # fmt: skip

@@ -2,6 +2,7 @@
 granted."""
 
 import json
+import re
 from pathlib import Path
 from typing import Final
 
@@ -78,11 +79,14 @@ def first_cluster(site: Site) -> None:
 
 def _first_machine(first: Machine) -> None:
     for command in _installing("install#by-hand"):
-        type_on(first, command)
+        if key := re.search(r"SRUNLK-\S+", type_on(first, command)):
+            first.ok("umask 077; cat > unlock.key", f"{key[0]}\n".encode())
     for command in _installing("install#one-machine"):
         if command == "sudo strongroom unlock":
             _reboot_and_unlock(first, command)
-        elif command != SETUP:
+        elif command == "strongroom key unlock verify":
+            type_on(first, f"{command} < unlock.key")
+        elif not command.startswith(SETUP):
             printed = type_on(first, command)
             assert printed == "s3cret" or "strongroom-agent exec" not in command
 

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.processes.e2e.how_to_pages import SETUP
 from tests.systems.year import packages
-from tests.systems.year.owner import SETUP, new_owner
+from tests.systems.year.owner import FIRST_SETUP, new_owner
 
 pytestmark = pytest.mark.needs_root
 
@@ -21,7 +22,7 @@ def test_etcd_a_hook_and_a_restart_work_as_installed():
     commit = packages.RELEASES["0.4.0"]
     unit = packages.git("show", f"{commit}:packaging/systemd/strongroom-manager.service")
     with new_owner() as owner:
-        owner.type(owner.add_machine("m1", "10.0.0.1"), f"{SETUP} --engine etcd")
+        owner.type(owner.add_machine("m1", "10.0.0.1"), f"{FIRST_SETUP} --engine etcd")
         owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)
         owner.deploy()
         owner.live_through(a_renewed_unit)

@@ -3,9 +3,7 @@
 import base64
 import json
 import re
-import shlex
 import shutil
-import subprocess
 
 import pytest
 from cryptography import x509
@@ -13,13 +11,21 @@ from cryptography import x509
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.pages import section
 from tests.harness.host.booted import HOME, booted_machines
-from tests.harness.host.installed import install_wheel
 from tests.processes.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
+from tests.systems.other_software.setup_steps import (
+    FILE,
+    VALUE,
+    deliver,
+    kill_at,
+    list_files,
+    names,
+    refusal,
+    type_command,
+    wait_for_file,
+)
 
 pytestmark = pytest.mark.needs_root
 
-VALUE = b"\x00s3cret\xff\r\n."
-FILE = "/run/strongroom-agent/secrets/web/db-password"
 AGENT_UNIT = "/etc/systemd/system/strongroom-agent.service"
 PACKAGE = "strongroom-venv/lib/python*/site-packages/strongroom"
 WITH_PORT_TAKEN = """
@@ -43,64 +49,6 @@ runpy.run_module("strongroom", run_name="__main__")
 """Runs the command, and is killed when it has put this many files in their places."""
 
 
-@pytest.fixture(scope="module")
-def venv(tmp_path_factory):
-    place = tmp_path_factory.mktemp("wheel")
-    yield install_wheel(place).parent
-    shutil.rmtree(place)
-
-
-@pytest.fixture
-def machine(venv):
-    with booted_machines(venv, m1="10.0.0.1") as (booted,):
-        yield booted
-
-
-def type_command(machine, command, answer="person"):
-    """Type a command of the page; setup gets a terminal, and the answer to its question."""
-    if not command.startswith(SETUP):
-        return machine.ok(command)
-    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{answer}\n".encode())
-
-
-def refusal(machine, command):
-    done = machine.run(command)
-    assert done.returncode != 0, done.stdout
-    assert b"ready" not in done.stdout
-    return done.stderr.decode()
-
-
-def list_files(machine):
-    return machine.ok("sudo find /etc /opt /usr/local /root /var/lib/s*room* ~/.config -ls; true")
-
-
-def deliver(machine):
-    machine.ok("strongroom secret create db-password", VALUE)
-    machine.ok("strongroom service create web --secret db-password")
-    wait_for_file(machine)
-
-
-def wait_for_file(machine, value=VALUE, path=FILE):
-    wait_until(lambda: machine.run(f"sudo cat {path}").stdout == value, f"{path} has its bytes")
-
-
-def names(machine, kind):
-    return [
-        entry["name"] for entry in json.loads(machine.ok(f"strongroom {kind} ls --format json"))
-    ]
-
-
-def kill_at(machine, command, step, delay_s=0.0):
-    """Kill setup and its programs when it has announced a step."""
-    with subprocess.Popen(
-        machine.words(f"echo $$; exec setsid {command}"),
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
-    ) as process:  # fmt: skip
-        group = int(process.stdout.readline())
-        assert any(step in line for line in process.stdout), step
-        machine.run(f"sleep {delay_s}; sudo bash -c 'kill -KILL -- -{group}'")
-
-
 def test_what_cannot_work_changes_nothing(machine):
     machine.ok("echo other > old.key; sudo chmod 1777 /opt")
     setup = f"{SETUP} --unlock person"
@@ -115,6 +63,8 @@ def test_what_cannot_work_changes_nothing(machine):
         SETUP: "--unlock person or --unlock systemd",
         f"{setup} --unlock-key-file old.key": "name a new file",
         f"{setup} --unlock-key-file missing/key": "correct --unlock-key-file",
+        f"{setup} --unlock-key-file - > /dev/null": "only on a terminal or in a pipe",
+        f"{setup} --unlock-key-file - --manager 10.0.0.1 --token-file -": "can be piped in",
         f"{setup} --advertise 10.9.9.9": "this machine's address",
         f"{setup} --service-ttl 8d": "20 seconds to 7 days",
         f"{SETUP} --manager 10.0.0.1": "--token-file",
@@ -126,18 +76,20 @@ def test_what_cannot_work_changes_nothing(machine):
 
 @pytest.mark.threat("T-190")
 def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
-    setup, *commands, unlock = (
+    setup, verify, *commands, unlock = (
         command
         for command in commands_of("install#one-machine")
         if not typed_elsewhere("install", command)
     )
-    assert "ready: " in type_command(machine, setup)
+    report = type_command(machine, setup)
+    assert "ready: " in report
+    (unlock_key,) = re.findall(r"SRUNLK-\S+", report)
+    machine.ok(verify, unlock_key.encode())
     assert [machine.ok(command) for command in commands][-1] == "s3cret"
     machine.ok("strongroom secret rotate db-password", VALUE)
     assert machine.ok(r"find /opt /usr/local ! -type l \( ! -user root -o -perm /022 \)") == ""
     assert machine.ok("find ~ ! -user ada") == ""
     machine.ok("rm -r ~/strongroom-venv")  # nothing may depend on it
-    unlock_key = machine.ok("sudo cat /root/unlock.key")
 
     machine.reboot()
     assert machine.run(f"sudo test -e {FILE}").returncode == 1
@@ -146,19 +98,20 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
 
     edited = f"/etc/strongroom/manager.toml {AGENT_UNIT}"
     machine.ok(f"echo '# mine' | sudo tee -a {edited}")
-    kept = f"sudo sha256sum {edited} /root/unlock.key ~/.config/strongroom/contexts/*"
+    kept = f"sudo sha256sum {edited} ~/.config/strongroom/contexts/*"
     before = machine.ok(kept)
     machine.ok("sudo strongroom setup --remove")
     assert machine.ok("systemctl list-units --no-legend 'strongroom*'") == ""
     assert machine.ok("find /etc/systemd -name 'strongroom*.service'") == ""
-    assert "without a TPM" in machine.ok("sudo strongroom setup --unlock systemd --docker")
+    unattended = "sudo strongroom setup --unlock systemd --docker --unlock-key-file - 2>&1"
+    assert "without a TPM" in machine.ok(unattended, unlock_key.encode())
     assert machine.ok(kept) == before
 
     (unit,) = re.findall(r"```ini\n(.*?)```", section(PAGES, "install#one-machine"), re.DOTALL)
     machine.ok("sudo tee /etc/systemd/system/web.service", unit.encode())
     program = b"#!/bin/sh\nod -An -tx1 /run/secrets/db-password\nexec sleep infinity\n"
     machine.ok("cat > web && sudo install web /usr/local/bin/", program)
-    machine.ok("sudo systemctl enable web && sudo rm /root/unlock.key")
+    machine.ok("sudo systemctl enable web")
     machine.reboot()
     wait_until(lambda: VALUE.hex(" ") in machine.ok("sudo journalctl"), "the program has read it")
     plugin = "--unix-socket /run/docker/plugins/strongroom.sock http://plugin/Plugin.Activate"

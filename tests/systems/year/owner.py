@@ -16,7 +16,7 @@ from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 
-(INSTALL,), (SETUP,) = (
+(INSTALL,), (FIRST_SETUP,) = (
     re.findall(r"```sh\n(.*?)\n```", section(ROOT, place), re.DOTALL)
     for place in ("README#a-first-example", "README#a-program-that-asks-the-agent")
 )
@@ -41,6 +41,8 @@ class Owner:
         """The story ends today, because libfaketime cannot move the clock of etcd."""
         self.packages = self._site.home / "packages"
         self.machines, self.applications = {}, []
+        self.unlock_key = ""
+        """In their password manager. Earlier releases do not show it, but write a file."""
         self.typed = []
         """The commands that the present event has needed."""
         packages.download_newest(self.packages)
@@ -90,6 +92,8 @@ class Owner:
         output = re.sub(r"\r|\x1b\[J", "", done.stdout.decode()).removeprefix("systemd\n")
         print(f"{machine.name}$ {command}\n{output}")
         assert done.returncode == 0, (machine.name, command, output)
+        if shown := re.search(r"SRUNLK-\S+", output):
+            self.unlock_key = shown[0]
         return output
 
     def find_advice(self, machine, command, pattern):
@@ -104,6 +108,10 @@ class Owner:
         for file in files:
             content = source.run(f"sudo cat {file}").stdout
             target.ok(f"umask 077; cat > $(basename {file})", content)
+
+    def copy_unlock_key(self, target):
+        key = self.unlock_key or self.desk.ok("sudo cat /root/unlock.key")
+        target.ok("umask 077; cat > unlock.key", key.encode())
 
     def configure_manager(self, machine, settings):
         machine.ok("sudo tee -a /etc/strongroom/manager.toml", f"{settings}\n".encode())

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.processes.e2e.how_to_pages import commands_of
+from tests.processes.e2e.how_to_pages import SETUP, commands_of
 from tests.systems.year import packages
-from tests.systems.year.owner import SETUP, new_owner
+from tests.systems.year.owner import new_owner
 
 pytestmark = pytest.mark.needs_root
 

@@ -1,0 +1,21 @@
+"""A booted machine whose user has installed the wheel."""
+
+import shutil
+
+import pytest
+
+from tests.harness.host.booted import booted_machines
+from tests.harness.host.installed import install_wheel
+
+
+@pytest.fixture(scope="module")
+def venv(tmp_path_factory):
+    place = tmp_path_factory.mktemp("wheel")
+    yield install_wheel(place).parent
+    shutil.rmtree(place)
+
+
+@pytest.fixture
+def machine(venv):
+    with booted_machines(venv, m1="10.0.0.1") as (booted,):
+        yield booted

@@ -1,0 +1,56 @@
+"""What the tests of `strongroom setup` type on a booted machine."""
+
+import json
+import shlex
+import subprocess
+
+from tests.harness.clusters.running import wait_until
+from tests.processes.e2e.how_to_pages import SETUP
+
+VALUE = b"\x00s3cret\xff\r\n."
+FILE = "/run/strongroom-agent/secrets/web/db-password"
+
+
+def type_command(machine, command, answer="person"):
+    """Type a command of the page; setup gets a terminal, and the answer to its question."""
+    if not command.startswith(SETUP):
+        return machine.ok(command)
+    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{answer}\n".encode())
+
+
+def refusal(machine, command):
+    done = machine.run(command)
+    assert done.returncode != 0, done.stdout
+    assert b"ready" not in done.stdout
+    return done.stderr.decode()
+
+
+def list_files(machine):
+    return machine.ok("sudo find /etc /opt /usr/local /root /var/lib/s*room* ~/.config -ls; true")
+
+
+def deliver(machine):
+    machine.ok("strongroom secret create db-password", VALUE)
+    machine.ok("strongroom service create web --secret db-password")
+    wait_for_file(machine)
+
+
+def wait_for_file(machine, value=VALUE, path=FILE):
+    wait_until(lambda: machine.run(f"sudo cat {path}").stdout == value, f"{path} has its bytes")
+
+
+def names(machine, kind):
+    return [
+        entry["name"] for entry in json.loads(machine.ok(f"strongroom {kind} ls --format json"))
+    ]
+
+
+def kill_at(machine, command, step, delay_s=0.0):
+    """Kill setup and its programs when it has announced a step."""
+    with subprocess.Popen(
+        machine.words(f"echo $$; exec setsid {command}"),
+        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,
+    ) as process:  # fmt: skip
+        group = int(process.stdout.readline())
+        assert any(step in line for line in process.stdout), step
+        machine.run(f"sleep {delay_s}; sudo bash -c 'kill -KILL -- -{group}'")

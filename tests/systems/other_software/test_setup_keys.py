@@ -1,0 +1,142 @@
+"""`strongroom setup` keeps the unlock key off the disk, or says how to erase it."""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.harness.host.booted import booted_machines
+from tests.processes.e2e.how_to_pages import SETUP, commands_of
+from tests.systems.other_software.setup_steps import (
+    deliver,
+    names,
+    refusal,
+    wait_for_file,
+)
+
+pytestmark = pytest.mark.needs_root
+
+NO_FILE = "--unlock-key-file -"
+VERIFY = "strongroom key unlock verify"
+CREDENTIAL = "/etc/strongroom/unlock-key.cred"
+
+
+def find_key_files(machine):
+    search = "sudo grep -rlsE -D skip 'SRUNLK-1-[A-Za-z2-7]{7}-' /etc /root /home /var /tmp"
+    return machine.run(search).stdout.decode().split()
+
+
+def read_key(machine, command, stdin=b""):
+    """Run setup in a pipe, which must get one key and nothing else."""
+    piped = machine.ok(command, stdin)
+    assert re.fullmatch(r"SRUNLK-\S+\n", piped)
+    return piped.encode()
+
+
+def interrupt_at(machine, command, method, patch="pass"):
+    """Kill setup when it calls this method of `LocalManager`; return its standard output."""
+    program = (
+        "import os, runpy; from strongroom.cluster.features.setup import choices, local_manager; "
+        f"local_manager.LocalManager.{method} = lambda _: os.kill(os.getpid(), 9); {patch}; "
+        "runpy.run_module('strongroom', run_name='__main__')"
+    )
+    done = machine.run(command.replace("strongroom setup", f'python -Bc "{program}" setup'))
+    assert done.returncode in {-9, 137}, done.stderr
+    return done.stdout
+
+
+def test_a_pipe_gets_the_key_once_and_no_file_has_it(machine):
+    setup = f"{SETUP} --unlock person {NO_FILE}"
+    assert machine.ok(f"{setup} --dry-run") == ""
+    key = read_key(machine, setup)
+    machine.ok(VERIFY, key)
+    assert machine.ok(setup) == ""
+    deliver(machine)
+    machine.reboot()
+    assert "pipe the key in" in refusal(machine, SETUP)
+    machine.ok(setup, key)
+    wait_for_file(machine)
+    assert find_key_files(machine) == []
+
+
+def test_a_run_resumed_before_the_cluster_exists_shows_another_key(machine):
+    void = interrupt_at(machine, f"{SETUP} --unlock systemd {NO_FILE}", "create_cluster")
+    assert "do not redirect" in refusal(machine, f"{SETUP} > setup.log")
+    key = read_key(machine, f"{SETUP} 2> setup.log")
+    assert "that key is void" in machine.ok("cat setup.log")
+    machine.ok(VERIFY, key)
+    assert b"not an unlock key of this cluster" in machine.run(VERIFY, void).stderr
+    assert find_key_files(machine) == []
+
+
+@pytest.mark.threat("T-219")
+@pytest.mark.control("T-219", without="cluster/features/setup/choices.py::choose_key_file")
+def test_a_resumed_run_remembers_to_write_no_key(machine):
+    for command in (f"{SETUP} --unlock person {NO_FILE}", SETUP):
+        interrupt_at(machine, command, "create_cluster")
+    assert find_key_files(machine) == []
+    forget = "choices.choose_key_file = lambda *_: choices.Path(choices._DEFAULT_KEY_FILE)"
+    interrupt_at(machine, SETUP, "create_cluster", forget)
+    assert find_key_files(machine) == ["/root/unlock.key"]
+
+
+def test_a_run_resumed_after_the_cluster_exists_asks_for_the_key(machine):
+    key = interrupt_at(machine, f"{SETUP} --unlock person {NO_FILE}", "wait_until_serving")
+    assert "its unlock key is valid" in refusal(machine, SETUP)
+    assert machine.ok(SETUP, key) == ""
+    deliver(machine)
+    assert find_key_files(machine) == []
+
+
+def test_a_user_who_lost_the_key_of_an_interrupted_run_can_start_again(machine):
+    setup = f"{SETUP} --unlock person {NO_FILE}"
+    interrupt_at(machine, setup, "wait_until_serving")
+    for command in commands_of("install#uninstall"):
+        machine.run(command)
+    machine.ok(VERIFY, read_key(machine, setup))
+    deliver(machine)
+
+
+def test_every_run_advises_erasing_the_default_key_file_until_it_is_gone(machine):
+    report = machine.ok(f"{SETUP} --unlock person")
+    assert find_key_files(machine) == ["/root/unlock.key"]
+    (erase,) = re.findall("`(sudo shred .*?)`", report)
+    assert erase in machine.ok(f"{SETUP} {NO_FILE} 2>&1")
+    machine.ok(erase)
+    assert find_key_files(machine) == []
+    assert "shred" not in machine.ok(SETUP)
+
+
+def test_a_credential_is_overwritten_when_it_is_replaced_or_deleted(machine):
+    machine.ok(f"{SETUP} --unlock systemd {NO_FILE}")
+    rotated = machine.ok("strongroom key unlock rotate first --output -")
+    key = re.search(r"SRUNLK-\S+", rotated)[0].encode()
+    for way in ("systemd", "person"):
+        # O_PATH keeps the file's blocks, and does not count as a reader.
+        old = os.open(f"{machine.disk}{CREDENTIAL}", os.O_PATH)
+        machine.ok(f"{SETUP} --unlock {way} {NO_FILE}", key)
+        assert set(Path(f"/proc/self/fd/{old}").read_bytes()) == {0}
+        os.close(old)
+
+
+def test_a_join_and_both_kinds_of_restore_need_no_key_file(venv):
+    addresses = {"m1": "10.0.0.1", "m2": "10.0.0.2", "same": "10.0.0.3", "new": "10.0.0.4"}
+    with booted_machines(venv, **addresses) as (m1, m2, same, new):
+        setup = f"{SETUP} --unlock person {NO_FILE}"
+        m1.install_etcd()
+        m2.install_etcd()
+        key = read_key(m1, f"{setup} --engine etcd")
+        token = m1.ok("strongroom token create --role manager --name m2")
+        m2.ok("umask 077; cat > token", token.encode())
+        m2.ok(f"{setup} --role manager --manager 10.0.0.1 --token-file token", key)
+        assert sorted(names(m1, "manager")) == ["m1", "m2"]
+
+        m1.ok("strongroom backup create all")
+        for machine in (same, new):
+            machine.ok("cat > all", m1.run("cat all").stdout)
+        assert same.ok(f"{setup} --restore all", key) == ""
+        same.ok(VERIFY, key)
+        after_theft = f"{setup} --restore all --new-authorities --new-unlock-key-file -"
+        new.ok(VERIFY, read_key(new, after_theft, key))
+        assert [find_key_files(machine) for machine in (m1, m2, same, new)] == [[]] * 4
