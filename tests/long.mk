@@ -40,6 +40,9 @@ part-year: test-tools ## One installation through the events of a year (EVENTS="
 	@tools/keep_ownership.sh tools/setup_conda.sh other-python python=3.12
 	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/year
 
+part-machine: venv tools ## install.md on Debian 13 and 12 under qemu; the raw disk and swap must have no value or key
+	@PYTEST_ADDOPTS="--reruns 0 -rA" $(LONG_TESTS) -n $(WORKERS) --maxprocesses 3 --maxschedchunk 1 tests/systems/machine
+
 part-new-etcd: test-tools ## Upgrades of etcd; set STRONGROOM_TEST_ETCD_36 and _37 to the paths of 3.6 and 3.7
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
 	@$(LONG_TESTS) tests/systems/new_etcd

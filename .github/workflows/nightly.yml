@@ -34,6 +34,7 @@ jobs:
           - new-docker
           - rootless
           - year
+          - machine
           - new-etcd
           - newest-dependencies
           - features

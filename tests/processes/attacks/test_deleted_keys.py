@@ -67,6 +67,8 @@ def replace_bundle(disk: Path) -> bytes:
     return old_key
 
 
+@pytest.mark.threat("T-218")
+@pytest.mark.control("T-218", without="cluster/host/durable.py::_overwrite_if_unused")
 @pytest.mark.parametrize(
     "delete", [replace_seal_file, renew_context, remove_context, replace_bundle]
 )

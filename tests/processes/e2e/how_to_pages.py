@@ -100,6 +100,7 @@ ELSEWHERE: Final = {
     ("clients#make-changes-in-the-browser", "strongroom ui"): "tests/processes/e2e/test_ui_edit.py",
     ("clients#the-page-in-containers", "docker"): "tests/systems/containers/test_page.py",
     ("upgrade#upgrade-a-cluster", "strongroom upgrade finish"): "tests/processes/release",
+    ("upgrade#replace-a-key-that-was-on-the-disk", ""): "tests/systems/machine",
     ("upgrade#go-back", ""): "tests/systems/year/test_going_back.py",
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
     ("upgrade#upgrade-the-lab-in-containers", ""): "tests/systems/containers/test_upgrade.py",

@@ -1,0 +1,74 @@
+"""The judge: searches a machine's raw disk and swap for values and unlock keys."""
+
+import base64
+import hashlib
+import subprocess
+
+from tests.harness.security.leaks import forms
+
+ENCODERS = ("cat", "base64 -w0", "basenc --base16 -w0")
+
+
+def compute_marker(name):
+    """Return what the machine's command `marker NAME` prints."""
+    return hashlib.sha256(f"marker {name}".encode()).hexdigest()[:48].encode()
+
+
+def search_device(device, wanted):
+    """Return the names in `wanted` whose values are on a device, plain or encoded."""
+    # An allocator overwrites the start of a freed copy, so look for each value's end.
+    names = {form: name for name, value in wanted.items() for form in forms(value[-24:])}
+    patterns = ["".join(f"\\x{byte:02x}" for byte in form) for form in names]
+    words = ["rg", "--text", "--no-unicode", "--encoding=none", "--multiline", "--only-matching"]
+    done = subprocess.run([*words, "|".join(patterns), device], capture_output=True, check=False)
+    assert done.returncode in {0, 1}, done.stderr
+    return {name for form, name in names.items() if form in done.stdout}
+
+
+class Search:
+    """The values that must never reach a device, and the controls that prove each search."""
+
+    def __init__(self, guest):
+        self._guest = guest
+        self._forbidden = {}
+        self._controls = {}
+        self._planted = 0
+
+    def forbid_marker(self, name):
+        """Search for this marker from now on; return the command that prints it."""
+        self._forbidden[f"value {name}"] = compute_marker(name)
+        return f"marker {name}"
+
+    def forbid_key(self, text):
+        letters = text.removeprefix("SRUNLK-1-").replace("-", "")
+        self._forbidden |= {
+            "unlock key": text.encode(),
+            "unlock key without dashes": letters.encode(),
+            "unlock key as bytes": base64.b32decode(letters, casefold=True)[:32],
+        }
+
+    def flush_memory(self):
+        """Send all that can reach the devices there, together with a new control for each.
+
+        While swap is off, its last control stays.
+        """
+        self._planted += 1
+        guest, encode = self._guest, ENCODERS[self._planted % len(ENCODERS)]
+        has_swap = guest.run("grep -q vdb /proc/swaps")[0] == 0
+        places = {guest.disk: "/var/tmp"} | ({guest.swap: "/dev/shm"} if has_swap else {})
+        for device, directory in places.items():
+            name = f"{device.name}-{self._planted}"
+            guest.ok(f"marker {name} | {encode} > {directory}/{name}")
+            self._controls[device] = compute_marker(name)
+        if has_swap:  # it fails when nothing is left that the kernel may take from memory
+            guest.run("echo 1G | sudo tee /sys/fs/cgroup/memory.reclaim &>/dev/null")
+        guest.ok("sudo journalctl --sync && sync")
+
+    def find_leaks(self):
+        """Return what is on the devices now. Fails if a search misses its control."""
+        leaks = set()
+        for device in (self._guest.disk, self._guest.swap):
+            found = search_device(device, self._forbidden | {"control": self._controls[device]})
+            assert "control" in found, f"the search of the {device.name} is blind"
+            leaks |= {f"{name} on the {device.name}" for name in found - {"control"}}
+        return leaks

@@ -1,0 +1,82 @@
+"""A thief who has a raw disk, and decrypts what they can find in its files and free blocks.
+
+They know SQLite's layout, where a record follows its name, but not etcd's. They miss what is split
+across blocks. So what they decrypt is proof, and what they miss is not.
+"""
+
+import hashlib
+import mmap
+import re
+from contextlib import suppress
+from itertools import product
+
+from strongroom.cluster.protocol.errors import ClusterError
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.envelope import open_record
+from strongroom.cluster.seal.keyring import Keyring
+from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
+from strongroom.cluster.store.key_epochs import KEYRING_KEY
+from strongroom.cluster.store.records.kinds import Kind
+from tests.systems.machine.user import KEY
+
+ENGINE_KEY_SIZE = 48
+LARGEST_SEAL_FILE, LARGEST_RECORD = 8192, 1024
+
+
+class Thief:
+    """Keeps the keys from each disk that they read, as if a disk never lost an old block."""
+
+    def __init__(self, scratch):
+        self._seal_file = scratch / "stolen-seal"
+        self.unlock_keys, self.root_keys, self.keyrings = set(), set(), {}
+
+    def decrypt_values(self, disk):
+        """Return the decrypted records of all values that they can open, joined."""
+        with disk.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as raw:
+            self.unlock_keys |= set(re.findall(KEY.encode(), b" ".join(carve(raw, b"SRUNLK", 99))))
+            self._open_seal_files(raw)
+            self._open_keyrings(raw)
+            return b" ".join(self._open_values(raw))
+
+    def _open_seal_files(self, raw):
+        for piece in carve(raw, b"SRSEAL\0", LARGEST_SEAL_FILE):
+            for content in list_prefixes(piece):
+                if content.endswith(hashlib.sha256(content[:-32]).digest()):
+                    self._seal_file.write_bytes(content)
+                    for text in self.unlock_keys:
+                        with suppress(ClusterError):
+                            key = UnlockKey.parse(SecretBytes(text))
+                            opened, _ = open_seal_file(self._seal_file, key)
+                            self.root_keys.add(opened.root_key.reveal())
+                            if opened.next_root_key:
+                                self.root_keys.add(opened.next_root_key.reveal())
+
+    def _open_keyrings(self, raw):
+        for piece, root_key in product(carve(raw, KEYRING_KEY, LARGEST_RECORD), self.root_keys):
+            for wrapped in list_prefixes(piece.removeprefix(KEYRING_KEY)):
+                with suppress(ClusterError):
+                    self.keyrings[wrapped] = Keyring.unwrap(SecretBytes(root_key), wrapped)
+
+    def _open_values(self, raw):
+        kind = Kind.SECRET_VALUE.value
+        for keyring in self.keyrings.values():
+            for piece in carve(raw, keyring.kind_prefix(kind), LARGEST_RECORD):
+                name = piece[:ENGINE_KEY_SIZE]
+                for sealed in list_prefixes(piece[ENGINE_KEY_SIZE:]):
+                    with suppress(ClusterError):
+                        yield open_record(
+                            keyring, kind=kind, engine_key=name, sealed=sealed
+                        ).plaintext
+
+
+def carve(raw, start, size):
+    """Return each piece of the disk that begins with `start`."""
+    pieces, offset = set(), -1
+    while (offset := raw.find(start, offset + 1)) >= 0:
+        pieces.add(raw[offset : offset + size])
+    return pieces
+
+
+def list_prefixes(piece):
+    """The length of what was found is unknown, so the thief tries them all."""
+    return [piece[:size] for size in range(1, len(piece) + 1)]

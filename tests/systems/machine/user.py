@@ -1,0 +1,46 @@
+"""The ordinary user of a whole machine, who keeps the unlock key somewhere else."""
+
+import hashlib
+import re
+from contextlib import contextmanager
+
+from tests.systems.machine.guest import Guest
+from tests.systems.machine.image import build_image
+from tests.systems.machine.raw_disk import Search, compute_marker
+
+KEY = r"SRUNLK-1(?:-\w{7}){8}"
+
+
+class User:
+    def __init__(self, guest):
+        self.guest, self.search = guest, Search(guest)
+        self.key = self.password = ""
+
+    def type(self, command):
+        """Type a command that must succeed. Reply to its questions, and note any new key."""
+        shown = self.guest.ok(command, {"person or systemd? ": "person", "Unlock key: ": self.key})
+        if keys := re.findall(KEY, shown):
+            (self.key,) = keys
+            self.search.forbid_key(self.key)
+        return shown
+
+    def rotate_password(self, marker):
+        self.password = marker
+        self.type(f"{self.search.forbid_marker(marker)} | strongroom secret rotate db-password")
+
+    def wait_for_program(self):
+        """Wait until the running `web` has read the newest password."""
+        digest = hashlib.sha256(compute_marker(self.password)).hexdigest()
+        this_run = "_SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID web)"
+        self.guest.wait_for(f"sudo journalctl {this_run} | grep {digest}")
+
+
+@contextmanager
+def log_in_to_new_machine(suite, directory, commit=None):
+    build_image(suite, directory, commit)
+    guest = Guest(directory)
+    try:
+        guest.power_on()
+        yield User(guest)
+    finally:
+        guest.cut_power()
