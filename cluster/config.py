@@ -67,7 +67,7 @@ class Config:
     etcd: Path | None = None
     """The etcd binary; by default the one on PATH."""
     allow_untested_etcd: str | None = None
-    """A minor version of etcd, such as "3.7", that may run although it is newer than those tested
+    """A minor version of etcd, such as "3.8", that may run although it is newer than those tested
     with this release. `strongroom status` reports it as weak."""
     unlock_key_file: Path | None = None
     """A file with the unlock key, which unlocks the manager when it starts. Convenient but weak:
@@ -278,7 +278,7 @@ def _parse_minor_version(text: str) -> str:
     """Parse a version such as `3.7` or `3.7.1`, and return only its `MAJOR.MINOR` part."""
     match = re.fullmatch(r"v?([0-9]{1,4})\.([0-9]{1,4})(\.[0-9]{1,4})?", text)
     if match is None:
-        raise InvalidRequest("allow_untested_etcd takes a minor version of etcd, such as 3.7")
+        raise InvalidRequest("allow_untested_etcd takes a minor version of etcd, such as 3.8")
     return f"{int(match[1])}.{int(match[2])}"
 
 

@@ -17,7 +17,7 @@ classify() { # prints "tested", "newer" or nothing; tests/unit/tools/test_unpack
     [0-2].* | 3.[0-3]) ;;
     3.4) ((BASH_REMATCH[2] < 22)) || echo tested ;;
     3.5) ((BASH_REMATCH[2] < 6)) || echo tested ;;
-    3.6) echo tested ;;
+    3.[67]) echo tested ;;
     *) echo newer ;;
     esac
 }

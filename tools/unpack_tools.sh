@@ -85,10 +85,10 @@ provide_etcd() {
         fi
         has_suitable_etcd && return 0
         advice="managers refuse this distribution's etcd $(print_etcd_version "$place/usr/bin/etcd");"
-        advice+=" put a release of etcd 3.5 or 3.6 on PATH, or remove $place to download the package again"
+        advice+=" put a release of etcd 3.5 to 3.7 on PATH, or remove $place to download the package again"
     fi
     if has_etcd; then
-        report_missing "no tested etcd: tests that need etcd are skipped" "put a release of etcd 3.5 or 3.6 on PATH"
+        report_missing "no tested etcd: tests that need etcd are skipped" "put a release of etcd 3.5 to 3.7 on PATH"
     else
         report_missing "no etcd: the lab runs with one manager on SQLite, and tests that need etcd are skipped" "$advice"
     fi

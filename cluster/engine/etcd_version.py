@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 Minor = tuple[int, int]
 """A minor version, such as (3, 5)."""
 
-OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0}
+OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0, (3, 7): 0}
 """The oldest supported patch release of each tested minor version of etcd.
 
 For example, 3.5 is supported from 3.5.6 on. Older releases can lose data in a crash.
@@ -60,7 +60,7 @@ def accept_version(version: tuple[int, int, int], allowed_untested: str = "") ->
     """Check that an etcd version is supported, and return it as text. Raises Unavailable if not.
 
     A version that is too new to have been tested is accepted only if `allowed_untested` names its
-    minor version, such as "3.7".
+    minor version, such as "3.8".
     """
     text = format_version(version)
     minor = version[:2]

@@ -34,7 +34,7 @@ class Storage:
     An example is "leave out `--engine sqlite`".
     """
     untested_minor: str = ""
-    """The version of etcd, such as "3.7", if it is too new to have been tested.
+    """The version of etcd, such as "3.8", if it is too new to have been tested.
 
     The managers then need `--allow-untested-etcd`. Empty for a tested version.
     """

@@ -96,7 +96,7 @@ def test_advertised_host_has_no_port(advertise: str) -> None:
         ({"metrics_listen": "host.example:7446"}, "loopback"),
         ({"metrics_listen": "[::]:7446"}, "loopback"),
         ({"metrics_listen": "10.0.0.1"}, "loopback"),
-        ({"allow_untested_etcd": "true"}, "such as 3.7"),
+        ({"allow_untested_etcd": "true"}, "such as 3.8"),
         ({"audit_keep_days": "0"}, "audit_keep_days"),
         ({"audit_keep_days": "1.5"}, "audit_keep_days"),
         ({"hook_timeout_s": "0"}, "hook_timeout_s"),

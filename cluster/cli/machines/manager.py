@@ -91,7 +91,7 @@ _SETTINGS = (
     ("peers", "HOST,HOST", "after most managers have moved: the new hosts of the others"),
     ("metrics-listen", "HOST:PORT", "loopback address for metrics and health (default: none)"),
     ("etcd", "PATH", "the etcd program (default: the one on PATH)"),
-    ("allow-untested-etcd", "VERSION", "allow this untested minor version of etcd, such as 3.7"),
+    ("allow-untested-etcd", "VERSION", "allow this untested minor version of etcd, such as 3.8"),
     (
         "unlock-key-file",
         "FILE",

@@ -27,12 +27,12 @@ def need_etcd_of(minor: str) -> Path:
     pytest.skip(f"etcd {minor} is needed (set {variable} to its path)")
 
 
-def etcd_reporting(version: str, path: Path) -> Path:
+def etcd_reporting(version: str, path: Path, real: Path | None = None) -> Path:
     """Write a program that reports `version` and otherwise is a real etcd, which changes its data
     if it is started."""
     path.write_text(
         f'#!/bin/sh\n[ "$1" = --version ] && exec echo "etcd Version: {version}"\n'
-        f'exec {need_etcd()} "$@"\n'
+        f'exec {real or need_etcd()} "$@"\n'
     )
     path.chmod(0o700)
     return path

@@ -16,7 +16,7 @@ from strongroom.cluster.manager.reporting.etcd_findings import version_findings
 from strongroom.cluster.protocol.errors import Unavailable
 
 
-@pytest.mark.parametrize("version", [(3, 4, 22), (3, 5, 6), (3, 5, 16), (3, 6, 0), (3, 6, 14)])
+@pytest.mark.parametrize("version", [(3, 4, 22), (3, 5, 6), (3, 5, 16), (3, 6, 0), (3, 7, 0)])
 def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
     assert accept_version(version) == ".".join(map(str, version))
 
@@ -28,7 +28,7 @@ def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
         ((3, 4, 21), "lose data .* 3.4.22 or later"),
         ((3, 5, 0), "lose data .* 3.5.6 or later"),
         ((3, 5, 5), "lose data .* 3.5.6 or later"),
-        ((3, 7, 1), "not tested .* `--allow-untested-etcd 3.7`"),
+        ((3, 8, 1), "not tested .* `--allow-untested-etcd 3.8`"),
         ((4, 0, 0), "not tested .* `--allow-untested-etcd 4.0`"),
     ],
 )
@@ -49,7 +49,8 @@ def test_the_advised_line_of_manager_toml_allows_an_untested_version(tmp_path: P
 
 
 def test_the_flag_allows_one_untested_version_and_nothing_else() -> None:
-    assert accept_version((3, 7, 1), "3.7") == "3.7.1"
+    assert accept_version((3, 8, 1), "3.8") == "3.8.1"
+    assert accept_version((3, 7, 1), "3.7") == "3.7.1"  # as releases up to 0.7.0 required
     for version, allowed in (((3, 8, 0), "3.7"), ((3, 3, 27), "3.3"), ((3, 5, 2), "3.5")):
         with pytest.raises(Unavailable):
             accept_version(version, allowed)
@@ -100,6 +101,6 @@ def test_status_names_versions_that_may_read_old_data(last_weak: str, first_good
 
 
 def test_status_names_an_untested_version_and_an_unfinished_upgrade() -> None:
-    untested, unfinished = version_findings("m1", "3.7.1", (3, 6))
+    untested, unfinished = version_findings("m1", "3.8.1", (3, 7))
     assert "not tested" in untested["why"]
-    assert "the data stay at 3.6" in unfinished["why"]
+    assert "the data stay at 3.7" in unfinished["why"]

@@ -99,9 +99,9 @@ def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
         assert "the data stay" not in etcd_findings(second)
 
         assert "install etcd 3.5 on this manager" in refusal_of(first, old, cluster.unlock_key)
-        untested = etcd_reporting("3.7.1", cluster.base / "etcd-3.7")
-        assert "`--allow-untested-etcd 3.7`" in refusal_of(first, untested, cluster.unlock_key)
-        first.argv += ["--allow-untested-etcd", "3.7"]
+        untested = etcd_reporting("3.8.1", cluster.base / "etcd-3.8")
+        assert "`--allow-untested-etcd 3.8`" in refusal_of(first, untested, cluster.unlock_key)
+        first.argv += ["--allow-untested-etcd", "3.8"]
         assert "3.6 must not be skipped" in refusal_of(first, untested, cluster.unlock_key)
         upgrade(cluster, first, new)
         cluster.create_secret("after", b"x")
@@ -155,17 +155,27 @@ def test_three_managers_go_from_3_4_to_3_6() -> None:
         assert agent.read("app", "s0") == b"last"
 
 
-def test_an_untested_version_runs_with_the_flag() -> None:
-    tested, untested = need_etcd_of("3.6"), need_etcd_of("3.7")
-    flags = ("--allow-untested-etcd", "3.7")
+def test_managers_go_from_3_6_to_3_7() -> None:
+    """One still has the flag that releases up to 0.7.0 required."""
+    old, new = need_etcd_of("3.6"), need_etcd_of("3.7")
     with empty_cluster("etcd") as cluster:
-        create_cluster(cluster, tested)
+        create_cluster(cluster, old)
         cluster.create_secret("before", b"x")
         (first,) = cluster.managers
-        assert "`--allow-untested-etcd 3.7`" in refusal_of(first, untested, cluster.unlock_key)
-        upgrade(cluster, first, untested, *flags)
-        cluster.manager_flags = ("--etcd", str(untested), *flags)
+        upgrade(cluster, first, new, "--allow-untested-etcd", "3.7")
+        cluster.manager_flags = ("--etcd", str(new))
         cluster.join_manager(cluster.add_manager())
         cluster.create_secret("after", b"x")
         assert len(cluster.ok("GET", "/v1/secrets")["secrets"]) == 2
-        assert "is not tested with this release" in etcd_findings(first)
+        assert "is not tested" not in etcd_findings(first)
+
+
+def test_an_untested_version_runs_with_the_flag() -> None:
+    with empty_cluster("etcd") as cluster:
+        newest = need_etcd_of("3.7")
+        untested = etcd_reporting("3.8.0", cluster.base / "etcd-3.8", newest)
+        create_cluster(cluster, newest)
+        (manager,) = cluster.managers
+        assert "`--allow-untested-etcd 3.8`" in refusal_of(manager, untested, cluster.unlock_key)
+        upgrade(cluster, manager, untested, "--allow-untested-etcd", "3.8")
+        cluster.create_secret("after", b"x")

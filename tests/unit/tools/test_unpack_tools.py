@@ -226,7 +226,8 @@ def test_debians_mirror_is_known_before_any_update_and_is_no_vendors(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "version", ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "3.10.0", "4.5.6"]
+    "version",
+    ["3.3.27", "3.4.21", "3.4.22", "3.5.5", "3.5.6", "3.6.0", "3.7.0", "3.8.0", "3.10.0", "4.5.6"],
 )
 def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, version):
     try:
