@@ -32,7 +32,8 @@ QEMU = """
 """
 KERNEL_OPTIONS = (
     "root=/dev/vda console=ttyS0 loglevel=4 "
-    "mitigations=off nowatchdog no_timer_check cryptomgr.notests tsc=reliable"  # for emulation
+    # The rest only makes emulation faster.
+    "mitigations=off norandmaps nowatchdog no_timer_check cryptomgr.notests tsc=reliable"
 )
 
 
@@ -93,7 +94,7 @@ class Guest:
 
     def wait_for(self, command):
         """Repeat a command until it succeeds."""
-        self.ok(f"until ({command}) >/dev/null 2>&1; do sleep 5; done")
+        self.ok(f"until ({command}) >/dev/null 2>&1; do sleep 10; done")
 
     def write_file(self, path, text):
         encoded = base64.b64encode(text.encode()).decode()

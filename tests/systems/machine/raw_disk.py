@@ -7,6 +7,10 @@ import subprocess
 from tests.harness.security.leaks import forms
 
 ENCODERS = ("cat", "base64 -w0", "basenc --base16 -w0")
+RECLAIM = "echo 1G | sudo timeout 15 tee /sys/fs/cgroup/memory.reclaim &>/dev/null"
+"""Evicts all memory that the kernel may evict. Programs keep reading their pages back, so without
+the timeout it might never end. The control is the newest page, and so among the last to go."""
+RECLAIM_ATTEMPTS = 10
 
 
 def compute_marker(name):
@@ -60,8 +64,10 @@ class Search:
             name = f"{device.name}-{self._planted}"
             guest.ok(f"marker {name} | {encode} > {directory}/{name}")
             self._controls[device] = compute_marker(name)
-        if has_swap:  # it fails when nothing is left that the kernel may take from memory
-            guest.run("echo 1G | sudo tee /sys/fs/cgroup/memory.reclaim &>/dev/null")
+        for _ in range(RECLAIM_ATTEMPTS if has_swap else 0):
+            guest.run(RECLAIM)
+            if search_device(guest.swap, {"control": self._controls[guest.swap]}):
+                break
         guest.ok("sudo journalctl --sync && sync")
 
     def find_leaks(self):

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.documentation.pages import section
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
 from tests.systems.machine.raw_disk import compute_marker, search_device
-from tests.systems.machine.user import log_in_to_new_machine
+from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
 
 pytestmark = pytest.mark.needs_root
 
@@ -66,6 +66,8 @@ def cut_power_after_rotation(user):
     assert user.search.find_leaks() == set()
     user.guest.power_on()
     user.type("test ! -s unflushed")  # so it was a real cut
+    # On a busy host, the emulated manager can miss systemd's 90 s, and is then started again.
+    user.guest.wait_for("systemctl is-active strongroom-manager")
     user.type(UNLOCK)
     user.wait_for_program()
 
@@ -86,8 +88,7 @@ def reboot(user):
 def exhaust_memory(user):
     show_daemons = "systemctl show -p MainPID strongroom-manager strongroom-agent"
     before = user.type(show_daemons)
-    user.guest.run("sudo systemd-run --wait --unit crowd crowd")
-    victims = user.type("sudo dmesg | grep -o 'task_memcg=[^,]*'")
+    victims = user.exhaust_memory()
     assert "crowd.service" in victims
     assert "strongroom" not in victims
     assert user.type(show_daemons) == before
@@ -112,7 +113,7 @@ def crash_everything(user):
     for limit in ("unlimited", "0"):
         value = user.search.forbid_marker(f"limit-{limit}")
         user.type(f"(ulimit -c {limit}; {value} | crash strongroom secret create limit-{limit})")
-    user.type("sudo prlimit --core=unlimited crash strongroom-agent export web db-password")
+    user.type(CRASH_EXPORT)
     user.type(f"sudo crash {EXEC.removeprefix('sudo ')} strongroom-agent get db-password")
     user.type("sudo systemctl kill --signal=ABRT web strongroom-manager strongroom-agent")
     user.guest.wait_for("strongroom secret ls")

@@ -5,9 +5,9 @@ import pytest
 
 from tests.processes.e2e.how_to_pages import SETUP, commands_of
 from tests.systems.machine.image import INSTALL_PACKAGE
-from tests.systems.machine.raw_disk import compute_marker
+from tests.systems.machine.raw_disk import compute_marker, search_device
 from tests.systems.machine.thief import Thief
-from tests.systems.machine.user import log_in_to_new_machine
+from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
 from tests.systems.year import packages
 
 pytestmark = pytest.mark.needs_root
@@ -19,6 +19,13 @@ def steal_values(thief, user):
     user.type("sync")
     decrypted = thief.decrypt_values(user.guest.disk)
     return {name for name in MARKERS if compute_marker(name) in decrypted}
+
+
+def show_other_faults_of_the_release(user):
+    """Prove that the crashes and the exhausted memory in test_machine.py can fail."""
+    user.type(f"{CRASH_EXPORT} && sync")
+    assert search_device(user.guest.disk, {"dumped": compute_marker("of-0.7.0")})
+    assert "strongroom-manager" in user.exhaust_memory()
 
 
 def test_only_values_stored_after_both_keys_were_replaced_are_safe(tmp_path):
@@ -34,6 +41,7 @@ def test_only_values_stored_after_both_keys_were_replaced_are_safe(tmp_path):
         user.type("sudo cat /root/unlock.key && sudo rm /root/unlock.key && sync")
         assert user.search.find_leaks() == {"unlock key on the disk"}
         assert steal_values(thief, user) == {"of-0.7.0"}
+        show_other_faults_of_the_release(user)
 
         for command in INSTALL_PACKAGE:
             assert "ERROR" not in user.type(f"(cd clone && {command})")
@@ -51,7 +59,7 @@ def test_only_values_stored_after_both_keys_were_replaced_are_safe(tmp_path):
         print("== by itself, it gives:", steal_values(Thief(tmp_path), user))
         assert "under-new-root-key" not in remaining
 
-        user.guest.reboot()
+        user.type("sudo systemctl restart strongroom-manager")
         user.guest.wait_for("strongroom secret ls")  # systemd has the new key
         user.search.flush_memory()
         assert user.search.find_leaks() == set()

@@ -9,6 +9,7 @@ from tests.systems.machine.image import build_image
 from tests.systems.machine.raw_disk import Search, compute_marker
 
 KEY = r"SRUNLK-1(?:-\w{7}){8}"
+CRASH_EXPORT = "sudo prlimit --core=unlimited crash strongroom-agent export web db-password"
 
 
 class User:
@@ -27,6 +28,11 @@ class User:
     def rotate_password(self, marker):
         self.password = marker
         self.type(f"{self.search.forbid_marker(marker)} | strongroom secret rotate db-password")
+
+    def exhaust_memory(self):
+        """Start workers until the kernel kills one; return the cgroups of all its victims."""
+        self.guest.run("sudo systemd-run --wait --unit crowd crowd")
+        return self.type("sudo dmesg | grep -o 'task_memcg=[^,]*'")
 
     def wait_for_program(self):
         """Wait until the running `web` has read the newest password."""
