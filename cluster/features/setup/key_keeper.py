@@ -10,6 +10,7 @@ import os
 import stat
 import sys
 from contextlib import redirect_stdout
+from typing import Final
 
 from strongroom.cluster.client.checkouts import warn_if_in_checkout
 from strongroom.cluster.client.credentials import credential_text, read_unlock_key, show_once
@@ -19,6 +20,8 @@ from strongroom.cluster.features.setup.record import Record
 from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, Locked
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+
+REPLACE_PAGE: Final = "docs/how-to/upgrade.md#replace-a-key-that-was-on-the-disk"
 
 
 class KeyKeeper:
@@ -55,7 +58,8 @@ class KeyKeeper:
         is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
         if os.path.lexists(file) and not (is_ours and file.lstat().st_uid == 0):
             raise Conflict(
-                f"{file} exists and may be another cluster's key; name a new file with {flag}"
+                f"{file} exists and may be another cluster's key; name a new file with {flag}, "
+                "or give - there to write none"
             )
         if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):
             raise Conflict(f"{file.parent} is no writable directory; correct {flag}")
@@ -78,8 +82,12 @@ class KeyKeeper:
         self._key = SecretBytes(key_text.encode())
         if os.isatty(1):
             say("Unlock key, shown only now (keep it away from the managers' disks):")
-        with redirect_stdout(sys.__stdout__):  # in a pipe, all else goes to standard error
-            show_once(self._key)
+        try:
+            with redirect_stdout(sys.__stdout__):  # in a pipe, all else goes to standard error
+                show_once(self._key)
+        except BrokenPipeError:
+            warn("nothing reads the pipe, so no cluster was created; fix that, and run setup again")
+            raise
 
     def get_text(self) -> str:
         """Return the unlock key. The first call may read its file, or ask the user."""

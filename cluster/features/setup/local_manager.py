@@ -9,7 +9,7 @@ from strongroom.cluster.client.credentials import credential_text, pinned_root
 from strongroom.cluster.client.output import warn
 from strongroom.cluster.features.setup import machine, settings_file, units
 from strongroom.cluster.features.setup.choices import Choices
-from strongroom.cluster.features.setup.key_keeper import KeyKeeper
+from strongroom.cluster.features.setup.key_keeper import REPLACE_PAGE, KeyKeeper
 from strongroom.cluster.features.setup.record import SETTINGS_DIRECTORY, Record, write_public_file
 from strongroom.cluster.features.setup.restore import Restore
 from strongroom.cluster.features.setup.settings_file import SETTINGS
@@ -263,6 +263,10 @@ class LocalManager:
             )
         self.require_key()
         durable.erase(CREDENTIAL)
+        warn(
+            "flash memory or a snapshot can keep the erased credential; if no TPM protected it, "
+            f"replace the key: {REPLACE_PAGE}"
+        )
 
     def _is_up(self) -> bool:
         return machine.is_listening(self._socket)

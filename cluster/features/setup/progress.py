@@ -5,7 +5,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import redirect_stdout
 
-from strongroom.cluster.client.output import say
+from strongroom.cluster.client.output import say, warn
 from strongroom.cluster.features.setup import machine, plan, report
 from strongroom.cluster.features.setup.choices import Choices, choose, choose_key_file
 from strongroom.cluster.features.setup.record import Record
@@ -55,4 +55,8 @@ def _show(steps: Sequence[plan.Step]) -> None:
 def _run_steps(steps: Sequence[plan.Step]) -> None:
     for number, step in enumerate(steps, 1):
         say(f"[{number}/{len(steps)}] {step.text}")
-        step.run()
+        try:
+            step.run()
+        except KeyboardInterrupt:
+            warn("to continue, run the same command again; keep any key that was shown until then")
+            raise
