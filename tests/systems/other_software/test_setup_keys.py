@@ -49,6 +49,7 @@ def interrupt_at(machine, command, method, patch="pass"):
 def test_a_pipe_gets_the_key_once_and_no_file_has_it(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     assert machine.ok(f"{setup} --dry-run") == ""
+    assert "no cluster was created" in refusal(machine, f"set -o pipefail; {setup} | true")
     key = read_key(machine, setup)
     machine.ok(VERIFY, key)
     assert machine.ok(setup) == ""
@@ -115,7 +116,8 @@ def test_a_credential_is_overwritten_when_it_is_replaced_or_deleted(machine):
     for way in ("systemd", "person"):
         # O_PATH keeps the file's blocks, and does not count as a reader.
         old = os.open(f"{machine.disk}{CREDENTIAL}", os.O_PATH)
-        machine.ok(f"{SETUP} --unlock {way} {NO_FILE}", key)
+        report = machine.ok(f"{SETUP} --unlock {way} {NO_FILE} 2>&1", key)
+        assert ("replace the key" in report) == (way == "person")
         assert set(Path(f"/proc/self/fd/{old}").read_bytes()) == {0}
         os.close(old)
 
