@@ -93,17 +93,17 @@ class Shell:
 
     def grep(self, pattern: str, *words: str) -> None:
         """Run a command, and print the lines of its output that match `pattern`."""
-        self._narrator.command(words, f" | grep {shlex.quote(pattern)}")
+        self._narrator.command(words, f" 2>&1 | grep {shlex.quote(pattern)}")
         done = self._run_silently(words)
         found = subprocess.run(
             ["grep", pattern],
-            input=done.stdout,
+            input=done.stdout + done.stderr,
             stdout=subprocess.PIPE,
             env=self._environment,
             text=True,
             check=False,
         )
-        self._narrator.output(found.stdout + done.stderr)
+        self._narrator.output(found.stdout if done.code == 0 else done.stderr)
 
     @contextmanager
     def run_in_background(self, *words: str) -> Iterator[Running]:
