@@ -50,7 +50,9 @@ _TONES: Final = {state: tone for tone, states in _STATES.items() for state in st
 
 
 def tone_of(state: str) -> Tone:
-    """Return the colour for a state such as "ready" or "failed", based on its first word."""
+    """Return the colour for a state such as "ready" or "failed", mostly by its first word."""
+    if state.endswith((" failed", " down", " notified")):  # such as "restart failed"
+        return Tone.BAD
     return _TONES.get(re.split("[ ,:]", state, maxsplit=1)[0], Tone.PLAIN)
 
 

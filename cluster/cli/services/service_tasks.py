@@ -8,7 +8,8 @@ from strongroom.cluster.cli.delivery.exposure import print_files
 from strongroom.cluster.cli.shared.bulk import for_each
 from strongroom.cluster.client.connection import connect
 from strongroom.cluster.client.layouts import Columns
-from strongroom.cluster.client.output import cell, print_json, say
+from strongroom.cluster.client.output import cell, is_for_people, print_json, say
+from strongroom.cluster.client.task_report import describe_state
 from strongroom.cluster.protocol.api import services as api
 
 
@@ -28,6 +29,7 @@ class _Row(TypedDict, total=False):
     node: str | None
     node_state: str | None
     desired_state: str | None
+    state: str
     source: str | None
     target: str | None
     version_desired: int | None
@@ -76,15 +78,25 @@ def show_tasks(args: Namespace) -> int:
         )
     else:
         rows = [row for name, response in found for row in _rows(name, response)]
+        columns = _COLUMNS if has_several else _COLUMNS[1:]
+        if is_for_people(args):
+            # People take the desired state "running" for an observation.
+            columns = [
+                ("STATE", _get_state) if column[0] == "DESIRED" else column for column in columns
+            ]
         print_files(
             args,
             rows,
-            _COLUMNS if has_several else _COLUMNS[1:],
+            columns,
             lambda row: (row.get("node"), row.get("volumes"), row.get("error")),
             for_people=(("NODE", _describe_node), ("NODE STATE", lambda _row: None)),
             exact=False,
         )
     return code
+
+
+def _get_state(row: _Row) -> str | None:
+    return row.get("state") or row.get("desired_state")
 
 
 def _describe_node(row: _Row) -> str | None:
@@ -169,6 +181,7 @@ def _task_rows(service: str, task: api.Task) -> Sequence[_Row]:
         "node": task.get("node"),
         "node_state": task.get("node_state"),
         "desired_state": task.get("desired_state"),
+        "state": describe_state(task)[0],
         "since": task.get("since"),
         "health": f"{task.get('health')}: {detail}" if detail else task.get("health"),
         "error": task.get("error"),

@@ -56,7 +56,7 @@ def _describe_schedule(schedule: Schedule) -> str:
 def _show_service(service: services.Service) -> None:
     spec, running, desired = service["spec"], service["tasks_running"], service["tasks_desired"]
     failing = service.get("tasks_failing")
-    tasks = f"{running} of {readable.counted(desired, 'task')} running"
+    tasks = f"{running} of {readable.counted(desired, 'task')} placed"
     tone = Tone.BAD if failing else Tone.GOOD if running >= desired else Tone.WARN
     _print_summary(service["name"], Span(f"{tasks}, {failing} failing" if failing else tasks, tone))
     if reason := service.get("waiting"):

@@ -17,7 +17,8 @@ from strongroom.cluster.control.issuing import authority_ends
 from strongroom.cluster.control.operations.upgrade import live_managers
 from strongroom.cluster.control.refusals import Refusals
 from strongroom.cluster.control.rules.delivery.receipts import must_rotate
-from strongroom.cluster.control.rules.responses import failing_rotations, not_notified
+from strongroom.cluster.control.rules.responses import failing_rotations
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.dispatcher.presence import Presence
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.features.metrics.counters import Gauge, Metrics
@@ -26,6 +27,7 @@ from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.admin import State
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
@@ -285,10 +287,14 @@ class Gauges:
         yield _make_gauge(
             "secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed
         )
+        view.task_statuses.check()
         yield _make_gauge(
             "on_change_failing",
             "Tasks whose programs were not notified of new files.",
-            not_notified(view),
+            sum(
+                bool(verdict.describe(Code.NOTIFICATION_FAILED, Code.PROGRAM_OUTDATED))
+                for _, verdict in verdicts.list_troubled(view)
+            ),
         )
         failing = failing_rotations(view)
         yield _make_gauge("rotations_failing", "Secrets whose scheduled rotation fails.", failing)

@@ -10,7 +10,7 @@ thousands. The rest are counted, so that the cluster never looks healthier than 
 Each public function covers one type of problem, and `reporting.status` calls them all.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Final
 
@@ -28,6 +28,7 @@ from strongroom.cluster.control.rules.rotations import rotation as rotation_rule
 from strongroom.cluster.control.rules.rotations.schedules import is_due_soon_after
 from strongroom.cluster.control.rules.secrets.ownership import is_exposed
 from strongroom.cluster.control.rules.secrets.versions import pinned_by
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.manager.reporting import undo_advice
 from strongroom.cluster.protocol.api.status import ExposedSecrets, Exposure, Finding, Fix
@@ -35,12 +36,11 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId
 from strongroom.cluster.protocol.lifetimes import RESTART_AT_RENEWAL, SERVICE_TTL_S
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.notices import start_failure_in
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
 from strongroom.cluster.store.records.members import Level, NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
-from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusRecord, task_id
+from strongroom.cluster.store.records.services import ServiceRecord, TaskRecord, task_id
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
@@ -70,33 +70,30 @@ _CHECK_AGENT: Final[list[Fix]] = [
 ]
 
 
+_TASK_PROBLEMS: Final = {
+    Code.SERVICE_FAILING: ("fails", "tasks whose files or health check failed"),
+    Code.NOTIFICATION_FAILED: (
+        "lacks current files",
+        "tasks that run on with old files because on-change failed",
+    ),
+    Code.PROGRAM_OUTDATED: (
+        "does not run with its current values",
+        "tasks with a program that does not run with the current values",
+    ),
+    Code.TMPFS_TOO_SMALL: (
+        "has no room for its next versions",
+        "tasks whose tmpfs is too small for the next versions",
+    ),
+}
+"""For each problem of tasks: what is said of a named service, and how the rest are counted."""
+
+
 def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield status findings for services whose tasks lack their files or fail a health check."""
-    counted = "tasks whose files or health check failed"
-    return _list_task_findings(
-        view, principal, Code.SERVICE_FAILING, responses.failure_of, "fails", counted
-    )
-
-
-def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield status findings for services that were not told that their files changed.
-
-    This includes services that should have been restarted, but were not.
-    """
-    counted = "tasks that run on with old files because on-change failed"
-    code, named = Code.NOTIFICATION_FAILED, "lacks current files"
-    yield from _list_task_findings(view, principal, code, _on_change_failure_of, named, counted)
-    counted = "tasks with a program that does not run with the current values"
-    code, named = Code.PROGRAM_OUTDATED, "does not run with its current values"
-    yield from _list_task_findings(view, principal, code, _start_failure_of, named, counted)
-
-
-def _start_failure_of(status: TaskStatusRecord) -> str:
-    return start_failure_in(status.on_change_error)
-
-
-def _on_change_failure_of(status: TaskStatusRecord) -> str:
-    return "" if _start_failure_of(status) else responses.notification_failure_of(status)
+    """Yield status findings for the problems that agents report about their tasks."""
+    troubled = list(verdicts.list_troubled(view))
+    for code in _TASK_PROBLEMS:
+        problems = [(task, text) for task, verdict in troubled if (text := verdict.describe(code))]
+        yield from _list_task_findings(view, principal, code, problems)
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
@@ -122,16 +119,6 @@ def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
             *(findings.about("service", name) for name in names[:MAX_NAMED]),
             step=step,
         )
-
-
-def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield findings for services whose tmpfs is too small for their next rotation.
-
-    During a rotation, the tmpfs must hold both the old and the new files.
-    """
-    counted = "tasks whose tmpfs is too small for the next versions"
-    code, named = Code.TMPFS_TOO_SMALL, "has no room for its next versions"
-    return _list_task_findings(view, principal, code, lambda status: status.warning, named, counted)
 
 
 def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
@@ -373,34 +360,22 @@ def _is_absent(view: View, node: NodeRecord) -> bool:
 
 
 def _list_task_findings(
-    view: View,
-    principal: Principal,
-    code: Code,
-    problem_of: Callable[[TaskStatusRecord], str],
-    named_as: str,
-    counted_as: str,
+    view: View, principal: Principal, code: Code, problems: list[tuple[TaskRecord, str]]
 ) -> Iterator[Finding]:
-    """Yield findings for the services whose tasks have one particular kind of problem.
+    """Yield findings for the tasks in `problems`, which all have a problem of the kind `code`.
 
-    `problem_of` describes a task's problem, or returns "" if the task is fine.
-
-    The first `MAX_NAMED` services each get a finding, such as "service web fails on node a".
-    `named_as` supplies the verb, here "fails". A last finding counts the remaining tasks, under the
-    label `counted_as`.
+    The first `MAX_NAMED` services each get a finding, such as "service web fails on node a". A last
+    finding counts the remaining tasks.
     """
-    total = 0
+    named_as, counted_as = _TASK_PROBLEMS[code]
+    total = len(problems)
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
     services: dict[str, ServiceRecord] = {}
-    for status in view.task_statuses.values():
-        problem = problem_of(status.record)
-        task = view.tasks.get(status.record.id) if problem else None
-        if task is None:
-            continue
-        total += 1
-        service = view.services.get(task.record.service_id)
+    for task, problem in problems:
+        service = view.services.get(task.service_id)
         if service is not None and in_reach(principal, service.record.spec.labels):
-            node = view.nodes.get(task.record.node_id)
-            node_name = task.record.node_id if node is None else node.record.name
+            node = view.nodes.get(task.node_id)
+            node_name = task.node_id if node is None else node.record.name
             visible.setdefault(service.record.name, {})[node_name] = problem
             services[service.record.name] = service.record
     named = sorted(visible)[:MAX_NAMED]

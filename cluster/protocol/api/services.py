@@ -42,7 +42,9 @@ class Service(SignedBy):
     previous_spec: ServiceSpec | None
     spec_number: int
     tasks_running: int
+    """The number of tasks that are placed on nodes that are not down."""
     tasks_failing: NotRequired[int]
+    """The number of tasks that report a failure, or whose node is down."""
     tasks_desired: int
     created_at: str
     updated_at: str
@@ -134,6 +136,16 @@ class Task(TaskHealth):
     files_error: NotRequired[str]
     volumes: NotRequired[list[Volume]]
     references: list[TaskFile]
+    state: NotRequired[str]
+    """How the task is doing, such as `healthy`, `files_in_place`, `restart_failed` or `node_down`.
+
+    Future releases may add states. An ended task has none.
+    """
+    doubt: NotRequired[str]
+    """Why the task's program is not known to work with its files; otherwise empty.
+
+    It is `restarting`, `unproven`, `restart_failed`, `check_pending` or `check_failed`.
+    """
 
 
 class HeldContainer(TypedDict):

@@ -16,7 +16,7 @@ VIEWS = {
     "/nodes/n1": "strongroom node evict NAME --rotate",
     "/rollouts": "finished",
     "/services": "new-secret",
-    "/services/web": "1 of 1 ready",
+    "/services/web": "1 of 1 with files in place",
     "/cluster": "strongroom key rotate",
     "/audit": "secret.create",
     "/deliveries?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",

@@ -202,7 +202,7 @@ def test_no_secret_is_left_out(shell: Shell, command: str) -> None:
         ("service ls", r"^shop .* and 3\d more "),
         ("secret inspect", r"\Adb: version 3, used by web\nRotates every 30d .* next in \d+ days"),
         ("secret inspect", r"^It must be rotated: node n1 was evicted"),
-        ("service inspect", r"\Ashop: 1 of 1 task running"),
+        ("service inspect", r"\Ashop: 1 of 1 task placed"),
         ("node inspect", rf"\A{NODE}: ready, availability active, 2 tasks"),
         ("rollout inspect", r"\Aweb: the rollout of spec 2 is paused(?![\s\S]*done: )"),
         ("rollout ls", r" rollback +db +version 1 "),

@@ -7,7 +7,6 @@ import pytest
 
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.control.rules.delivery.receipts import receipts_response
-from strongroom.cluster.control.rules.responses import not_notified
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.protocol import wire
@@ -176,7 +175,7 @@ async def test_program_that_was_not_notified_is_shown_until_it_is(lab: DispatchL
             (service,) = (stored.record for stored in lab.view.services.values())
             (task,) = responses.describe_tasks(lab.view, service)
             assert task["error"] == (error and f"not notified of its files: {error}")
-            assert not_notified(lab.view) == bool(error)
+            assert responses.describe_service(lab.view, service)["tasks_failing"] == bool(error)
         stream = await events.open(
             lambda: ADMIN, EventFilter(types=frozenset({"service"})), since=since
         )
@@ -197,7 +196,7 @@ async def test_containers_that_see_the_files_are_named(lab: DispatchLab) -> None
         shown = {"name": "shop_db", "containers": ["3f2a9c81d0e4"], "error": "the tmpfs is full"}
         assert task["volumes"] == [shown]
         assert task["error"] == "volume shop_db: the tmpfs is full"
-        assert not_notified(lab.view) == 1
+        assert responses.describe_service(lab.view, service)["tasks_failing"] == 1
         (receipt,) = (one.record for one in lab.view.receipts.values())
         assert receipts_response(lab.view, [receipt])[0]["volumes"] == [shown]
         talk.link.say(wire.VolumeReport(service_id, ()))

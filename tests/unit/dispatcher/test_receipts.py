@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.rules import responses
 from strongroom.cluster.dispatcher.receipts import CHANGES_PER_WRITE
-from strongroom.cluster.manager.reporting.object_findings import services_without_room
+from strongroom.cluster.manager.reporting.object_findings import failing_services
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
@@ -60,7 +60,7 @@ async def test_warning_of_a_full_mount_is_shown_after_the_upgrade(
         (service,) = (stored.record for stored in lab.view.services.values())
         (task,) = responses.describe_tasks(lab.view, service)
         assert task["error"] == (kept if warning else "")
-        assert any(services_without_room(lab.view, LOCAL_ROOT)) == bool(kept and warning)
+        assert any(failing_services(lab.view, LOCAL_ROOT)) == bool(kept and warning)
 
 
 async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:

@@ -269,7 +269,7 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
             reason = shortage_reason(view, service)
         if reason:  # else placement is about to place them
             see = "" if "`" in reason else f"service inspect {service.name}"
-            down = _count_down(view, service)  # `service ls` counts these
+            down = _count_down(view, service)
             placed = f" ({down} placed on nodes that are down)" if down else ""
             why = f"service {service.name} lacks tasks{placed}: {reason}"
             subject = about("service", service.name)

@@ -50,9 +50,12 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.secrets import version_uptake
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.protocol.errors import InvariantViolation
+from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import SecretId, ServiceId, TaskId, VersionNumber
 from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN, parts_of
+from strongroom.cluster.protocol.task_states import Doubt
 from strongroom.cluster.store.indexes import includes_new_tasks, is_holding
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.secrets import SecretRecord
@@ -365,13 +368,15 @@ def _judge_health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
     The result is None while the task's program is restarting, and False if the restart failed.
     Otherwise a task without a health check counts as healthy.
     """
-    uptake = version_uptake.uptake_of(status.on_change_error)
-    if uptake is version_uptake.Uptake.RESTARTING:
-        return None
-    if uptake is version_uptake.Uptake.FAILED:
-        return False
     spec = facts.spec_of(task)
-    return True if spec is None or spec.health is None else status.healthy
+    check = spec.health if spec is not None else None
+    match verdicts.judge(status, check).doubt:
+        case Doubt.RESTARTING:
+            return None
+        case Doubt.RESTART_FAILED:
+            return False
+        case _:
+            return True if check is None else status.healthy
 
 
 def _describe_silence(status: TaskStatusRecord) -> str:
@@ -380,9 +385,9 @@ def _describe_silence(status: TaskStatusRecord) -> str:
 
 
 def _describe_ill_health(status: TaskStatusRecord) -> str:
-    if RESTART_FAILED in parts_of(status.on_change_error):
-        return RESTART_FAILED
-    return f"unhealthy: {status.health_detail}" if status.health_detail else "unhealthy"
+    verdict = verdicts.judge(status, None)
+    has_crashed = verdict.doubt is Doubt.RESTART_FAILED
+    return RESTART_FAILED if has_crashed else verdict.describe(Code.SERVICE_FAILING)
 
 
 def _has_change(

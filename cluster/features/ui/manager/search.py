@@ -20,6 +20,7 @@ from strongroom.cluster.control.rules.delivery.receipts import must_rotate
 from strongroom.cluster.control.rules.placement.placement import short_of_tasks
 from strongroom.cluster.control.rules.rotations import reports
 from strongroom.cluster.control.rules.rotations.retention import expiring
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.protocol.api import search as api
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import ServiceId
@@ -199,10 +200,9 @@ def _services(view: View, principal: policy.Principal) -> _Searched[ServiceRecor
         for service in services
         if short_of_tasks(view, service)
     }
-    for status in (stored.record for stored in view.task_statuses.intact()):
-        problem = responses.failure_of(status) or responses.notification_failure_of(status)
-        if (problem or status.warning) and (task := view.tasks.get(status.id)) is not None:
-            troubled.setdefault(task.record.service_id, "failing" if problem else "lacks room")
+    for task, verdict in verdicts.list_troubled(view):
+        label = "failing" if verdict.failure else verdict.state.replace("_", " ")
+        troubled.setdefault(task.service_id, label)
     return _Searched(
         services, _service_labels, troubled, {"changed": lambda service: service.updated_at}
     )

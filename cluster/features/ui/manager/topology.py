@@ -16,8 +16,8 @@ from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Requests
 from strongroom.cluster.control.rules.delivery.receipts import EVICTED, node_state
 from strongroom.cluster.control.rules.placement.placement import short_of_tasks
-from strongroom.cluster.control.rules.responses import failure_of, notification_failure_of
 from strongroom.cluster.control.rules.secrets.references import holding_services
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.features.ui.manager.not_given import find_given, find_not_given
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api.topology import (
@@ -33,7 +33,7 @@ from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, RolloutKind
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
-from strongroom.cluster.store.records.services import TaskStatusRecord, task_id
+from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 DETAILED: Final = 12
@@ -146,10 +146,6 @@ def _spread_of(view: View, secret_id: SecretId) -> SecretSpread:
     }
 
 
-def _failure(status: TaskStatusRecord) -> str:
-    return failure_of(status) or notification_failure_of(status)
-
-
 def _manager(view: View, manager_id: str) -> str | None:
     stored = view.managers.get(manager_id)
     return stored.record.name if stored is not None else None
@@ -164,9 +160,9 @@ def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> T
     status = view.node_statuses.get(node_id)
     names = _service_names(view, node_id, evicted=state == EVICTED)
     errors = {
-        service_id: _failure(found.record)
+        service_id: verdicts.judge_task(view, found.record).failure
         for service_id in (names if state != EVICTED else ())
-        if (found := view.task_statuses.get_intact(task_id(service_id, node_id))) is not None
+        if (found := view.tasks.get_intact(task_id(service_id, node_id))) is not None
     }
     of_chosen = (stored.record for stored in view.receipts_of_secret(chosen)) if chosen else ()
     holders = {
@@ -276,11 +272,10 @@ def _groups(view: View, nodes: list[NodeRecord], chosen: SecretId | None) -> Top
 
 
 def _failing_tasks(view: View) -> Iterator[FailingTask]:
-    for status in view.task_statuses.intact():
-        error = _failure(status.record)
-        if error and (task := view.tasks.get(status.record.id)) is not None:
-            service = view.services.get(task.record.service_id)
-            node = view.nodes.get(task.record.node_id)
+    for task, verdict in verdicts.list_troubled(view):
+        if error := verdict.failure:
+            service = view.services.get(task.service_id)
+            node = view.nodes.get(task.node_id)
             if service is not None and node is not None:
                 yield {"service": service.record.name, "node": node.record.name, "error": error}
 

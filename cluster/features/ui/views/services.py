@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
+from strongroom.cluster.client.task_report import describe_state
 from strongroom.cluster.features.ui import lost_files
 from strongroom.cluster.features.ui.client import PageClient
 from strongroom.cluster.features.ui.commands import Commands
@@ -23,27 +24,6 @@ def problem_of(service: api.Service) -> tuple[str, str] | None:
     if service["tasks_running"] < service["tasks_desired"]:
         return "lacks nodes", "bad"
     return None
-
-
-def task_state(task: api.Task) -> tuple[str, str]:
-    """Return a (label, severity) badge for a task's state, such as ("failing", "bad").
-
-    A task is labelled "ready" only after its node has reported that the right files are mounted.
-    """
-    if task["node_state"] != "ready":
-        return f"node {task['node_state']}", "bad"
-    if task.get("error"):
-        return "failing", "bad"
-    if task.get("health") == "unhealthy":
-        return "unhealthy", "bad"
-    if task["desired_state"] != "running":
-        return task["desired_state"], "warn"
-    is_behind = any(
-        file["version_mounted"] != file["version_desired"] for file in task["references"]
-    )
-    if is_behind or task.get("spec_number") is None:
-        return "waits for files", "warn"
-    return "healthy" if task.get("health") == "healthy" else "ready", "good"
 
 
 _SERVICES: Final = Searchable[api.Service](
@@ -71,13 +51,16 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     """
     service = client.send(api.inspect_service(query["name"]))
     listed = client.send(api.list_tasks(query["name"]))
-    tasks = [(task, *task_state(task)) for task in listed["tasks"]]
+    tasks = [(task, *describe_state(task)) for task in listed["tasks"]]
     tasks.sort(key=lambda row: _WORST_FIRST.index(row[2]))
     first = first_row(query)
     return {
         "service": service,
         "tasks": tasks[first : first + ROWS],
         "ready": sum(tone == "good" for _, _, tone in tasks),
+        "is_checked": all(
+            task.get("health") == "healthy" for task, _, tone in tasks if tone == "good"
+        ),
         "failing": sum(tone == "bad" for _, _, tone in tasks),
         "found": len(tasks),
         "first": first,

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
-from strongroom.cluster.features.ui.views.services import task_state
+from strongroom.cluster.client.task_report import describe_state
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.conftest import enter_dev
 from tests.unit.features.ui.browser import Browser
@@ -83,7 +83,7 @@ def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned
 @pytest.mark.parametrize(
     ("reported", "expected"),
     [
-        ({}, ("ready", "good")),
+        ({}, ("files in place", "good")),
         ({"node_state": "down"}, ("node down", "bad")),
         ({"error": "no room"}, ("failing", "bad")),
         ({"health": "unhealthy"}, ("unhealthy", "bad")),
@@ -91,8 +91,10 @@ def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned
         ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
     ],
 )
-def test_a_task_is_ready_only_if_its_node_reported_it(reported, expected) -> None:
-    assert task_state({**TASK, **reported}) == expected
+def test_a_task_of_an_older_manager_has_its_files_only_if_its_node_reported_it(
+    reported, expected
+) -> None:
+    assert describe_state({**TASK, **reported}) == expected
 
 
 @pytest.mark.parametrize(

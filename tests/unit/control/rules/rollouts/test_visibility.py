@@ -65,7 +65,6 @@ def read_rollouts(lab, principal, rollout_id):
 async def read_the_rest(lab, principal):
     finders = (
         object_findings.failing_services,
-        object_findings.services_not_notified,
         object_findings.paused_rollouts,
         object_findings.failed_rotations,
     )

@@ -1,0 +1,35 @@
+"""The codes with which managers report how a task is doing. Later releases may add codes."""
+
+from enum import StrEnum, auto
+from typing import Final
+
+
+class State(StrEnum):
+    """The state of a task. If several apply, the task has the first of them."""
+
+    NODE_DOWN = auto()
+    NODE_UNKNOWN = auto()
+    FILES_FAILED = auto()
+    RESTART_FAILED = auto()
+    NOT_NOTIFIED = auto()
+    UNHEALTHY = auto()
+    LACKS_ROOM = auto()
+    WAITS_FOR_FILES = auto()
+    STARTING = auto()
+    HEALTHY = auto()
+    FILES_IN_PLACE = auto()
+    """Nothing is known to be wrong, but no check says that a program runs."""
+
+
+class Doubt(StrEnum):
+    """Why a task's program is not known to work with the files that it has."""
+
+    RESTART_FAILED = auto()
+    RESTARTING = auto()
+    UNPROVEN = auto()
+    """The program was restarted so recently that it may still crash."""
+    CHECK_FAILED = auto()
+    CHECK_PENDING = auto()
+
+
+RESTART_UNDER_WAY: Final = frozenset({Doubt.RESTARTING, Doubt.UNPROVEN})
