@@ -2,9 +2,12 @@
 
 from typing import Final
 
-from strongroom.cluster.protocol.api.rollouts import Rollout, RolloutProgress
+from strongroom.cluster.protocol.api.rollouts import DoubtedTask, Rollout, RolloutProgress
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 
 HIDDEN_SERVICE: Final = "of another team"
+NOT_PROVEN: Final = "not yet proven"
 _NAMED: Final = 10
 _OVER: Final = frozenset({"done", "gone", "back"})
 
@@ -70,6 +73,48 @@ def describe_failed_program(progress: RolloutProgress) -> str:
     return f"{progress['reason']}; fix the program, or {way_back}"
 
 
+def name_tasks(tasks: list[DoubtedTask], *doubts: Doubt) -> str:
+    """Name those of `tasks` that have one of `doubts`, as in "web on n1, web on n2"."""
+    names = [
+        f"{task['service'] or f'a service {HIDDEN_SERVICE}'} on {task['node']}"
+        for task in tasks
+        if task["doubt"] in doubts
+    ]
+    return ", ".join(_shortened(names))
+
+
+def list_doubts(tasks: list[DoubtedTask], *, awaits_checks: bool) -> list[str]:
+    """Return warnings about programs that have not crashed, but are not known to work."""
+    pending = (Doubt.CHECK_PENDING,) if awaits_checks else ()
+    named = {
+        NOT_PROVEN: name_tasks(tasks, *RESTART_UNDER_WAY, *pending),
+        "the health check fails": name_tasks(tasks, Doubt.CHECK_FAILED),
+    }
+    return [f"{what}: {names}; see `strongroom status`" for what, names in named.items() if names]
+
+
+def describe_crash(progress: RolloutProgress, *, went_back: bool) -> str:
+    """Return the cause and the repair if a program crashed after its rollout passed it, or "".
+
+    `went_back` says that the change was itself a rollback.
+    """
+    if not (names := name_tasks(progress.get("doubts", []), Doubt.RESTART_FAILED)):
+        return ""
+    return f"{names}: {RESTART_FAILED}; {advise_repair(progress, went_back=went_back)}"
+
+
+def advise_repair(progress: RolloutProgress, *, went_back: bool) -> str:
+    """Return what to do about a program that fails with a change whose rollout has ended."""
+    repair = "give it a value that works"
+    if command := progress.get("repair") or progress.get("way_forward"):
+        repair += f" with `{command}`"
+    if went_back:
+        return f"the rollback took effect, so do not repeat it; fix the program, or {repair}"
+    if progress["what"] == "service" and not progress.get("before_unfit"):
+        repair = f"go back with `strongroom service rollback {progress['name']}`"
+    return f"fix the program, or {repair}"
+
+
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
     """Describe how far a paused rollout got and why it paused: "on 2 of 3 nodes: REASON".
 
@@ -99,10 +144,10 @@ def describe_revoked(version: int | None, repair: str) -> str:
 def is_way_back_safe(progress: RolloutProgress) -> bool:
     """Return whether a rollout can be rolled back without restoring a bad version.
 
-    A version is bad if it was exposed to a thief or has been revoked.
+    A version is bad if it was exposed to a thief, was replaced urgently or has been revoked.
     """
     is_unfit = progress.get("before_exposed") or progress.get("before_revoked")
-    return bool(progress.get("can_go_back")) and not is_unfit
+    return bool(progress.get("can_go_back")) and not (is_unfit or progress.get("before_unfit"))
 
 
 def describe_exposed_before(progress: RolloutProgress) -> str:

@@ -6,7 +6,7 @@ call `follow`, which polls the rollout and returns an exit code for the result:
 
     DONE            every task has the change, or `--detach` was given
     STILL_WAITING   the wait timed out, or nodes that are down lack the change
-    STOPPED         the rollout is paused, was rolled back, or has failed
+    STOPPED         the rollout is paused, was rolled back or has failed, or a program crashed
     FAILED          a newer change superseded the rollout
 
 The rollout continues after a timeout or Ctrl-C. For a rollout with an update policy, the progress
@@ -21,6 +21,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from strongroom.cluster.cli.delivery.restarts import RestartWatch
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_object, print_rows
@@ -38,6 +39,9 @@ from strongroom.cluster.client.output import (
 )
 from strongroom.cluster.client.rollout_report import (
     HIDDEN_SERVICE,
+    NOT_PROVEN,
+    advise_repair,
+    describe_crash,
     describe_exposed_before,
     describe_failed_program,
     describe_left_behind,
@@ -55,7 +59,8 @@ from strongroom.cluster.protocol.api.secrets import SecretRotated
 from strongroom.cluster.protocol.api.services import ServiceChanged, list_tasks
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.name_lists import join_first
-from strongroom.cluster.protocol.notices import UNDER_WAY, parts_of
+from strongroom.cluster.protocol.notices import RESTART_FAILED, UNDER_WAY, parts_of
+from strongroom.cluster.protocol.task_states import Doubt
 
 
 def _describe_change(rollout: api.Rollout) -> str:
@@ -120,7 +125,7 @@ def _inspect(args: Namespace) -> None:
     else:
         # Scripts read this output, so a pipe gets only the fields of the released layout.
         newer = {"nodes_down", "retained", "rollback_version", "taking_up", "waiting"}
-        newer |= {"before_revoked", "repair"}
+        newer |= {"before_revoked", "repair", "before_unfit", "doubts", "proving", "way_forward"}
         print_object(args, progress, name=progress.get("id"), newer=newer)
 
 
@@ -153,8 +158,14 @@ def _roll_back(args: Namespace) -> int:
         warn(exposed)
     if repair := progress.get("repair"):
         warn(describe_revoked(progress.get("before"), repair))
+    restarts = RestartWatch(args, connection, is_rollback=True)
     return follow(
-        args, connection, change_of(response), _describe_change(progress), wanted="rolled_back"
+        args,
+        connection,
+        change_of(response),
+        _describe_change(progress),
+        wanted="rolled_back",
+        restarts=restarts,
     )
 
 
@@ -260,34 +271,55 @@ def follow(
     connection: Connection,
     change: Change,
     what: str,
+    *,
     wanted: str = "finished",
     service: str = "",
+    restarts: RestartWatch | None = None,
 ) -> ExitCode:
     """Wait for the rollout of a change, print the result, and return the exit code.
 
     - `what` names the change in messages, such as "version 3".
     - `wanted` is the final state that counts as success. A rollback passes "rolled_back".
     - `service` names the changed service, if any. It is used to warn about tasks that have no node.
+    - `restarts` is given by a rollback, and by a command that follows several changes.
     """
     if args.detach or change.rollout is None:
         return _report(args, change, None, f"{what} is stored; not waiting for nodes")
     watch = _Watch(args, connection, change.rollout, what, service)
+    restarts = restarts or RestartWatch(args, connection)
     try:
         progress = watch.wait()
+        clear_progress()
+        if progress is not None and progress.get("done"):
+            restarts.follow(progress)
     except KeyboardInterrupt:
         return complain(f"interrupted; {_advise_inspect(change)}", ExitCode.INTERRUPTED)
-    clear_progress()
-    if progress is not None:
-        warn_of_old_values(args, connection, progress)
-    if progress is None or progress.get("done") is not True:
+    if progress is None:
+        return _report_timeout(args, change, progress, what, "")
+    is_own_result = progress.get("state", wanted) in {wanted, "running"}
+    if is_own_result and (crash := describe_crash(progress, went_back=restarts.is_rollback)):
+        _report(args, change, progress, None)
+        result = "is delivered, but failed" if wanted == "finished" else "is rolled back"
+        return complain(f"{what} {result}: {crash}", ExitCode.STOPPED)
+    warn_of_old_values(args, connection, progress)
+    if progress.get("proving") and progress["reached"] == progress["total"]:
+        warn(f"{NOT_PROVEN}: a restarted program may still fail; {_advise_inspect(change)}")
+        return _report(args, change, progress, _describe_success(progress, what))
+    if progress.get("done") is not True:
         return _report_timeout(args, change, progress, what, watch.shortage())
+    if progress.get("total", 0) == 0 and is_own_result and (shortage := watch.shortage()):
+        warn(shortage)
+    return _report_end(args, change, progress, what, wanted)
+
+
+def _report_end(
+    args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
+) -> ExitCode:
     if progress.get("superseded_by"):
         _report(args, change, progress, None)
         return complain(f"{what} was superseded by a newer change before it was on every node")
     if progress.get("state", wanted) != wanted or progress.get("reason"):
         return _report_stop(args, change, progress, what, wanted)
-    if progress.get("total", 0) == 0 and (shortage := watch.shortage()):
-        warn(shortage)
     return _report(args, change, progress, _describe_success(progress, what))
 
 
@@ -313,6 +345,8 @@ def warn_of_old_values(
 
 
 def _is_notifying(progress: api.RolloutProgress) -> bool:
+    if any(task["doubt"] == Doubt.RESTARTING for task in progress.get("doubts", ())):
+        return False  # `RestartWatch` has used up the time
     tasks = progress.get("not_notified", ())
     return any(part in UNDER_WAY for task in tasks for part in parts_of(task["reason"]))
 
@@ -474,13 +508,18 @@ def _report_stop(
     if failure := describe_failed_program(progress):
         return complain(f"{what} is delivered, but failed: {failure}", ExitCode.STOPPED)
     back = f", or roll it back with `strongroom rollout rollback {rollout}`"
+    if not is_way_back_safe(progress):
+        forward = progress.get("way_forward")
+        back = f", or replace a wrong value with `{forward}`" if forward else ""
     match progress.get("state"):
+        case "failed" if wanted == "rolled_back" and _has_only_crashes(progress):
+            advice = advise_repair(progress, went_back=True)
+            return complain(f"{what} ended as failed: {reason}; {advice}", ExitCode.STOPPED)
         case "paused":
             first = progress.get("retained") or "if it failed, fix the cause"
             return complain(
                 f"{what} is paused {describe_pause(progress, reason)}; {first}; then continue it "
-                f"with `strongroom rollout resume {rollout}`"
-                f"{back if is_way_back_safe(progress) else ''}",
+                f"with `strongroom rollout resume {rollout}`{back}",
                 ExitCode.STOPPED,
             )
         case "rolled_back":
@@ -500,6 +539,10 @@ def _report_stop(
                 f"see `strongroom rollout inspect {rollout}`",
                 ExitCode.STOPPED,
             )
+
+
+def _has_only_crashes(progress: api.RolloutProgress) -> bool:
+    return {target["error"] for target in progress["targets"]} - {""} == {RESTART_FAILED}
 
 
 def _report_timeout(

@@ -61,20 +61,26 @@ def start(
             name=started.get("name"),
         )
         return ExitCode.DONE
+    from strongroom.cluster.cli.delivery.restarts import RestartWatch
+
+    restarts = RestartWatch(args, connection)
     try:
         progress = _wait(args, connection, started)
+        clear_progress()
+        rotation = rotation_report.own_rotation(progress, started)
+        rollout = _fetch_rollout(connection, rotation) if rotation is not None else None
+        if rotation and rollout and rotation.get("settled") and rotation.get("step") != "failed":
+            restarts.follow(rollout)
     except KeyboardInterrupt:
         why = f"interrupted; the rotation continues, {_advise_inspect(args)}"
         return complain(why, ExitCode.INTERRUPTED)
-    clear_progress()
-    rotation = rotation_report.own_rotation(progress, started)
-    if rotation is not None and _waits_for_rollout(args, connection, rotation):
+    if rotation is not None and _waits_for_rollout(args, rotation, rollout):
         return _follow_rollout(args, connection, started, output, rotation)
     if args.format == "json":
         print_json({**output, **_revocation_fields(progress), "rotation": rotation})
     if progress is None or rotation is None:
         return _report_unknown_result(args, progress, started)
-    return _report(args, connection, started, progress, rotation)
+    return _report(args, connection, started, progress, rotation, rollout=rollout)
 
 
 def give_up(args: Namespace) -> ExitCode:
@@ -169,8 +175,8 @@ def _is_waiting_for_tasks(
         return False
     if (rollout := _fetch_rollout(connection, rotation)) is None:
         return False
-    if rollout.get("policy") is None:
-        return bool(rollout.get("taking_up"))
+    if rollout.get("policy") is None or rollout.get("proving"):
+        return bool(rollout.get("taking_up") or rollout.get("proving"))
     # Without a hook, `_follow_rollout` goes on to wait for the groups.
     is_staged = own is not None and bool(own.get("hook")) and rollout.get("state") == "running"
     return is_staged and any(
@@ -191,7 +197,9 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
     return fields
 
 
-def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
+def _waits_for_rollout(
+    args: Namespace, rotation: api.Rotation, found: RolloutProgress | None
+) -> bool:
     """Return whether to report on a rotation's rollout instead of on the rotation itself.
 
     A rollout with an update policy can hold up a rotation, and then explains the delay best. So the
@@ -201,7 +209,7 @@ def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Ro
     That is the case with `--timeout`, and for a secret with a hook (see `_is_waiting_for_tasks`).
     """
     has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:
+    if has_succeeded or found is None:
         return False
     if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
         return False
@@ -246,6 +254,8 @@ def _report(
     started: api.RotationStarted,
     progress: api.RotationStatus,
     rotation: api.Rotation,
+    *,
+    rollout: RolloutProgress | None,
 ) -> ExitCode:
     error = rotation.get("error")
     if rotation.get("step") == "failed":
@@ -254,22 +264,12 @@ def _report(
         return complain(
             f"the rotation of {args.name} failed: {error}; {then}{_advise_inspect(args)}"
         )
-    rollout = _fetch_rollout(connection, rotation)
     if rollout is not None:
         from strongroom.cluster.cli.delivery.rollout import warn_of_old_values
 
         warn_of_old_values(args, connection, rollout)
     if rotation.get("settled") is not True:
-        if rollout is not None and rollout_report.describe_failed_program(rollout):
-            return _report_missing(rotation, rollout)
-        why = f"; last error: {error}" if error else ""
-        if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
-            why += f"; {missing}"
-        return complain(
-            f"the rotation of {args.name} is in step {rotation.get('step')} after "
-            f"{args.timeout:g} s{why}; it continues, {_advise_inspect(args)}",
-            ExitCode.STILL_WAITING,
-        )
+        return _report_unsettled(args, rotation, rollout)
     # Revocations can be done between the request and the start of its rotation.
     since = str(started.get("requested_at") or rotation.get("started_at"))
     revoked = rotation_report.revoked_since(progress, since)
@@ -287,6 +287,41 @@ def _report(
     return code
 
 
+def _report_unsettled(
+    args: Namespace, rotation: api.Rotation, rollout: RolloutProgress | None
+) -> ExitCode:
+    """Report a rotation that goes on after the command's wait, and return the exit code."""
+    if rollout is not None and _describe_failure(rollout):
+        return _report_missing(rotation, rollout)
+    error = rotation.get("error")
+    if rollout is not None and rollout.get("proving") and not error:
+        if args.format != "json":
+            reach = rollout_report.describe_reach(rollout)
+            say(
+                args.name
+                if args.quiet
+                else f"version {rotation.get('version')} is in place on {reach}"
+            )
+        warn(
+            f"{rollout_report.NOT_PROVEN}: a restarted program may still fail, so the old version "
+            f"stays valid for now; the rotation continues, {_advise_inspect(args)}"
+        )
+        return _report_missing(rotation, rollout)
+    why = f"; last error: {error}" if error else ""
+    if rotation.get("step") == "confirm" and (missing := _describe_missing(rotation, rollout)):
+        why += f"; {missing}"
+    return complain(
+        f"the rotation of {args.name} is in step {rotation.get('step')} after "
+        f"{args.timeout:g} s{why}; it continues, {_advise_inspect(args)}",
+        ExitCode.STILL_WAITING,
+    )
+
+
+def _describe_failure(rollout: RolloutProgress) -> str:
+    paused = rollout_report.describe_failed_program(rollout)
+    return paused or rollout_report.describe_crash(rollout, went_back=False)
+
+
 def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutProgress | None:
     """Fetch the rollout of a secret's rotation; None if there is none or the request fails."""
     if (rollout := rotation.get("rollout")) is None:
@@ -300,7 +335,7 @@ def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutPro
 def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
     """Report the tasks that lack the rotation's new version, and return the exit code."""
     see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
-    if failure := rollout_report.describe_failed_program(rollout):
+    if failure := _describe_failure(rollout):
         why = f"version {rotation.get('version')} is delivered, but failed"
         return complain(f"{why}: {failure}", ExitCode.STOPPED)
     if rollout.get("state") == "failed":

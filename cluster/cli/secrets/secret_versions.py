@@ -147,6 +147,7 @@ def _list_versions(args: Namespace) -> None:
 
 
 def _roll_back(args: Namespace) -> int:
+    from strongroom.cluster.cli.delivery.restarts import RestartWatch
     from strongroom.cluster.cli.delivery.rollout import change_of, follow
 
     connection = connect(args)
@@ -156,7 +157,11 @@ def _roll_back(args: Namespace) -> int:
         output.warn(line)
     version, left = response["version"], response["from_version"]
     return follow(
-        args, connection, change_of(response), f"version {version}, rolled back from {left},"
+        args,
+        connection,
+        change_of(response),
+        f"version {version}, rolled back from {left},",
+        restarts=RestartWatch(args, connection, is_rollback=True),
     )
 
 

@@ -4,6 +4,7 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Final
 
+from strongroom.cluster.cli.delivery.restarts import RestartWatch
 from strongroom.cluster.cli.delivery.rollout import change_of, follow
 from strongroom.cluster.cli.delivery.signing_policy import (
     agree_to_policy,
@@ -80,7 +81,7 @@ def roll_back(args: Namespace) -> int:
     if changes.is_wanted(args) and (now := _fetch_changed(connection, response)):
         previous = now["previous_spec"] or now["spec"]
         changes.print_changes(args, changes.describe(_compare(previous, now["spec"])))
-    return _follow(args, connection, response)
+    return _follow(args, connection, response, is_rollback=True)
 
 
 def _send_update(
@@ -101,9 +102,16 @@ def _send_update(
     return service, draft, connection.send(update_request(service, draft))
 
 
-def _follow(args: Namespace, connection: Connection, response: api.ServiceChanged) -> ExitCode:
+def _follow(
+    args: Namespace,
+    connection: Connection,
+    response: api.ServiceChanged,
+    *,
+    is_rollback: bool = False,
+) -> ExitCode:
     what = f"spec {response['spec_number']}"
-    return follow(args, connection, change_of(response), what, service=args.name)
+    restarts = RestartWatch(args, connection, is_rollback=is_rollback)
+    return follow(args, connection, change_of(response), what, service=args.name, restarts=restarts)
 
 
 def _preview(

@@ -406,8 +406,9 @@ def add_waiting(parser: Parser) -> None:
         action=_StoreAndMark,
         metavar="TIME",
         help="how long to wait for the nodes; after the timeout the command exits with 4 and the "
-        "change continues (default: 30s, longer while a rotation waits for a restart or "
-        "notification, and no limit for a staged rollout)",
+        "change continues (default: 30s, longer while a program restarts or is "
+        "notified, and no limit for a staged rollout); if only the watch for a crash after a "
+        "restart is unfinished, it warns instead",
     )
     parser.set_defaults(timeout_given=False)
     parser.add_switch("--detach", help="do not wait for the nodes")

@@ -22,7 +22,7 @@ from strongroom.cluster.control.rules.exposure import exposed_parts
 from strongroom.cluster.control.rules.recovery.admission import is_within_grace, trust_advice
 from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.control.rules.recovery.restored import has_former_certificate
-from strongroom.cluster.control.rules.rollouts import rollouts
+from strongroom.cluster.control.rules.rollouts import outcomes, rollouts
 from strongroom.cluster.control.rules.rollouts.progress import can_go_back
 from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
 from strongroom.cluster.control.rules.rotations.schedules import is_due_soon_after
@@ -293,6 +293,8 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
             f"Only as a last resort, go back to version {rollout.before_version}, whose "
             "value an evicted node or a former manager had"
         )
+    elif outcomes.is_before_unfit(view, rollout):
+        return [resume]
     elif undo_advice.would_hide_failure(view, rollout):
         undo["when"] = "Only if the new health check or notification is itself wrong, remove it"
     elif undo_advice.list_failed_services(rollout):

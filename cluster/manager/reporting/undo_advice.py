@@ -12,7 +12,7 @@ returns the command that undoes that rollout. When in doubt, no command is sugge
 from operator import attrgetter
 
 from strongroom.cluster.control.rules.findings import fix
-from strongroom.cluster.control.rules.rollouts import rollbacks, rollouts
+from strongroom.cluster.control.rules.rollouts import outcomes, rollbacks, rollouts
 from strongroom.cluster.control.rules.secrets.versions import follows_primary
 from strongroom.cluster.protocol.api.status import Fix
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
@@ -74,6 +74,8 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
     if stored is None or stored.record.spec_number != rollout.spec_number:
         return None
     if stored.record.previous_spec is None or would_hide_failure(view, rollout):
+        return None
+    if outcomes.is_before_unfit(view, rollout):
         return None
     when = "If its last update caused this, undo it"
     if _is_open_with_policy(rollout):

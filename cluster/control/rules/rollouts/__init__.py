@@ -8,5 +8,6 @@ group of tasks, waits for their reports, and then continues, pauses or rolls bac
     rollbacks   the writes that restore the previous version or spec
     windows     advances a large rollout without re-evaluating all of its tasks
     waits       says what an unfinished rollout waits for
+    outcomes    says whether programs survive a change that is delivered
     visibility  hides the errors of services that an operator cannot see
 """

@@ -48,6 +48,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rollouts import rollouts
+from strongroom.cluster.control.rules.rotations.rotation import awaits_proof
 from strongroom.cluster.control.rules.secrets import version_uptake
 from strongroom.cluster.control.rules.secrets.ownership import describe_overruling
 from strongroom.cluster.control.rules.services import verdicts
@@ -316,7 +317,8 @@ def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
     """Return how long a restarted program must keep running to prove that it works.
 
     This is `LONGEST_PROOF_S` if the agent reports the restart as too recent to judge (`UNPROVEN`).
-    Otherwise it is 0. A service with a health check always gets 0, because the check is the proof.
+    Otherwise it is 0. A service with a health check always gets 0, because the check decides
+    about the next group. For a process check, see `awaits_only_proof`.
     """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
@@ -591,6 +593,9 @@ def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
         if target.healthy_since is not None:
             moments.append(target.healthy_since + policy.monitor_s)
             moments.append(target.healthy_since + max(policy.monitor_s, LONGEST_PROOF_S))
+    if _has_released_all(rollout):
+        starts = (target.healthy_since for target in rollout.targets)
+        moments += [since + LONGEST_PROOF_S for since in starts if since is not None]
     return min((moment for moment in moments if moment > now_s), default=None)
 
 
@@ -687,6 +692,7 @@ def _finish(
     - All of its nodes are down, so no task has tested the change.
     - One of its nodes has yet to reconnect after a restore.
     - Some tasks of the updated service have yet to be placed.
+    - A restarted program may still crash (`awaits_only_proof`).
     """
     left_behind = [
         target for target in rollout.targets if target.state is deliveries.TargetState.UNREACHABLE
@@ -697,6 +703,7 @@ def _finish(
         _has_awaited_node(left_behind, facts)
         or not _is_fully_placed(rollout, facts)
         or (left_behind and not done and not failed)
+        or awaits_only_proof(rollout, facts, now_s)
     ):
         return rollout
     reasons = [_describe_failures(failed, facts)] if failed else []
@@ -705,6 +712,36 @@ def _finish(
     return msgspec.structs.replace(
         rollout, state=state, reason="; ".join(reasons), finished_at=now_s
     )
+
+
+def awaits_only_proof(
+    rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
+) -> bool:
+    """Return whether a routine rotation is delivered, but a process check is its only proof.
+
+    The end of the rollout lets a hook revoke the old value, so it must wait for the program.
+    """
+    if not _has_released_all(rollout):
+        return False
+    secret = facts.secret.get(rollout.secret_id or "")
+    if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
+        secret, rollout.started_at
+    ):
+        return False
+    return any(
+        awaits_proof(target, facts.status.get(task.id), facts.spec_of(task))
+        for target in rollout.targets
+        if now_s < (target.healthy_since or 0.0) + LONGEST_PROOF_S
+        if (task := facts.running.get(_task_id_of(target))) is not None
+    )
+
+
+def _has_released_all(rollout: deliveries.RolloutRecord) -> bool:
+    """Return whether a rotation with an update policy is past its last group."""
+    if rollout.policy is None or rollout.secret_id is None:
+        return False
+    waiting = {deliveries.TargetState.PENDING, deliveries.TargetState.RELEASED}
+    return not any(target.state in waiting for target in reversed(rollout.targets))
 
 
 def _explain_stop(
@@ -788,7 +825,7 @@ def _finish_if_complete(
         for target in remaining
     ):
         return rollout
-    if not _is_fully_placed(rollout, facts):
+    if not _is_fully_placed(rollout, facts) or awaits_only_proof(rollout, facts, now_s):
         return rollout
     state = deliveries.RolloutState.FAILED if remaining else deliveries.RolloutState.FINISHED
     return msgspec.structs.replace(

@@ -31,7 +31,10 @@ from strongroom.cluster.control.rules.rotations.revocations import with_primary_
 from strongroom.cluster.control.rules.rotations.rotation import affected_tasks
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.control.rules.secrets.ownership import Ownership, owner_decides
-from strongroom.cluster.control.rules.secrets.version_uptake import find_paused_by_program
+from strongroom.cluster.control.rules.secrets.version_uptake import (
+    find_paused_by_program,
+    is_routine,
+)
 from strongroom.cluster.control.rules.services.specs import checked_update
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
@@ -489,10 +492,20 @@ def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> Vers
     before = versions.find(secret.record, rollout.before_version or 0) if secret else None
     if secret is None or before is None or before.destroyed or before.exposed_at is not None:
         return None
+    if was_urgently_replaced(secret.record, rollout):
+        return None
     # Earlier formats record no revocation, and a failed program does not delay one.
     is_unknown = view.format < FORMAT_3 and versions.may_have_revoked(secret.record)
     # A revoked primary has one repair, which every message names: `versions.repair_command`.
     return None if before.revoked or is_unknown or secret.record.primary.revoked else before.number
+
+
+def was_urgently_replaced(secret: SecretRecord, rollout: deliveries.RolloutRecord) -> bool:
+    """Return whether the version before `rollout` got no overlap, as after a leak."""
+    before = versions.find(secret, rollout.before_version or 0)
+    if before is None or before is secret.primary:
+        return False
+    return not is_routine(secret, rollout.started_at) or versions.had_no_overlap(secret, before)
 
 
 def is_before_revoked(view: View, rollout: deliveries.RolloutRecord) -> bool:

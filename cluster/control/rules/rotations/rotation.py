@@ -49,16 +49,25 @@ from strongroom.cluster.control.rules.secrets.ownership import (
 from strongroom.cluster.control.rules.secrets.version_uptake import (
     find_paused_by_program,
     has_failed_program,
+    is_routine,
 )
+from strongroom.cluster.control.rules.services import verdicts
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
+from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.members import NodeState
-from strongroom.cluster.store.records.services import ServiceSpec, TaskRecord, TaskState
+from strongroom.cluster.store.records.services import (
+    ServiceSpec,
+    TaskRecord,
+    TaskState,
+    TaskStatusRecord,
+    task_id,
+)
 from strongroom.cluster.store.steps import Remove
 from strongroom.cluster.store.view import Stored, View
 
@@ -779,6 +788,34 @@ def _has_reached(view: View, rollout: RolloutRecord) -> bool:
         for target in reversed(rollout.targets)  # the last ones wait longest
         if target.state is not TargetState.FAILED or target.service_id not in followers
         if rollout.policy is not None or not has_failed_program(target)
+    ) and not any(_delays_hook(view, rollout, target) for target in rollout.targets)
+
+
+def awaits_proof(
+    target: RolloutTarget, status: TaskStatusRecord | None, spec: ServiceSpec | None
+) -> bool:
+    """Return whether a task is done only by a process check, while its program may still crash.
+
+    The next group of tasks need not wait for it, but the end of a routine rotation must.
+    """
+    if target.state is not TargetState.DONE or target.healthy_since is None:
+        return False
+    if spec is None or spec.health is None or not spec.health.process:
+        return False
+    # The hook's duty can see a crash before the rollout's duty has marked the task as failed.
+    return verdicts.judge(status, spec.health).doubt in {*RESTART_UNDER_WAY, Doubt.RESTART_FAILED}
+
+
+def _delays_hook(view: View, rollout: RolloutRecord, target: RolloutTarget) -> bool:
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    service = view.services.get_intact(target.service_id)
+    status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
+    if rollout.policy is None or secret is None or service is None or status is None:
+        return False
+    return (
+        awaits_proof(target, status.record, service.record.spec)
+        and is_routine(secret.record, rollout.started_at)
+        and _is_up(view, target)
     )
 
 

@@ -316,6 +316,12 @@ def find_overlap_start(
     return None
 
 
+def had_no_overlap(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
+    """Return whether a version was to stop working as soon as it was replaced."""
+    began_at = find_overlap_start(secret, version)
+    return version.retire_at is not None and began_at is not None and version.retire_at <= began_at
+
+
 def with_overlaps_ended(
     secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
 ) -> secrets.SecretRecord:

@@ -10,6 +10,8 @@ from strongroom.cluster.protocol.api import rotations
 from strongroom.cluster.protocol.api.exposure import show_node_exposure
 from strongroom.cluster.protocol.api.rollouts import RolloutProgress, inspect_rollout
 from strongroom.cluster.protocol.api.services import list_tasks
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.task_states import Doubt
 
 ROWS: Final = 50
 
@@ -85,13 +87,19 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
     if state != "finished":
         ended = "was rolled back" if state == "rolled_back" else f"ended as {state} on {nodes}"
         return Line("bad", f"the rollout {ended}: {reason}")
-    if reason:
-        return Line("warn", f"{reached} {nodes}; {reason}; these follow when they reconnect")
-    if outstanding := rollout_report.list_not_notified(rollout):
-        return Line("warn", "; ".join([f"{reached} {nodes}", *outstanding]))
-    return Line(
-        "good", f"{reached} {nodes}" if total else rollout_report.describe_no_tasks(rollout)
-    )
+    return _describe_finished(rollout, f"{reached} {nodes}")
+
+
+def _describe_finished(rollout: RolloutProgress, arrival: str) -> Line:
+    doubts = rollout.get("doubts", [])
+    if crashed := rollout_report.name_tasks(doubts, Doubt.RESTART_FAILED):
+        return Line("bad", f"the change is delivered, but failed: {crashed}: {RESTART_FAILED}")
+    if reason := rollout.get("reason"):
+        return Line("warn", f"{arrival}; {reason}; these follow when they reconnect")
+    outstanding = rollout_report.list_not_notified(rollout)
+    if warnings := outstanding or rollout_report.list_doubts(doubts, awaits_checks=False):
+        return Line("warn", "; ".join([arrival, *warnings]))
+    return Line("good", arrival if rollout["total"] else rollout_report.describe_no_tasks(rollout))
 
 
 def describe_rotation(

@@ -9,7 +9,7 @@ from strongroom.cluster.control.rules.rotations import rotation
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Rollback
-from strongroom.cluster.protocol.api.service_specs import UpdateDraft
+from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDraft
 from strongroom.cluster.protocol.notices import (
     COMMAND_RUNS,
     NOT_RESTARTED,
@@ -38,7 +38,9 @@ async def report(rotating, notice, after_s=0.0):
         number = rotating.secret.primary.number
         await lab.mounted("web", rotating.node_id, {"db": number})
         (status,) = lab.view.task_statuses.values()
-        await lab.write(replace(status.record, on_change_error=notice if number > 1 else ""))
+        await lab.write(
+            replace(status.record, healthy=True, on_change_error=notice if number > 1 else "")
+        )
         await lab.settle(lab.duty(), rounds=1)
 
 
@@ -78,6 +80,28 @@ async def test_wait_ends_with_the_patience_of_the_service(rotating, notice, cana
     assert not is_revoked(rotating)
     await report(rotating, notice, after_s=2)
     assert is_revoked(rotating)
+
+
+@pytest.mark.threat("T-198")
+async def test_wait_for_the_proof_ends_also_with_a_process_check(rotating):
+    await update_service(rotating, health=HealthDraft(process=True))
+    await report(rotating, "")
+    await rotate(rotating, UNPROVEN)
+    await report(rotating, UNPROVEN, after_s=29)
+    assert not is_revoked(rotating)
+    await report(rotating, UNPROVEN, after_s=2)
+    assert is_revoked(rotating)
+
+
+@pytest.mark.threat("T-198")
+async def test_crash_that_the_rollout_has_not_recorded_yet_ends_no_wait(rotating):
+    await update_service(rotating, health=HealthDraft(process=True))
+    await report(rotating, "")
+    await rotate(rotating, UNPROVEN)
+    (status,) = rotating.control.view.task_statuses.values()
+    await rotating.control.write(replace(status.record, on_change_error=RESTART_FAILED))
+    await report(rotating, RESTART_FAILED)
+    assert rotating.party.actions() == [HookAction.PREPARE]
 
 
 @pytest.mark.parametrize("patience_s", [5, 300])

@@ -1,0 +1,115 @@
+"""Finds out whether programs survive a change that has been delivered. Pure.
+
+Most rollouts end as soon as the files are in place, because a rollback or an urgent revocation must
+not wait for a program. But a restarted program may crash seconds later, and whoever made the change
+needs to hear of that. So responses add the present verdicts on the rollout's tasks. Nothing of this
+is stored, and no rollout depends on it.
+
+Source: docs/design/internals.md#watching-a-restart.
+"""
+
+from collections.abc import Iterator
+
+from strongroom.cluster.control.rules.rollouts import rollbacks
+from strongroom.cluster.control.rules.rollouts.rollouts import was_urgently_replaced
+from strongroom.cluster.control.rules.secrets import versions
+from strongroom.cluster.control.rules.secrets.ownership import Ownership
+from strongroom.cluster.control.rules.secrets.version_uptake import is_routine
+from strongroom.cluster.control.rules.services.verdicts import judge_task
+from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
+from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
+from strongroom.cluster.store.records.secrets import VersionState
+from strongroom.cluster.store.records.services import SecretReference, ServiceSpec, task_id
+from strongroom.cluster.store.view import View
+
+
+def list_doubts(view: View, rollout: RolloutRecord) -> Iterator[tuple[RolloutTarget, Doubt]]:
+    """Yield the tasks that have the change, but whose programs are not known to work with it.
+
+    Restarts that this change cannot have caused are left out, and so are services that may not hold
+    up the rollout (`ownership`).
+    """
+    followers = Ownership(view).followers(
+        rollout, (target.service_id for target in rollout.targets)
+    )
+    secret = view.secrets.get_intact(rollout.secret_id or "")
+    # A routine rotation has given its programs all the time that the service allows.
+    has_waited = secret is not None and is_routine(secret.record, rollout.started_at)
+    for target in rollout.targets:
+        if (
+            target.state not in {TargetState.DONE, TargetState.BACK}
+            or target.service_id in followers
+        ):
+            continue
+        task = view.tasks.get_intact(task_id(target.service_id, target.node_id))
+        doubt = judge_task(view, task.record).doubt if task is not None else None
+        if doubt is None or (
+            has_waited and target.state is TargetState.DONE and doubt in RESTART_UNDER_WAY
+        ):
+            continue
+        if doubt in {Doubt.CHECK_FAILED, Doubt.CHECK_PENDING} or _changed_files(
+            view, rollout, target
+        ):
+            yield target, doubt
+
+
+def _changed_files(view: View, rollout: RolloutRecord, target: RolloutTarget) -> bool:
+    """Return whether a rollout gave a task other files, which is what restarts a program."""
+    if target.released_at is None:
+        return False  # it was rolled back before its turn
+    stored = view.services.get_intact(rollout.service_id or "")
+    if stored is not None and stored.record.spec_number in {
+        rollout.spec_number,
+        rollout.back_spec_number,
+    }:
+        before = stored.record.previous_spec
+        return before is not None and _identify_files(before) != _identify_files(stored.record.spec)
+    status = view.task_statuses.get_intact(task_id(target.service_id, target.node_id))
+    mounted = status.record.mounted if status is not None else ()
+    if rollout.secret_id is None:  # a later update has replaced the specs that could be compared
+        return any(rollout.started_at <= file.since <= target.at for file in mounted)
+    version = rollout.before_version if target.state is TargetState.BACK else rollout.version
+    return any((file.secret_id, file.version) == (rollout.secret_id, version) for file in mounted)
+
+
+def _identify_files(spec: ServiceSpec) -> object:
+    files = {(file.target, file.secret_id, file.version, file.previous) for file in spec.references}
+    return files, spec.certificate
+
+
+def is_before_unfit(view: View, rollout: RolloutRecord) -> bool:
+    """Return whether undoing a change would bring back a value that was dropped for good reason.
+
+    For a rotation, that is a version that was replaced urgently. For an update, it is an exposed,
+    revoked or retired version that the service no longer has.
+    """
+    if secret := view.secrets.get_intact(rollout.secret_id or ""):
+        return was_urgently_replaced(secret.record, rollout)
+    stored = view.services.get_intact(rollout.service_id or "")
+    if stored is None or (before := stored.record.previous_spec) is None:
+        return False
+    if rollout.finished_at is None and rollout.before_spec_number is not None:
+        before = rollbacks.spec_before(rollout)
+    present = {(file.secret_id, file.version) for file in stored.record.spec.references}
+    return any(
+        _is_unfit(view, file)
+        for file in before.references
+        if (file.secret_id, file.version) not in present
+    )
+
+
+def _is_unfit(view: View, file: SecretReference) -> bool:
+    if (stored := view.secrets.get_intact(file.secret_id)) is None:
+        return False
+    version = versions.find(stored.record, file.version or stored.record.primary.number)
+    if version is None or version.exposed_at is not None or version.revoked is not None:
+        return True
+    return version.state is VersionState.RETIRED or versions.had_no_overlap(stored.record, version)
+
+
+def propose_new_value(view: View, rollout: RolloutRecord) -> str:
+    """Return the command that repairs a bad change by going forward."""
+    if (secret := view.secrets.get_intact(rollout.secret_id or "")) is None:
+        return f"strongroom service update {rollout.name} --secret-add source=SECRET,target=FILE"
+    source = "FILE" if secret.record.schedule is None else "--generate"
+    return f"strongroom secret rotate {rollout.name} {source}"

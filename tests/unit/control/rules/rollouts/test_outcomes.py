@@ -1,0 +1,47 @@
+"""Whose crash a finished rollout reports, and to whom."""
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.control.operations.rollouts import RolloutStatus
+from strongroom.cluster.control.policy import Role
+from strongroom.cluster.protocol.api.secrets import Rollback
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.unit.control.lab import ADMIN, operator
+from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_decide
+
+
+async def list_doubts(lab, principal, *, owner_decides=False):
+    """Roll blue's secret back, which crashes red's service."""
+    await add_teams(lab)
+    await lab.secret("db", **BLUE)
+    await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
+    if owner_decides:
+        await let_owner_decide(lab)
+    node = await lab.join("n1")
+    await lab.service("trial", "db", labels=RED)
+    await lab.settle(lab.duty())
+    response = await lab.versions.rollback(lab.context(), "db", Rollback())
+    await lab.mounted("trial", node, {"db": 1})
+    (status,) = lab.view.task_statuses.values()
+    await lab.write(replace(status.record, on_change_error=RESTART_FAILED))
+    rollouts = RolloutStatus(lab.requests)
+    progress = rollouts.inspect(principal, response.body["rollout"])
+    rollouts.add_wait(principal, progress)
+    assert progress["state"] == "finished"
+    return progress.get("doubts", [])
+
+
+@pytest.mark.threat("T-207")
+@pytest.mark.parametrize(
+    ("principal", "name"), [(ADMIN, "trial"), (operator("bea", Role.DEPLOYER, **BLUE), "")]
+)
+async def test_crashed_service_is_named_only_to_those_who_see_it(lab, principal, name):
+    expected = {"service": name, "node": "n1", "doubt": "restart_failed"}
+    assert await list_doubts(lab, principal) == [expected]
+
+
+@pytest.mark.threat("T-150")
+async def test_other_teams_crash_does_not_count_while_the_owner_decides(lab):
+    assert await list_doubts(lab, ADMIN, owner_decides=True) == []
