@@ -4,6 +4,7 @@ from argparse import Namespace
 from contextlib import suppress
 from typing import Final
 
+from strongroom.cluster.cli.delivery.repeats import StoredChange
 from strongroom.cluster.cli.delivery.restarts import RestartWatch
 from strongroom.cluster.cli.delivery.rollout import change_of, follow
 from strongroom.cluster.cli.delivery.signing_policy import (
@@ -54,7 +55,8 @@ def update(args: Namespace) -> int:
     service, draft, response = _send_update(connection, args, service, draft)
     if response.get("unchanged") is True:
         print_result(args, response, _nothing_to_change(args), name=response.get("name"))
-        return ExitCode.DONE
+        stored = StoredChange(args, connection, args.name, spec_number=response["spec_number"])
+        return ExitCode.DONE if args.detach else stored.confirm(RestartWatch(args, connection))
     present = list_settings(changed_spec(service, draft))
     differences = changes.compare(list_settings(service["spec"]), present)
     changes.print_changes(args, changes.describe(differences, _replaced_lists(args)))

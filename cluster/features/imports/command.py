@@ -15,7 +15,8 @@ def add_verbs(verbs: Verbs) -> None:
         "-format=json`. Before anything is stored, the input is validated and "
         "compared with the secrets that you can see. A name that another team uses is "
         "detected only when it is stored: that value is skipped, and the exit code is "
-        "1. Run the command again to complete an interrupted import.",
+        "1. Run the command again to complete an interrupted import. It waits for the "
+        "nodes only with --service or --timeout.",
     )
     imported.add_argument(
         "file", metavar="FILE", help="the file or directory to import; - is standard input"

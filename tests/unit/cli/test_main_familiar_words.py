@@ -162,6 +162,8 @@ def test_nothing_to_change_is_said(run: Run, manager: Canned, context: Context) 
     manager.on("GET /v1/services/web", (200, {"name": "web", "spec": spec, "spec_number": 3}))
     answer = {"name": "web", "spec_number": 3, "unchanged": True, "rollout": None}
     manager.on("PUT /v1/services/web", (200, answer))
+    manager.on("GET /v1/rollouts", (200, {"rollouts": []}))
+    manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "ended": []}))
     done = run("service", "update", "web")
     assert (done.code, done.out) == (
         0,

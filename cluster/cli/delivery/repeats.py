@@ -1,0 +1,162 @@
+"""Finds the result of a change that is already stored.
+
+When CI retries a failed deployment, the second run has nothing to store. That must not count as a
+success. If the first run's rollout is still open, the command follows it. Otherwise the command
+judges the tasks as they are now: an ended rollout may have been deleted, and the cause of its
+failure may be gone.
+
+Source: docs/design/internals.md#watching-a-restart.
+"""
+
+import io
+import time
+from argparse import Namespace
+from collections.abc import Collection, Iterator
+from contextlib import redirect_stdout, suppress
+
+from strongroom.cluster.cli.delivery.restarts import POLL_S, RestartWatch
+from strongroom.cluster.cli.delivery.rollout import Change, follow
+from strongroom.cluster.client.connection import Connection
+from strongroom.cluster.client.output import ExitCode, complain, waiting_for
+from strongroom.cluster.client.rollout_report import name_tasks
+from strongroom.cluster.protocol.api import rollouts, services
+from strongroom.cluster.protocol.api.secrets import Secret
+from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.protocol.name_lists import join_first
+from strongroom.cluster.protocol.notices import RESTART_FAILED
+from strongroom.cluster.protocol.task_states import Doubt, State
+
+_NAMED = 10
+
+
+class StoredChange:
+    """The settings of `service`, which may be "", and the primary versions of `secrets`.
+
+    `spec_number` is given if the command asks for exactly these settings. Otherwise it asks only
+    that the service has the secrets.
+    """
+
+    def __init__(
+        self,
+        args: Namespace,
+        connection: Connection,
+        service: str,
+        *,
+        spec_number: int = 0,
+        secrets: Collection[Secret] = (),
+    ) -> None:
+        self._args, self._connection = args, connection
+        self._service, self._spec_number = service, spec_number
+        self._versions = {secret["name"]: get_primary(secret) for secret in secrets}
+        # If a secret's owner decides, other services cannot fail its rotation.
+        shared = (secret for secret in secrets if not (service and secret.get("owner_decides")))
+        users = {user for secret in shared for user in secret.get("used_by", ())}
+        self._services = sorted({service, *users} - {""})
+
+    def confirm(self, restarts: RestartWatch, *, may_have_failed: bool = False) -> ExitCode:
+        """Wait until the change works, or else print why not. Return the exit code.
+
+        A failing health check can have many causes. It counts only if the change's rollout has
+        failed, or `may_have_failed` because it was deleted before the command read its result.
+        """
+        for rollout in self._fetch_rollouts():
+            may_have_failed |= rollout["state"] == "failed"
+            if rollout["finished_at"] is None and (code := self._follow(rollout, restarts)):
+                return code
+        if behind := self._await_files():
+            why = f"the change is stored, but is missing for {join_first(behind, _NAMED)}"
+            return complain(f"{why}; see `strongroom status`", ExitCode.STILL_WAITING)
+        doubts = restarts.wait(self._fetch_doubts(), self._fetch_doubts)
+        if names := name_tasks(doubts, Doubt.RESTART_FAILED):
+            failure = f"{names}: {RESTART_FAILED}"
+        elif may_have_failed and (names := name_tasks(doubts, Doubt.CHECK_FAILED)):
+            failure = f"{names}: unhealthy"
+        else:
+            return ExitCode.DONE
+        advice = "fix the program or its values; `strongroom status` names a safe way back, if any"
+        return complain(f"the change is stored, but fails: {failure}; {advice}", ExitCode.STOPPED)
+
+    def _fetch_rollouts(self) -> Iterator[rollouts.Rollout]:
+        for rollout in self._connection.send(rollouts.list_rollouts())["rollouts"]:
+            if rollout["what"] == "rotate":
+                is_own = rollout["version"] == self._versions.get(rollout["name"])
+            else:
+                is_own = rollout["name"] == self._service and self._is_own_update(rollout)
+            if is_own:
+                yield rollout
+
+    def _is_own_update(self, rollout: rollouts.Rollout) -> bool:
+        if self._spec_number:
+            return rollout["spec_number"] == self._spec_number
+        if rollout["state"] not in {"running", "paused", "failed"}:
+            return False
+        service = self._connection.send(services.inspect_service(self._service))
+        before = service["previous_spec"]["references"] if service["previous_spec"] else []
+        has_attached = bool(self._versions.keys() - {file["source"] for file in before})
+        return has_attached and rollout["spec_number"] == service["spec_number"]
+
+    def _follow(self, rollout: rollouts.Rollout, restarts: RestartWatch) -> ExitCode:
+        name, is_update = rollout["name"], rollout["what"] == "service"
+        what = f"spec {rollout['spec_number']}" if is_update else f"secret {name}"
+        change, service = Change(name, rollout["id"], {}), name if is_update else ""
+        # Scripts read from standard output that nothing was changed.
+        with suppress(NotFound), redirect_stdout(io.StringIO()):
+            return follow(
+                self._args, self._connection, change, what, service=service, restarts=restarts
+            )
+        return ExitCode.DONE
+
+    def _await_files(self) -> list[str]:
+        """Wait until all tasks have the change; return those that lack it at the timeout."""
+        now_s = self._connection.clock.monotonic_s
+        end_s = now_s() + self._args.timeout
+        while True:
+            tasks = self._fetch_tasks()
+            behind = [
+                f"{name} on {task['node']}" for name, task in tasks if self._is_behind(name, task)
+            ]
+            if not behind or now_s() >= end_s:
+                return behind
+            with waiting_for("the nodes"):
+                time.sleep(POLL_S)
+
+    def _is_behind(self, service: str, task: services.Task) -> bool:
+        files = self._select_files(task)
+        lacks_version = any(file["version_mounted"] != file["version_desired"] for file in files)
+        lacks_spec = service == self._service and (task["spec_number"] or 0) < self._spec_number
+        return lacks_version or lacks_spec
+
+    def _fetch_doubts(self) -> list[rollouts.DoubtedTask]:
+        return [
+            {"service": name, "node": task["node"], "doubt": doubt}
+            for name, task in self._fetch_tasks()
+            if (doubt := task.get("doubt"))
+            if doubt == Doubt.RESTART_FAILED or task.get("state") != State.NODE_DOWN
+            if name == self._service or self._is_last_change(task)
+        ]
+
+    def _is_last_change(self, task: services.Task) -> bool:
+        """Return whether no file of a task has changed after those of this change."""
+        newest = max((file["since"] or "" for file in task["references"]), default="")
+        return any(file["since"] == newest for file in self._select_files(task))
+
+    def _select_files(self, task: services.Task) -> list[services.TaskFile]:
+        return [
+            file
+            for file in task["references"]
+            if not file.get("config")
+            and file["version_desired"] == self._versions.get(file["source"], 0)
+        ]
+
+    def _fetch_tasks(self) -> Iterator[tuple[str, services.Task]]:
+        for name in self._services:
+            with suppress(NotFound):
+                tasks = self._connection.send(services.list_tasks(name))["tasks"]
+                yield from ((name, task) for task in tasks if task["desired_state"] == "running")
+
+
+def get_primary(secret: Secret) -> int:
+    """Return the number of a secret's primary version."""
+    return next(
+        version["number"] for version in secret["versions"] if version["state"] == "primary"
+    )
