@@ -21,6 +21,7 @@ from strongroom.cluster.manager.reporting.status import FindingSource
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -84,6 +85,7 @@ class MonitoredParts:
     writability: Writability
     certificate_end_s: Callable[[], float]
     count_audit_records: Callable[[], int]
+    fetch_findings: Callable[[], Awaitable[list[Finding]]]
 
 
 @dataclass

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from strongroom.cluster.protocol.finding_codes import Code
+
 _TOKEN: Final = re.compile(
     r'\s*(?:(?P<string>"[^"\\]*")|(?P<word>[A-Za-z_:][\w:]*)|(?P<number>\d[\w.]*)'
     r"|(?P<sign>=~|!~|==|!=|>=|<=|[-+*/%^<>=(){}\[\],]))"
@@ -136,7 +138,10 @@ class _Reader:
             if label not in one.labels | SCRAPED:
                 yield f"{name} has no label {label}"
             for wanted in value.strip('"').split("|") if "~" in sign else [value.strip('"')]:
-                said = re.search(rf"\b{re.escape(wanted)}\b", one.text)
+                values = (
+                    " ".join(Code) if (name, label) == ("strongroom_findings", "code") else one.text
+                )
+                said = re.search(rf"\b{re.escape(wanted)}\b", values)
                 if label not in SCRAPED and not wanted.isdigit() and not said:
                     yield f"{name}: {label} is never {wanted}"
 

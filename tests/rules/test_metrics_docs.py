@@ -48,7 +48,7 @@ def _read() -> Iterable[tuple[str, frozenset[str]]]:
                 yield f"strongroom_{texts[0]}", frozenset()
             elif call.func.id == "Gauge":
                 label = texts[3] if len(texts) > 3 else ""
-                yield texts[0], frozenset([str(label)] if label else [])
+                yield texts[0], frozenset(str(label).split(",") if label else [])
 
 
 def _in_code() -> dict[str, tuple[str, frozenset[str]]]:

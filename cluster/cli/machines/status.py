@@ -28,6 +28,11 @@ def add_commands(parser: Parser) -> None:
         help="query this machine's manager through its admin socket; needs root, and works while "
         f"the manager is locked (default PATH: {DEFAULT_ADMIN_SOCKET})",
     )
+    parser.add_switch(
+        "--check",
+        help="exit with 1 if anything is unhealthy, or if the manager behind --admin-socket does "
+        "not serve, as when it is locked; weak points do not count",
+    )
     set_api_handler(parser, _status)
 
 
@@ -51,7 +56,7 @@ def _status(args: Namespace) -> int:
         _print(status)
         for advice in status.get("advice", ()):
             output.say(f"advice: {output.cell(advice)}")
-    return output.ExitCode.DONE
+    return _choose_exit_code(args, status)
 
 
 def _show_local_status(args: Namespace) -> int:
@@ -69,6 +74,14 @@ def _show_local_status(args: Namespace) -> int:
         print_local_status(status, args.admin_socket)
     else:
         _print_local(status)
+    return _choose_exit_code(args, status.get("cluster"))
+
+
+def _choose_exit_code(args: Namespace, status: api.ClusterSummary | None) -> output.ExitCode:
+    if not args.check:
+        return output.ExitCode.DONE
+    if status is None or any(finding["level"] == "unhealthy" for finding in status["findings"]):
+        return output.ExitCode.FAILED
     return output.ExitCode.DONE
 
 

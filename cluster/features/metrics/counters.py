@@ -32,7 +32,8 @@ class Gauge:
     """A Prometheus gauge, with its help text and current readings.
 
     For example, with the `label` "state", `values` could be `{"ready": 3, "down": 1}`. A gauge
-    without a label has one reading, under the key "".
+    without a label has one reading, under the key "". Several labels are separated by commas, and
+    so are their values.
     """
 
     name: str
@@ -151,8 +152,8 @@ class _GaugeCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         for gauge in self._gauges:
-            labels = (gauge.label,) if gauge.label else ()
+            labels = gauge.label.split(",") if gauge.label else ()
             family = GaugeMetricFamily(gauge.name, gauge.help, labels=labels)
             for value, reading in gauge.values.items():
-                family.add_metric((value,) if gauge.label else (), reading)
+                family.add_metric(value.split(",") if gauge.label else (), reading)
             yield family

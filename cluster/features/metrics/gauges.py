@@ -8,7 +8,7 @@ identified by their random ids.
 import asyncio
 import heapq
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,6 +26,7 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.manager.writability import Writability
 from strongroom.cluster.protocol.admin import State
+from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
@@ -40,7 +41,7 @@ from strongroom.cluster.store.view import ViewChange
 ENGINE_S: Final = 2.0
 """How long a metrics scrape waits for the storage engine before it omits the engine's gauges."""
 SLOW_S: Final = 30.0
-"""How long to cache the gauges whose computation reads every secret."""
+"""How long to cache the gauges whose computation reads every task or secret."""
 NODES: Final = 100
 """The maximum number of nodes that get per-node gauges, to limit the number of time series."""
 
@@ -129,6 +130,9 @@ class Gauges:
 
     The count is maintained only on the manager that runs the background duties.
     """
+    fetch_findings: Callable[[], Awaitable[list[Finding]]]
+    """Returns what `strongroom status` reports to an admin."""
+    _findings: tuple[float, Gauge] | None = None
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
     async def read(self) -> list[Gauge]:
@@ -145,7 +149,21 @@ class Gauges:
         for read_group in groups:
             with suppress(IntegrityError):
                 gauges += tuple(read_group())
-        return gauges + await self._engine()
+        engine, findings = await asyncio.gather(self._engine(), self._count_findings())
+        return gauges + engine + findings
+
+    async def _count_findings(self) -> list[Gauge]:
+        now_s = self.clock.monotonic_s()
+        if self._findings is None or now_s - self._findings[0] >= SLOW_S:
+            try:
+                async with asyncio.timeout(ENGINE_S):
+                    findings = await self.fetch_findings()
+            except (ClusterError, TimeoutError):
+                return []
+            counts = Counter(f"{finding['code']},{finding['level']}" for finding in findings)
+            gauge = Gauge("strongroom_findings", "Findings of status.", counts, "code,level")
+            self._findings = now_s, gauge
+        return [self._findings[1]]
 
     def _read_own_gauges(self) -> Iterator[Gauge]:
         yield _make_gauge(
@@ -283,7 +301,7 @@ class Gauges:
     def _compute_secret_gauges(self) -> Iterator[Gauge]:
         view = self.store.view
         yield _make_gauge("secrets", "Secrets.", len(view.secrets))
-        exposed = sum(bool(must_rotate(stored.record)) for stored in view.secrets.values())
+        exposed = sum(bool(must_rotate(stored.record)) for stored in view.secrets_exposed())
         yield _make_gauge(
             "secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed
         )

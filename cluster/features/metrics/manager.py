@@ -49,6 +49,7 @@ class PrometheusMonitor(Monitor):
             clock=self.clock,
             certificate_end_s=parts.certificate_end_s,
             count_audit_records=parts.count_audit_records,
+            fetch_findings=parts.fetch_findings,
         )
 
     async def read(self, state: State = State.SERVING) -> bytes:

@@ -103,6 +103,12 @@ class ClusterStatus:
                 status["exposed"] = exposed
         return status
 
+    async def fetch_findings(self) -> list[Finding]:
+        """Return the findings that an admin sees. They contain names: publish only their codes."""
+        admin = policy.Principal(None, "metrics", policy.Role.ADMIN)
+        expiring = _unless_damaged(lambda: self._list_expiring(admin)) or []
+        return (await self.summary(admin, list(findings(self.store.view, expiring))))["findings"]
+
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
     ) -> ClusterSummary:

@@ -203,3 +203,11 @@ groups:
         annotations:
           summary: a service's certificate cannot be had or put in place
           runbook: docs/how-to/alerts/README.md#strongroomservicecertificates
+      - alert: StrongroomProblem
+        expr: max by (code) (strongroom_findings{level="unhealthy",code!~"store_unwritable|no_majority|data_damaged|manager_down|engine_alarm|backup_overdue|node_down|secret_exposed|rotation_failed|notification_failed|program_outdated|rollout_paused"}) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: strongroom status reports a problem that has no alert of its own
+          runbook: docs/how-to/alerts/README.md#strongroomproblem

@@ -1,5 +1,6 @@
 """A manager's metrics: counters and gauges, and that they contain no names."""
 
+import asyncio
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -58,6 +59,7 @@ class MetricsLab:
             clock,
             lambda: clock.now_s() + 86_400.0,
             lambda: 7,
+            lambda: asyncio.sleep(0, []),
         )
 
     async def read(self) -> dict[str, float]:
