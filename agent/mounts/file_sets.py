@@ -102,7 +102,9 @@ def build_set(
     size = 0
     with ExitStack() as rendered:
         for file in service.files:
-            content = rendered.enter_context(contents_of((file,), values))[file.target]
+            content = rendered.enter_context(contents_of((file,), values, service.name))[
+                file.target
+            ]
             size += len(content)
             mount.check_fits(size)
             files.append(File(file.target, content, file.uid, file.gid, file.mode))

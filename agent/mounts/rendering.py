@@ -28,7 +28,7 @@ MAX_FILTERED_BYTES: Final = 8 * 1_048_576
 
 @contextmanager
 def contents_of(
-    files: Sequence[FileSpec], values: Mapping[VersionKey, SecretBytes]
+    files: Sequence[FileSpec], values: Mapping[VersionKey, SecretBytes], service: str
 ) -> Iterator[Mapping[str, SecretBytes]]:
     """Yield a mapping from file name to content for `files`, with templates rendered.
 
@@ -42,7 +42,7 @@ def contents_of(
         for file in files:
             value = values[version_key(file)]
             if file.template is not None:
-                value = _render_file(file, value, values)
+                value = _render_file(file, value, values, service)
                 made.append(value)
             contents[file.target] = value
         yield contents
@@ -63,7 +63,7 @@ def texts_of(
 
 
 def _render_file(
-    file: FileSpec, text: SecretBytes, values: Mapping[VersionKey, SecretBytes]
+    file: FileSpec, text: SecretBytes, values: Mapping[VersionKey, SecretBytes], service: str
 ) -> SecretBytes:
     secrets: dict[str, SecretBytes] = {}
     configs: dict[str, SecretBytes] = {}
@@ -72,7 +72,7 @@ def _render_file(
         if value is not None:
             (configs if insert.config else secrets)[insert.name] = value
     try:
-        return rendered(text, secrets, configs)
+        return rendered(text, secrets, configs, service)
     except (InvalidRequest, MountRefused) as error:
         raise MountRefused(f"cannot render {file.target}: {error.message}") from None
 
@@ -81,6 +81,7 @@ def rendered(
     text: SecretBytes,
     secrets: Mapping[str, SecretBytes],
     configs: Mapping[str, SecretBytes] = MappingProxyType({}),
+    service: str = "NAME",
 ) -> SecretBytes:
     """Render the template `text`, looking up its placeholders in `secrets` and `configs`.
 
@@ -92,7 +93,9 @@ def rendered(
     budget = _FilterBudget()
     for part in parse(text.reveal()):
         if isinstance(part, Insert):
-            pieces.append(_render_insert(part, configs if part.config else secrets, budget))
+            pieces.append(
+                _render_insert(part, configs if part.config else secrets, budget, service)
+            )
         else:
             pieces.append(part)
         size += len(pieces[-1])
@@ -115,13 +118,13 @@ class _FilterBudget:
 
 
 def _render_insert(
-    insert: Insert, values: Mapping[str, SecretBytes], budget: _FilterBudget
+    insert: Insert, values: Mapping[str, SecretBytes], budget: _FilterBudget, service: str
 ) -> bytes:
     kind = "config" if insert.config else "secret"
     if insert.name not in values:
         raise MountRefused(
             f"it inserts {kind} {insert.name}, which the service does not have; run `strongroom "
-            f"service update NAME --{kind}-add {insert.name}`"
+            f"service update {service} --{kind}-add {insert.name}`"
         )
     value = values[insert.name].reveal()
     try:

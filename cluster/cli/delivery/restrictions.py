@@ -62,7 +62,7 @@ def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode 
     if preview["confined_to"] and not preview["fits_any_node"]:
         warn(
             f"no node satisfies {' and '.join(preview['confined_to'])}; an admin sets a node's "
-            "labels with `strongroom node update NAME --label-add KEY=VALUE`"
+            "labels, after trying `strongroom node update NAME --label-add KEY=VALUE --dry-run`"
         )
     if not _ask_for_consent(
         args, preview, _describe_confinement(preview), "Change the confinement?"

@@ -406,10 +406,10 @@ def changed_references(
     """Return `references` with the `-add` and `-rm` flags for secrets and configs applied."""
     return [
         *_apply_reference_changes(
-            _of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"
+            _of_kind(references, config=False), args.secret_add, args.secret_rm, "secret", args.name
         ),
         *_apply_reference_changes(
-            _of_kind(references, config=True), args.config_add, args.config_rm, "config"
+            _of_kind(references, config=True), args.config_add, args.config_rm, "config", args.name
         ),
     ]
 
@@ -425,6 +425,7 @@ def _apply_reference_changes(
     added: Sequence[service_specs.ReferenceDraft],
     removed: Sequence[str],
     kind: str,
+    service: str,
 ) -> list[service_specs.ReferenceDraft]:
     by_target = {_target(draft): draft for draft in references}
     for name in removed:
@@ -432,7 +433,7 @@ def _apply_reference_changes(
         if not gone:
             present = dict.fromkeys(draft.source for draft in by_target.values())
             absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
-            raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
+            raise InvalidRequest(f"{absent}; see `strongroom service inspect {service}`")
         for found in gone:
             by_target.pop(_target(found), None)
     return [*({**by_target, **{_target(draft): draft for draft in added}}).values()]

@@ -323,7 +323,7 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
                 code,
                 f"{what}: {len(names)} ({join_first(names, MAX_NAMED)})",
                 *(findings.about("node", name) for name in names[:MAX_NAMED]),
-                step=step,
+                step=step.replace("NAME", names[0]) if waits and len(names) == 1 else step,
             )
             yield finding if waits else {**finding, "fixes": _CHECK_AGENT}
         elif names:

@@ -192,7 +192,7 @@ def _explain_obstacle(
         return "the cluster has no node; add one with `strongroom-agent join`"
     for constraint in constraints:
         if not any(constraint.holds(node) for node in nodes):
-            return f"no node satisfies {constraint}{_advise_on_label(constraint)}"
+            return f"no node satisfies {constraint}{_advise_on_label(constraint, nodes)}"
     nodes = [node for node in nodes if all(constraint.holds(node) for constraint in constraints)]
     if not nodes:
         return "no node satisfies all constraints together"
@@ -207,11 +207,18 @@ def _explain_obstacle(
     return f"{obstacle}; every other {which} is {closed}"
 
 
-def _advise_on_label(constraint: Constraint) -> str:
+def _advise_on_label(constraint: Constraint, nodes: list[NodeRecord]) -> str:
     if not (constraint.key and constraint.equal):
         return ""
     label = f"{constraint.key}={constraint.value}"
-    return f"; an admin labels one with `strongroom node update NODE --label-add {label}`"
+    # The node stays the admin's choice, and the reader may have no right to see nodes.
+    command = f"strongroom node update NODE --label-add {label}"
+    if any(constraint.key in node.labels for node in nodes):
+        return (
+            "; changing a node's label can end other services there, so an admin first tries "
+            f"`{command} --dry-run`"
+        )
+    return f"; an admin labels one with `{command}`"
 
 
 def _explain_obstacle_among(
