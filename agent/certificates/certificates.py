@@ -208,6 +208,14 @@ class Certificates:
                 changed.append(service_id)
         return changed
 
+    def list_invalid(self) -> set[str]:
+        """Return the ids of the services whose certificate was not valid at the last check."""
+        return {
+            service_id
+            for service_id, renewal in self._renewals.items()
+            if renewal.problem and renewal.installed and not renewal.installed.fit(self._date)
+        }
+
     def end_pauses(self) -> None:
         """Cancel the retry delays of failed certificate requests.
 

@@ -29,7 +29,7 @@ _REPEAT_S: Final = 30.0
 """How often the agent repeats which programs have their secrets in environment variables.
 
 Such programs never get new values. The report is repeated because managers discard it while the
-cluster is being upgraded.
+cluster is being upgraded. The same goes for the report of an invalid certificate.
 """
 
 
@@ -53,7 +53,12 @@ class Notices:
         on_change: OnChange,
         failed: FailedRestarts,
         containers: ContainerNotices,
+        *,
+        list_invalid_certificates: Callable[[], set[str]],
     ) -> None:
+        self._list_invalid_certificates = list_invalid_certificates
+        self._invalid: set[str] = set()
+        """The ids of the services whose certificate is not valid now. No rollout waits for them."""
         self._failed = failed
         self._containers = containers
         self._of_containers: dict[str, set[str]] = {}
@@ -84,6 +89,7 @@ class Notices:
     def look(self) -> None:
         """Check which programs started with outdated files, and update the services' notices."""
         self._of_containers = self._containers.find_notices()
+        self._invalid = self._list_invalid_certificates()
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
             starts.setdefault(start.service_id, []).append(start)
@@ -142,13 +148,13 @@ class Notices:
             self.look()
         if now_s >= self._repeat_at_s:
             self._repeat_at_s = now_s + _REPEAT_S
-            for service_id, fixed in self._fixed.items():
-                if fixed and not self._get_notice(service_id):
+            for service_id in self._invalid.union(filter(self._fixed.get, self._fixed)):
+                if not self._get_notice(service_id):
                     self._reported[service_id] = None
         return self.restarting != before
 
     def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
-        """Return copies of `results` with the fields `notice` and `fixed_programs` filled in.
+        """Return copies of `results` with what is known of their programs and certificates.
 
         `results` are the entries of an ack to a manager, one for each service.
         """
@@ -158,9 +164,14 @@ class Notices:
             reported = self._reported.get(result.service_id)
             fixed = self._fixed.get(result.service_id, {})
             before = (reported[2].error, reported[2].fixed_programs) if reported else ("", {})
-            if (notice, fixed) != before:
+            is_invalid = result.service_id in self._invalid
+            if (notice, fixed) != before or is_invalid:
                 self._reported[result.service_id] = None
-            completed.append(msgspec.structs.replace(result, notice=notice, fixed_programs=fixed))
+            completed.append(
+                msgspec.structs.replace(
+                    result, notice=notice, fixed_programs=fixed, certificate_invalid=is_invalid
+                )
+            )
         return tuple(completed)
 
     def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
@@ -171,7 +182,7 @@ class Notices:
         """
         news = []
         known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}
-        for service_id in sorted(known):
+        for service_id in sorted(known | self._invalid):
             service = self._table.get_mounted(service_id)
             if service is None:
                 self._reported.pop(service_id, None)
@@ -180,7 +191,13 @@ class Notices:
             notice = self._get_notice(service_id)
             if failures_only and notice not in notices.UNDER_WAY:  # which is no success either
                 notice = notices.failure_in(notice)
-            result = OnChangeResult(service_id, mounted, notice, self._fixed.get(service_id, {}))
+            result = OnChangeResult(
+                service_id,
+                mounted,
+                notice,
+                self._fixed.get(service_id, {}),
+                service_id in self._invalid,
+            )
             report = (connection_id, service.spec_number, result)
             # What is only under way has come with the ack.
             if self._reported.get(service_id) != report and result.error not in notices.UNDER_WAY:

@@ -8,6 +8,7 @@ from strongroom.cluster.protocol.task_states import State
 _SEVERITIES: Final[dict[str, str]] = {
     State.HEALTHY: "good",
     State.FILES_IN_PLACE: "good",
+    State.CERTIFICATE_INVALID: "warn",
     State.STARTING: "warn",
     State.WAITS_FOR_FILES: "warn",
 }

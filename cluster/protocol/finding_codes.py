@@ -75,6 +75,7 @@ class Code(StrEnum):
     PROGRAM_WITHOUT_FILES = auto()
     FILES_WITHOUT_TASK = auto()
     TMPFS_TOO_SMALL = auto()
+    CERTIFICATE_INVALID = auto()
     CONTAINER_HELD = auto()
     CONTAINER_RESTARTS_AT_RENEWAL = auto()
     ROLLOUT_PAUSED = auto()

@@ -14,6 +14,7 @@ class State(StrEnum):
     NOT_NOTIFIED = auto()
     UNHEALTHY = auto()
     LACKS_ROOM = auto()
+    CERTIFICATE_INVALID = auto()
     WAITS_FOR_FILES = auto()
     STARTING = auto()
     HEALTHY = auto()

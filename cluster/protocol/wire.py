@@ -396,6 +396,8 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     Maps each program's name to the files that it did not get as variables. The program misses every
     change to the service's other files. Agents up to 0.4.0 omit this field.
     """
+    certificate_invalid: bool = False
+    """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
@@ -452,6 +454,8 @@ class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """
     fixed_programs: dict[str, tuple[str, ...]] = {}
     """The programs that keep the secrets they started with; see `ServiceResult.fixed_programs`."""
+    certificate_invalid: bool = False
+    """Whether the service's certificate is not valid by the node's clock; from release 0.8.0."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):

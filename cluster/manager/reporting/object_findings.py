@@ -61,6 +61,7 @@ _FIND_MANAGER: Final = (
     "see `strongroom node ls`; if the managers have new addresses, run `sudo strongroom setup "
     "--manager HOST` on the node"
 )
+_COMPARE_CLOCKS: Final = "compare the clocks of the node and the managers, and read the agent's log"
 _CHECK_AGENT: Final[list[Fix]] = [
     {
         "when": "If the agent is not running, start it on the node",
@@ -84,6 +85,7 @@ _TASK_PROBLEMS: Final = {
         "has no room for its next versions",
         "tasks whose tmpfs is too small for the next versions",
     ),
+    Code.CERTIFICATE_INVALID: ("has an invalid certificate", "tasks with an invalid certificate"),
 }
 """For each problem of tasks: what is said of a named service, and how the rest are counted."""
 
@@ -93,7 +95,9 @@ def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
     troubled = list(verdicts.list_troubled(view))
     for code in _TASK_PROBLEMS:
         problems = [(task, text) for task, verdict in troubled if (text := verdict.describe(code))]
-        yield from _list_task_findings(view, principal, code, problems)
+        for finding in _list_task_findings(view, principal, code, problems):
+            # The service's peers may have the right time, and accept the certificate.
+            yield {**finding, "level": "weak"} if code is Code.CERTIFICATE_INVALID else finding
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
@@ -393,6 +397,7 @@ def _list_task_findings(
             f"service {name} {named_as} on {where}: {problem}",
             findings.about("service", name),
             *(findings.about("node", node) for node in nodes[:MAX_NODES] if sees_all(principal)),
+            step=_COMPARE_CLOCKS if code is Code.CERTIFICATE_INVALID else "",
             see=f"service ps {name}",
         )
         yield _with_undo(view, finding, principal, services[name])
@@ -407,6 +412,8 @@ def _with_undo(
 
     The change can be an update of `service`, or a rotation of one of its secrets.
     """
+    if finding["code"] == Code.CERTIFICATE_INVALID:
+        return finding
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects
     suspect = undo_advice.find_suspect(view, service)

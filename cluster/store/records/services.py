@@ -293,6 +293,8 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     the exceptions: the service's files that are not in the program's environment. Added in store
     format 5.
     """
+    certificate_invalid: bool = False
+    """Whether the task's certificate is not valid by its node's clock. Added in store format 7."""
 
 
 class EndedState(StrEnum):

@@ -1,9 +1,9 @@
 """Judges how a task is doing. Pure.
 
 A task can go wrong in many places: its node, its files, the notification or restart of its program,
-and its health check. If each view picked from these by itself, `service ls` could count a task as
-working while `status` reports its crash. So `judge` reads them all, and the lists, `status`, the
-web page, the metrics, rollouts and waiting commands only present its `Verdict`.
+its health check and its certificate. If each view picked from these by itself, `service ls` could
+count a task as working while `status` reports its crash. So `judge` reads them all, and the lists,
+`status`, the web page, the metrics, rollouts and waiting commands only present its `Verdict`.
 
 Source: docs/how-to/services.md#did-the-change-work.
 """
@@ -104,6 +104,9 @@ def _find_problems(
         yield Problem(State.UNHEALTHY, Code.SERVICE_FAILING, text, "")
     if status.warning:
         yield Problem(State.LACKS_ROOM, Code.TMPFS_TOO_SMALL, status.warning, status.warning)
+    if status.certificate_invalid:
+        text = "by the node's clock, it has expired or is not valid yet"
+        yield Problem(State.CERTIFICATE_INVALID, Code.CERTIFICATE_INVALID, text, "")
 
 
 def _find_program_problem(status: TaskStatusRecord) -> Problem | None:
