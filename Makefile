@@ -43,7 +43,7 @@ tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing i
 
 .PHONY: test-tools
 test-tools: venv ## Get all that the other tiers need besides: other etcds, compose, cosign, conda's Python, clients
-	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose
+	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose --prometheus
 	@tools/keep_ownership.sh tools/setup_cosign.sh
 	@tools/keep_ownership.sh tools/setup_conda.sh conda-python \
 		"python=$$($(PY) -c 'import sysconfig; print(sysconfig.get_python_version())')"

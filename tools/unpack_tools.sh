@@ -7,6 +7,7 @@
 #   --other-etcd   on Debian, also the etcd of other releases, for the tests of versions and upgrades
 #   --compose      on Debian, also docker compose 2, which slow tests compare .env files with
 #   --registry     on Debian, also a container registry, which cosign needs in the slow tests
+#   --prometheus   on Debian, also Prometheus, whose promtool judges the alerts
 #
 # Nothing is installed: etcd's package would start an etcd that is open to every user, and installing needs root.
 # A program that cannot be had is reported with the command that installs it, and the script succeeds: the lab then
@@ -130,6 +131,7 @@ if has_flag --other-etcd; then
     for suite in "${other_etcd_suites[@]}"; do provide_from_debian "etcd-$suite" etcd-server "$suite"; done
 fi
 if has_flag --registry; then provide_from_debian registry docker-registry bookworm; fi
+if has_flag --prometheus; then provide_from_debian prometheus prometheus bookworm; fi
 if has_flag --compose; then provide_from_debian compose docker-compose trixie; fi
 
 if $incomplete && [[ -n ${CI:-} ]]; then

@@ -28,6 +28,7 @@ class RestartedProgram:
         self.restart_s = 3.0
         """Its unit's `RestartSec`."""
         self.crashes_with: Callable[[str], bool] = lambda _password: False
+        self.crash_after_s = CRASH_AFTER_S
         self.password: str | None = None
         """None while it does not run."""
         self.refused: set[str] = set()
@@ -58,7 +59,7 @@ class RestartedProgram:
             age_s += PERIOD_S
             if self._load_stamps() != stamps:
                 stops_at_s = min(stops_at_s, age_s + self.drain_s)
-            elif age_s == CRASH_AFTER_S and self.crashes_with(password):
+            elif age_s == self.crash_after_s and self.crashes_with(password):
                 return await (self._crash if state == "running" else self._fail)(stamps)
             elif age_s >= (PROBATION_S if state == "failed" else PROOF_S):
                 state = "running"

@@ -1,5 +1,6 @@
 """A value that ends a container with `on-change-restart` fails its rotation, in a real engine."""
 
+import json
 import os
 
 import pytest
@@ -25,4 +26,18 @@ def test_rotation_exits_with_6_and_the_next_one_succeeds(machine, policy):
     machine.ok(f"strongroom secret rotate {name} -", "good")
     assert machine.state(name)["Running"] is (policy == "always")
     assert ("good" in machine.ok(f"docker logs {name}")) is (policy == "always")
+    if policy == "always":
+        assert_views_agree_after_an_urgent_rotation(machine, name)
     machine.ok(f"docker rm -f {name}")
+
+
+def assert_views_agree_after_an_urgent_rotation(machine, name):
+    """The row "urgent crash unchecked" of the table in `harness.clusters.verdicts`."""
+    done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
+    wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")
+    assert (done.returncode, "rollback" in done.stderr) == (6, False)
+    (task,) = json.loads(machine.ok(f"strongroom service ps {name} --format json"))
+    assert task["state"] == "restart_failed"
+    assert "1/1 (1 failing)" in machine.ok(f"strongroom service ls --filter name={name}")
+    status = machine.run("strongroom status --check")
+    assert (status.returncode, f"service {name} does not run" in status.stdout) == (1, True)

@@ -1,0 +1,206 @@
+"""The table of changes, troubles and views, of which the gate runs a sample, and its edges."""
+
+import json
+import re
+import subprocess
+import time
+
+import pytest
+
+from strongroom.cluster.control.rules.rollouts import rollouts
+from tests.harness.clusters.running import wait_until
+from tests.harness.clusters.verdicts import CHANGES, ROWS, monitoring_agrees, scrape
+from tests.harness.simulation.trials import prepare
+from tests.harness.training.lab_place import REPOSITORY
+
+__all__ = ["prepare"]
+
+IN_GATE = {
+    "rotate certificate unchecked",
+    "hook late-crash process",
+    "urgent crash command",
+    "urgent-hook late-crash unchecked",
+    "config no-node unchecked",
+    "update node-down process",
+    "update none process",
+    "secret-rollback late-crash process",
+    "service-rollback check-fails command",
+    "rollout-rollback late-crash unchecked",
+    "import check-fails command",
+}
+
+
+@pytest.mark.parametrize(
+    "row",
+    [pytest.param(row, marks=() if row in IN_GATE else pytest.mark.long) for row in map(str, ROWS)],
+)
+def test_every_view_agrees_with_the_program(prepare, row):
+    trial = prepare(row)
+    trial.judge()
+    assert monitoring_agrees(trial.cluster, trial.shell)
+
+
+def time_command(trial, line):
+    began_s = time.monotonic()
+    return trial.run(line), time.monotonic() - began_s
+
+
+@pytest.mark.parametrize(
+    "row", ["rotate none process", "hook none process", "update none unchecked"]
+)
+def test_timeout_during_the_watch_only_warns(prepare, row):
+    trial = prepare(row)
+    done, took_s = time_command(trial, f"{CHANGES[trial.row.change]} --timeout 6s")
+    assert (done.code, "not yet proven" in done.stderr) == (0, True)
+    assert took_s < 7
+    assert not trial.is_old_value_revoked()
+    time.sleep(10)
+    assert trial.is_old_value_revoked() == (trial.row.change == "hook")
+
+
+@pytest.mark.threat("T-198")
+@pytest.mark.parametrize("change", ["hook", "urgent-hook"])
+def test_only_a_routine_revocation_waits_for_the_proof(prepare, change):
+    trial = prepare(f"{change} none process")
+    trial.types(f"{CHANGES[change]} --detach")
+    time.sleep(6)
+    assert trial.is_old_value_revoked() == (change == "urgent-hook")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "change", ["update", "urgent", "urgent-hook", "secret-rollback", "service-rollback"]
+)
+def test_the_named_repair_works(prepare, change):
+    trial = prepare(f"{change} crash unchecked")
+    done = trial.run(CHANGES[change])
+    assert done.code == 6
+    assert "secret rollback" not in trial.types("status --format json")
+    bad = trial.agent.read("web", "V").decode()
+    trial.program.crashes_with = lambda value: value == bad
+    repair = re.findall("`strongroom ([^`]+)`", done.stderr)[-1]
+    trial.types(repair.replace("SECRET,target=FILE", "web-v,target=V").replace("FILE", "old"))
+    assert trial.ask_program() != "crashed"
+
+
+@pytest.mark.long
+def test_no_repair_returns_to_an_exposed_secret(prepare):
+    trial = prepare("update crash unchecked")
+    trial.cluster.add_agent()
+    trial.types("service create other --secret web-v --constraint node.name==n2")
+    trial.types("node evict n2 --rotate --detach")
+    assert trial.shell.json("secret", "inspect", "web-v")["must_rotate"]
+    done = trial.run(CHANGES["update"])
+    assert done.code == 6
+    assert "service rollback web" not in done.stderr + trial.types("status --format json")
+
+
+def test_retry_needs_no_rollout_and_succeeds_once_the_cause_is_gone(prepare, monkeypatch):
+    monkeypatch.setattr(rollouts, "MAX_FINISHED_ROLLOUTS", 1)
+    trial = prepare("update crash unchecked")
+    trial.types(f"{CHANGES['update']} --detach")
+    wait_until(lambda: trial.ask_program() == "crashed", "the program has crashed")
+    done, took_s = time_command(trial, "service update web --label-add restarts=nothing")
+    assert (done.code, took_s < 1) == (0, True)
+    trial.types("secret rotate web-v new")
+    time.sleep(31)
+    assert [rollout["name"] for rollout in trial.shell.json("rollout", "ls")] == ["web-v"]
+    assert trial.run(CHANGES["update"]).code == 6
+    trial.types(f"{CHANGES['update']} --detach")
+    trial.program.crashes_with = lambda _value: False
+    time.sleep(45)
+    trial.types(CHANGES["update"])
+    trial.agent.stop()  # an unrelated trouble
+    time.sleep(20)
+    trial.types(CHANGES["update"])
+
+
+def test_import_without_a_service_waits_only_with_a_timeout(prepare):
+    trial = prepare("import late-crash unchecked")
+    line = "secret import new.env --prefix web- --rotate"
+    assert [trial.run(line + flag).code for flag in (" --timeout 20s", "", " --timeout 20s")] == [
+        6,
+        0,
+        6,
+    ]
+
+
+@pytest.mark.long
+def test_import_outlasts_the_retention_of_its_rollouts(prepare):
+    trial = prepare("import none unchecked")
+    trial.program.drain_s = 28
+    for value in ("old", "new"):
+        names = ("V", *(f"K{number}" for number in range(199)))
+        (trial.shell.home / "many.env").write_text("".join(f"{name}={value}\n" for name in names))
+        said = trial.types("secret import many.env --prefix web- --rotate --timeout 2m")
+    assert (said.count(" rotated"), trial.ask_program()) == (200, "new")
+    assert len(trial.shell.json("rollout", "ls")) < 100
+
+
+@pytest.mark.long
+def test_every_manager_reports_an_invalid_certificate_until_the_clock_is_set(prepare):
+    trial = prepare("rotate certificate unchecked", managers=3)
+
+    def count_reports():
+        sockets = (manager.admin_socket for manager in trial.cluster.managers)
+        return sum(
+            "invalid certificate" in trial.types(f"status --admin-socket {path}")
+            for path in sockets
+        )
+
+    assert count_reports() == 3
+    trial.node_ahead_s = 0
+    time.sleep(10)
+    assert count_reports() == 0
+
+
+def test_check_fails_for_a_locked_manager(prepare):
+    trial = prepare("rotate none unchecked")
+    (manager,) = trial.cluster.managers
+    line = f"status --admin-socket {manager.admin_socket}"
+    assert "weak: " in trial.types(f"{line} --check")
+    manager.stop()
+    manager.start()
+    assert (trial.run(line).code, trial.run(f"{line} --check").code) == (0, 1)
+
+
+def test_advice_on_a_label_in_use_takes_no_files(prepare):
+    trial = prepare("rotate none unchecked")
+    trial.types("node update n1 --label-add team=red")
+    trial.types("service update web --constraint node.labels.team==red")
+    trial.types("service create blue --constraint node.labels.team==blue --detach")
+    advice = re.search("`strongroom ([^`]+)`", trial.types("service ps blue"))[1]
+    assert "web" in trial.types(advice.replace("NODE", "n1"))
+    time.sleep(3)
+    assert trial.agent.read("web", "V")
+    refusal = trial.run("service update web --secret-rm absent").stderr
+    trial.types(re.search("`strongroom ([^`]+)`", refusal)[1])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("row", "codes"),
+    [
+        ("rotate none command", []),
+        ("secret-rollback check-fails command", ["service_failing"]),
+        ("rotate crash unchecked", []),  # other alerts cover it
+    ],
+)
+def test_prometheus_alerts_on_problems_without_an_alert_of_their_own(prepare, row, codes):
+    promtool = REPOSITORY / ".tools/prometheus/usr/bin/promtool"
+    if not promtool.exists():
+        pytest.skip("no Prometheus; run `make test-tools`")
+    trial = prepare(row)
+    trial.run(CHANGES[trial.row.change])
+    samples = re.findall(r"^(strongroom_\S+) ([\d.]+)$", scrape(trial.cluster), re.MULTILINE)
+    query = {
+        "expr": 'count by (code) (ALERTS{alertname="StrongroomProblem",alertstate="firing"})',
+        "eval_time": "6m",
+        "exp_samples": [{"labels": f'{{code="{code}"}}', "value": 1} for code in codes],
+    }
+    series = [{"series": name, "values": f"{value}+0x7"} for name, value in samples]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [query]}
+    rules = REPOSITORY / "docs/how-to/alerts/strongroom.rules.yml"
+    file = trial.shell.home / "alerts.json"
+    file.write_text(json.dumps({"rule_files": [str(rules)], "tests": [test]}))
+    assert subprocess.call([promtool, "test", "rules", file]) == 0
