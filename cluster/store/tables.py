@@ -283,6 +283,8 @@ class Table(Poisonable, Generic[R]):
         Damaged records are skipped silently. Do not use this method where a missing record could
         give someone access, or cause something to be removed.
         """
+        if record_ids is None and self._fault is None:
+            return tuple(self.rows.values())
         wanted = self.rows if record_ids is None else sorted(record_ids)
         return tuple(
             self.rows[record_id]

@@ -181,12 +181,12 @@ class Gauges:
     def _members(self) -> Iterator[Gauge]:
         view = self.store.view
         states = Counter(
-            (status.record.state if status else NodeState.UNKNOWN).value
+            status.record.state if status else NodeState.UNKNOWN
             for node in view.nodes.values()
             if node.record.revoked_at is None
             for status in [view.node_statuses.get(node.record.id)]
         )
-        nodes = {state.value: float(states[state.value]) for state in NodeState}
+        nodes = {state.value: float(states[state]) for state in NodeState}
         yield Gauge("strongroom_nodes", "Nodes by state, without evicted ones.", nodes, "state")
         yield _make_gauge("services", "Services.", len(view.services))
         rollouts = Counter(

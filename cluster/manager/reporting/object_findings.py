@@ -110,7 +110,8 @@ def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
     service_ids = frozenset(
         task.record.service_id
         for status in view.task_statuses.intact()
-        if any(volume.restarts_at_renewal for volume in status.record.volumes)
+        for volume in status.record.volumes
+        if volume.restarts_at_renewal
         if (task := view.tasks.get_intact(status.record.id))
     )
     services = (stored.record for stored in view.services.intact(service_ids))
@@ -361,8 +362,9 @@ def _is_absent(view: View, node: NodeRecord) -> bool:
     admitted. Such a node is also missing if its state is UNKNOWN.
     """
     status = view.node_statuses.get(node.id)
-    states = {NodeState.DOWN, NodeState.UNKNOWN} if node.waits else {NodeState.DOWN}
-    return status is not None and status.record.state in states
+    if status is None or status.record.state is NodeState.READY:
+        return False
+    return node.waits or status.record.state is NodeState.DOWN
 
 
 def _list_task_findings(

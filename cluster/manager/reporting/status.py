@@ -107,7 +107,10 @@ class ClusterStatus:
         """Return the findings that an admin sees. They contain names: publish only their codes."""
         admin = policy.Principal(None, "metrics", policy.Role.ADMIN)
         expiring = _unless_damaged(lambda: self._list_expiring(admin)) or []
-        return (await self.summary(admin, list(findings(self.store.view, expiring))))["findings"]
+        more = [*findings(self.store.view, expiring), *await self._find_outdated_address()]
+        engine, holders = await self.started.engine.status(), await self._fetch_holders()
+        etcd_version = await self.started.load_cluster_version()
+        return [*self._findings(admin, engine, holders, etcd_version), *more]
 
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()

@@ -47,7 +47,8 @@ def findings(view: View, principal: Principal) -> Iterator[Finding]:
     service_ids = frozenset(
         task.record.service_id
         for status in (stored.record for stored in view.task_statuses.intact())
-        if status.fixed_programs or any(volume.is_fixed for volume in status.volumes)
+        if status.fixed_programs
+        or (status.volumes and any(volume.is_fixed for volume in status.volumes))
         if (task := view.tasks.get_intact(status.id))
     )
     found = [
