@@ -495,7 +495,7 @@ def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> No
 
     commands = commands_of("upgrade#upgrade-the-small-cluster")
     ok("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
-    assert json.loads(strongroom("status --format json"))["format"] == 6
+    assert json.loads(strongroom("status --format json"))["format"] == 7
     assert ok("docker exec kept cat /files/old") == "old"
     ok("printf new | strongroom secret rotate old")
     assert ok("docker exec kept cat /files/old") == "new"

@@ -1,0 +1,18 @@
+"""An agent's report of an invalid certificate, during and after an upgrade."""
+
+import pytest
+
+from strongroom.cluster.protocol.wire import OnChangeResult
+from strongroom.cluster.seal.keyring import FORMAT_6, FORMAT_7
+from tests.unit.dispatcher.health_reports import mounted
+
+
+@pytest.mark.parametrize(
+    ("stores", "is_stored"), [(FORMAT_6, False), (FORMAT_7, True)], indirect=["stores"]
+)
+async def test_invalid_certificate_is_stored_only_from_format_7(lab, is_stored):
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "timeout", certificate_invalid=True))
+    await notes.write()
+    (status,) = (stored.record for stored in lab.view.task_statuses.values())
+    assert (status.on_change_error, status.certificate_invalid) == ("timeout", is_stored)
