@@ -29,7 +29,7 @@ def _infer_state(task: Task) -> str:
     if task.get("error") or task.get("health") == "unhealthy":
         return "failing" if task.get("error") else State.UNHEALTHY
     is_behind = any(
-        file["version_mounted"] != file["version_desired"] for file in task["references"]
+        file.get("version_mounted") != file.get("version_desired") for file in task["references"]
     )
     if is_behind or task.get("spec_number") is None:
         return State.WAITS_FOR_FILES
