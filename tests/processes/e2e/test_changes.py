@@ -145,7 +145,7 @@ def test_the_same_spec_in_other_words_has_no_differences_and_no_undo(shell):
     notes(shell, f"service create same {CREATE} --on-change-timeout 10")
     flags = "--secret-add source=tls,target=tls,mode=400 --constraint 'node.name != n9'"
     assert "nothing to change" in shell.ok(*shlex.split(f"service update same {flags} --dry-run"))
-    assert notes(shell, f"service update same {flags}") == []
+    assert notes(shell, f"service update same {flags} --detach") == []
 
 
 def test_a_dry_run_is_refused_as_the_update_would_be(shell):

@@ -155,7 +155,7 @@ async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(founded: 
     await write(founded, node("n1"), standing("n1", NodeState.DOWN), web)
     nodes, service = await unhealthy(founded, ADMIN)
     assert nodes.startswith("nodes that wait for admission after a restore or recovery: 1 (n1); ")
-    assert "`strongroom node admit NAME`" in nodes
+    assert "`strongroom node admit n1`" in nodes
     assert "waits for admission" in service
     assert "n1" not in "".join(await unhealthy(founded, RED))
 
@@ -166,7 +166,7 @@ async def test_after_new_authorities_nodes_are_not_told_to_be_admitted(founded: 
     await founded.store.commit(Write((Replace(cluster, replaced),)))
     await write(founded, node("n1"), standing("n1", NodeState.DOWN))
     (nodes,) = await unhealthy(founded, ADMIN)
-    assert "`strongroom node trust NAME --output FILE`" in nodes
+    assert "`strongroom node trust n1 --output FILE`" in nodes
     assert "node admit" not in nodes
 
 
