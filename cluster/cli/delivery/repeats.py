@@ -17,11 +17,11 @@ from contextlib import redirect_stdout, suppress
 from strongroom.cluster.cli.delivery.restarts import POLL_S, RestartWatch
 from strongroom.cluster.cli.delivery.rollout import Change, follow
 from strongroom.cluster.client.connection import Connection
-from strongroom.cluster.client.output import ExitCode, complain, waiting_for
+from strongroom.cluster.client.output import ExitCode, complain, waiting_for, warn
 from strongroom.cluster.client.rollout_report import name_tasks
 from strongroom.cluster.protocol.api import rollouts, services
 from strongroom.cluster.protocol.api.secrets import Secret
-from strongroom.cluster.protocol.errors import NotFound
+from strongroom.cluster.protocol.errors import IntegrityError, NotFound
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import RESTART_FAILED
 from strongroom.cluster.protocol.task_states import Doubt, State
@@ -48,8 +48,9 @@ class StoredChange:
         self._args, self._connection = args, connection
         self._service, self._spec_number = service, spec_number
         self._versions = {secret["name"]: get_primary(secret) for secret in secrets}
-        # If a secret's owner decides, other services cannot fail its rotation.
-        shared = (secret for secret in secrets if not (service and secret.get("owner_decides")))
+        # Only a rotation concerns other services, and they cannot fail it if the owner decides.
+        rotated = (secret for secret in secrets if get_primary(secret) > 1)
+        shared = (secret for secret in rotated if not (service and secret.get("owner_decides")))
         users = {user for secret in shared for user in secret.get("used_by", ())}
         self._services = sorted({service, *users} - {""})
 
@@ -77,7 +78,12 @@ class StoredChange:
         return complain(f"the change is stored, but fails: {failure}; {advice}", ExitCode.STOPPED)
 
     def _fetch_rollouts(self) -> Iterator[rollouts.Rollout]:
-        for rollout in self._connection.send(rollouts.list_rollouts())["rollouts"]:
+        try:
+            listed = self._connection.send(rollouts.list_rollouts())["rollouts"]
+        except IntegrityError as error:  # damage to an unrelated secret or service causes this too
+            warn(f"only the tasks are judged, because no rollout can be listed: {error.message}")
+            return
+        for rollout in listed:
             if rollout["what"] == "rotate":
                 is_own = rollout["version"] == self._versions.get(rollout["name"])
             else:
@@ -122,6 +128,8 @@ class StoredChange:
 
     def _is_behind(self, service: str, task: services.Task) -> bool:
         files = self._select_files(task)
+        if service != self._service:  # a task that has no version at all has another trouble
+            files = [file for file in files if file["version_mounted"] is not None]
         lacks_version = any(file["version_mounted"] != file["version_desired"] for file in files)
         lacks_spec = service == self._service and (task["spec_number"] or 0) < self._spec_number
         return lacks_version or lacks_spec

@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
 WATCH_S: Final = 50.0
 """The limit without `--timeout`. It covers a program's slow stop, and its successor's proof."""
 CHECK_S: Final = 10.0
-"""How long a rollback waits for the first result of a health check."""
+"""How long a rollback that restarts a program waits for the first result of its health check."""
 POLL_S: Final = 0.5
 
 
@@ -62,7 +62,11 @@ class RestartWatch:
         Warns of the doubts that remain, and returns them.
         """
         began_s = self._now_s()
-        while not _has_crash(tasks) and self._is_open(tasks, self._now_s() - began_s):
+        # Other changes wait for health checks in their rollout.
+        awaits_checks = self.is_rollback and _is_open(tasks, awaits_checks=False)
+        while not _has_crash(tasks) and _is_open(
+            tasks, awaits_checks=awaits_checks and self._now_s() - began_s < CHECK_S
+        ):
             self._end_s = self._end_s or began_s + WATCH_S
             if self._now_s() >= self._end_s:
                 break
@@ -71,15 +75,9 @@ class RestartWatch:
             with suppress(ClusterError, TimeoutError):  # an outage removes no doubt
                 tasks = fetch()
         if not _has_crash(tasks):
-            for line in list_doubts(tasks, awaits_checks=self.is_rollback):
+            for line in list_doubts(tasks, awaits_checks=awaits_checks):
                 warn(line)
         return tasks
-
-    def _is_open(self, tasks: list[DoubtedTask], waited_s: float) -> bool:
-        doubts = {task["doubt"] for task in tasks}
-        # Other changes wait for health checks in their rollout.
-        awaits_check = self.is_rollback and Doubt.CHECK_PENDING in doubts and waited_s < CHECK_S
-        return awaits_check or not doubts.isdisjoint(RESTART_UNDER_WAY)
 
     def _fetch_again(self, tasks: list[DoubtedTask]) -> Iterator[DoubtedTask]:
         """Yield the present doubts about `tasks`. Those of hidden services stay as they were."""
@@ -89,6 +87,11 @@ class RestartWatch:
             for task in self._connection.send(list_tasks(service))["tasks"]:
                 if (service, task["node"]) in places and (doubt := task.get("doubt")):
                     yield {"service": service, "node": task["node"], "doubt": doubt}
+
+
+def _is_open(tasks: list[DoubtedTask], *, awaits_checks: bool) -> bool:
+    awaited = RESTART_UNDER_WAY | {Doubt.CHECK_PENDING} if awaits_checks else RESTART_UNDER_WAY
+    return any(task["doubt"] in awaited for task in tasks)
 
 
 def _has_crash(tasks: list[DoubtedTask]) -> bool:

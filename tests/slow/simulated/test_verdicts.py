@@ -115,6 +115,25 @@ def test_retry_needs_no_rollout_and_succeeds_once_the_cause_is_gone(prepare, mon
     trial.types(CHANGES["update"])
 
 
+def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
+    trial = prepare("rotate none unchecked")
+    trial.types("service create idle --secret web-v --health-process --health-interval 8s")
+    trial.types("secret create other new")
+    trial.types("service update idle --secret-add other")
+    done, took_s = time_command(trial, "service rollback idle")
+    assert (done.code, "not yet proven" in done.stderr, took_s < 0.5) == (0, False, True)
+
+
+def test_repeated_import_ignores_another_service_that_never_got_its_files(prepare):
+    trial = prepare("import none unchecked")
+    trial.types(CHANGES["import"])
+    trial.cluster.add_agent().stop()
+    trial.types("service create other --secret web-v --constraint node.name==n2 --detach")
+    wait_until(lambda: trial.shell.json("service", "ps", "other"), "it is placed")
+    done, took_s = time_command(trial, CHANGES["import"])
+    assert (done.code, took_s < 1) == (0, True)
+
+
 def test_import_without_a_service_waits_only_with_a_timeout(prepare):
     trial = prepare("import late-crash unchecked")
     line = "secret import new.env --prefix web- --rotate"

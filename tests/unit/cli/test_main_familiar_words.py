@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from strongroom.cluster.client.context_files import Context
+from strongroom.cluster.protocol.errors import IntegrityError
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.conftest import Run
 
@@ -169,6 +170,9 @@ def test_nothing_to_change_is_said(run: Run, manager: Canned, context: Context) 
         0,
         "nothing to change: service web has this spec already\n",
     )
+    manager.on("GET /v1/rollouts", (500, {"code": IntegrityError.code, "message": "damaged"}))
+    done = run("service", "update", "web")
+    assert (done.code, "damaged" in done.err) == (0, True)
 
 
 class Terminal:
