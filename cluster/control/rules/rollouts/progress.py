@@ -593,7 +593,7 @@ def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
         if target.healthy_since is not None:
             moments.append(target.healthy_since + policy.monitor_s)
             moments.append(target.healthy_since + max(policy.monitor_s, LONGEST_PROOF_S))
-    if _has_released_all(rollout):
+    if has_released_all(rollout):
         starts = (target.healthy_since for target in rollout.targets)
         moments += [since + LONGEST_PROOF_S for since in starts if since is not None]
     return min((moment for moment in moments if moment > now_s), default=None)
@@ -721,7 +721,7 @@ def awaits_only_proof(
 
     The end of the rollout lets a hook revoke the old value, so it must wait for the program.
     """
-    if not _has_released_all(rollout):
+    if not has_released_all(rollout):
         return False
     secret = facts.secret.get(rollout.secret_id or "")
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
@@ -736,7 +736,7 @@ def awaits_only_proof(
     )
 
 
-def _has_released_all(rollout: deliveries.RolloutRecord) -> bool:
+def has_released_all(rollout: deliveries.RolloutRecord) -> bool:
     """Return whether a rotation with an update policy is past its last group."""
     if rollout.policy is None or rollout.secret_id is None:
         return False

@@ -23,7 +23,12 @@ from typing import Final
 
 import msgspec
 
-from strongroom.cluster.control.rules.rollouts.progress import due_s, newest_s, step
+from strongroom.cluster.control.rules.rollouts.progress import (
+    due_s,
+    has_released_all,
+    newest_s,
+    step,
+)
 from strongroom.cluster.control.rules.rollouts.rollouts import Facts
 from strongroom.cluster.control.rules.secrets.version_uptake import is_taking_up
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState, TargetState
@@ -179,7 +184,8 @@ class RolloutWindow:
             msgspec.structs.replace(after, targets=tuple(targets)),
             [*(places[at] for at in moved), *range(len(rollout.targets), len(targets))],
         )
-        self.due_s = due_s(after, now_s)
+        # After the last group, tasks that are done have timers too, and most are not in the window.
+        self.due_s = due_s(self._rollout if has_released_all(after) else after, now_s)
         return self._rollout
 
     def _find_changed_targets(self, changed: Changed) -> set[int]:
