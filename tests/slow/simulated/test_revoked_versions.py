@@ -58,6 +58,8 @@ def test_paused_rollout_offers_no_way_back_to_a_revoked_version(site):
     site.admin.types(f"rollout pause {rollout}")
     site.admin.fails(6, f"rollout wait {rollout}")
     offered = [shlex.split(one["command"])[2] for one in site.findings()["rollout_paused"]["fixes"]]
-    assert (offered, commands_in(site.admin.message)) == (["resume"], {f"rollout resume {rollout}"})
+    assert offered == ["resume"]
+    ways_on = {f"rollout resume {rollout}", "secret rotate db --generate"}
+    assert commands_in(site.admin.message) == ways_on
     site.admin.types(f"rollout rollback {rollout} --detach")
     assert "secret rotate db --generate" in commands_in(site.admin.message)
