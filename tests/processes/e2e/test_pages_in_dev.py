@@ -92,11 +92,12 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
         (port,) = free_ports(1)
         page = section(PAGES, "hooks#try-it-with-redis")
         page = page.replace("6390", str(port)).replace("/tmp/shop", str(project))
-        *steps, (end, _) = steps_of(page)
+        *steps, clean_up, (end, _) = steps_of(page)
         terminal = open_dev(user, rights)
         for command, quoted in steps:
             follow_step(terminal, command, quoted)
         # The hook owns the password now, and an import still adds what is new.
         rerun = "printf 'DB_PASSWORD=first\\nB=1' | strongroom secret import - --service shop"
         follow_step(terminal, rerun, "shop-b created\nline 1: shop-db-password not replaced\n")
+        follow_step(terminal, *clean_up)  # only now, because the import restarts app.sh
         leave_dev(user, terminal, end)
