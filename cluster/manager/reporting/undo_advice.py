@@ -81,7 +81,8 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
     if _is_open_with_policy(rollout):
         # After two bad updates, `service rollback` would return to the first of them.
         return fix(when, "rollout", "rollback", rollout.id)
-    return fix(when, "service", "rollback", rollout.name)
+    # The store does not say which updates were rollbacks, and a second one would undo the first.
+    return fix(f"{when} (unless that was a rollback)", "service", "rollback", rollout.name)
 
 
 def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:
