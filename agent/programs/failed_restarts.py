@@ -100,8 +100,9 @@ class FailedRestarts:
             del self._failed[service_id], self._seen[service_id]
             save_state(self._file, self._failed)
             return ""
-        still_crashes = now_s - seen.crashed_s < PROBATION_S and not is_replaced
-        return RESTART_FAILED if still_crashes else UNPROVEN
+        stays_down = math.isfinite(seen.crashed_s) and not programs
+        still_fails = stays_down or now_s - seen.crashed_s < PROBATION_S
+        return RESTART_FAILED if still_fails and not is_replaced else UNPROVEN
 
 
 def _identify_versions(service: ServiceAssignment) -> str:

@@ -18,7 +18,7 @@ import msgspec
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.failed_restarts import FailedRestarts
 from strongroom.agent.programs.on_change import OnChange
-from strongroom.agent.programs.starts import Start, load_stamps, load_starts
+from strongroom.agent.programs.starts import FATAL, Start, load_stamps, load_starts
 from strongroom.agent.session.assignments import describe_versions, version_key
 from strongroom.cluster.protocol import notices
 from strongroom.cluster.protocol.lockouts import limit_programs
@@ -99,7 +99,10 @@ class Notices:
             if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
-                    if any(start.state == "crashed" and start.stamps == stamps for start in found):
+                    states = {start.state for start in found if start.stamps == stamps}
+                    if "aborted" in states:
+                        self._failed.add(service, self._table.mounted)
+                    if states & FATAL:
                         self._failed.add_crash(service, self._table.mounted)
                     self._fixed[service_id] = _list_fixed(found, stamps)
                     versions = describe_versions(service)
@@ -123,7 +126,7 @@ class Notices:
         if service_id not in self._failed.service_ids:
             return
         containers = self._containers.find_containers(lambda name: name == service.name)
-        running = (start.program for start in starts if start.state != "crashed")
+        running = (start.program for start in starts if start.state not in FATAL)
         programs = frozenset((*running, *(i for _, i in containers)))
         notice = notices.UNPROVEN
         if self._table.mount_of(service_id).is_complete:
@@ -223,7 +226,7 @@ def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tup
 
 
 def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
-    restarted = [start for start in starts if start.state not in {"fixed", "crashed"}]
+    restarted = [start for start in starts if start.state not in {"fixed", *FATAL}]
     if any(start.stamps != stamps or start.state == "starting" for start in restarted):
         return notices.RESTARTING
     if any(start.state == "failed" for start in restarted):

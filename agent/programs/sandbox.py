@@ -69,7 +69,10 @@ def exec_service(launch: Launch) -> int:
     """
     if launch.uid == 0 or launch.gid == 0:
         raise ValueError("a service never runs as root; give it its own uid and gid")
-    cwd = os.getcwd()  # noqa: PTH109  # a string for chdir by path, see run_program
+    try:
+        cwd = os.getcwd()  # noqa: PTH109  # a string for chdir by path, see run_program
+    except FileNotFoundError:
+        raise ValueError("the current directory was deleted; start in one that exists") from None
     captured = capture_output(launch)
     code = INTERRUPTED
     try:

@@ -25,13 +25,15 @@ from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"
 
-State = Literal["fixed", "starting", "unproven", "running", "failed", "crashed"]
+State = Literal["fixed", "starting", "unproven", "running", "failed", "crashed", "aborted"]
 """The state of a program that runs under `exec`.
 
 `fixed` means that `exec` does not restart the program when its files change. `crashed` means that
-the program's first start failed, so `exec` exits. `agent.programs.restart` explains the other
-states.
+the program's first start failed, and `aborted` that `exec` itself failed during a restart.
+`agent.programs.restart` explains the other states.
 """
+FATAL: Final = frozenset({"crashed", "aborted"})
+"""The states in which `exec` exits."""
 
 
 class Start(NamedTuple):
@@ -122,5 +124,5 @@ def load_starts(run_dir: Path) -> Iterator[Start]:
                 record.unlink()
             if not record.suffix:
                 fields = json.loads(content)
-                if not has_ended or fields["state"] == "crashed":
+                if not has_ended or fields["state"] in FATAL:
                     yield Start(*(fields[name] for name in Start._fields))

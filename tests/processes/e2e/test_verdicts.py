@@ -11,9 +11,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from strongroom.agent.programs.restart import PROBATION_S
 from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.clusters.verdicts import CRASH_AFTER_S, Row, Trial, monitoring_agrees
+from tests.harness.clusters.verdicts import CHANGES, CRASH_AFTER_S, Row, Trial, monitoring_agrees
 from tests.harness.host.faketime import clock_environment
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_root]
@@ -38,6 +39,8 @@ AHEAD_S = 2 * 3_600
 
 
 class RealTrial(Trial):
+    launcher = ()
+
     def start_program(self):
         otherwise = "echo is ill" if self.row.trouble == "check-fails" else "echo is new"
         if self.row.trouble in CRASH_AFTER_S:
@@ -48,7 +51,7 @@ class RealTrial(Trial):
             self.name, "--restart-on-change", "--", "sh", "-c", f"{script}; exec sleep 999",
         ]  # fmt: skip
         self.program = Process(
-            self.name, argv, self.shell.home / f"{self.name}.log", self.shell.env
+            self.name, [*self.launcher, *argv], self.shell.home / f"{self.name}.log", self.shell.env
         )
         self.program.start()
 
@@ -122,3 +125,23 @@ def test_monitoring_sees_what_status_sees(cluster):
     # The process check of a program that keeps crashing comes and goes, and the gauge is cached.
     shell.ok("service", "rm", *(f"s{n}" for n, row in enumerate(ROWS) if "crash process" in row))
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
+
+
+def test_change_fails_until_an_exec_that_could_not_restart_runs_again(cluster, request, tmp_path):
+    row, update = Row("update", "none", "unchecked"), CHANGES["update"]
+    trial = RealTrial(row, admin_shell(cluster), cluster.add_agent(), "redeployed")
+    trial.launcher = ("env", "--chdir", str(tmp_path))
+    trial.prepare()
+    request.addfinalizer(trial.program.stop)
+    tmp_path.rmdir()
+
+    assert trial.run(update).code == 6
+    assert trial.program.child.wait() == 125
+    assert "the current directory was deleted" in trial.program.text()
+    time.sleep(PROBATION_S)
+    assert trial.run(update).code == 6
+
+    tmp_path.mkdir()
+    trial.program.start()
+    wait_until(lambda: trial.ask_program() == "new", "the program works")
+    wait_until(lambda: trial.run(update).code == 0, "the retry succeeds")
