@@ -512,7 +512,7 @@ def _report_stop(
         forward = progress.get("way_forward")
         back = f", or replace a wrong value with `{forward}`" if forward else ""
     match progress.get("state"):
-        case "failed" if wanted == "rolled_back" and _has_only_crashes(progress):
+        case "failed" if wanted == "rolled_back" and _have_only_programs_failed(progress):
             advice = advise_repair(progress, went_back=True)
             return complain(f"{what} ended as failed: {reason}; {advice}", ExitCode.STOPPED)
         case "paused":
@@ -541,8 +541,10 @@ def _report_stop(
             )
 
 
-def _has_only_crashes(progress: api.RolloutProgress) -> bool:
-    return {target["error"] for target in progress["targets"]} - {""} == {RESTART_FAILED}
+def _have_only_programs_failed(progress: api.RolloutProgress) -> bool:
+    """Return whether the failed tasks have their files, but crashed or fail a health check."""
+    errors = [target["error"] for target in progress["targets"] if target["error"]]
+    return bool(errors) and all(error.startswith((RESTART_FAILED, "unhealthy")) for error in errors)
 
 
 def _report_timeout(
