@@ -41,10 +41,11 @@ class AuthorityDuty:
         self._loop = reconcile_loop.ReconcileLoop(
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
-        self._renewed: dict[str, float] = {}
-        """For each step of a CA rotation, the monotonic time at which all renewals were done.
+        self._renewed: dict[tuple[str, str], float] = {}
+        """For each role and step of a rotation, the monotonic time at which all renewals were done.
 
         The next step waits a while from then, so that applications can reload their certificates.
+        The key includes the role because a new root's two rotations have the same step marks.
         """
 
     async def run(self) -> None:
@@ -75,7 +76,7 @@ class AuthorityDuty:
         ):
             return RECHECK_S
         monotonic_s = self._clock.monotonic_s()
-        since_s = self._renewed.setdefault(authorities.step_mark(view, role), monotonic_s)
+        since_s = self._renewed.setdefault((role, authorities.step_mark(view, role)), monotonic_s)
         left_s = since_s + authorities.reload_time_s(view) - monotonic_s
         if left_s > 0:
             return left_s

@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from strongroom.agent.identity import AgentIdentity
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations import new_root
+from strongroom.cluster.control.operations.service_certificates import ServiceCertificates
 from strongroom.cluster.control.rules.identity.authorities import find_rotation, list_for_role
 from strongroom.cluster.pki import ca
-from strongroom.cluster.pki.csr import key_from_pem, new_key
+from strongroom.cluster.pki.csr import key_from_pem, make_csr, new_key
 from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
@@ -163,3 +164,15 @@ async def test_valid_tokens_are_deleted_with_their_root(rotation):
     await lab.tokens.remove(lab.context(), tokens[0].token_id)
     await rotation.start()
     assert list(lab.view.join_tokens.values()) == used
+
+
+async def test_services_get_their_pause_even_if_the_control_rotation_is_ahead(rotation):
+    lab = rotation.lab
+    service = await lab.service("red", certificate=True, is_global=True)
+    await lab.settle(lab.duty())
+    await rotation.start()
+    await rotation.finish()
+    issuer = ServiceCertificates(lab.requests, lab.issuer)
+    await issuer.issue(rotation.node, service.record.id, make_csr(new_key()))
+    await rotation.duty.round()
+    assert find_rotation(lab.view, "workload").record.step.value == "trust"
