@@ -38,6 +38,12 @@ PER_LIFE: Final = 20
 A task normally needs two per lifetime, and another whenever its agent starts. The limit protects
 the audit log, which gets an entry for each certificate.
 """
+_LONGEST_COUNT_S: Final = 3_600.0
+"""A certificate counts towards `PER_LIFE` for at most this long, whatever its lifetime.
+
+Otherwise a week's ordinary boots could reach the limit. After a boot, a service gets none of its
+files until it has a certificate.
+"""
 
 
 class ServiceCertificates:
@@ -154,7 +160,7 @@ class ServiceCertificates:
         if ttl_s != self._counted_ttl_s:
             # The ordinary renewals of a short lifetime would use up the limit of a long one.
             self._issued_at_s, self._counted_ttl_s = {}, ttl_s
-        since_s = self._requests.clock.monotonic_s() - ttl_s
+        since_s = self._requests.clock.monotonic_s() - min(ttl_s, _LONGEST_COUNT_S)
         if sum(at > since_s for at in self._issued_at_s.get(task, ())) >= PER_LIFE:
             raise errors.TooManyRequests(
                 "this service got too many certificates lately; try again later"

@@ -329,6 +329,20 @@ async def test_renewals_of_a_shorter_lifetime_do_not_count_against_the_limit(
         await issuer.issue(*request)
 
 
+async def test_the_limit_of_a_long_lifetime_counts_only_the_last_hour(rotation: Rotation) -> None:
+    """Each boot of a node needs a certificate, without which the service gets no files."""
+    issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
+    request = rotation.nodes[0], rotation.service, make_csr(new_key())
+    await rotation.set_lifetime(7 * 86_400)
+    for _ in range(PER_LIFE):
+        await issuer.issue(*request)
+    rotation.lab.clock.advance(3_599.5)
+    with pytest.raises(TooManyRequests):
+        await issuer.issue(*request)
+    rotation.lab.clock.advance(0.5)
+    assert (await issuer.issue(*request)).chain
+
+
 async def test_a_manager_whose_view_is_behind_does_not_use_the_previous_lifetime(
     rotation: Rotation, stores: StoreLab
 ) -> None:
