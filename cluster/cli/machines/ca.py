@@ -31,6 +31,9 @@ _ROOT_WARNING: Final = (
     "  - unused tokens of nodes, managers and operators: create new ones",
     "  - exported Docker bundles: export them again afterwards",
     "  - outside systems that trust the old root, or a copy of a service's ca.crt",
+    "  - audit checkpoints: create a new one afterwards",
+    "Programs with a certificate that run under --restart-on-change restart three times.",
+    "If you restore an earlier backup afterwards, each node needs a trust token.",
     "After a theft this is not enough, and you still need the restore:",
     "  docs/how-to/disasters.md#restore-after-a-theft",
 )
@@ -56,8 +59,8 @@ def add_commands(parser: Parser) -> None:
         "an earlier release. Rotating the control authority waits until every node "
         "and operator has renewed its certificate. Operators renew by running any "
         "command. Remove nodes and operators that will not return. If this command is "
-        "interrupted, the rotation continues; run the command again to watch its "
-        "progress.",
+        "interrupted, run it again while `strongroom ca ls` shows a step: a rotation of "
+        "control or root waits for you too.",
     )
     rotate.add_argument(
         "authority",
@@ -121,6 +124,7 @@ def _rotate(args: Namespace) -> int:
             "the managers are replacing the authority; see `strongroom ca ls`",
             name=response.get("id"),
         )
+        _ask_to_return(args.authority)
         ask_for_backup(args, connection, is_finished=False)
         return output.ExitCode.DONE
     prints_progress = args.format == "table" and not args.quiet
@@ -134,14 +138,22 @@ def _rotate(args: Namespace) -> int:
                 connection, args.authority, response["id"], prints_progress=prints_progress
             )
     except KeyboardInterrupt:
-        return output.complain(
-            "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
-            output.ExitCode.INTERRUPTED,
-        )
+        output.complain("interrupted; the rotation is not cancelled; see `strongroom ca ls`")
+        _ask_to_return(args.authority)
+        return output.ExitCode.INTERRUPTED
     done = f"the new {args.authority} authority alone is trusted; the old one's key is deleted"
     output.print_result(args, response, done, name=response.get("id"))
     ask_for_backup(args, connection)
     return output.ExitCode.DONE
+
+
+def _ask_to_return(authority: str) -> None:
+    """Tell an admin who does not wait for a rotation that it cannot finish without them."""
+    if authority != "workload":
+        output.warn(
+            "each step waits until you too have renewed your certificate; while `strongroom ca ls` "
+            "shows a step, run this command again and let it wait"
+        )
 
 
 def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotation:

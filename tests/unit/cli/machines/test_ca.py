@@ -58,11 +58,30 @@ def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
 
 
 @pytest.mark.usefixtures("context")
+@pytest.mark.parametrize("role", ["control", "workload"])
+@pytest.mark.parametrize(("flags", "code"), [(("--detach",), 0), ((), 130)])
+def test_an_admin_who_leaves_learns_if_the_rotation_needs_them(
+    run, manager, monkeypatch, role, flags, code
+):
+    def press_ctrl_c(_seconds):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("time.sleep", press_ctrl_c)
+    started = {"id": NEW, "role": role, "started": True}
+    manager.on(f"POST /v1/authorities/{role}/rotate", (200, started))
+    manager.on("GET /v1/authorities", authorities(1))
+    said = run("ca", "rotate", role, *flags)
+    assert (said.code, "run this command again" in said.err) == (code, role == "control")
+
+
+@pytest.mark.usefixtures("context")
 def test_a_new_root_needs_consent_to_what_stops_working(run: Run, manager: Canned) -> None:
     manager.on("GET /v1/authorities", authorities(None))
     said = run("ca", "rotate", "root")
     assert said.code == 1
     for named in ("sign-on contexts", "tokens", "bundles", "outside systems", "theft", "--yes"):
+        assert named in said.err
+    for named in ("--restart-on-change", "audit checkpoints", "trust token"):
         assert named in said.err
     assert [asked.method for asked in manager.asked] == ["GET"]
 
