@@ -20,15 +20,18 @@ _NO_CHECK_TIME: Final = 0x200000
 _LIMIT_S: Final = 2.0
 
 
+def format_date(at_s: float | None) -> str:
+    """Return a Unix timestamp as a date and time in UTC; None stands for the current time."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s))
+
+
 def describe_dates(begins_s: float, ends_s: float, now_s: float | None) -> str:
     """Return a text with a certificate's validity period and the current time.
 
     All arguments are Unix timestamps. If `now_s` is None, the time is read from the system clock,
     which OpenSSL also uses.
     """
-    begins, ends, now = (
-        time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s)) for at_s in (begins_s, ends_s, now_s)
-    )
+    begins, ends, now = map(format_date, (begins_s, ends_s, now_s))
     return f"it is valid from {begins} to {ends}{OWN_TIME}{now}"
 
 
