@@ -40,7 +40,7 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     "use `strongroom service update NAME --replicas N`": ("service scale",),
     "use `strongroom operator login` for single sign-on, or with a token from an admin "
     "`strongroom operator enrol --manager HOST`": ("login", "auth"),
-    "use `strongroom context rm NAME`": ("logout",),
+    "use `strongroom context rm NAME`, which deletes your private key": ("logout",),
     "use `strongroom unlock`": ("unseal", "operator unseal", "swarm unlock"),
     "use `strongroom dev` for a temporary cluster, or `strongroom setup` for a lasting one": (
         "server",

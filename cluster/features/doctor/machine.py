@@ -358,7 +358,7 @@ def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
                 Strength.WEAK,
                 f"{path} has the key of {operator}, an admin: enrol another one elsewhere, then "
                 f"`strongroom operator rm {operator}` there and `strongroom context rm "
-                f"{path.stem}` here",
+                f"{path.stem}` here, which deletes the key",
             )
 
 
