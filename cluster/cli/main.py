@@ -16,7 +16,7 @@ from typing import Final, Protocol, cast
 from strongroom import __version__
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
-from strongroom.cluster.client.output import ExitCode, complain, open_streams
+from strongroom.cluster.client.output import PRINTS_JSON, ExitCode, complain, open_streams
 from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
@@ -178,6 +178,7 @@ def _dispatch(words: list[str]) -> int:
     parser.asked = words[1] if len(words) > 1 and not words[1].startswith("-") else None
     command_module(words[0]).add_commands(parser)
     args = parser.parse_strictly(words[1:], given)
+    PRINTS_JSON.set(getattr(args, "format", None) == "json")
     code: int | None = args.run(args)
     sys.stdout.flush()
     return ExitCode.DONE if code is None else code

@@ -11,6 +11,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import IntEnum
 from typing import Final, TextIO
 
@@ -31,6 +32,10 @@ class ExitCode(IntEnum):
     STOPPED = 6
     """A change was paused or rolled back, so not every node has it."""
     INTERRUPTED = 130
+
+
+PRINTS_JSON: Final = ContextVar("PRINTS_JSON", default=False)
+"""Whether the command has `--format json`, so that a program may parse what the terminal shows."""
 
 
 def open_streams(*, needs_output: bool) -> None:

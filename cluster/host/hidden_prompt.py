@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
+from strongroom.cluster.host.written_files import is_whole_credential
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -34,20 +35,32 @@ _CHUNK: Final = 4096
 _SIGNAL_CHECK_S: Final = 0.05
 
 
-def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
+def read_lines(
+    prompts: Sequence[str], advice: str, *, takes_credential: bool = False, marks_paste: bool = True
+) -> list[SecretBytes]:
     """Read one line without echo for each of `prompts`, and return the lines in UTF-8.
 
     An empty line skips the remaining prompts. Raises InvalidRequest if a paste is incomplete or has
     too many lines. `advice` is appended to that error's message.
+
+    With `takes_credential`, a whole key or token ends the last prompt at once: it cannot have been
+    cut, and a script may already be sending its next command. Without `marks_paste`, no escape
+    sequence is written, so only a pause shows the end of a paste.
     """
     lines: list[SecretBytes] = []
-    with _open_keyboard() as keyboard:
+    with _open_keyboard(marks_paste=marks_paste) as keyboard:
         # Input from before the prompt was echoed, and may be cut.
         if keyboard.peek(0):
             keyboard.read_rest()
         for prompt in prompts:
             line = keyboard.read_line(f"\n{prompt}" if lines else prompt)
             lines.append(SecretBytes(os.fsdecode(line).encode("utf-8", "surrogateescape")))
+            is_last = len(lines) == len(prompts)
+            if takes_credential and is_last and is_whole_credential(os.fsdecode(line)):
+                if keyboard.is_pasting:
+                    keyboard.read_rest()  # or the shell would run it
+                return lines
+            keyboard.wait_for_more(line)
             if not line:
                 break
         if keyboard.is_pasting or keyboard.peek(0):
@@ -57,6 +70,29 @@ def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
                     f"the prompt takes one line, so the input was discarded; {advice}"
                 )
     return lines
+
+
+@contextmanager
+def hiding_input() -> Iterator[None]:
+    """Turn off the echo of the terminal on standard input while the block lasts.
+
+    Unlike `read_lines`, this discards no input from before or after the prompt. The kernel edits
+    the line, so use it only for short input that can be checked, such as a token.
+    """
+    before, hidden = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    hidden[_LOCAL_MODES] = hidden[_LOCAL_MODES] & ~termios.ECHO | termios.ECHONL
+
+    def hide(*_signal: object) -> None:
+        termios.tcsetattr(sys.stdin, termios.TCSANOW, hidden)
+
+    handler = signal.signal(signal.SIGCONT, hide)  # after Ctrl-Z, the shell turns the echo on again
+    try:
+        hide()
+        yield
+    finally:
+        signal.signal(signal.SIGCONT, handler)
+        with suppress(termios.error):  # a hang-up
+            termios.tcsetattr(sys.stdin, termios.TCSANOW, before)
 
 
 def read_rest_of_paste() -> bytes:
@@ -78,16 +114,15 @@ class _Keyboard:
         self._unread = bytearray()
 
     def read_line(self, prompt: str) -> bytes:
-        """Show `prompt` and read one line.
-
-        After Enter, this method waits briefly in case more pasted text follows.
-        """
+        """Show `prompt` and read one line."""
         os.write(self._screen, prompt.encode())
-        line = self._edit_line()
+        return self._edit_line()
+
+    def wait_for_more(self, line: bytes) -> None:
+        """Wait briefly after `line` in case more pasted text follows, and skip empty lines."""
         pause_s = PASTE_PAUSE_S if line.startswith(b"-----BEGIN ") else LINE_PAUSE_S
         while self.peek(pause_s) in {*_LINE_ENDS, self._keys[termios.VEOF]}:
             self._take()
-        return line
 
     def read_rest(self) -> bytes:
         """Read and return all remaining input, until the terminal has been silent for a moment."""
@@ -160,7 +195,7 @@ class _Keyboard:
 
 
 @contextmanager
-def _open_keyboard() -> Iterator[_Keyboard]:
+def _open_keyboard(*, marks_paste: bool = True) -> Iterator[_Keyboard]:
     """Turn off echo and line editing, and turn on bracketed paste, while the block lasts."""
     with ExitStack() as cleanup:
         try:
@@ -168,7 +203,8 @@ def _open_keyboard() -> Iterator[_Keyboard]:
             cleanup.callback(os.close, source)
         except OSError:  # no controlling terminal, as under `su -c`
             source, screen = sys.stdin.fileno(), sys.stderr.fileno()
-        can_mark = os.isatty(screen) and os.environ.get("TERM", "") not in {"", "dumb"}
+        is_dumb = os.environ.get("TERM", "") in {"", "dumb"}
+        can_mark = marks_paste and os.isatty(screen) and not is_dumb
         before, hidden = termios.tcgetattr(source), termios.tcgetattr(source)
         hidden[_INPUT_MODES] &= ~termios.IXON
         hidden[_LOCAL_MODES] &= ~(termios.ECHO | termios.ICANON | termios.IEXTEN)

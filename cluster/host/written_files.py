@@ -24,6 +24,7 @@ CREDENTIAL_LIMIT: Final = 4096
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _DASHES: Final = re.compile("[\u2010-\u2015\u2212\ufe58\ufe63\uff0d]")
 _NOISE: Final = re.compile("[\\s\"'`\u00ab\u00ad\u00bb\u2018-\u201f\u200b-\u200f\u2060\ufeff]+")
+_WHOLE: Final = r"SR(UNLK|RECV)-1-(-?\w){56}|SRTKN-1-\w{52}-\w{26}-\w{52}"
 
 
 def read_settings_file(file: Path) -> str:
@@ -83,6 +84,11 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
             f"the file with the {what} cannot be read ({(reason or 'not a path').lower()}); "
             f"name a file, and never give the {what} as an argument"
         ) from None
+
+
+def is_whole_credential(line: str) -> bool:
+    """Return whether `line` has the form and length of an unlock key, recovery key or token."""
+    return bool(re.fullmatch(_WHOLE, _DASHES.sub("-", _NOISE.sub("", line)), re.IGNORECASE))
 
 
 def credential(

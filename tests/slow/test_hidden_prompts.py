@@ -3,6 +3,7 @@
 The judges are the manager's requests, the screen, and the shell's history.
 """
 
+import json
 import os
 import pty
 import select
@@ -14,10 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from strongroom.cluster.backup.keys import RecoveryKey
 from strongroom.cluster.host.hidden_prompt import LINE_PAUSE_S, PASTE_PAUSE_S
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import MalformedJoinToken
+from strongroom.cluster.seal.unlock import UnlockKey
 from tests.harness.clusters.running import PATIENCE_S
 from tests.unit.cli.conftest import admin, authority, context, files, home, manager
 
@@ -37,7 +40,7 @@ WITH_GETPASS = """
 import getpass, sys
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.host import hidden_prompt as module
-module.read_lines = lambda prompts, _: [module.SecretBytes(getpass.getpass(*prompts).encode())]
+module.read_lines = lambda texts, *_, **__: [module.SecretBytes(getpass.getpass(*texts).encode())]
 sys.exit(main(sys.argv[1:]))
 """
 WITH_PENDING_SIGNAL = """
@@ -216,9 +219,58 @@ def test_script_responds_to_successive_prompts(shell, admin, awaited):
     assert not shell.has_leaked()
 
 
-def test_agent_takes_a_wrapped_token_whole(shell, manager):
-    token = JoinToken.new("00" * 32, Entropy()).format()
-    join = f"strongroom-agent join --manager {manager.endpoint} --name n1 --data-dir node"
-    shell.run(join, "join token: ", f"{token[:80]}\r{token[80:]}\r")
-    assert token[80:] not in shell.read_history()
+KEY = UnlockKey.generate(Entropy()).text().reveal().decode()
+TOKEN = JoinToken.new("00" * 32, Entropy()).format()
+UNLOCK = "strongroom unlock --admin-socket admin.sock"
+WHOLE = {
+    "unlock key": KEY,
+    "retyped": f" '{KEY[:9]}{KEY[9:].replace('-', ' ').lower()}'",
+    "recovery key": RecoveryKey.generate(Entropy()).text().reveal().decode(),
+    "token": TOKEN,
+}
+
+
+@pytest.mark.parametrize("name", WHOLE)
+def test_whole_credential_is_taken_whatever_follows(shell, admin, name):
+    admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
+    assert shell.run(UNLOCK, "Unlock key: ", f"{WHOLE[name]}\ntrue\n") == 0
+    assert admin.only().json == {"unlock_key": WHOLE[name].replace(" ", "").strip("'")}
+
+
+def test_rest_of_a_marked_paste_after_a_whole_key_reaches_no_shell(shell, admin):
+    admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
+    paste = f"{START}{KEY}\r", 2 * LINE_PAUSE_S, f"canary\r{END}"
+    assert shell.run(UNLOCK, "Unlock key: ", *paste) == 0
+    assert not shell.has_leaked()
+
+
+def test_wrapped_key_and_value_that_begins_with_a_key_are_refused(shell, manager, admin):
+    assert shell.run(UNLOCK, "Unlock key: ", f"{START}{KEY[:-1]}\r{KEY[-1]}\r{END}") == 1
+    assert shell.run(CREATE, "Value: ", f"{START}{KEY}\rcanary\r{END}") == 1
+    assert manager.asked == admin.asked == []
+
+
+def test_only_json_follows_the_prompt(shell):
+    shell.send(f"{CREATE} --format json; echo ended\r")
+    shell.expect("Value: ")
+    shell.send("canary\r")
+    assert json.loads(shell.expect("ended"))["name"] == "db"
+
+
+@pytest.fixture
+def join(manager):
+    return f"strongroom-agent join --manager {manager.endpoint} --name n1 --data-dir node"
+
+
+@pytest.mark.parametrize("wrap", ["", "\r"], ids=["one line", "wrapped"])
+def test_agent_takes_a_token_whole_and_without_echo(shell, join, wrap):
+    shell.run(join, "join token: ", f"{TOKEN[:80]}{wrap}{TOKEN[80:]}\r")
+    assert TOKEN[80:] not in shell.read_history() + shell.screen
+    assert MalformedJoinToken().message not in shell.screen
+    assert shell.run("stty | grep echo") == 1
+
+
+def test_agent_takes_a_token_that_was_sent_before_its_prompt(shell, join):
+    shell.run(f"{join}\n{TOKEN}\n", "join token: ", "\n")
+    assert "strongroom-agent: " in shell.screen
     assert MalformedJoinToken().message not in shell.screen
