@@ -77,6 +77,9 @@ class Model:
         files = (file for file, until_s in self.allowed.items() if until_s == inf)
         return [file for file in files if target in {None, file.target}]
 
+    def list_sources(self) -> set[str]:
+        return {part.source for file in self.allowed for part in file.parts}
+
     def may_read(self, account: int, file: File) -> bool:
         is_named = any(account in {f.uid, f.gid} for f in self.current())
         return (account in self.members or is_named) and file.permits(account)
@@ -96,13 +99,17 @@ class Model:
     def must_lapse(self, file: File, silence_s: float) -> bool:
         return any(silence_s >= max(self.leases[part.reference]) for part in file.parts)
 
-    def assign(self, files: Collection[File]) -> None:
+    def assign(self, files: Collection[File], in_mount: Collection[str] = ()) -> None:
         """Record that the agent was told to give `files` to the service.
 
         The new files need not exist until `update` is called. But secrets that the service no
         longer uses must disappear at once. Changed lease durations also apply at once.
+
+        For a volume, `in_mount` names the secrets that its service's mount may still have. An
+        outdated volume can have a secret that was swapped in the mount, and so is not detached.
         """
         staying = {file.source for file in self.current() if _is_continued(file, files)}
+        staying.update(in_mount)
         detached = {file.source for file in self.current() if not file.inserts} - staying
         self._release_unassigned(files)
         for file in list(self.allowed):
@@ -181,6 +188,13 @@ class Model:
             if self.must_lapse(file, silence_s):
                 self._end(file, "lapsed")
             elif now_s >= until_s:
+                self._end(file, "replaced")
+
+    def follow_mount(self, mount: "Model") -> None:
+        """Record that a secret leaves this volume no later than it leaves the service's mount."""
+        sources = mount.list_sources()
+        for file in list(self.allowed):
+            if any(part.source not in sources for part in file.inserts or (file,)):
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:

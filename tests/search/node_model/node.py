@@ -54,7 +54,7 @@ class Node:
         self._connections: list[int] = []
         self._connection_count = 0
         self._connect_at_s: list[float] = []
-        self._granted_s = self._saved_grant_s = 0.0
+        self._granted_s = self._saved_grant_s = self._last_turn_s = 0.0
         self._witnesses = {}
         for name, account in ACCOUNTS.items():
             self._witnesses[name] = Child(witnesses.serve, account)
@@ -85,12 +85,13 @@ class Node:
         """Return whether the agent may be unable to update the mount or volume `place`.
 
         A volume is copied from its service's mount, so a problem that blocks the mount, such as a
-        full tmpfs, also blocks the volume.
+        full tmpfs, also blocks the volume. A suspended agent cannot retry, so only the time up to
+        its last turn counts.
         """
         mount = self.places[place.service]
-        if place is not mount and (mount.is_unreadable or place.is_hindered(self.now_s)):
+        if place is not mount and (mount.is_unreadable or place.is_hindered(self._last_turn_s)):
             return True
-        return mount.is_hindered(self.now_s)
+        return mount.is_hindered(self._last_turn_s)
 
     def start_agent(self) -> None:
         for place in self.places.values():
@@ -180,10 +181,13 @@ class Node:
             raise Violation("agent-fails", turn.failure)
         if is_grant:
             self._saved_grant_s = self.now_s
+        self._last_turn_s = self.now_s
         self._carry_messages(turn)
         self.pass_time(0)
         for place in self.places.values():
             place.model.sweep(self.now_s, self.silence_s)
+            if place.volume_access:
+                place.model.follow_mount(self.places[place.service].model)
             leased = {held.inode for held in place.descriptors if held.grip in LEASES}
             for held in place.descriptors:
                 held.is_busy = held.inode in leased
@@ -212,8 +216,10 @@ class Node:
     def _expect(self, service: str, *, is_updated: bool, is_new: bool = True) -> None:
         mount, volume = self.places[service], self.places[f"{service}-volume"]
         mount.note_leases()
-        for place in (mount, volume) if is_new else ():
-            place.model.assign(place.adapt(self.catalogue.list_files(service)))
+        if is_new:
+            files = self.catalogue.list_files(service)
+            mount.model.assign(files)
+            volume.model.assign(volume.adapt(files), mount.model.list_sources())
         self.pass_time(0)
         if is_updated:
             mount.model.update(self.now_s, self.silence_s)

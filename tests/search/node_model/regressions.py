@@ -85,4 +85,14 @@ STORIES = (
         f"{_LEASED}; spoil b;"
         " remove web + create web certificate + attach web y b 30s + template web env y; rotate b"
     ),
+    # The model took a swapped secret in a full volume for a detached one. It has its minute.
+    (
+        "create web + attach web x d + attach web y e; fill web-volume pages 1; swap web x b;"
+        " template web ini y + spoil e; detach web x + attach web z b; suspend 61"
+    ),
+    # The model expected a retry from a suspended agent.
+    (
+        "create other certificate + attach other x c default + attach other y d;"
+        " hold other ca.crt write-lease; suspend 91; release; suspend 61"
+    ),
 )
