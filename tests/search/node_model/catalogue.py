@@ -46,6 +46,14 @@ class Service:
     service_id: str
     has_certificate: bool
     references: dict[str, Reference] = field(default_factory=dict)
+    _specs: list[tuple[bool, dict[str, Reference]]] = field(default_factory=list)
+
+    def number_spec(self) -> int:
+        """Return the number of the current settings. As on a manager, each change raises it."""
+        spec = self.has_certificate, dict(self.references)
+        if spec not in self._specs[-1:]:
+            self._specs.append(spec)
+        return len(self._specs)
 
 
 class Catalogue:
@@ -63,6 +71,10 @@ class Catalogue:
 
     def remove(self, service: str) -> None:
         self.services.pop(service, None)
+
+    def certificate(self, service: str, wanted: str) -> None:
+        if service in self.services:
+            self.services[service].has_certificate = wanted == "on"
 
     def attach(self, service: str, target: str, secret: str, lease: str = "none") -> None:
         references = self.get_references(service)
@@ -163,7 +175,9 @@ class Catalogue:
             kind = bool(template), template or None
             files.append(wire.FileSpec(target, source, source, version, *access, *lease, *kind))
         identity = service.service_id, name, account, account
-        return wire.ServiceAssignment(*identity, 1, (*files,), certificate=service.has_certificate)
+        return wire.ServiceAssignment(
+            *identity, service.number_spec(), (*files,), certificate=service.has_certificate
+        )
 
     def _list_versions(self, service: Service) -> Iterator[tuple[str, str, int, Reference]]:
         """Yield (file name, secret or template name, version, reference) for each file.

@@ -20,6 +20,8 @@ def find_violations(node: Node) -> Iterator[Violation]:
         held: dict[Inode, bytes] = {}
         yield from _judge_descriptors(node, place, held)
         paths = place.list_paths()
+        if not place.volume_access:
+            yield from _judge_marker(node, place)
         for account in ACCOUNTS:
             found = node.run_as(account, witnesses.read_paths, paths) if paths else {}
             texts = {path: _as_text(held.get(got, got)) for path, got in found.items()}
@@ -86,6 +88,24 @@ def _judge_owed(place: Place, account: str, texts: Mapping[str, str]) -> Iterato
         if file.permits(number) and file.content not in texts.values():
             detail = f"{account} finds {file.content!r} nowhere in {place.path.name}"
             yield Violation("minute-cut-short", detail)
+
+
+def _judge_marker(node: Node, place: Place) -> Iterator[Violation]:
+    """Check the marker `..incomplete`, which stops programs from starting without a file.
+
+    The model cannot always know whether a file was erased, so this compares the marker with the
+    files that exist. A new file that a failed update could not add needs no marker.
+    """
+    files = node.catalogue.list_files(place.service)
+    names = {path.name for path in place.path.glob("..data/*")}
+    assigned = {(file.service_id, file.target) for file in files}
+    present = {(f.service_id, f.target) for f in place.model.assigned if f.target in names}
+    place.delivered = (place.delivered | present) & assigned
+    if "..incomplete" in names:
+        if node.must_be_updated(place.service):
+            yield Violation("marker-stays", f"{place.path.name} is marked as incomplete")
+    elif names and (lost := sorted(target for _, target in place.delivered - present)):
+        yield Violation("marker-missing", f"{place.path.name} has lost {', '.join(lost)}")
 
 
 def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]:

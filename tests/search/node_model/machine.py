@@ -31,6 +31,7 @@ _EDITS: Final = {
     "access": 5,
     "lease": 2,
     "previous": 1,
+    "certificate": 3,
 }
 """The kinds of edits to a service, with their relative frequencies."""
 
@@ -240,7 +241,9 @@ class NodeMachine(stateful.RuleBasedStateMachine):
             return f"detach {service} {plain} + attach {service} {free} {old.secret} {old.lease}"
         if edit == "access":
             return self._draw_access(service, file)
+        has_certificate = self._node.catalogue.services[service].has_certificate
         words = {
+            "certificate": f"{service} {'off' if has_certificate else 'on'}",
             "attach": f"{service} {free} {new}",
             "detach": f"{service} {file}",
             "swap": f"{service} {plain} {new}",

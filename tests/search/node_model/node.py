@@ -93,6 +93,12 @@ class Node:
             return True
         return mount.is_hindered(self._last_turn_s)
 
+    def must_be_updated(self, service: str) -> bool:
+        """Return whether nothing prevents the agent from updating the mount of `service`."""
+        if not (self.agent and self.is_online) or self.catalogue.has_failing_template(service):
+            return False
+        return not self.is_hindered(self.places[service])
+
     def start_agent(self) -> None:
         for place in self.places.values():
             place.model.restart(self.now_s)
@@ -105,6 +111,8 @@ class Node:
     def kill_agent(self) -> None:
         self.agent.kill()
         for place in self.places.values():
+            if place.is_full and self.calls_left:
+                place.delivered.clear()  # the marker may have needed the inode of an erased file
             if self._connections:
                 place.model.update_perhaps(place.adapt(self.catalogue.list_files(place.service)))
             for held in place.descriptors:
@@ -154,8 +162,7 @@ class Node:
             raise Violation("agent-fails", "it sends messages without end")
         # Whatever the agent has reported, only a failing template or a hindrance excuses it.
         for service in SERVICES if self.agent and self.is_online else ():
-            fails = self.catalogue.has_failing_template(service)
-            self._expect(service, is_updated=not (fails or self.is_hindered(self.places[service])))
+            self._expect(service, is_updated=self.must_be_updated(service))
 
     def _accept_connections(self) -> None:
         for due_s in [due_s for due_s in self._connect_at_s if due_s <= self.now_s]:
@@ -206,8 +213,12 @@ class Node:
 
     def _expect_acknowledged(self, ack: wire.Ack) -> None:
         """Make the models expect the new files of each service that `ack` reports as updated."""
+        # A service that waits for its first certificate has no error, but its earlier number.
+        numbers = {key: service.spec_number for key, service in self.manager.services.items()}
         names = (
-            result.service_id.rstrip("0123456789") for result in ack.services if not result.error
+            result.service_id.rstrip("0123456789")
+            for result in ack.services
+            if not result.error and result.spec_number == numbers.get(result.service_id)
         )
         done, is_new = set(names), ack.revision == self.manager.revision
         for service in SERVICES:

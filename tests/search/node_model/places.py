@@ -51,6 +51,8 @@ class Place:
     volume_access: tuple[int, int, int] | None = None
     """The uid, gid and mode of all files, if this is a volume."""
     descriptors: list[Descriptor] = field(default_factory=list)
+    delivered: set[tuple[str, str]] = field(default_factory=set)
+    """The (service id, file name) of each file that was seen here, and has stayed assigned."""
     is_full: bool = False
     saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
     """The lease durations that a restarted agent might load, by (secret name, file name).

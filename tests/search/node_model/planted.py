@@ -16,6 +16,7 @@ from tests.search.stories.planted import Bug, Search
 _COPIES: Final = "agent/features/volume_plugin/copies.py"
 _ERASING: Final = "agent/mounts/erasing.py"
 _REMOVAL: Final = "agent/mounts/removal.py"
+_TABLE: Final = "agent/mounts/table.py"
 
 
 def _bug(kind: str, file: str, old: str, new: str) -> Bug:
@@ -44,7 +45,7 @@ BUGS: Final = {
     ),
     "failed-update-detaches-nothing": _bug(
         "detached-in-place",
-        "agent/mounts/table.py",
+        _TABLE,
         "detached.select_remaining(entry.service, wanted)",
         "entry.service",
     ),
@@ -68,8 +69,29 @@ BUGS: Final = {
         "generations.erase(name, gone)",
         "generations.erase(name, held if gone else ())",
     ),
+    "key-stays-after-certificate-is-off": _bug(
+        "detached-in-old-set",
+        "agent/session/detached.py",
+        "earlier.certificate > newer.certificate or any(",
+        "any(",
+    ),
+    "lapse-sets-no-marker": _bug(
+        "marker-missing", _TABLE, "complete: bool = False", "complete: bool = True"
+    ),
+    "update-keeps-marker": _bug(
+        "marker-stays",
+        _TABLE,
+        "complete=service_id not in self._lapsed",
+        "complete=service_id not in self._entries or mount.is_complete",
+    ),
 }
 _RARE_BUGS: Final = {
+    "renewal-clears-marker": _bug(
+        "marker-missing", "agent/mounts/file_sets.py", "complete=mount.is_complete", "complete=True"
+    ),
+    "failed-update-keeps-certificate": _bug(
+        "detached-in-place", "agent/session/detached.py", " and wire.KEY_TARGET in targets", ""
+    ),
     "failed-volume-keeps-swapped-secret": _bug(
         "lease-cancelled", _COPIES, " | (held & others)", ""
     ),
@@ -98,7 +120,7 @@ _RARE_BUGS: Final = {
         "(file, name) for file in files} | remaining",
     ),
     "lease-of-erased-file-counts": _bug(
-        "minute-cut-short", "agent/mounts/table.py", ".items() if name in present}", ".items()}"
+        "minute-cut-short", _TABLE, ".items() if name in present}", ".items()}"
     ),
     "busy-file-changes-owner": _bug(
         "descriptor-not-emptied",

@@ -95,4 +95,11 @@ STORIES = (
         "create other certificate + attach other x c default + attach other y d;"
         " hold other ca.crt write-lease; suspend 91; release; suspend 61"
     ),
+    # The model missed a planted bug: a renewal removed the marker of an incomplete set.
+    (
+        f"{_RENDERED} + template web env x y + certificate web on; spoil a; detach web y;"
+        " renew web; rotate a"
+    ),
+    # It never turned a certificate off.
+    f"{_RENDERED} + certificate web on; spoil a; certificate web off; certificate web on; rotate a",
 )

@@ -14,6 +14,8 @@ KINDS: Final = {
     "socket-serves-lapsed": "a socket serves an assigned file after the end of its lease",
     "socket-serves-other": "a socket serves anything else that is not a current file",
     "file-missing": "an account cannot read a file that it is owed",
+    "marker-missing": "a mount has lost an assigned file, but lacks `..incomplete`",
+    "marker-stays": "a mount still has `..incomplete` after a successful update",
     "socket-refuses": "a socket refuses a file that is owed",
     "minute-cut-short": "a replaced value is gone before its minute has passed",
     "descriptor-not-emptied": "a program can still read a removed file that it had opened",
