@@ -293,7 +293,7 @@ def _evict(args: Namespace) -> int:
     )
     code, exposure = ExitCode.DONE, None
     try:
-        exposure = None if args.detach else _wait_for_wipe(connection, response)
+        exposure = None if args.detach else _wait_for_wipe(args, connection, response)
         if args.format == "json" and exposure is not None and exposure.get("left_out"):
             # The wait fetched the necessary receipts only; JSON gets as many as a response can
             # have.
@@ -314,13 +314,16 @@ def _evict(args: Namespace) -> int:
     return code
 
 
-def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
+def _wait_for_wipe(
+    args: Namespace, connection: Connection, response: api.EvictionReport
+) -> api.NodeExposure | None:
     """Wait up to `WIPE_S` for an evicted node to confirm that it wiped its files.
 
     `response` identifies the node. Returns a report of the secrets that the node received, or None
     if no manager is available.
     """
-    end_s = connection.clock.monotonic_s() + WIPE_S
+    # Even `--timeout 0s` leaves a connected node the time to confirm.
+    end_s = min(connection.clock.monotonic_s() + WIPE_S, connection.begin_wait(args) + WIPE_S / 2)
     while True:
         exposure = _fetch_exposure(connection, response)
         has_files = exposure is None or exposure.get("held", 0) > 0
@@ -357,7 +360,7 @@ def _wait_for_rotations(
     report = {cell(row.get("secret")): row for row in response["secrets"]}
     started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
     waiting = set(started)
-    end_s = connection.clock.monotonic_s() + args.timeout
+    end_s = connection.begin_wait(args)
     while waiting:
         asked_s = connection.clock.monotonic_s()
         exposure = _fetch_exposure(connection, response)
@@ -369,12 +372,13 @@ def _wait_for_rotations(
                 if outcomes[name].get("outcome") == _ROTATING
             }
             report |= {name: _update_row(report[name], outcomes.get(name)) for name in started}
-        if not waiting or connection.clock.monotonic_s() >= end_s:
+        now_s = connection.clock.monotonic_s()
+        if not waiting or now_s >= end_s:
             break
         show_progress(f"{len(started) - len(waiting)} of {len(started)} secrets rotated")
         # Pause for as long as the request took: with a long history, polling would otherwise take
         # the manager's time from the rotations.
-        time.sleep(max(PAUSE_S, connection.clock.monotonic_s() - asked_s))
+        time.sleep(max(PAUSE_S, min(now_s - asked_s, end_s - now_s)))
     clear_progress()
     unrotated = {name for name in started if report[name].get("outcome") == _MUST_ROTATE}
     response = {

@@ -115,7 +115,7 @@ class StoredChange:
     def _await_files(self) -> list[str]:
         """Wait until all tasks have the change; return those that lack it at the timeout."""
         now_s = self._connection.clock.monotonic_s
-        end_s = now_s() + self._args.timeout
+        end_s = self._connection.begin_wait(self._args)
         while True:
             tasks = self._fetch_tasks()
             behind = [

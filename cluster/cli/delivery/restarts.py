@@ -27,7 +27,7 @@ POLL_S: Final = 0.5
 
 
 class RestartWatch:
-    """Watches the restarts of one command. Create it when the command begins to wait."""
+    """Watches the restarts of one command. Creating it starts the command's timeout."""
 
     def __init__(
         self, args: Namespace, connection: Connection, *, is_rollback: bool = False
@@ -35,7 +35,8 @@ class RestartWatch:
         self.is_rollback = is_rollback
         self._connection = connection
         self._now_s = connection.clock.monotonic_s
-        self._end_s = self._now_s() + args.timeout if args.timeout_given else None
+        end_s = connection.begin_wait(args)
+        self._end_s = end_s if args.timeout_given else None
 
     def follow(self, progress: RolloutProgress) -> None:
         """Wait for the programs of a rollout that has ended, and update `progress` in place."""
@@ -70,6 +71,7 @@ class RestartWatch:
             self._end_s = self._end_s or began_s + WATCH_S
             if self._now_s() >= self._end_s:
                 break
+            self._connection.wait_limit.begin(self._end_s - self._now_s(), is_final=False)
             with waiting_for("the programs to prove that they work"):
                 time.sleep(PAUSE_S if self._now_s() - began_s < POLL_S else POLL_S)
             with suppress(ClusterError, TimeoutError):  # an outage removes no doubt

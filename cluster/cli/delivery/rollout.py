@@ -17,10 +17,11 @@ import math
 import shutil
 import time
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from strongroom.cluster.cli.delivery.progress_bars import bars
 from strongroom.cluster.cli.delivery.restarts import RestartWatch
 from strongroom.cluster.cli.shared import arguments
 from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
@@ -131,6 +132,7 @@ def _inspect(args: Namespace) -> None:
 
 def _wait(args: Namespace) -> int:
     connection = connect(args)
+    connection.begin_wait(args)
     progress = connection.send(api.inspect_rollout(args.rollout))
     awaited: api.RolloutChanged = {"name": progress["name"], "rollout": args.rollout}
     return follow(args, connection, change_of(awaited), _describe_change(progress))
@@ -145,6 +147,7 @@ def _pause(args: Namespace) -> None:
 def _resume(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.resume_rollout(args.rollout))
+    connection.begin_wait(args)
     return follow(
         args, connection, change_of(response), _fetch_description(connection, args.rollout)
     )
@@ -153,12 +156,12 @@ def _resume(args: Namespace) -> int:
 def _roll_back(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.roll_back_rollout(args.rollout))
+    restarts = RestartWatch(args, connection, is_rollback=True)
     progress = connection.send(api.inspect_rollout(args.rollout))
     if exposed := describe_exposed_before(progress):
         warn(exposed)
     if repair := progress.get("repair"):
         warn(describe_revoked(progress.get("before"), repair))
-    restarts = RestartWatch(args, connection, is_rollback=True)
     return follow(
         args,
         connection,
@@ -171,63 +174,6 @@ def _roll_back(args: Namespace) -> int:
 
 def _fetch_description(connection: Connection, rollout: str) -> str:
     return _describe_change(connection.send(api.inspect_rollout(rollout)))
-
-
-# Progress bars, one for each task, as `docker service` draws them.
-
-BAR: Final = 20
-_SHARE: Final = {"pending": 0.0, "released": 0.5}
-"""How full a task's progress bar is in each unfinished state, from 0 to 1."""
-_FAILED: Final = frozenset({"failed", "unreachable"})
-
-
-def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -> list[str]:
-    """Return `heading` and one progress bar per task, as lines that fit the screen.
-
-    Failed and unfinished tasks come first, because the screen may be too small for all tasks.
-    """
-    targets = [target for target in progress["targets"] if target.get("state") != "gone"]
-    # The sort is stable: within a state the manager's order stays, so lines do not jump.
-    ordered = sorted(targets, key=lambda target: _rank(str(target.get("state"))))
-    room = max(height - 2, 1)
-    visible = ordered if len(ordered) <= room else ordered[: max(room - 1, 0)]
-    lines = [heading, *_task_lines(visible)]
-    if len(visible) < len(ordered):
-        lines.append(f"... and {len(ordered) - len(visible)} more")
-    # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
-    return [line[: max(width - 1, 1)] for line in lines]
-
-
-def _task_lines(targets: Sequence[api.RolloutTarget]) -> list[str]:
-    names = [
-        f"{target.get('node')} ({target.get('service') or 'another team'})" for target in targets
-    ]
-    widest = max(map(len, names), default=0)
-    return [
-        f"{name.ljust(widest)}  {_draw_bar(target)}  {_describe_state(target)}"
-        for name, target in zip(names, targets, strict=True)
-    ]
-
-
-def _draw_bar(target: api.RolloutTarget) -> str:
-    state = str(target.get("state"))
-    if state in _FAILED:
-        return f"[{'!' * BAR}]"
-    filled = round(_SHARE.get(state, 1.0) * BAR)
-    tip = ">" if filled < BAR else ""
-    return f"[{('=' * filled + tip).ljust(BAR)}]"
-
-
-def _describe_state(target: api.RolloutTarget) -> str:
-    error = target.get("error")
-    return f"{target.get('state')}: {error}" if error else str(target.get("state"))
-
-
-def _rank(state: str) -> int:
-    """Return the sort key for a task state: failed tasks come first, and finished tasks last."""
-    if state in _FAILED:
-        return 0
-    return {"released": 1, "pending": 2}.get(state, 3)
 
 
 # Waiting for a rollout.
@@ -331,7 +277,9 @@ def warn_of_old_values(
     A restarting program first gets up to `NOTIFICATION_WAIT_S`, so that a quick restart causes no
     warning. `progress["not_notified"]` is updated in place.
     """
-    end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
+    end_s = connection.clock.monotonic_s() + NOTIFICATION_WAIT_S
+    if args.timeout_given:
+        end_s = min(end_s, connection.begin_wait(args))
     with suppress(ClusterError):  # the rollout's result is known
         while _is_notifying(progress) and connection.clock.monotonic_s() < end_s:
             with waiting_for("the programs to be restarted or notified"):
@@ -362,8 +310,7 @@ class _Watch:
         self._has_explained = False
         self._rollout = rollout
         self._describe_change = what
-        self._timeout_s: float = args.timeout
-        self._has_default_timeout = not args.timeout_given
+        self._args = args
         self._prints = args.format == "table" and not args.quiet
         self._draws = self._prints and arguments.on_terminal()
         self._printed: dict[tuple[str, str], str] = {}
@@ -371,35 +318,40 @@ class _Watch:
     def wait(self) -> api.RolloutProgress | None:
         """Poll until the rollout ends or times out; return its last known progress, if any."""
         clock = self._connection.clock
-        began_s = clock.monotonic_s()
+        began_s, end_s = clock.monotonic_s(), self._connection.begin_wait(self._args)
         progress: api.RolloutProgress | None = None
         while True:
-            left_s = self._limit_s(progress) - (clock.monotonic_s() - began_s)
+            left_s = end_s - clock.monotonic_s()
             poll_s = DRAWN_POLL_S if self._draws else POLL_S
             if self._service and not self._has_explained:
                 poll_s = min(poll_s, EARLY_POLL_S)
             latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
-            if latest is not None and latest.get("taking_up") and self._has_default_timeout:
-                began_s = clock.monotonic_s()  # the managers limit this wait
             progress = latest or progress
+            # The managers limit these waits, so the default timeout starts again, or is lifted.
+            if latest is not None and latest.get("taking_up") and not self._args.timeout_given:
+                began_s, end_s = clock.monotonic_s(), self._connection.begin_wait(self._args)
+            if progress is not None and progress.get("policy"):
+                end_s = self._connection.wait_limit.begin(math.inf, is_final=False)
             if progress is not None:
                 self._print_tasks(progress)
                 if progress.get("done") is True:
                     return progress
             waited_s = clock.monotonic_s() - began_s
             if waited_s >= EARLY_POLL_S and not self._has_explained:
-                self._has_explained = True
-                retained = progress.get("retained") if progress is not None else None
-                reason = self.shortage() or _describe_down(progress) or retained
-                if reason:
-                    warn(f"{reason}; still waiting")
-            if waited_s >= self._limit_s(progress):
+                self._explain_delay(progress)
+            if clock.monotonic_s() >= end_s:
                 return progress
             if progress is not None and self._draws:
                 screen = shutil.get_terminal_size()
                 heading = f"{self._describe_change}: {describe_reach(progress)}"
                 heading += f"; {progress['waiting']}" if progress.get("waiting") else ""
                 show_progress(*bars(progress, heading, screen.columns, screen.lines))
+
+    def _explain_delay(self, progress: api.RolloutProgress | None) -> None:
+        self._has_explained = True
+        retained = progress.get("retained") if progress is not None else None
+        if reason := self.shortage() or _describe_down(progress) or retained:
+            warn(f"{reason}; still waiting")
 
     def shortage(self) -> str:
         """Return why tasks of the changed service have no node, or ""."""
@@ -410,15 +362,6 @@ class _Watch:
         except ClusterError:
             return ""
         return tasks.get("waiting") or ""
-
-    def _limit_s(self, progress: api.RolloutProgress | None) -> float:
-        """Return how many seconds to wait for the rollout.
-
-        A rollout with an update policy always ends by itself. So there is no limit for it, unless
-        `--timeout` is given.
-        """
-        stepwise = progress is not None and bool(progress.get("policy"))
-        return math.inf if stepwise and self._has_default_timeout else self._timeout_s
 
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
         """Wait up to `wait_s` for the rollout to advance beyond `seen`, and return its progress.

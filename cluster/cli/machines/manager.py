@@ -47,7 +47,7 @@ def remove(args: Namespace) -> int:
 
 def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: float) -> bool:
     """Return whether the manager disappeared from the list of managers in time."""
-    until = connection.clock.monotonic_s() + timeout_s
+    until = connection.wait_limit.begin(timeout_s, is_final=True)
     while True:
         try:
             managers = connection.send(api.list_managers())["managers"]

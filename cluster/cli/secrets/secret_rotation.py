@@ -134,7 +134,7 @@ def _wait(
     rotation's last known status, or None if no manager responded.
     """
     clock = connection.clock
-    end_s = clock.monotonic_s() + args.timeout
+    end_s = connection.begin_wait(args)
     requested = started.get("requested_operation") or ""
     may_extend = not (args.timeout_given or started.get("urgent"))
     progress: api.RotationStatus | None = None
@@ -147,7 +147,7 @@ def _wait(
             if rotation_report.is_over(progress, started):
                 return progress
             if may_extend and _is_waiting_for_tasks(connection, started, progress):
-                end_s = clock.monotonic_s() + args.timeout
+                end_s = connection.begin_wait(args)
         except Unavailable:
             connection.report_outage()
         if clock.monotonic_s() >= end_s:

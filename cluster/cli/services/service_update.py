@@ -80,6 +80,7 @@ def roll_back(args: Namespace) -> int:
         draft = ServiceDraft(name=args.name, account=restored.get("account", "")).over(restored)
         return _preview(args, connection, service, draft)
     response = connection.send(api.roll_back_service(args.name))
+    connection.begin_wait(args)
     if changes.is_wanted(args) and (now := _fetch_changed(connection, response)):
         previous = now["previous_spec"] or now["spec"]
         changes.print_changes(args, changes.describe(_compare(previous, now["spec"])))

@@ -69,7 +69,6 @@ def add_adopt(verbs: arguments.Verbs) -> None:
     verb.add_argument(
         "--timeout",
         type=arguments.duration,
-        default=arguments.DEFAULT_TIMEOUT_S,
         metavar="TIME",
         help="how long --apply waits for the files on the node before it exits with 4 (default: "
         "30s)",

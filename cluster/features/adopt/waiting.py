@@ -2,33 +2,37 @@
 
 import time
 
+from strongroom.cluster.cli.shared.arguments import DEFAULT_TIMEOUT_S
 from strongroom.cluster.client.connection import PAUSE_S, Connection
-from strongroom.cluster.client.output import ExitCode, complain, say
+from strongroom.cluster.client.output import ExitCode, complain, say, waiting_for
 from strongroom.cluster.protocol.api import services as api
 
 
 def await_files(
-    connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
+    connection: Connection, name: str, node: str, spec_number: int, given_s: float | None
 ) -> int:
     """Wait until `node` has all files of the service called `name`, and print the result.
 
     `spec_number` identifies the version of the service's settings to wait for. Returns the exit
-    code DONE, or STILL_WAITING after `timeout_s` seconds.
+    code DONE, or STILL_WAITING at the timeout. `given_s` is the value of `--timeout`, if any,
+    which all services of a command share.
     """
-    began_s = connection.clock.monotonic_s()
+    timeout_s = DEFAULT_TIMEOUT_S if given_s is None else given_s
+    end_s = connection.wait_limit.begin(timeout_s, is_final=given_s is not None)
     while True:
         response = connection.send(api.list_tasks(name))
         local_task = next((task for task in response["tasks"] if task.get("node") == node), None)
         if local_task is not None and is_complete(local_task, spec_number):
             say(f"the files of {name} are on {node}")
             return ExitCode.DONE
-        if connection.clock.monotonic_s() - began_s >= timeout_s:
+        if connection.clock.monotonic_s() >= end_s:
             reason = _describe_obstacle(response, local_task, node)
             return complain(
                 f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
                 ExitCode.STILL_WAITING,
             )
-        time.sleep(PAUSE_S)
+        with waiting_for(f"the files of {name} on {node}"):
+            time.sleep(PAUSE_S)
 
 
 def is_complete(task: api.Task, spec_number: int) -> bool:

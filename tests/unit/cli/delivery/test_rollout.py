@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from strongroom.cluster.cli.delivery.rollout import BAR, bars
+from strongroom.cluster.cli.delivery.progress_bars import BAR, bars
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.client.output import clear_progress, say, show_progress
 from tests.unit.cli.canned import Canned

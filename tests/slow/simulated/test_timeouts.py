@@ -1,0 +1,125 @@
+"""`--timeout` bounds every command's wait, also if managers freeze. The time is simulated."""
+
+import asyncio
+import time
+
+import pytest
+
+from tests.harness.simulation.trials import prepare
+from tools.docs_commands import actions_of, leaves, operator_parsers
+
+__all__ = ["prepare"]
+
+TIMEOUT_S, LATE_S = 6, 5
+UPDATE = "service update web --secret-add source=web-v,target=W"
+IMPORT = "secret import new.env --service web --rotate"
+WAITS = {
+    # command: the change that the cluster is prepared for, and any earlier commands
+    "secret create other --generate password --hook party": ("hook",),
+    "secret rotate web-v new": ("rotate",),
+    "secret rotate web-v --generate": ("hook",),
+    "secret rollback web-v": ("secret-rollback",),
+    IMPORT: ("import",),
+    f"{IMPORT} --quiet": ("import", f"{IMPORT} --detach"),
+    "service create other --secret web-v --volume": ("rotate",),
+    UPDATE: ("rotate",),
+    f"{UPDATE} --quiet": ("rotate", f"{UPDATE} --detach"),
+    "service rollback web": ("service-rollback",),
+    "rollout wait {1}": ("rollout-rollback",),
+    "rollout resume {1}": ("rollout-rollback", "rollout pause {1}"),
+    "rollout rollback {1}": ("rollout-rollback",),
+    "node evict n1 --rotate": ("hook",),
+    "manager rm m3": ("rotate",),
+    "compose --project-name=shop up db --service=db --node=n1 --secret=web-v": ("rotate",),
+}
+IN_GATE = {UPDATE, "secret rotate web-v --generate", "node evict n1 --rotate"}
+
+
+def run_until_timeout(trial, line):
+    began_s = time.monotonic()
+    done = trial.run(f"{line} --timeout={TIMEOUT_S}s")
+    assert time.monotonic() - began_s <= TIMEOUT_S + LATE_S, done
+    return done
+
+
+def run_frozen(trial, line, managers, after_s):
+    members = trial.cluster.members
+    isolated = members.loop.network.isolated
+    members.loop.call_later(after_s, isolated.update, managers)
+    try:
+        return run_until_timeout(trial, line)
+    finally:
+        isolated.clear()
+
+
+def test_the_table_has_every_command_with_a_timeout():
+    offered = {
+        tuple(parser.prog.split()[1:])
+        for command in operator_parsers()
+        for parser, _ in leaves(*command)
+        if any("--timeout" in action.option_strings for action in actions_of(parser))
+    }
+    listed = {tuple(word for word in line.split() if word[0] != "-")[:2] for line in WAITS}
+    # That command needs Docker, and waits with the code of `compose up`.
+    assert offered == listed | {("compose", "adopt")}
+
+
+@pytest.mark.parametrize(
+    ("line", "managers"),
+    [
+        pytest.param(line, count, marks=() if count == 3 and line in IN_GATE else pytest.mark.long)
+        for line in WAITS
+        for count in (1, 3)
+        if count == 3 or not line.startswith("manager")
+    ],
+)
+def test_wait_ends_although_every_manager_is_frozen(prepare, monkeypatch, line, managers):
+    change, *earlier = WAITS[line]
+    trial = prepare(f"{change} none unchecked", managers)
+    # Whatever a command waits for does not happen: the node, the hook and etcd are slow.
+    trial.agent.stop()
+    for slow in (
+        "strongroom.cluster.hook.directory.HookDirectory.call",
+        "tests.harness.simulation.shared_engine._Membership.remove_member",
+    ):
+        monkeypatch.setattr(slow, lambda *_args, **_more: asyncio.Future())
+    for command in earlier:
+        trial.types(command)
+    done = run_frozen(trial, line, {"m1", "m2", "m3"}, after_s=1)
+    assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
+
+
+def test_watch_of_a_restart_ends_although_the_manager_is_frozen(prepare):
+    done = run_frozen(prepare("rotate none unchecked"), UPDATE, {"m1"}, after_s=4)
+    assert (done.code, "not yet proven" in done.stderr) == (0, True)
+
+
+def test_another_manager_reports_for_a_frozen_one(prepare):
+    trial = prepare("hook none unchecked", 3)
+    trial.agent.stop()
+    done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
+    assert (done.code, "missing: n1" in done.stderr) == (4, True), done
+
+
+def test_rollouts_of_an_import_share_the_timeout(prepare):
+    trial = prepare("import none unchecked")
+    for value in ("old", "new"):
+        (trial.shell.home / f"{value}.env").write_text("".join(f"{k}={value}\n" for k in "ABC"))
+    trial.types("secret import old.env")
+    members = trial.cluster.members
+    nodes = {name: trial.cluster.add_agent().name for name in "abc"}
+    for name, node in nodes.items():
+        trial.types(f"service create {name} --secret {name} --constraint node.name=={node}")
+    for turn, node in enumerate(nodes.values(), 1):
+        members.loop.network.isolated.add(node)
+        members.loop.call_later(turn * 5, members.loop.network.isolated.discard, node)
+    assert run_until_timeout(trial, "secret import new.env --rotate").code == 4
+
+
+def test_write_outlasts_the_timeout(prepare):
+    trial = prepare("rotate none unchecked")
+    engine = trial.cluster.members.engine("m1")
+    engine.switch(cut_off=True)
+    trial.cluster.members.loop.call_later(8, lambda: engine.switch(cut_off=False))
+    assert trial.run("secret rotate web-v new --timeout 0s").code == 4
+    assert len(trial.shell.json("secret", "inspect", "web-v")["versions"]) == 2
