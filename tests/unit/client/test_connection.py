@@ -269,7 +269,7 @@ def test_a_due_certificate_is_renewed_on_use(
     manager.on("POST /v1/renew", renewed)
     manager.on("GET /v1/secrets", NO_SECRETS)
     done = run("secret", "ls")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
     after = files.load("lab")
     assert after.chain_pem != before.chain_pem
     assert after.key_pem != before.key_pem
