@@ -59,6 +59,7 @@ ELSEWHERE: Final = {
     ("grow", "strongroom operator enrol"): "tests/processes/e2e/test_first_admin.py",
     ("grow", "strongroom operator rm admin"): "tests/processes/e2e/test_first_admin.py",
     **{(place, ""): "tests/processes/e2e/test_pages_in_dev.py" for place in GUIDE_IN_DEV},
+    ("automate", ""): "tests/processes/e2e/test_automate.py",
     ("swarm", ""): "tests/processes/e2e/test_pages_in_dev.py",
     ("hooks#try-it-with-redis", ""): "tests/processes/e2e/test_pages_in_dev.py",
     ("imports#import", ""): "tests/processes/e2e/test_command_line.py",

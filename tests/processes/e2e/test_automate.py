@@ -1,0 +1,136 @@
+"""The script of docs/how-to/automate.md, unchanged, as a job runs it: twice, and for 90 days."""
+
+import json
+import re
+import shutil
+
+import pytest
+
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.running import SCRIPTS, running_cluster, wait_until
+from tests.harness.documentation.pages import section
+from tests.harness.host.faketime import clock_environment
+from tests.processes.e2e.how_to_pages import PAGES, commands_of
+
+LONGEST_PAUSE_DAYS = 5
+
+
+class Job(CommandLine):
+    """An account that has enrolled as the page says, with the script and its input files."""
+
+    def __init__(self, cluster):
+        super().__init__(cluster.base / "job", cluster.env)
+        self.cluster = cluster
+        admin = admin_shell(cluster)
+        admin.env["PATH"] = self.env["PATH"] = f"{SCRIPTS}:{self.env['PATH']}"
+        add, enrol = commands_of("automate#give-the-job-an-operator")
+        type_line(admin, add)
+        shutil.move(admin.home / "shop-ci.token", self.home)
+        type_line(self, enrol.replace("10.0.0.1:7444", cluster.managers[0].join))
+        (script,) = re.findall(r"```bash\n(.*?)```", section(PAGES, "automate"), re.DOTALL)
+        (self.home / "provision.sh").write_text(script)
+        (self.home / "values").mkdir()
+        self.write_inputs(b"first")
+
+    def write_inputs(self, content):
+        for name in ("values/shop-api-key", "shop.conf"):
+            (self.home / name).write_bytes(content)
+
+    def provision(self, code=0):
+        """Run the script, and return its standard error."""
+        done = self.run_program("bash", "provision.sh")
+        assert done.code == code, done
+        return done.stderr
+
+    def read_delivered(self, names=("shop-api-key", "shop.conf")):
+        return {self.cluster.agents[0].read("shop", name) for name in names}
+
+    def fetch_version(self):
+        secret = json.loads(type_line(self, *commands_of("automate#json")))
+        return max(version["number"] for version in secret["versions"])
+
+    def read_expiry(self):
+        return self.json("context", "show")["expires"]
+
+
+def type_line(shell, line):
+    done = shell.run_program("bash", "-o", "pipefail", "-c", line)
+    assert done.code == 0, done
+    return done.stdout
+
+
+def test_a_second_run_changes_nothing_and_keeps_the_rollbacks():
+    with running_cluster(agents=1) as cluster:
+        job = Job(cluster)
+        job.provision()
+        generated = job.read_delivered(["shop-session-key"])
+        job.write_inputs(b"second")
+        job.provision()
+        job.provision()
+        assert job.read_delivered() == {b"second"}
+        assert job.read_delivered(["shop-session-key"]) == generated != {None}
+        assert job.fetch_version() == 2
+        type_line(job, *commands_of("automate#check-the-cluster"))
+
+        job.ok("secret", "rollback", "shop-api-key")
+        job.ok("service", "rollback", "shop")
+        assert job.read_delivered() == {b"first"}
+
+
+def go_to_day(cluster, clock, day):
+    """Move every clock. The daemons restart, because their timers do not see the jump."""
+    (manager,), (agent,) = cluster.managers, cluster.agents
+    agent.lose_power()
+    manager.stop()
+    clock.write_text(f"+{day}d")
+    manager.start()
+    manager.unlock(cluster.unlock_key)
+    agent.start()
+    wait_until(lambda: agent.read("shop", "shop.conf"), f"the node has its files on day {day}")
+
+
+@pytest.mark.long
+def test_the_script_works_for_90_days_and_each_renewal_is_announced(tmp_path):
+    clock = tmp_path / "clock"
+    with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
+        job, renewals = Job(cluster), 0
+        job.provision()
+        job.provision()
+        generated, expires = job.read_delivered(["shop-session-key"]), job.read_expiry()
+        for day in range(LONGEST_PAUSE_DAYS, 91, LONGEST_PAUSE_DAYS):
+            go_to_day(cluster, clock, day)
+            said = job.provision()
+            previous, expires = expires, job.read_expiry()
+            is_renewed = expires != previous
+            assert (previous in said, "--rotate" in said) == (is_renewed, is_renewed), (day, said)
+            renewals += is_renewed
+            assert job.fetch_version() == 1 + renewals, day
+            assert job.read_delivered() == {b"first"}
+        assert renewals >= 3
+
+        job.write_inputs(b"last")
+        job.provision()
+        assert job.read_delivered() == {b"last"}
+        assert job.read_delivered(["shop-session-key"]) == generated
+        type_line(job, *commands_of("automate#check-the-cluster"))
+
+
+@pytest.mark.long
+def test_a_job_that_restores_a_copy_is_warned_of_the_day_on_which_it_fails(tmp_path):
+    clock = tmp_path / "clock"
+    with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
+        job = Job(cluster)
+        job.provision()
+        expires = job.read_expiry()
+        copy = shutil.copytree(job.home / "strongroom", tmp_path / "copy")
+        for day, code in ((25, 0), (29, 0), (31, 3)):
+            go_to_day(cluster, clock, day)
+            shutil.copytree(copy, job.home / "strongroom", dirs_exist_ok=True)
+            assert expires in job.provision(code)
+
+        as_root = "--admin-socket", str(cluster.managers[0].admin_socket)
+        job.ok("operator", "add", "shop-ci", "--again", "--output", "new.token", *as_root)
+        enrolled = job.run("operator", "enrol", "--again", "--token-file", "new.token")
+        assert "--rotate" in enrolled.stderr
+        job.refused(1, "secret", "import", "values", "--keep-names", "--label", "app=shop")
+        job.provision()
