@@ -17,6 +17,19 @@ def fail(message: str, code: int = FAILED) -> int:
     return code
 
 
+def explain(error: Exception) -> int:
+    """Print one line about an exception that no command has handled, and return the exit code."""
+    from strongroom.cluster.host.entry_point import STANDARD_OUTPUT
+    from strongroom.cluster.host.platform import explain_missing_module
+    from strongroom.cluster.host.tracebacks import request_report
+
+    if isinstance(error, OSError) and error.filename == STANDARD_OUTPUT:
+        return fail(f"{STANDARD_OUTPUT}: {error.strerror}")
+    if isinstance(error, ImportError) and (reason := explain_missing_module(error)):
+        return fail(reason)
+    return fail(request_report(error))
+
+
 def note(message: str) -> None:
     """Print `message` to standard error, with terminal control characters escaped.
 
@@ -59,20 +72,12 @@ def code_of(refusal: str) -> int:
 
 
 def print_result(text: str) -> int:
-    """Print `text` to standard output, and return an exit code: 0 for success, 1 for failure.
-
-    A failure is explained on standard error. A broken pipe, as with `| head`, fails silently.
-    """
+    """Print `text` to standard output, and return an exit code: 0 for success, 1 for failure."""
     if sys.stdout is None:
         return fail("standard output is closed")
     try:
         sys.stdout.write(text)
         sys.stdout.flush()
-    except BrokenPipeError:
-        # Otherwise Python would write it again at exit, fail, and replace the exit code.
-        sys.stdout = None
-        return FAILED
-    except OSError as error:
-        sys.stdout = None
-        return fail(f"standard output: {error.strerror}")
+    except OSError:
+        return FAILED  # `entry_point` reports it
     return OK

@@ -13,6 +13,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from strongroom.cluster.host import durable
 from strongroom.lab.machine.installation import describe_missing_pip
 from strongroom.lab.terminal.shell import LabError
 
@@ -84,7 +85,7 @@ def run(repository: Path | None, output: Path | None) -> int:
             name=name,
         )
         (root / GUIDE).write_text(guide)
-        with tarfile.open(archive, "w") as bundle:
+        with tarfile.open(archive, "w") as bundle, durable.removing_on_failure(archive):
             bundle.add(root, arcname=name, filter=_reset_owner)
     sys.stdout.write(f"{archive}: {archive.stat().st_size / 1e6:.0f} MB; see {GUIDE} in it\n")
     return 0

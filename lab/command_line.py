@@ -5,6 +5,7 @@ import os
 import sys
 from pathlib import Path
 
+from strongroom.cluster.host import entry_point
 from strongroom.lab import bundle, conductor
 from strongroom.lab.machine.installation import adapt_commands, find_checkout
 from strongroom.lab.machine.layout import Layout, default_runtime, default_state
@@ -22,6 +23,8 @@ _NEEDS_ETCD = " (needs etcd)"
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the lab command that the arguments select, and return its exit code."""
+    if arguments.verb == "shell":  # an exception would kill the user's shell
+        entry_point.restore_sigterm()
     checkout = find_checkout()
     layout = _find_sourced_lab(arguments, checkout) or Layout(
         checkout,
@@ -32,6 +35,8 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         return _run(arguments, layout)
     except (LabError, OSError) as error:
+        if isinstance(error, OSError) and error.filename == entry_point.STANDARD_OUTPUT:
+            raise
         advice = _advise_on_checkout(error, checkout)
         sys.stderr.write(f"lab: {adapt_commands(str(error))}{advice}\n")
         return UNUSABLE

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import NoReturn
 
+from strongroom.cluster.client.output import ExitCode
 from strongroom.lab.machine import ports
 from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
 from strongroom.lab.machine.installation import find_manual_page, format_command, is_started_by_make
@@ -34,7 +35,7 @@ from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 CONTEXT = "lab"
 NOT_SHOWN = 3
-INTERRUPTED = 130
+INTERRUPTED = ExitCode.INTERRUPTED
 _MEANINGS = {1: "something differs", NOT_SHOWN: "something cannot be shown on this machine"}
 _PICTURE = """
 you ---> managers --+--> node1: red, blue

@@ -8,7 +8,6 @@ if __name__ == "__main__":
     sys.path[0] = str(Path(__file__).resolve().parents[1])
 
     from strongroom.cluster.cli.main import main
-    from strongroom.cluster.protocol.dumps import forbid_dumps
 
-    forbid_dumps()
-    sys.exit(main(["lab", *sys.argv[1:]]))
+    sys.argv.insert(1, "lab")
+    sys.exit(main())

@@ -10,6 +10,22 @@ import sys
 __version__ = "0.8.0"
 
 
+TYPE_CHECKING = False  # an import would slow every command
+if TYPE_CHECKING:
+    from types import TracebackType
+
+
+def _print_uncaught(
+    kind: type[BaseException], error: BaseException, trace: "TracebackType | None"
+) -> None:
+    """Print no traceback for Ctrl-C, which can arrive while a command still imports its modules."""
+    if kind is not KeyboardInterrupt:
+        sys.__excepthook__(kind, error, trace)
+
+
+sys.excepthook = _print_uncaught
+
+
 def _leave_no_bytecode() -> None:
     """Stop writing .pyc files, and delete root-owned .pyc files of already imported modules.
 

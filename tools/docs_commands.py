@@ -30,12 +30,27 @@ EXIT_CODES = {
     ExitCode.STOPPED: "the change was paused or rolled back; see `strongroom rollout`",
     ExitCode.INTERRUPTED: "interrupted",
 }
+_SIGNALS_AND_OUTPUT = """\
+## Signals and lost output
+
+| event | result |
+|---|---|
+| Ctrl-C under bash, dash, zsh, fish or BusyBox | the command dies of SIGINT, so a loop stops too |
+| Ctrl-C under another caller | exit code 130; or death by SIGINT, if Python is still starting |
+| SIGTERM | the command removes a file that it has not finished, and dies of SIGTERM |
+| the reader closes the pipe, as `head` does | exit code 1, without a message |
+| standard output cannot be written | one error line, and exit code 1 |
+| standard error cannot be written | the command continues |
+
+None of these undoes a change that is already stored. Servers, such as a manager or `ui`, exit with
+0 after Ctrl-C. `exec` and `dev` [pass signals to their program](../design/exec.md#job-control)."""
 AGENT_EXIT_CODES = {
     OK: "done",
     FAILED: "failed or refused",
     USAGE: "wrong usage",
     NOT_FOUND_OR_NOT_PERMITTED: "not found or not permitted; the two cannot be told apart",
     TIMED_OUT: "`exec`: the service's secrets were not mounted in time",
+    ExitCode.INTERRUPTED.value: "interrupted",
 }
 
 _REPEATED = re.compile(r"(\S+) \[\1 \.\.\.\]")
@@ -91,6 +106,8 @@ def commands_page() -> str:
         "signal that ended it, with 125 to 127 if the program could not be started, or with 75 if",
         "its service got a new mount, so that the program must start again. It also ends with 125",
         "if it [lost the program's output](../design/exec.md#in-scripts).",
+        "",
+        _SIGNALS_AND_OUTPUT,
     ]
     return "\n".join([*lines, ""])
 

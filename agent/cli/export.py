@@ -89,6 +89,8 @@ def run(arguments: argparse.Namespace) -> int:
             "check --run-dir"
         )
         return fail(message, NOT_FOUND_OR_NOT_PERMITTED)
+    except BrokenPipeError:
+        raise  # ends the command silently
     except OSError as error:
         return fail(f"{error.strerror}; the value was not written completely")
 

@@ -79,6 +79,8 @@ def print_value(socket: str, name: str, end: bytes = b"") -> int:
     try:
         while rest:
             rest = rest[os.write(output, rest) :]
+    except BrokenPipeError:
+        raise  # ends the command silently
     except OSError as error:
         from strongroom.agent.output import fail
 

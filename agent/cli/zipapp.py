@@ -70,6 +70,7 @@ MODULES = (
     "cluster/__init__.py",
     "cluster/host/__init__.py",
     "cluster/host/checks.py",
+    "cluster/host/entry_point.py",
     "cluster/host/job_control.py",
     "cluster/host/memory.py",
     "cluster/host/platform.py",

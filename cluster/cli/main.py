@@ -17,6 +17,7 @@ from strongroom import __version__
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES, feature_commands
 from strongroom.cluster.client.output import PRINTS_JSON, ExitCode, complain, open_streams
+from strongroom.cluster.host import entry_point
 from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _CORE_COMMANDS: Final[dict[str, dict[str, str]]] = {
@@ -138,19 +139,26 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Python would search all objects for cycles at the exit, which takes a tenth of a command.
         atexit.register(gc.freeze)
     words = list(sys.argv[1:] if argv is None else argv)
+    return entry_point.run(lambda: _run(words), _explain, owns_process=argv is None)
+
+
+def _run(words: list[str]) -> int:
     open_streams(needs_output=words[:2] != ["manager", "run"])
     try:
-        return _dispatch(words)
+        code = _dispatch(words)
     except KeyboardInterrupt:
-        return complain("interrupted", ExitCode.INTERRUPTED)
-    except BrokenPipeError:
-        # The reader closed the pipe (`| head`). Without stdout, the flush at exit cannot fail too.
-        sys.stdout = None
-        return ExitCode.FAILED
-    except Exception as error:  # noqa: BLE001  # the top level: operators get a message, no traceback
-        from strongroom.cluster.client.failures import explain
+        complain("interrupted")
+        raise
+    # The command caught Ctrl-C to give advice. A plain 130 is the code of a program that it ran.
+    if code is ExitCode.INTERRUPTED:
+        raise KeyboardInterrupt
+    return code
 
-        return explain(error)
+
+def _explain(error: Exception) -> int:
+    from strongroom.cluster.client.failures import explain
+
+    return explain(error)
 
 
 def _dispatch(words: list[str]) -> int:
@@ -178,9 +186,10 @@ def _dispatch(words: list[str]) -> int:
     parser.asked = words[1] if len(words) > 1 and not words[1].startswith("-") else None
     command_module(words[0]).add_commands(parser)
     args = parser.parse_strictly(words[1:], given)
+    if words[0] in {"dev", "ui"} or words[:2] == ["manager", "run"]:
+        entry_point.restore_sigterm()
     PRINTS_JSON.set(getattr(args, "format", None) == "json")
     code: int | None = args.run(args)
-    sys.stdout.flush()
     return ExitCode.DONE if code is None else code
 
 

@@ -141,6 +141,18 @@ class NewFile:
             self.content.close()
 
 
+@contextmanager
+def removing_on_failure(path: Path) -> Iterator[None]:
+    """Remove the half-written file at `path` if an error or a signal ends the block."""
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):
+            if stat.S_ISREG(path.lstat().st_mode):  # not /dev/stdout
+                path.unlink()
+        raise
+
+
 def lock(path: Path) -> int:
     """Lock a file, and return a descriptor that holds the lock until it is closed.
 
@@ -217,13 +229,9 @@ def _write_temporary(
     temporary.unlink(missing_ok=True)  # a crash may have left it
     # O_EXCL does not follow a symbolic link that an attacker put there.
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _MODE)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
-            file.flush()
-            if flush:
-                os.fsync(descriptor)
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
+    with removing_on_failure(temporary), os.fdopen(descriptor, "wb") as file:
+        file.write(content)
+        file.flush()
+        if flush:
+            os.fsync(descriptor)
     return temporary

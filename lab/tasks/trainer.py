@@ -9,6 +9,7 @@ import stat
 import sys
 from pathlib import Path
 
+from strongroom.cluster.host import durable
 from strongroom.cluster.protocol.printable import printable
 from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.results import Class
@@ -40,7 +41,7 @@ def run(arguments: argparse.Namespace, default: Path) -> int:
 
 def _export(group: Class, output: Path) -> None:
     descriptor = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "w", newline="") as out:
+    with durable.removing_on_failure(output), os.fdopen(descriptor, "w", newline="") as out:
         if stat.S_ISREG(os.fstat(descriptor).st_mode):  # not /dev/stdout
             os.fchmod(descriptor, 0o600)  # an earlier export may have had a wider mode
         ctfd.write(group, out)

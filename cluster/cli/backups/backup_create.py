@@ -1,7 +1,6 @@
 """`strongroom backup create`: receives a backup from a manager, checks it, and stores it."""
 
 import io
-import os
 import re
 import sys
 from argparse import Namespace
@@ -215,8 +214,6 @@ class _StandardOutput:
             if not is_disk_full(error):
                 raise
             self._is_full = True
-            # Otherwise Python fails once more with the rest of its buffer, when it exits.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
     def finish(self) -> None:
         """Raise Conflict if the disk filled up before the whole backup was written."""

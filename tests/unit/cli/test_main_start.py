@@ -139,7 +139,7 @@ def test_a_closed_pipe_is_no_traceback(home: Path, manager: Canned, context: Con
     os.close(reader)
     try:
         done = subprocess.run(
-            [sys.executable, "-c", PROBE, "secret", "ls"],
+            [sys.executable, "-m", "strongroom", "secret", "ls"],
             stdout=writer,
             stderr=subprocess.PIPE,
             text=True,

@@ -155,18 +155,10 @@ async def test_what_prints_without_an_output_is_one_line_and_a_code(
 
 
 async def test_what_prints_for_a_reader_that_went_ends_quietly(node: Node, archive: Path) -> None:
-    for words in PRINTS:
+    for words in (*PRINTS, "get db"):
         command = [PYTHON, "-I", "-c", CLOSES, PYTHON, "-IS", str(archive), *words.split()]
         done = await node.run_exec("red", *command)
         assert (done.code, done.stdout, done.stderr) == (1, "", ""), words
-
-
-async def test_get_into_a_closed_pipe_is_one_line(node: Node, archive: Path) -> None:
-    """The reader ends before the command begins to write."""
-    command = [PYTHON, "-I", "-c", CLOSES, PYTHON, "-IS", str(archive), "get", "db"]
-    done = await node.run_exec("red", *command)
-    assert (done.code, done.stdout, done.stderr.count("\n")) == (1, "", 1)
-    assert "standard output: Broken pipe" in done.stderr
 
 
 @pytest.mark.parametrize("redirected", ["2>/dev/full", "2>&-"])

@@ -1,0 +1,184 @@
+"""How each way of starting a command ends after a signal, or without a place for its output."""
+
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.cli import zipapp
+from tests.harness.clusters.running import PATIENCE_S
+from tests.unit.cli.conftest import authority, context, files, home, manager
+
+__all__ = ["authority", "context", "files", "home", "manager"]
+
+LAB = f"python {shlex.quote(str(Path(__file__).parents[2] / 'lab/lab.py'))}"
+WITH_SIGINT = """
+import os, signal, sys
+signal.signal(signal.SIGINT, signal.SIG_DFL)
+os.execvp("bash", ["bash", "-c", sys.argv[1]])
+"""
+
+
+@pytest.fixture(scope="module")
+def archive(tmp_path_factory):
+    target = tmp_path_factory.mktemp("zipapp") / "agent.pyz"
+    zipapp.build(target)
+    return target
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch, archive, context):
+    (tmp_path / "out").mkdir()
+    (tmp_path / "agent.pyz").symlink_to(archive)
+    (tmp_path / "value").write_text("new")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.defpath}")
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+
+
+@contextmanager
+def started(script, stdout=subprocess.PIPE):
+    command = [sys.executable, "-ISc", WITH_SIGINT, script]
+    with subprocess.Popen(
+        command, stdout=stdout, stderr=subprocess.PIPE, text=True, start_new_session=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def finish(process):
+    out, err = process.communicate(timeout=PATIENCE_S)
+    return process.returncode, out, err
+
+
+@pytest.fixture
+def interrupt(manager):
+    """Run a script, and signal it once it waits for a manager or an agent."""
+    waits, has_ended = threading.Event(), threading.Event()
+
+    def hold(_request):
+        waits.set()
+        has_ended.wait(PATIENCE_S)
+        return 500, None
+
+    def serve_as_agent():
+        with suppress(OSError), agent.accept()[0] as connection:
+            hold(connection.recv(100))
+
+    def run(script, number):
+        with started(script) as process:
+            assert waits.wait(PATIENCE_S), finish(process)
+            os.killpg(process.pid, number)
+            return finish(process)
+
+    manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 2, "rollout": "r"}))
+    for request in ("GET /v1/nodes", "GET /v1/rollouts/r", "POST /v1/tokens", "GET /v1/backup"):
+        manager.on(request, hold)
+    with socket.create_server("agent.sock", family=socket.AF_UNIX) as agent:
+        threading.Thread(target=serve_as_agent, daemon=True).start()
+        yield run
+        has_ended.set()
+        agent.shutdown(socket.SHUT_RDWR)
+
+
+WAITING = [
+    "strongroom secret rotate db value",
+    "python -m strongroom node ls",
+    "strongroom-agent get db --socket agent.sock",
+    "python -m strongroom.agent.cli.main ls --socket agent.sock",
+    "python -IS agent.pyz get db --socket agent.sock",
+]
+
+
+@pytest.mark.parametrize("command", WAITING)
+def test_ctrl_c_stops_a_script(interrupt, command):
+    code, out, err = interrupt(f"{command}; echo continued", signal.SIGINT)
+    assert (code, out) == (-signal.SIGINT, "")
+    assert err.count("\n") <= 1
+
+
+@pytest.mark.parametrize("command", WAITING)
+def test_caller_that_is_no_shell_gets_130(interrupt, command):
+    assert interrupt(f"exec {command}", signal.SIGINT)[0] == 130
+
+
+def test_ctrl_c_during_the_first_imports_is_silent():
+    Path("resource.py").write_text("import signal; signal.raise_signal(signal.SIGINT)")
+    with started("PYTHONPATH=. strongroom version; exit") as process:
+        assert finish(process) == (130, "", "")
+
+
+@pytest.mark.parametrize("words", ["token create --role worker --output", "backup create"])
+def test_sigterm_leaves_no_file(interrupt, words):
+    ended = interrupt(f"exec strongroom {words} out/file", signal.SIGTERM)
+    assert ended == (-signal.SIGTERM, "", "")
+    assert list(Path("out").iterdir()) == []
+
+
+SIGNALLED_DURING = """
+import os, signal, sys
+from strongroom.cluster.cli.main import main
+os.{call} = lambda *_: signal.raise_signal(signal.SIGTERM)
+sys.exit(main())
+"""
+
+
+def test_sigterm_in_an_atomic_write_leaves_no_temporary_file(manager):
+    manager.on("GET /v1/authorities/control/anchors", (200, {"anchors": []}))
+    Path("signalled.py").write_text(SIGNALLED_DURING.format(call="fsync"))
+    with started("exec python signalled.py context export --docker out") as process:
+        assert finish(process)[0] == -signal.SIGTERM
+    assert list(Path("out").iterdir()) == []
+
+
+def test_sigterm_leaves_no_part_of_a_class_export():
+    Path("signalled.py").write_text(SIGNALLED_DURING.format(call="fchmod"))
+    script = """strongroom lab class add student --file class.key
+        exec python signalled.py lab class ctfd --file class.key out/flags"""
+    with started(script) as process:
+        assert finish(process)[0] == -signal.SIGTERM
+    assert list(Path("out").iterdir()) == []
+
+
+PRINTING = [
+    "strongroom context ls",
+    "strongroom --version",
+    "PYTHONUNBUFFERED=1 strongroom --help",
+    "python -IuS agent.pyz --help",
+    f"PYTHONUNBUFFERED=1 {LAB} --list",
+]
+
+
+@pytest.mark.parametrize("command", PRINTING)
+def test_full_output_is_one_line_and_exit_code_1(command):
+    with started(f"{command} >/dev/full") as process:
+        code, _, err = finish(process)
+    assert (code, err.count("\n")) == (1, 1)
+    assert "standard output" in err
+
+
+@pytest.mark.parametrize("command", PRINTING)
+def test_closed_pipe_is_silent(command):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "w") as pipe, started(command, pipe) as process:
+        assert finish(process) == (1, None, "")
+
+
+@pytest.mark.parametrize(
+    ("words", "code"), [("nonsense", 2), ("node ls", 3), ("context ls >/dev/full", 1)]
+)
+def test_full_standard_error_leaves_the_exit_code(manager, words, code):
+    manager.on("GET /v1/nodes", (403, {"code": "permission_denied", "message": "no"}))
+    with started(f"strongroom {words} 2>/dev/full") as process:
+        assert finish(process)[0] == code
