@@ -223,8 +223,8 @@ class Trial:
                     row,
                     done,
                 )
-            if "rollback" in row.change:
-                assert "do not repeat" in done.stderr, ("repair", row, done)
+        if "rollback" in row.change and done.code == 6:
+            assert "do not repeat" in done.stderr, ("repair", row, done)
 
     def _await_views(self, expected):
         end_s = time.monotonic() + 20
