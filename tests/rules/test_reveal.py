@@ -23,6 +23,7 @@ MAY_REVEAL = {
     "agent/workload/connection.py": "answers the workload that proved which service it is",
     "cluster/backup/due.py": "hashes the unlock keys' verifiers, to notice that they changed",
     "cluster/backup/keys.py": "hands keys to the cipher; sends the cluster its half of a new key",
+    "cluster/cli/secrets/config.py": "looks at the encoding of a template, which is no secret",
     "cluster/client/admin_socket.py": "sends the unlock key to the local manager",
     "cluster/features/adopt/evidence.py": "compares a backup's values with the files in containers",
     "cluster/features/adopt/project.py": (

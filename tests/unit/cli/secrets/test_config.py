@@ -107,6 +107,16 @@ def test_a_template_is_marked(
     assert manager.asked[0].path == "/v1/configs?name=x&template_driver=golang"
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-8"])
+@pytest.mark.parametrize("flags", [["--template"], []])
+def test_a_template_in_utf_16_is_stored_with_a_warning(run, manager, context, encoding, flags):
+    manager.on("POST /v1/configs", (201, {"id": "x", "name": "x"}))
+    content = 'password={{ secret "db" }}'.encode(encoding)
+    done = run("config", "create", "x", "-", *flags, stdin=content)
+    assert (done.code, manager.asked[0].body) == (0, content)
+    assert ("UTF-16" in done.err) == (bool(flags) and encoding != "utf-8")
+
+
 def test_a_secret_is_no_template(run: Run, context: Context) -> None:
     done = run("secret", "create", "x", "-", "--template-driver", "golang", stdin=b"{{.Node.ID}}")
     assert (done.code, done.out) == (2, "")
