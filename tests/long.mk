@@ -15,7 +15,10 @@ part-variants: test-tools ## The variants in the gate's files that are marked lo
 part-training: test-tools ## Every exercise, scenario and page of the lab, and the lesson
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/training
 
-part-other-software: test-tools ## `setup` on machines with systemd, and the recipes for nginx, gunicorn, Java and npm
+part-other-software: test-tools ## `setup` on machines with systemd, the recipes for nginx, gunicorn, Java and npm, and encrypted imports
+	@tools/keep_ownership.sh tools/setup_conda.sh sops go-sops=3.13
+	@tools/keep_ownership.sh tools/setup_conda.sh ansible ansible-core=2.20
+	@tools/keep_ownership.sh tools/setup_conda.sh age age=1.3
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/other_software
 
 part-applications: test-tools ## WordPress, Gitea, Redmine and Prosody through rotations, a killed manager and a restarted agent; file watchers

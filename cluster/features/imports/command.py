@@ -30,8 +30,9 @@ def add_verbs(verbs: Verbs) -> None:
     imported.add_argument(
         "--from",
         dest="form",
-        choices=("env", "kubernetes", "vault"),
-        help="the file's format (default: detected from its content)",
+        choices=("env", "kubernetes", "vault", "yaml"),
+        help="the file's format (default: detected from its content); yaml is flat YAML or JSON "
+        "with NAME: VALUE, and is never detected",
     )
     imported.add_switch(
         "--dry-run",

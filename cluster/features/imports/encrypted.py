@@ -3,6 +3,7 @@
 import re
 from typing import Final, NamedTuple
 
+from strongroom.cluster.features.imports.decryption import advise_by_name, advise_for_sops
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
@@ -11,22 +12,37 @@ class Encryption(NamedTuple):
 
     tool: str
     decrypt_command: str = ""
-    """An example command that decrypts a file to stdout, or "" if the tool has none."""
+    """The command that decrypts a whole file to standard output, if one is known."""
+    advice: str = "no command is known that imports its exact values"
+    """What to tell the user if no such command applies."""
 
-    def refusal(self, what: str) -> InvalidRequest:
+    def refusal(self, what: str, advice: str = "") -> InvalidRequest:
         """Return an error that says that `what`, such as "the file", must be decrypted first."""
-        step = "decrypt it first"
-        if self.decrypt_command:
-            step += f", such as by `{self.decrypt_command} | strongroom secret import -`"
         return InvalidRequest(
-            f"{what} is encrypted by {self.tool}; {step}; to store the ciphertext itself, use "
-            "`strongroom secret create NAME FILE`"
+            f"{what} is encrypted by {self.tool}; decrypt it first; {advice or self.advice}; to "
+            "store the ciphertext itself, use `strongroom secret create NAME FILE`; see "
+            "docs/how-to/imports.md#encrypted-files"
         )
 
+    def advise(self, text: str, name: str) -> str:
+        """Return how to import the encrypted file `name`, or "" if no command fits its `text`."""
+        if self is SOPS:
+            return advise_for_sops(text, name)
+        # ansible-vault cannot decrypt single values inside a file.
+        if not self.decrypt_command or (self is _ANSIBLE and not text.startswith("$ANSIBLE_VAULT")):
+            return ""
+        return advise_by_name(self.decrypt_command, name)
 
-SOPS: Final = Encryption("SOPS", "sops --decrypt FILE")
+
+SOPS: Final = Encryption("SOPS")
 _PGP: Final = Encryption("PGP", "gpg --decrypt FILE")
-_ANSIBLE: Final = Encryption("ansible-vault", "ansible-vault view FILE")
+# `ansible-vault view` would add a line break.
+_ANSIBLE: Final = Encryption("ansible-vault", "ansible-vault decrypt --output - FILE")
+_GIT_CRYPT: Final = Encryption("git-crypt (run `git-crypt unlock`)", advice="then import it again")
+_DOTENVX: Final = Encryption(
+    "dotenvx",
+    advice="run `dotenvx get --overload -f FILE | strongroom secret import - --from yaml`",
+)
 
 _ANYWHERE: Final = {
     SOPS: re.compile(rb"ENC\[AES256_GCM,"),
@@ -38,10 +54,8 @@ _AT_START: Final = {
         rb"age-encryption\.org/v\d|\s*+-----BEGIN AGE ENCRYPTED FILE-----"
     ),
     _PGP: re.compile(rb"\s*+-----BEGIN PGP MESSAGE-----"),
-    Encryption("git-crypt (run `git-crypt unlock`)"): re.compile(rb"\0GITCRYPT\0"),
-    Encryption("dotenvx", "dotenvx decrypt --stdout -f FILE"): re.compile(
-        rb"encrypted:[A-Za-z0-9+/]{8,}+={0,2}\s*+\Z"
-    ),
+    _GIT_CRYPT: re.compile(rb"\0GITCRYPT\0"),
+    _DOTENVX: re.compile(rb"encrypted:[A-Za-z0-9+/]{8,}+={0,2}\s*+\Z"),
     Encryption("`openssl enc`"): re.compile(rb"Salted__|U2FsdGVkX1[89+/]"),
     Encryption("Jasypt"): re.compile(rb"ENC\([A-Za-z0-9+/]{16,}+={0,2}\)\s*+\Z"),
     Encryption("Spring Cloud Config"): re.compile(rb"\{cipher\}"),

@@ -54,6 +54,8 @@ class Entry(NamedTuple):
     """
     ambiguity: str = ""
     """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""
+    has_foreign_syntax: bool = False
+    """Whether this line of a `.env` file was probably written as YAML, or by SOPS."""
 
     @property
     def target(self) -> str:

@@ -1,4 +1,4 @@
-"""Reads the values to import from a `.env` file, Kubernetes, Vault, or a folder of files.
+"""Reads the values to import from a `.env` file, Kubernetes, Vault, YAML, or a folder of files.
 
 This module detects the format, and refuses encrypted input and unsupported formats. Only the
 entries that the user has selected are validated.
@@ -29,7 +29,7 @@ from strongroom.cluster.features.imports.entries import (
     read_json_documents,
 )
 from strongroom.cluster.features.imports.export import read_export_folder, read_export_stream
-from strongroom.cluster.features.imports.kubernetes import read_kubernetes
+from strongroom.cluster.features.imports.kubernetes import read_flat_yaml, read_kubernetes
 from strongroom.cluster.features.imports.vault import read_vault
 from strongroom.cluster.host.written_files import decoded, open_secret_file, read_secret_file
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -43,6 +43,7 @@ READERS: Final[Mapping[str, Callable[[str, Collection[str]], Iterator[Entry]]]] 
     "env": read_dotenv,
     "kubernetes": read_kubernetes,
     "vault": read_vault,
+    "yaml": read_flat_yaml,
 }
 """The reader function for each format that `--from` accepts."""
 
@@ -63,6 +64,20 @@ _OTHER_FORMATS: Final = {
 
 These files can look like `.env` files, but have different rules for quotes and escapes. Reading
 them as `.env` files could import wrong passwords.
+"""
+_STAND_IN: Final = re.compile(
+    rb"""(?: null | Null | NULL | ~ | \$\(.+\) | "[^"\n]*+" | '[^'\n]*+' ) \s*+\Z
+    | op://                                                  # a reference to 1Password
+    | -----BEGIN[A-Z ]++-----\\n                             # a key with escaped line breaks
+    | .*? (?: \$\( (?: [\w./<-]++[ ] | [A-Za-z_]{3,}+\) )    # a shell's command
+            | \$\{ [A-Z_][A-Z0-9_]++ \}                      # a variable that nothing expanded
+            | \{\{ (?: [ ][\w.] | \w{3,}+\}\} ) )            # a template, as in Ansible
+    """,
+    re.VERBOSE,
+)
+"""Matches a value that another program would have replaced, or removed the quotes of.
+
+Only the first line counts, because a whole script or configuration file may have such syntax.
 """
 
 
@@ -90,7 +105,7 @@ def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> l
             if start == MAGIC and form is None:
                 return read_export_stream(start, file, keys)
             content = _read_rest(start, file)
-        found = read_content(content, form, keys, Path(source).suffix.lower())
+        found = read_content(content, form, keys, Path(source).name)
     entries = list(islice(found, ENTRIES_LIMIT + 1))
     if len(entries) > ENTRIES_LIMIT:
         raise InvalidRequest(f"there are more than {ENTRIES_LIMIT:,} values; import them in parts")
@@ -122,32 +137,33 @@ def _read_rest(start: bytes, file: BinaryIO) -> SecretBytes:
 
 
 def read_content(
-    content: SecretBytes, form: str | None, keys: Collection[str] = (), suffix: str = ""
+    content: SecretBytes, form: str | None, keys: Collection[str] = (), name: str = "-"
 ) -> Iterator[Entry]:
     """Parse a file's `content`, and yield its entries. `content` is wiped.
 
-    `form` and `keys` are the same as for `read_entries`. `suffix` is the file's extension, which
-    helps to recognise unsupported formats.
+    `form` and `keys` are the same as for `read_entries`. `name` is the file's name, which helps to
+    recognise its format.
     """
     raw = content.reveal()
     content.wipe()
     if encryption := find_whole_encryption(raw):
-        raise encryption.refusal("the file")
+        raise encryption.refusal("the file", encryption.advise("", name))
     text = _decode_text(raw)
     # A file with encrypted values can also have plain ones, and these can be chosen.
     encryption = find_encryption(text.encode())
     is_empty = True
     try:
-        for entry in _read_text(text, form, keys, suffix):
-            _refuse_encrypted(entry.value, f"the value in {entry.where}")
+        for entry in _read_text(text, form, keys, Path(name).suffix.lower()):
+            if inner := find_encryption(entry.value.reveal()):
+                raise inner.refusal(f"the value in {entry.where}")
             is_empty = False
             yield entry
     except InvalidRequest:
         if encryption is None:
             raise
-        raise encryption.refusal("the file") from None
+        raise encryption.refusal("the file", encryption.advise(text, name)) from None
     if is_empty and encryption is not None:
-        raise encryption.refusal("the file")
+        raise encryption.refusal("the file", encryption.advise(text, name))
 
 
 def _decode_text(raw: bytes) -> str:
@@ -165,8 +181,9 @@ def _read_text(text: str, form: str | None, keys: Collection[str], suffix: str) 
     if form is None and detected == "env" and suffix in _OTHER_FORMATS:
         raise InvalidRequest(
             f"by its name the file is {_OTHER_FORMATS[suffix]}, but this command reads .env files, "
-            f"folders, Kubernetes Secrets and Vault's JSON; {STORE_WHOLE_FILE}, or add --from env "
-            "if its quotes, backslashes and $ mean what they do in a .env file"
+            f"folders, Kubernetes Secrets and Vault's JSON; {STORE_WHOLE_FILE}, or add --from yaml "
+            "for flat YAML, or --from env if its quotes, backslashes and $ mean what they do in a "
+            ".env file"
         )
     return READERS[detected](text, frozenset(keys))
 
@@ -193,9 +210,11 @@ def _detect_json_form(text: str) -> str:
     return "kubernetes" if "apiVersion" in names or "kind" in names else "vault"
 
 
-def _refuse_encrypted(value: SecretBytes, what: str) -> None:
-    if encryption := find_encryption(value.reveal()):
-        raise encryption.refusal(what)
+def is_doubtful(entry: Entry) -> bool:
+    """Return whether the entry's value is probably not the secret that its author meant."""
+    if entry.labels is not None:  # from an export, so it was a secret already
+        return False
+    return entry.has_foreign_syntax or bool(_STAND_IN.match(entry.value.reveal()))
 
 
 def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
@@ -225,6 +244,8 @@ def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
         if not stat.S_ISREG(found.stat().st_mode):
             raise InvalidRequest(f"{path.name} is not a file")
         value = read_secret_file(str(found), VALUE_LIMIT, "secret")
-        _refuse_encrypted(value, path.name)
+        if encryption := find_encryption(value.reveal()):
+            text = value.reveal().decode(errors="replace")
+            raise encryption.refusal(path.name, encryption.advise(text, name=""))
         warn_of_additions(value, path.name)
         yield Entry(path.name, path.name, value)

@@ -1,6 +1,7 @@
 """Reads Kubernetes Secrets in YAML or JSON, from a manifest or `kubectl get secrets -o yaml`.
 
-Other Kubernetes objects are ignored.
+Other Kubernetes objects are ignored. `read_flat_yaml` reads what a Secret has as `stringData`, a
+mapping of names to values, from a file of its own.
 
 The input is parsed into YAML nodes instead of Python objects. Nodes provide line numbers, and avoid
 a copy for each alias. A file with many aliases could still exhaust time and memory, so each visit
@@ -38,6 +39,11 @@ _LOADER: Final = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
 _TEXT: Final = "tag:yaml.org,2002:str"
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
+_UNSAFE: Final = "!unsafe"
+"""Ansible's tag for text that is no template."""
+_TYPED: Final = frozenset(f"tag:yaml.org,2002:{kind}" for kind in ("int", "float", "bool"))
+_UNAMBIGUOUS: Final = re.compile(r"true|false|-?(?:0|[1-9]\d*+)(?:\.\d*[1-9])?")
+"""Matches numbers and booleans that mean what is written, unlike `0123`, `1.10` or `no`."""
 _NODE_COST: Final = 16
 """The bytes counted towards `EXPANDED_LIMIT` for each visited YAML node, besides its text.
 
@@ -57,10 +63,15 @@ def read_kubernetes(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
     If `keys` is not empty, only entries with these names are yielded. Raises InvalidRequest.
     """
     reader = _Reader(keys)
-    for document, first_line in _split_documents(text):
-        reader.first_line = first_line
-        for node in _compose(document, first_line):
-            yield from reader.read_document(node)
+    for document in reader.parse(text):
+        yield from reader.read_document(document)
+
+
+def read_flat_yaml(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
+    """Yield an entry for each `NAME: VALUE` of YAML or JSON, or only for those in `keys`."""
+    reader = _Reader(keys)
+    for document in reader.parse(text):
+        yield from reader.read_mapping(document)
 
 
 def _split_documents(text: str) -> Iterator[tuple[str, int]]:
@@ -112,13 +123,31 @@ def _too_many_nodes() -> InvalidRequest:
 
 
 class _Reader:
-    """Extracts the values to import from the Kubernetes documents of one file."""
+    """Extracts the values to import from the documents of one file."""
 
     def __init__(self, keys: Collection[str]) -> None:
-        self.first_line = 1
+        self._first_line = 1
         """The line number in the file at which the text currently being parsed starts."""
         self._keys = keys
         self._bytes_left = EXPANDED_LIMIT
+
+    def parse(self, text: str) -> Iterator[yaml.Node]:
+        for document, first_line in _split_documents(text):
+            self._first_line = first_line
+            yield from _compose(document, first_line)
+
+    def read_mapping(self, document: yaml.Node) -> Iterator[Entry]:
+        for key, node in self._choose_values(document, "").items():
+            where = self._where(node)
+            if not isinstance(node, yaml.ScalarNode):
+                raise InvalidRequest(
+                    f"the value in {where} is a list or a mapping; name the other KEYs to import, "
+                    "or use --from kubernetes for a Secret"
+                )
+            is_literal = node.tag in _TYPED and _UNAMBIGUOUS.fullmatch(node.value)
+            text = node.value if is_literal or node.tag == _UNSAFE else _read_text(node, where)
+            self._count(len(text))
+            yield Entry(where, key, SecretBytes(text.encode()))
 
     def read_document(self, document: yaml.Node) -> Iterator[Entry]:
         pending = [(document, "")]
@@ -220,7 +249,7 @@ class _Reader:
             )
 
     def _where(self, node: yaml.Node) -> str:
-        return f"line {node.start_mark.line + self.first_line}"
+        return f"line {node.start_mark.line + self._first_line}"
 
 
 def _scalar(node: yaml.Node | None) -> str:

@@ -53,6 +53,10 @@ TARGETS: Final = (
         "kubernetes-secret", _reader("kubernetes"), (_SECRET, _LIST),
         words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!!binary ", b"---\n", b"| \n", b"\t"),
     ),
+    Target(
+        "flat-yaml", _reader("yaml"), (b"---\na: &a '%b'\nb: *a\nc: 12\nd:\n" % CANARY,),
+        words=(b"!unsafe ", b"<<: ", b"- ", b"!!int ", b"| \n", b"ENC[AES256_GCM,", b"\nsops:"),
+    ),
     Target("vault-secret", _reader("vault"), (_KV_1, _KV_2), words=(b'"data":{', b"[", b"\\ud800")),
     Target("import", _reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
     Target(

@@ -268,3 +268,33 @@ def test_a_secret_with_other_labels_gets_no_value(
     done = run("secret", "import", "-", "--rotate", *flags, stdin=content)
     assert stored.writes() == ["POST /v1/secrets/db-password/versions"] * is_rotated
     assert (done.code, "may be another team's" in done.err) == (1 - is_rotated, not is_rotated)
+
+
+@pytest.mark.parametrize(
+    ("content", "value"),
+    [
+        ("A: null", "null"),
+        ("A=null", "null"),
+        ("A: ~", "~"),
+        ("A: &db c4n4ry", "&db c4n4ry"),
+        ("A: *c4n4ry", "*c4n4ry"),
+        ("A: !unsafe c4n4ry", "!unsafe c4n4ry"),
+        ("A=$(openssl rand -hex 32)", "$(openssl rand -hex 32)"),
+        ('A="x-$(cat c4n4ry)"', "x-$(cat c4n4ry)"),
+        ("A='op://shop/c4n4ry/password'", "op://shop/c4n4ry/password"),
+        ("A=c4n4ry #7 lily", "c4n4ry"),
+        (r"A=-----BEGIN X-----\nQQ\n-----END X-----", r"-----BEGIN X-----\nQQ\n-----END X-----"),
+        ('A: "{{ c4n4ry }}"', "{{ c4n4ry }}"),
+        ('{"data": {"A": "x${C4N4RY}"}}', "x${C4N4RY}"),
+        ("""{"data": {"A": "'c4n4ry'"}}""", "'c4n4ry'"),
+    ],
+)
+def test_a_doubtful_value_is_stored_with_a_warning_that_shows_nothing_of_it(
+    run, manager, context, content, value
+):
+    Stored(manager)
+    other = run("secret", "import", "-", "--dry-run", stdin=b"A=op://other")
+    done = run("secret", "import", "-", stdin=content.encode())
+    assert (done.code, manager.asked[-1].body) == (0, value.encode())
+    assert "A may not be the secret" in done.err
+    assert done.err.replace("field 1", "line 1") == other.err
