@@ -23,6 +23,7 @@ from bench.elections import elections
 from bench.envelopes import envelopes
 from bench.fleets import by_agents, fleet
 from bench.floors import floors
+from bench.frozen import frozen
 from bench.groups import groups
 from bench.growth import by_secrets, by_services
 from bench.imports import imports
@@ -48,8 +49,9 @@ TOGETHER: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
 APART: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
     "maximums": maximums,
     "import": imports,
+    "frozen": frozen,
 }
-"""Each on three managers of its own, which it fills."""
+"""Each on three managers of its own, which it fills or disturbs."""
 ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
     "secrets": by_secrets,
     "services": by_services,

@@ -37,6 +37,8 @@ BESIDE_BULK: Final = "rotate to new bytes in the file while tasks are placed, p5
 BESIDE_BULK_P99: Final = "rotate to new bytes in the file while tasks are placed, p99"
 FIRST_WRITE: Final = "kill -9 of the leader to first write, no peer running, p50"
 FIRST_WRITE_MAX: Final = "kill -9 of the leader to first write, no peer running, max"
+FROZEN_LEADER: Final = "secret create, its manager's etcd frozen as the leader, max"
+FROZEN_FOLLOWER: Final = "secret create, its manager's etcd frozen as a follower, max"
 GET: Final = "strongroom-agent.pyz get, cold"
 LISTED: Final = "strongroom secret ls, 1000 secrets, cold, no peer running"
 IMPORT: Final = "secret import, 1000 new values"
@@ -116,6 +118,8 @@ _TARGETS: Final[dict[str, Target]] = {
     BESIDE_BULK_P99: Target(AT_MOST, 500),
     FIRST_WRITE: Target(AT_MOST, 0.8),
     FIRST_WRITE_MAX: Target(AT_MOST, 1.2),
+    FROZEN_LEADER: Target(AT_MOST, 8),
+    FROZEN_FOLLOWER: Target(AT_MOST, 8),
     GET: Target(AT_MOST, 45),
     LISTED: Target(AT_MOST, 120),
     IMPORT: Target(AT_MOST, 5),

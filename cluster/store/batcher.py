@@ -130,6 +130,16 @@ class Batcher:
             while self._queue:
                 self._queue.popleft().fail(errors.Unavailable("this manager is stopping"))
 
+    def fail_pending(self) -> None:
+        """End the wait of every writer now, with the same errors as at the timeout of `submit`.
+
+        The lanes still find out the outcome of what they have sent.
+        """
+        while self._queue:
+            self._queue.popleft().fail(errors.NoQuorum())
+        for lane in self._lanes:
+            _fail_batch(lane.batch, errors.OutcomeUnknown())
+
     async def next_batch(self) -> list[Pending]:
         """Wait until writes are queued, then remove and return the next batch."""
         while True:
@@ -171,6 +181,8 @@ class _Lane:
         self._batcher = batcher
         self._engine = batcher.engine
         self.head = head
+        self.batch: list[Pending] = []
+        """The writes that this lane sent last."""
 
     async def run(self) -> None:
         """Send batches of writes until cancelled.
@@ -182,7 +194,7 @@ class _Lane:
             async with self._batcher.turn:
                 unknown = None
                 while unknown is None:
-                    batch = await self._batcher.next_batch()
+                    self.batch = batch = await self._batcher.next_batch()
                     began_s = clock.monotonic_s()
                     with _passing_errors_to(batch):
                         unknown = await self._send(batch)

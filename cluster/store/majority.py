@@ -9,13 +9,16 @@ The manager counts as cut off after 10 s without a confirmed read. But if its et
 leader, the cause may be just a slow disk, so the limit is 30 s. A single confirmed read makes the
 manager count as connected again.
 
+If the manager's own etcd is frozen, the other managers probably still work. The limit is then 6 s,
+and pending writes end too, so that their clients repeat them at another manager.
+
 Time is measured by counting timer ticks, not by reading a clock. A process that was stalled has
 attempted no reads, and so must not conclude that it was cut off.
 """
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 import structlog
@@ -34,6 +37,8 @@ This short limit applies only once etcd has had no leader for `LEADERLESS_S` sec
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
 """The longer limit that replaces `CUT_OFF_S` while the manager's etcd still has a leader."""
+SILENT_S: Final = 6.0
+"""The limit if etcd does not even report its status, for which it needs no other member."""
 RETRY_S: Final = 0.1
 
 
@@ -60,6 +65,8 @@ class Majority:
             self._lost.clear()
             self._reached.set()
             return
+        if not self.is_lost:
+            log.warning("store.majority_lost")
         self._lost.set()
         self._reached.clear()
         while self._blocks:
@@ -97,11 +104,16 @@ class Majority:
 
 
 class MajorityWatch:
-    """Checks periodically whether a majority of managers responds, and updates a `Majority`."""
+    """Checks periodically whether a majority of managers responds, and updates a `Majority`.
 
-    def __init__(self, engine: Engine, majority: Majority) -> None:
+    `on_silence` is called every second while the local engine has been silent for `SILENT_S`.
+    """
+
+    def __init__(self, engine: Engine, majority: Majority, on_silence: Callable[[], None]) -> None:
         self._engine = engine
         self._majority = majority
+        self._on_silence = on_silence
+        self._silent_s = 0.0
         self._unconfirmed_s = 0.0
         self._leaderless_s = 0.0
 
@@ -117,9 +129,11 @@ class MajorityWatch:
     def _tick(self) -> None:
         self._unconfirmed_s += TICK_S
         self._leaderless_s += TICK_S
+        self._silent_s += TICK_S
+        if self._silent_s >= SILENT_S:
+            self._on_silence()
         limit_s = CUT_OFF_S if self._leaderless_s >= LEADERLESS_S else CUT_OFF_WITH_LEADER_S
-        if self._unconfirmed_s >= limit_s and not self._majority.is_lost:
-            log.warning("store.majority_lost")
+        if self._unconfirmed_s >= limit_s:
             self._majority.record(is_lost=True)
 
     async def _probe_reads(self) -> None:
@@ -129,7 +143,7 @@ class MajorityWatch:
             except ClusterError:
                 await asyncio.sleep(RETRY_S)
                 continue
-            self._unconfirmed_s = self._leaderless_s = 0.0
+            self._unconfirmed_s = self._leaderless_s = self._silent_s = 0.0
             if self._majority.is_lost:
                 log.info("store.majority_reached")
                 self._majority.record(is_lost=False)
@@ -138,6 +152,8 @@ class MajorityWatch:
     async def _probe_leader(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            with contextlib.suppress(ClusterError):
-                if self._unconfirmed_s > TICK_S and (await self._engine.status()).leader:
-                    self._leaderless_s = 0.0
+            if self._unconfirmed_s > TICK_S:
+                with contextlib.suppress(ClusterError):
+                    if (await self._engine.status()).leader:
+                        self._leaderless_s = 0.0
+                    self._silent_s = 0.0

@@ -252,8 +252,15 @@ class SealedStore:
         `since` is an earlier result of `moment()`. If it is given, the call waits only for the
         writes acknowledged before that moment. This can save a request to the engine.
         """
-        self.majority.check()
-        return await self._barrier.wait(since)
+        async with self.majority.required():
+            return await self._barrier.wait(since)
+
+    def give_way(self) -> None:
+        """Count as cut off and fail all pending writes, if the other managers can serve alone."""
+        managers = len(list(self.view.managers.intact()))
+        if managers - 1 > managers // 2:
+            self.majority.record(is_lost=True)
+            self._batcher.fail_pending()
 
     async def catch_up(self, seen: ids.Revision) -> None:
         """Wait until the view includes `seen`, the newest revision that a client has seen.

@@ -52,6 +52,11 @@ def run_frozen(trial, line, managers, after_s):
         isolated.clear()
 
 
+def ask_m1_first(trial):
+    context = trial.types("context ls -q").strip()
+    trial.types(f"context use {context} --manager {trial.cluster.managers[0].api}")
+
+
 def test_the_table_has_every_command_with_a_timeout():
     offered = {
         tuple(parser.prog.split()[1:])
@@ -96,6 +101,7 @@ def test_watch_of_a_restart_ends_although_the_manager_is_frozen(prepare):
 
 def test_another_manager_reports_for_a_frozen_one(prepare):
     trial = prepare("hook none unchecked", 3)
+    ask_m1_first(trial)
     trial.agent.stop()
     done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
     assert (done.code, "missing: n1" in done.stderr) == (4, True), done
@@ -123,3 +129,22 @@ def test_write_outlasts_the_timeout(prepare):
     trial.cluster.members.loop.call_later(8, lambda: engine.switch(cut_off=False))
     assert trial.run("secret rotate web-v new --timeout 0s").code == 4
     assert len(trial.shell.json("secret", "inspect", "web-v")["versions"]) == 2
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_write_passes_a_frozen_etcd_and_takes_effect_once(prepare, monkeypatch, is_applied):
+    trial = prepare("rotate none unchecked", 3)
+    ask_m1_first(trial)
+    engine = trial.cluster.members.engine("m1")
+    monkeypatch.setattr(engine, "status", asyncio.Future)
+    engine.late_writes.append(0.1 if is_applied else 12)
+    trial.cluster.members.loop.call_later(0.2, lambda: engine.switch(cut_off=True))
+    began_s = time.monotonic()
+    trial.types("secret rotate web-v new --detach")
+    assert 4 < time.monotonic() - began_s < 8
+    time.sleep(8)
+    engine.switch(cut_off=False)
+    time.sleep(5)
+    assert len(trial.shell.json("secret", "inspect", "web-v")["versions"]) == 2
+    at_m1 = trial.cluster.managers[:1]
+    assert trial.cluster.call("POST", "/v1/secrets?name=back", b"v", managers=at_m1).status == 201

@@ -35,7 +35,7 @@ def test_member_that_knows_a_leader_gets_more_time(leader, after_s) -> None:
     async def measure() -> float:
         state, loop = Majority(), asyncio.get_running_loop()
         began_s = loop.time()
-        watch = asyncio.create_task(MajorityWatch(Unconfirming(leader), state).run())
+        watch = asyncio.create_task(MajorityWatch(Unconfirming(leader), state, lambda: None).run())
         await asyncio.wait_for(state.wait_until_lost(), 60)
         watch.cancel()
         return loop.time() - began_s
@@ -48,7 +48,7 @@ async def test_stall_of_the_process_does_not_count(monkeypatch) -> None:
     for name, seconds in (("TICK_S", 0.001), ("CUT_OFF_S", 0.02), ("LEADERLESS_S", 0.01)):
         monkeypatch.setattr(majority, name, seconds)
     state = Majority()
-    watch = asyncio.create_task(MajorityWatch(Unconfirming(""), state).run())
+    watch = asyncio.create_task(MajorityWatch(Unconfirming(""), state, lambda: None).run())
     await asyncio.sleep(0)
     time.sleep(0.05)  # noqa: ASYNC251  # the stall
     await asyncio.sleep(0.002)
@@ -72,3 +72,24 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab
     store.majority.record(is_lost=False)
     await store.commit(Write((Create(node("back")),)))
     assert set(store.view.nodes) == {"back"}
+
+
+async def test_store_without_other_managers_keeps_waiting_for_its_engine(lab: StoreLab) -> None:
+    store = await lab.open("m1")
+    store.give_way()
+    await store.commit(Write((Create(node("alone")),)))
+    assert set(store.view.nodes) == {"alone"}
+
+
+@pytest.mark.parametrize("leader", ["", None, "m2"])
+def test_only_a_member_without_a_status_is_silent(leader) -> None:
+    async def is_silent() -> bool:
+        silence = asyncio.Event()
+        watch = MajorityWatch(Unconfirming(leader), Majority(), silence.set)
+        running = asyncio.create_task(watch.run())
+        await asyncio.sleep(60)
+        running.cancel()
+        return silence.is_set()
+
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
+        assert runner.run(is_silent()) == (leader is None)
