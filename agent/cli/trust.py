@@ -9,7 +9,12 @@ import select
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from strongroom.agent.cli.join import DEFAULT_DATA_DIRECTORY, advise_on_start, read_token
+from strongroom.agent.cli.join import (
+    DEFAULT_DATA_DIRECTORY,
+    advise_on_start,
+    announcing_delay,
+    read_token,
+)
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED, fail, note, print_result
 from strongroom.cluster.protocol.addresses import join_address
 from strongroom.cluster.protocol.ids import check_name
@@ -68,7 +73,8 @@ def run(arguments: argparse.Namespace) -> int:
         token = read_token(arguments.token_file, "trust token")
         _act_as_owner(data.path)
         harden_process()  # not before: memory that root has locked cannot grow as another user
-        identity = TrustHandover(data).request(token, arguments.manager, arguments.name or "")
+        with announcing_delay():
+            identity = TrustHandover(data).request(token, arguments.manager, arguments.name or "")
         outcome = _install(data)
     except PermissionDenied as error:
         return fail(error.message, NOT_FOUND_OR_NOT_PERMITTED)
