@@ -1,10 +1,11 @@
 """Requests to this machine's manager over its admin socket, for root and the manager's user."""
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from strongroom.cluster.client.defaults import DEFAULT_ADMIN_SOCKET
+from strongroom.cluster.client.output import announcing_delay
 from strongroom.cluster.host.platform import advise_on_unit
 from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import OutcomeUnknown, Unavailable
@@ -23,6 +24,7 @@ STEP_TIMEOUT_S: Final = 600.0
 
 It is long because a joining manager copies the whole store in a single step.
 """
+_AWAITED: Final = "the manager on this machine"
 _JSON: Final = {"content-type": "application/json"}
 
 R = TypeVar("R")
@@ -45,7 +47,7 @@ def call(
     timeout_s: float = CALL_TIMEOUT_S,
 ) -> dict[str, object]:
     """Send an HTTP request to the local manager, and return its parsed JSON response."""
-    with _socket_advice(socket_path):
+    with _socket_advice(socket_path), announcing_delay(_AWAITED):
         response = send_request(
             [f"unix:{socket_path}"],
             method,
@@ -97,21 +99,26 @@ def stream(
     timeout_s: float = STEP_TIMEOUT_S,
 ) -> Iterator[LineStream]:
     """Yield the local manager's response as a stream; raise if its status is an error."""
-    with (
-        _socket_advice(socket_path),
-        stream_lines(
-            [f"unix:{socket_path}"],
-            method,
-            path,
-            body=_revealed(body),
-            headers=_JSON,
-            timeout_s=timeout_s,
-        ) as response,
-    ):
+    endpoints = [f"unix:{socket_path}"]
+    opening = stream_lines(
+        endpoints, method, path, body=_revealed(body), headers=_JSON, timeout_s=timeout_s
+    )
+    with _socket_advice(socket_path), ExitStack() as opened:
+        with announcing_delay(_AWAITED):
+            response = opened.enter_context(opening)
         error = error_of(response.status, b"" if response.status < 400 else response.read())  # noqa: PLR2004  # where HTTP's errors begin
         if error is not None:
             raise error
-        yield response
+        yield LineStream(response.status, response.headers, _announce_pauses(response.chunks()))
+
+
+def _announce_pauses(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    while True:
+        with announcing_delay(_AWAITED):
+            chunk = next(chunks, None)
+        if chunk is None:
+            return
+        yield chunk
 
 
 def _revealed(body: SecretBytes | None) -> bytes | None:

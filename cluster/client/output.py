@@ -18,6 +18,9 @@ from typing import Final, TextIO
 from strongroom.cluster.protocol.printable import printable
 
 _DEFAULT_WIDTH: Final = 80
+SILENT_S: Final = 2.0
+"""How long a command may wait on a terminal without saying what it waits for."""
+_SHOWS_PROGRESS: Final = ContextVar("shows_progress", default=False)
 
 
 class ExitCode(IntEnum):
@@ -90,6 +93,7 @@ def show_progress(*lines: str) -> None:
         up = f"\x1b[{len(lines) - 1}A\r" if len(lines) > 1 else ""
         sys.stderr.write(f"\r\x1b[J{drawn}{up}")
         sys.stderr.flush()
+        _SHOWS_PROGRESS.set(True)
 
 
 @contextmanager
@@ -102,6 +106,37 @@ def waiting_for(what: str) -> Iterator[None]:
         clear_progress()
 
 
+@contextmanager
+def announcing_delay(what: str) -> Iterator[None]:
+    """Display "waiting for `what`" on the terminal once the `with` block has taken `SILENT_S`.
+
+    An outer block or an existing progress display says more, so it takes precedence. Only the main
+    thread draws: other threads serve clients, as in `strongroom ui`.
+    """
+    if not _can_draw() or _SHOWS_PROGRESS.get() or PRINTS_JSON.get():
+        yield
+        return
+    import threading
+
+    has_ended = threading.Event()
+    is_main = threading.current_thread() is threading.main_thread()
+
+    def announce() -> None:
+        if is_main and not has_ended.wait(SILENT_S):
+            with waiting_for(what):
+                has_ended.wait()
+
+    announcer = threading.Thread(target=announce, daemon=True)
+    announcer.start()
+    before = _SHOWS_PROGRESS.set(True)
+    try:
+        yield
+    finally:
+        _SHOWS_PROGRESS.reset(before)
+        has_ended.set()
+        announcer.join()
+
+
 def log_progress(line: str) -> None:
     """Print a progress line on standard error, but only if a live display is not possible."""
     if not _can_draw():
@@ -110,6 +145,7 @@ def log_progress(line: str) -> None:
 
 def clear_progress() -> None:
     """Erase the temporary progress display from the terminal."""
+    _SHOWS_PROGRESS.set(False)
     if _can_draw():
         sys.stderr.write("\r\x1b[J")
         sys.stderr.flush()

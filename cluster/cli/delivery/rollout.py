@@ -28,6 +28,7 @@ from strongroom.cluster.client.connection import PAUSE_S, Connection, connect
 from strongroom.cluster.client.layouts import Columns, print_object, print_rows
 from strongroom.cluster.client.output import (
     ExitCode,
+    announcing_delay,
     clear_progress,
     complain,
     is_for_people,
@@ -363,6 +364,7 @@ class _Watch:
             return ""
         return tasks.get("waiting") or ""
 
+    @announcing_delay("the nodes")
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
         """Wait up to `wait_s` for the rollout to advance beyond `seen`, and return its progress.
 

@@ -4,10 +4,11 @@ import time
 
 from strongroom.cluster.cli.shared.arguments import DEFAULT_TIMEOUT_S
 from strongroom.cluster.client.connection import PAUSE_S, Connection
-from strongroom.cluster.client.output import ExitCode, complain, say, waiting_for
+from strongroom.cluster.client.output import ExitCode, announcing_delay, complain, say
 from strongroom.cluster.protocol.api import services as api
 
 
+@announcing_delay("the files to reach the node")
 def await_files(
     connection: Connection, name: str, node: str, spec_number: int, given_s: float | None
 ) -> int:
@@ -31,8 +32,7 @@ def await_files(
                 f"the files of {name} are not on {node} after {timeout_s:g} s: {reason}",
                 ExitCode.STILL_WAITING,
             )
-        with waiting_for(f"the files of {name} on {node}"):
-            time.sleep(PAUSE_S)
+        time.sleep(PAUSE_S)
 
 
 def is_complete(task: api.Task, spec_number: int) -> bool:

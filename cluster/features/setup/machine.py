@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from strongroom.cluster.client.output import warn
+from strongroom.cluster.client.output import announcing_delay, warn
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.dev_paths import get_dev_directory
@@ -104,6 +104,7 @@ def find_program(name: str) -> Path | None:
     return Path(found) if found else None
 
 
+@announcing_delay("a program of the system")
 def run(*words: str | Path, stdin: str = "") -> str:
     """Run the command line in `words`, and return its standard output.
 
@@ -126,6 +127,7 @@ def run(*words: str | Path, stdin: str = "") -> str:
     return done.stdout.strip()
 
 
+@announcing_delay("the manager or the agent to be ready")
 def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
     """Poll until `is_done()` is true. Raises Unavailable on timeout.
 

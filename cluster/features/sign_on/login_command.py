@@ -12,7 +12,7 @@ from typing import Final
 from strongroom.cluster.client import context_files
 from strongroom.cluster.client.credentials import signing_request
 from strongroom.cluster.client.enrolment import DEFAULT_NAME, keep
-from strongroom.cluster.client.output import warn
+from strongroom.cluster.client.output import announcing_delay, warn
 from strongroom.cluster.features.sign_on.ldap.command import sign_on_at_directory
 from strongroom.cluster.features.sign_on.login_address import LoginAddress
 from strongroom.cluster.features.sign_on.login_provider import sign_on_at_provider
@@ -123,7 +123,8 @@ def _choose_context(
 def _authenticate_cluster(place: context_files.SignOnPlace) -> ProvenCluster:
     addresses = dict.fromkeys((*place.managers, *list_loopback_addresses(place.managers)))
     try:
-        return ProvenCluster.prove(tuple(addresses), place.root_digest)
+        with announcing_delay("a manager to respond"):
+            return ProvenCluster.prove(tuple(addresses), place.root_digest)
     except errors.PermissionDenied:
         user = f" --user {shlex.quote(place.user)}" if place.user else ""
         raise errors.PermissionDenied(

@@ -282,6 +282,17 @@ def test_a_due_certificate_is_renewed_on_use(
     assert files.load("lab").chain_pem != after.chain_pem
 
 
+def test_a_streamed_response_renews_the_certificate(files, authority, manager, context):
+    def renewed(asked):
+        return 200, reply_to(authority, asked.json["csr"], manager.endpoint)
+
+    manager.on("POST /v1/renew", renewed)
+    manager.on("GET /v1/backup", (200, b"data"))
+    manager.asks_to_renew = True
+    assert list(Connection(files, context, Clock(), Entropy()).lines("/v1/backup")) == [b"data"]
+    assert files.load("lab").chain_pem != context.chain_pem
+
+
 def test_a_long_command_takes_the_certificate_that_another_has_renewed(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:

@@ -1,0 +1,86 @@
+"""Commands whose server is frozen: the kernel accepts their connection, and nothing responds."""
+
+import contextlib
+import os
+import pty
+import select
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from strongroom.agent.output import TIMED_OUT
+from tests.harness.host.mounts import reachable_directory
+from tests.unit.cli.conftest import authority, context_for, files, home
+
+__all__ = ["authority", "files", "home"]
+
+PATIENCE_S = 60
+EXEC = "agent exec --service web --run-dir"
+NOTICES = {
+    "cluster secret ls": "waiting for a manager to respond",
+    "cluster status --admin-socket control.sock": "waiting for the manager on this machine",
+    "cluster unlock --admin-socket control.sock": "waiting for the manager on this machine",
+    "agent get db --socket control.sock": "waiting for the agent",
+    f"{EXEC} . --timeout 365d -- true": "waiting for the agent",
+    f"{EXEC} absent -- true": "waiting up to 30 s",
+}
+
+
+@pytest.fixture
+def frozen():
+    """A listening `control.sock` in the working directory."""
+    with (
+        reachable_directory() as directory,
+        contextlib.chdir(directory),
+        socket.create_server("control.sock", family=socket.AF_UNIX) as server,
+    ):
+        server.settimeout(PATIENCE_S)
+        yield server
+
+
+@contextlib.contextmanager
+def started(line):
+    """Give the process of a command, and the terminal that is its standard error."""
+    package, *words = line.split()
+    terminal, stderr = pty.openpty()
+    module = "strongroom.agent.cli.main" if package == "agent" else "strongroom"
+    command = [sys.executable, "-m", module, *words]
+    env = {**os.environ, "TERM": "xterm"}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=stderr, env=env) as process:
+        os.close(stderr)
+        process.stdin.write(b"an unlock key")
+        process.stdin.close()
+        try:
+            yield process, terminal
+        finally:
+            process.kill()
+            os.close(terminal)
+
+
+def read_line(terminal):
+    assert select.select([terminal], [], [], PATIENCE_S)[0]
+    return os.read(terminal, 4_096).decode()
+
+
+@pytest.mark.needs_root
+def test_terminal_says_what_a_command_waits_for(frozen, files, authority):
+    with contextlib.ExitStack() as stack:
+        manager = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        files.save(context_for(authority, (f"127.0.0.1:{manager.getsockname()[1]}",)))
+        running = {line: stack.enter_context(started(line)) for line in NOTICES}
+        for line, (_, terminal) in running.items():
+            assert NOTICES[line] in read_line(terminal), line
+
+
+@pytest.mark.needs_root
+@pytest.mark.long
+def test_exec_waits_for_a_frozen_agent_as_long_as_it_was_told(frozen):
+    with (
+        started(f"{EXEC} . --timeout 1h -- true") as (patient, _),
+        frozen.accept()[0],
+        started(f"{EXEC} . --timeout 12s -- true") as (hasty, _),
+    ):
+        assert hasty.wait(PATIENCE_S) == TIMED_OUT
+        assert patient.poll() is None
