@@ -150,6 +150,26 @@ def test_sigterm_leaves_no_part_of_a_class_export():
     assert list(Path("out").iterdir()) == []
 
 
+BLOCKED_CLEANUP = """
+import signal
+from strongroom.cluster.host import entry_point
+def command():
+    try:
+        signal.raise_signal(signal.SIGTERM)
+    finally:
+        signal.raise_signal(signal.SIGTERM)
+        print("cleaned", flush=True)
+        signal.pause()
+entry_point._CLEANUP_S = 2
+entry_point.run(command, print, owns_process=True)
+"""
+
+
+def test_cleanup_survives_a_second_sigterm_but_cannot_block_for_ever():
+    with started(f"exec python -c {shlex.quote(BLOCKED_CLEANUP)}") as process:
+        assert finish(process) == (-signal.SIGTERM, "cleaned\n", "")
+
+
 PRINTING = [
     "strongroom context ls",
     "strongroom --version",
