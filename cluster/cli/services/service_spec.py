@@ -163,8 +163,9 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
     constraints = _without(
         args.constraint or spec["constraints"], args.constraint_rm, name, "constraint"
     )
+    distinct = {"".join(text.split()): text for text in (*constraints, *args.constraint_add)}
     changes = service_specs.ServiceDraft(
-        references=references, constraints=[*dict.fromkeys((*constraints, *args.constraint_add))]
+        references=references, constraints=[*distinct.values()]
     ).over(given)
     if args.placement_pref_add or args.placement_pref_rm:
         present = args.placement_pref or spec.get("placement_prefs", [])

@@ -27,7 +27,7 @@ from strongroom.cluster.control.rules.placement.task_history import ended_tasks_
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
 from strongroom.cluster.control.rules.rollouts import rollouts
 from strongroom.cluster.control.rules.services import blocked_containers, user_ids
-from strongroom.cluster.control.rules.services.specs import check_usable, spec_of
+from strongroom.cluster.control.rules.services.specs import check_usable, is_equivalent, spec_of
 from strongroom.cluster.control.rules.signing.signatures import signed_by_field
 from strongroom.cluster.host.system import Entropy, iso_time
 from strongroom.cluster.protocol import errors
@@ -277,7 +277,7 @@ class Services:
     ) -> Result[api.ServiceChanged]:
         """Replace a service's settings (its spec), and roll out the change.
 
-        The old spec is saved for a rollback. With `skip_same`, an identical spec changes nothing,
+        The old spec is saved for a rollback. With `skip_same`, an equivalent spec changes nothing,
         and the response says `unchanged`.
 
         To detect concurrent updates, pass the `spec_number` that you last saw as
@@ -297,7 +297,7 @@ class Services:
             check_reach(view, context.principal, stored.record.spec)
             ids = user_ids.next_ids(view, stored.record.spec, body, action)
             spec = spec_of(body, ids, lambda named: _usable(view, context.principal, named))
-            if skip_same and spec == stored.record.spec:
+            if skip_same and is_equivalent(spec, stored.record.spec):
                 # Storing it again would overwrite the previous spec, which a rollback needs.
                 same: api.ServiceChanged = {
                     "id": stored.record.id,

@@ -260,7 +260,8 @@ def update_service(name: str, *, body: ServiceUpdate, skip_same: bool = False) -
     """Replace a service's spec.
 
     The replaced spec is stored for a rollback. If `skip_same` is true and the new spec equals the
-    current spec, no rollout starts, and the response has `unchanged` set.
+    current spec, apart from an order without meaning, no rollout starts, and the response has
+    `unchanged` set.
     """
 
 

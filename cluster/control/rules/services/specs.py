@@ -8,6 +8,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
+import msgspec
+
 from strongroom.cluster.control.rules.services import constraints
 from strongroom.cluster.control.rules.services.user_ids import Ids
 from strongroom.cluster.protocol.addresses import parse_loopback_url
@@ -195,6 +197,24 @@ def spec_of(
         certificate=body.certificate,
         logs=body.logs,
     )
+
+
+def is_equivalent(first: services.ServiceSpec, second: services.ServiceSpec) -> bool:
+    """Return whether two specs differ at most in an order that has no meaning."""
+    return _meaning_of(first) == _meaning_of(second)
+
+
+def _meaning_of(spec: services.ServiceSpec) -> object:
+    # References are a set, with one exception (see `inserted_reference`): if a source has several
+    # and no file has its name, templates take the version and lease of the first.
+    files = {(reference.config, reference.target): reference for reference in spec.references}
+    inserted = {
+        reference.secret_id: (reference.version, reference.on_lease_loss, reference.lease_s)
+        for reference in reversed(spec.references)
+        if (reference.config, reference.source) not in files
+    }
+    rest = msgspec.structs.replace(spec, references=(), constraints=())
+    return files, inserted, set(spec.constraints), rest
 
 
 def check_usable(

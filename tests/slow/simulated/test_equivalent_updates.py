@@ -1,0 +1,65 @@
+"""An update without a real difference keeps the rollback. The node's files are the judge."""
+
+from tests.harness.simulation.user import admin, cluster
+
+__all__ = ["admin", "cluster"]  # fixtures
+
+PINNED, PRIMARY = "--secret source=key,target=a,version=1", "--secret source=key,target=b"
+NEW = "--secret source=new,target=db"
+SAME = (
+    ("--constraint-add 'node.name == n1'", "--constraint-add 'node.name == n1'"),
+    ("--constraint node.name==n1", "--constraint node.name==n1 --constraint 'node.name ==n1'"),
+    (
+        "--constraint node.name!=a --constraint node.name!=b",
+        "--constraint node.name!=b --constraint node.name!=a",
+    ),
+    ("--secret key --secret new", "--secret new --secret key"),
+    (f"--secret key {PINNED}", f"{PINNED} --secret key"),
+    ("--config one --config two", "--config two --config one"),
+    ("--label a=1 --label b=2", "--label b=2 --label a=1"),
+    ("--secret key", "--secret src=key,dst=/run/secrets/key,mode=440,version=primary"),
+    ("--on-change-signal HUP --update-delay 1m", "--on-change-signal sighup --update-delay 60s"),
+)
+
+
+def test_spelling_and_order_leave_the_rollback(cluster, admin):
+    for name in (
+        "secret create new",
+        "secret create key",
+        "config create one",
+        "config create two",
+    ):
+        admin.types(name, b"new")
+    lost = []
+    for first, second in SAME:
+        admin.types("service update web --secret db")
+        admin.types(f"service update web {NEW} {first}")
+        assert cluster.agents[0].read("web", "db") == b"new"
+        admin.types(f"service update web {NEW} {second}")
+        admin.types("service rollback web")
+        if cluster.agents[0].read("web", "db") != b"one":
+            lost.append(second)
+    assert lost == []
+
+
+def test_order_decides_which_version_a_template_inserts(cluster, admin):
+    admin.types("secret create key", b"first")
+    admin.types("config create site --template", b'{{ secret "key" }}')
+    admin.types(f"service update web --config site {PINNED} {PRIMARY}")
+    admin.types("secret rotate key", b"second")
+    assert cluster.agents[0].read("web", "site") == b"first"
+    admin.types(f"service update web {PRIMARY} {PINNED}")
+    assert cluster.agents[0].read("web", "site") == b"second"
+
+
+def test_order_of_placement_preferences_is_a_change(admin):
+    zone, rack = "spread=node.labels.zone", "spread=node.labels.rack"
+    admin.types(f"service update web --placement-pref {zone} --placement-pref {rack}")
+    admin.types(f"service update web --placement-pref {rack} --placement-pref {zone}")
+    assert admin.inspects("service", "web")["spec"]["placement_prefs"] == [rack, zone]
+
+
+def test_constraint_that_every_deployment_adds_is_stored_once(admin):
+    for build in (1, 2):
+        admin.types(f"service update web --constraint-add 'node.name == n1' --label build={build}")
+    assert admin.inspects("service", "web")["spec"]["constraints"] == ["node.name==n1"]
