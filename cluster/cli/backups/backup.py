@@ -346,6 +346,7 @@ def _restore(args: Namespace) -> None:
         choose_context_name,
         print_restore_report,
     )
+    from strongroom.cluster.cli.shared.empty_manager import naming_cluster_first
     from strongroom.cluster.client import admin_socket
     from strongroom.cluster.client.context_files import ContextFiles, read_settings
     from strongroom.cluster.client.credentials import (
@@ -369,7 +370,8 @@ def _restore(args: Namespace) -> None:
     key_source = args.recovery_key_file or args.unlock_key_file or "-"
     check_standard_input(*args.files, key_source)
     files = ContextFiles(read_settings())
-    name = choose_context_name(files, args.context)
+    with naming_cluster_first(args.admin_socket):
+        name = choose_context_name(files, args.context)
     if recovery:
         old_key = credential_text(
             read_credential(args.recovery_key_file, "recovery key"), "recovery key"

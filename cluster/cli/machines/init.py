@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 
 from strongroom.cluster.cli.shared.arguments import Parser, add_admin_socket, add_engine, duration
+from strongroom.cluster.cli.shared.empty_manager import naming_cluster_first, require_empty
 from strongroom.cluster.client import admin_socket, credentials
 from strongroom.cluster.client.context_files import Context, ContextFiles, read_settings
 from strongroom.cluster.client.enrolment import keep, new_name
 from strongroom.cluster.client.output import say, waiting_for, warn
 from strongroom.cluster.protocol import lifetimes
 from strongroom.cluster.protocol.api import admin as api
-from strongroom.cluster.protocol.errors import ClusterError, Conflict, InvalidRequest
+from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _EPILOG = """\
@@ -87,12 +88,13 @@ def _init(args: Namespace) -> int:
     for warning in lifetimes.list_lifetime_warnings(args.node_ttl, args.service_ttl):
         warn(warning)
     files = ContextFiles(read_settings())
-    name = new_name(files, args.context)
+    with naming_cluster_first(args.admin_socket):
+        name = new_name(files, args.context)
     place = (
         credentials.ReservedFile(args.unlock_key_file) if args.unlock_key_file else nullcontext()
     )
-    with place as file:
-        _require_empty(args.admin_socket)
+    with naming_cluster_first(args.admin_socket), place as file:
+        require_empty(args.admin_socket)  # before a key is generated that would never be used
         unlock_key = _new_unlock_key(args.admin_socket, args.engine)
         if file is not None:
             file.write(unlock_key)
@@ -131,19 +133,6 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
     )
     say("  here:       strongroom operator add NAME --role admin --output NAME.token")
     say(f"  elsewhere:  {enrol} && strongroom operator rm {own}")
-
-
-def _require_empty(socket_path: str) -> None:
-    """Raise Conflict if the local manager already belongs to a cluster.
-
-    Checking this first avoids generating an unlock key that would never be used.
-    """
-    state = admin_socket.send(socket_path, api.read_local_status()).get("state")
-    if state != "empty":
-        raise Conflict(
-            f"this manager already belongs to a cluster (state: {state}); to create another one, "
-            "start the manager with an empty data directory"
-        )
 
 
 def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:

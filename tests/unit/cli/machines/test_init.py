@@ -98,7 +98,8 @@ def test_init_never_writes_over_a_key(run: Run, founding: Canned, tmp_path: Path
     path.write_text("another key")
     words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
     assert run(*words, "--unlock-key-file", str(path)).code == 1
-    assert (path.read_text(), founding.asked) == ("another key", [])
+    assert path.read_text() == "another key"
+    assert [one.method for one in founding.asked] == ["GET"]
 
 
 @pytest.mark.parametrize("state", ["locked", "serving", "starting"])
@@ -145,8 +146,10 @@ def test_init_keeps_a_context_that_is_there(
     files.save(context_for(authority, ("127.0.0.1:1",), name="default"))
     words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
-    assert (done.code, founding.asked) == (1, [])
+    assert (done.code, [one.method for one in founding.asked]) == (1, ["GET"])
     assert "--context" in done.err
+    unreachable = run(*words[:-1], str(tmp_path / "none.sock"), "--unlock-key-file", "-")
+    assert (unreachable.code, unreachable.err) == (1, done.err)
 
 
 def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
