@@ -136,9 +136,9 @@ class Contents(Generic[R, Metadata]):
                 view, context.principal, stored.record.labels, labels
             ):
                 check_label_change(view, context.principal, stored.record, labels)
-            after = msgspec.structs.replace(
-                stored.record, labels=labels, updated_at=self._requests.clock.now_s()
-            )
+            after = msgspec.structs.replace(stored.record, labels=labels)
+            if after != stored.record:
+                after = msgspec.structs.replace(after, updated_at=self._requests.clock.now_s())
             response: LabelsChanged = {"name": name, "labels": labels}
             if absent := without_labels(stored.record.labels, body.remove)[1]:
                 response["absent_labels"] = absent

@@ -126,21 +126,21 @@ def changed_terms(
         )
     if new_expiry is not None or terms.overlap_s:
         _check_outlives(overlap_s, expires_at, f"version {primary.number}", now_s)
-    # `warned` is cleared, so that the warning about the expiry is given again when it is due.
+    # `warned` is cleared, so that the warning about a new expiry is given when it is due.
     versions = tuple(
         msgspec.structs.replace(version, expires_at=expires_at, warned="")
-        if version is primary
+        if version is primary and expires_at != primary.expires_at
         else version
         for version in secret.versions
     )
-    return msgspec.structs.replace(
+    after = msgspec.structs.replace(
         secret,
         versions=versions,
         keep=secret.keep if terms.keep is None else terms.keep,
         overlap_s=overlap_s,
         owner_decides=secret.owner_decides if terms.owner_decides is None else terms.owner_decides,
-        updated_at=now_s,
     )
+    return secret if after == secret else msgspec.structs.replace(after, updated_at=now_s)
 
 
 def _check_outlives(overlap_s: float, expires_at: float | None, what: str, now_s: float) -> None:
