@@ -141,7 +141,7 @@ def _run_with_compose_messages(args: Namespace) -> int:
 def _up(args: Namespace) -> int:
     name, node, owner = _read_names(args)
     timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
-    # Compose passes lists in random order, and another order would be another spec.
+    # Compose passes lists in random order, which earlier managers take for another spec.
     references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
     labels = dict(map(label, args.label))
     wanted = ServiceDraft(
@@ -182,13 +182,16 @@ def _down(args: Namespace) -> None:
     name, node, owner = _read_names(args)
     connection = connect(args)
     found = _find_service(connection, name)
-    if found is not None and (other := _other_node(found, owner)):
+    if found is None:
+        say(f"there is no service {name}, so nothing is removed")
+        return
+    if other := _other_node(found, owner):
         say(
             f"service {name} was created by this project on {other}, and stays as it is; "
             f"`strongroom service rm {name}` removes it"
         )
         return
-    if found is None or _get_owner(found) != owner:
+    if _get_owner(found) != owner:
         say(f"service {name} was not created by this project on {node}, and stays as it is")
         return
     if reason := _explain_foreign(connection, found, dict(map(label, args.label))):

@@ -172,7 +172,7 @@ class SignOn:
             if stored is None:
                 raise NotFound(
                     f"no operator {name[:64]!r} was removed; give the name that `strongroom "
-                    "operator login` showed them"
+                    "operator login` showed them, unless they were admitted already"
                 )
             if stored.record.removed_at is None:
                 return hand_over(view, stored, subject)
