@@ -15,6 +15,7 @@ from strongroom.cluster.features.adopt.engine import Image
 from tests.harness.clients.config_readers import path_with_compose
 from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster
+from tests.harness.repetition.elsewhere import run_twice
 
 PASSWORD = "c4n4ry/of:db"
 COMPOSE = """\
@@ -105,7 +106,13 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent
     assert adopt("--apply")["result"] == "unchanged"
     assert "without the override" in run("compose", "adopt", shop, "--remove-originals")[1]
 
-    assert adopt("--apply", "--include", "feeds")["result"] == "applied"
+    results = []
+    run_twice(
+        f"compose adopt {shop} --json --apply --include feeds",
+        lambda line: results.append(json.loads(run(*line.split())[1])["result"]),
+        lambda: (objects(), files_of(shop)),
+    )
+    assert results == ["applied", "unchanged"]
     url = agent.read("shop-feeds", "DATABASE_URL.value")
     assert url == b"postgres://app:c4n4ry%2Furl@db/app"
     after = files_of(shop)

@@ -11,6 +11,7 @@ import socket
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -25,6 +26,7 @@ from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.terminal.narrator import Narrator
 from tests.harness.documentation.pages import section
 from tests.harness.host.other_systems import without_noswap
+from tests.harness.repetition.elsewhere import run_twice
 from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
 from tests.harness.training.tour import (
     find_screen_faults,
@@ -286,6 +288,11 @@ def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
     )
 
 
+def succeed(place: Place, line: str) -> None:
+    done = finished(place.command(*line.removeprefix("lab ").split()))
+    assert done.returncode == 0, done.stderr
+
+
 @pytest.mark.needs_root
 def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -> None:
     with subprocess.Popen(
@@ -305,7 +312,7 @@ def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -
     assert place.left_behind() == []
     assert stranger.exists()
     stranger.unlink()
-    assert finished(place.command("reset")).returncode == 0
+    run_twice("lab reset", partial(succeed, place), lambda: sorted(place.root.rglob("*")))
     assert not place.layout.state.exists()
 
 
@@ -314,8 +321,8 @@ def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -
 def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
     """Unpacked in a network namespace with nothing in it but loopback."""
     archive = place.root / "bundle.tar"
-    packed = finished(place.command("bundle", "--output", str(archive)))
-    assert packed.returncode == 0, packed.stderr
+    list_members = partial(subprocess.check_output, ["tar", "-tf", archive])
+    run_twice(f"lab bundle --output {archive}", partial(succeed, place), list_members)
     subprocess.run(["tar", "-xf", archive, "-C", place.root], check=True)
     (copy,) = place.root.glob("strongroom-*")
     assert "Nothing is fetched" in (copy / "OFFLINE.md").read_text()

@@ -11,6 +11,7 @@ from cryptography import x509
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.pages import section
 from tests.harness.host.booted import HOME, booted_machines
+from tests.harness.repetition.elsewhere import run_twice
 from tests.processes.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
 from tests.systems.other_software.setup_steps import (
     FILE,
@@ -72,6 +73,23 @@ def test_what_cannot_work_changes_nothing(machine):
         assert way_on in refusal(machine, command)
     assert "create a cluster on sqlite" in machine.ok(f"{SETUP} --dry-run")
     assert list_files(machine) == before
+
+
+def test_a_second_run_changes_nothing(machine):
+    def read_installation():
+        places = "/etc /opt /usr/local /root ~/.config/strongroom/contexts"
+        return machine.ok(
+            f"sudo find {places} -type f -exec sha256sum {{}} + | sort; "
+            "sudo find /var/lib/strongroom -name seal -exec sha256sum {} +; "
+            "systemctl show -p MainPID strongroom-manager strongroom-agent"
+        )
+
+    def read_cluster():
+        return read_installation(), machine.ok("strongroom events --format json")
+
+    run_twice(f"{SETUP} --unlock systemd", machine.ok, read_cluster)
+    deliver(machine)
+    run_twice("sudo strongroom setup --remove", machine.ok, read_installation)
 
 
 @pytest.mark.threat("T-190")

@@ -1,0 +1,10 @@
+"""For the tests that `table.ELSEWHERE` names."""
+
+
+def run_twice(command, run, read_state):
+    """Call `run(command)` twice; the second call must leave `read_state()` as it was."""
+    run(command)
+    between = read_state()
+    run(command)
+    after = read_state()
+    assert after == between, f"a second `{command}` changed {between} into {after}"

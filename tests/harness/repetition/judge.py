@@ -1,0 +1,67 @@
+"""Plays a scene of the table, and judges each second run by the records and files."""
+
+import functools
+import re
+
+from tests.harness.repetition.rows import ActsAgain, Refused, Row
+from tests.harness.repetition.table import CHANGE_NOTHING
+from tools.docs_commands import agent_parsers, leaves, operator_parsers
+
+
+@functools.cache
+def list_commands():
+    """Return the commands that the parsers of both programs have, as the table spells them."""
+    trees = (*operator_parsers(), *agent_parsers())
+    return {leaf.prog.removeprefix("strongroom ") for tree in trees for leaf, _ in leaves(*tree)}
+
+
+def find_command(line):
+    return max((name for name in list_commands() if f"{line} ".startswith(f"{name} ")), key=len)
+
+
+def play(site, scene):
+    """Take the steps of a scene in order, and return what was wrong."""
+    faults = []
+    for step in scene:
+        if isinstance(step, Row):
+            faults += [f"{step.line}: {fault}" for fault in _run_twice(site, step)]
+        elif isinstance(step, str):
+            site.ok(step)
+        else:
+            step(site)
+    return faults
+
+
+def _run_twice(site, row):
+    before = site.read_state()
+    first = site.run(row.line)
+    if first.code:
+        yield f"the first run fails: {first.stderr}"
+        return
+    between = site.read_state()
+    second = site.run(row.line)
+    after = site.read_state()
+    if (before == between) != row.is_idle:
+        yield f"the first run changes {_list_changes(before, between) or 'nothing'}"
+    changes = [name for name in _list_changes(between, after) if name != f"shell/{row.writes}"]
+    if bool(changes) != isinstance(row, ActsAgain):
+        yield f"the second run changes {changes or 'nothing'}"
+    if second.code != (row.code if isinstance(row, Refused) else 0):
+        yield f"the second run exits with {second.code}: {second.stderr}"
+    elif isinstance(row, Refused):
+        yield from _judge_refusal(row, second.stderr)
+
+
+def _list_changes(before, after):
+    return sorted(key for key in before | after if before.get(key) != after.get(key))
+
+
+def _judge_refusal(row, error):
+    if not re.search(row.reason, error):
+        yield f"the refusal has another reason: {error}"
+    advised = re.findall(r"`(?:sudo )?(strongroom[ -][^`]+)`", error)
+    named = {find_command(line.removeprefix("strongroom ")) for line in advised}
+    if unexpected := named - {*CHANGE_NOTHING, *row.advice}:
+        yield f"the refusal advises {unexpected}"
+    if "context rm" in named and not re.search("delet.* key", error):
+        yield "the refusal does not say that `context rm` deletes a key"

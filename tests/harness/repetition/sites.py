@@ -1,0 +1,106 @@
+"""A cluster and a shell, with everything that a command could change in them."""
+
+import re
+import shlex
+import tempfile
+import time
+from pathlib import Path
+
+from strongroom.cluster.backup.reading import OpenBackup
+from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from strongroom.cluster.seal.unlock import UnlockKey
+from strongroom.cluster.store.records.kinds import Kind
+from tests.harness.clients.signing import digest
+from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.simulation.processes import InProcessCommandLine
+
+_BOOKKEEPING = {Kind.REQUEST, Kind.AUDIT_STREAM, Kind.AUDIT_SUMMARY, Kind.NODE_STATUS}
+"""These records change with every request or heartbeat."""
+_KINDS = set(Kind) - _BOOKKEEPING
+_RESTLESS_FILES = re.compile(
+    r"\.log$|/data/engine/|/seen/|/(lease|highest-revision)\.json$|/\.\.\d+/"
+)
+"""Logs, engines, cached revisions, and generations; the current one is read through its links."""
+
+
+class Site:
+    """Real processes. `values` fills the placeholders of a command line."""
+
+    shell_type = CommandLine
+
+    def __init__(self, cluster, stack):
+        self.cluster, self.stack = cluster, stack
+        self.scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        """For the files of other software, which are not judged."""
+        self.shell = admin_shell(cluster, self.shell_type)
+        self.shell.env["DOCKER_HOST"] = f"unix://{self.shell.home}/no-engine"
+        self.values = {"join": cluster.managers[0].join, "image": digest("shop")}
+        self.move_to(cluster.managers[0])
+        self.write("value", "one")
+        self.write("unlock.key", cluster.unlock_key)
+
+    def move_to(self, manager):
+        """Let `{here}` name this manager's admin socket."""
+        self.values["here"] = f"--admin-socket {manager.admin_socket}"
+
+    def write(self, name, text):
+        file = self.shell.home / name
+        file.parent.mkdir(exist_ok=True)
+        file.touch(0o600)
+        file.write_text(text)
+
+    def run(self, line):
+        """Run a command line, which may end with `< FILE`."""
+        line, _, source = line.format(**self.values).partition(" < ")
+        words = shlex.split(line)
+        program = words.pop(0) if words[0] == "strongroom-agent" else "strongroom"
+        stdin = (self.shell.home / source).read_bytes() if source else b""
+        return self.shell.run(*words, stdin=stdin, program=program)
+
+    def ok(self, line):
+        done = self.run(line)
+        assert done.code == 0, (line, done)
+        return done.stdout.strip()
+
+    def read_state(self):
+        """Return the store's decrypted records, and the files of all machines."""
+        records = self._read_records()
+        return records | {
+            str(file.relative_to(self.cluster.base)): (file.stat().st_mode, file.read_bytes())
+            for file in self.cluster.base.rglob("*")
+            if not _RESTLESS_FILES.search(str(file)) and file.is_file()
+        }
+
+    def _read_records(self):
+        file = self.cluster.base / "state.backup"
+        for _ in range(2):  # a backup that was due changes the cluster's record
+            file.unlink(missing_ok=True)
+            self.ok(f"backup create {file} {{here}}")
+        backup = OpenBackup.open(
+            file, UnlockKey.parse(SecretBytes(self.cluster.unlock_key.encode()))
+        )
+        records = {
+            f"{entry.kind} {entry.key.hex()}": backup.open_entry(entry).plaintext
+            for entry in backup.entries()
+            if entry.kind in _KINDS
+        }
+        file.unlink()
+        return records
+
+
+class SimulatedSite(Site):
+    """The simulated cluster."""
+
+    shell_type = InProcessCommandLine
+
+    def _read_records(self):
+        time.sleep(1.5)  # for the consequences of the last command
+        manager = self.cluster.members.managers["m1"]
+        if manager.state != "serving":
+            return {}
+        store = manager.serving().store
+        return {"keyring": store.keyring_revision} | {
+            f"{kind} {record_id}": stored.record
+            for kind in _KINDS - {Kind.SECRET_VALUE}  # a secret's record lists its values
+            for record_id, stored in store.view.table(kind).rows.items()
+        }

@@ -1,0 +1,22 @@
+"""The commands that the simulated cluster cannot serve run twice in a row on real processes."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.harness.clusters.running import empty_cluster
+from tests.harness.repetition.judge import play
+from tests.harness.repetition.sites import Site
+from tests.harness.repetition.table import ON_PROCESSES
+
+SCENES = [
+    pytest.param(name, marks=pytest.mark.long if name == "engines" else ()) for name in ON_PROCESSES
+]
+
+
+@pytest.mark.parametrize("scene", SCENES)
+def test_second_run_does_what_the_table_says(scene):
+    with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is
+        cluster.found(engine="sqlite")
+        faults = play(Site(cluster, stack), ON_PROCESSES[scene])
+    assert not faults, "\n".join(faults)
