@@ -19,10 +19,13 @@ class Job(CommandLine):
     """An account that has enrolled as the page says, with the script and its input files."""
 
     def __init__(self, cluster):
-        super().__init__(cluster.base / "job", cluster.env)
+        scripts = cluster.base / "bin"
+        super().__init__(cluster.base / "job", cluster.env, scripts)
+        install_command(scripts, self.env.pop("LD_PRELOAD", ""))
         self.cluster = cluster
         admin = admin_shell(cluster)
-        admin.env["PATH"] = self.env["PATH"] = f"{SCRIPTS}:{self.env['PATH']}"
+        admin.env["PATH"] = f"{SCRIPTS}:{admin.env['PATH']}"
+        self.env["PATH"] = f"{scripts}:{self.env['PATH']}"
         add, enrol = commands_of("automate#give-the-job-an-operator")
         type_line(admin, add)
         shutil.move(admin.home / "shop-ci.token", self.home)
@@ -53,6 +56,17 @@ class Job(CommandLine):
         return self.json("context", "show")["expires"]
 
 
+def install_command(directory, preload):
+    """Provide a `strongroom` that loads libfaketime, so that the script's shell need not.
+
+    Under a shell that loads it, a child sometimes fails because their shared semaphore is gone.
+    """
+    directory.mkdir()
+    command = directory / "strongroom"
+    command.write_text(f'#!/bin/sh\nLD_PRELOAD="{preload}" exec "{SCRIPTS}/strongroom" "$@"\n')
+    command.chmod(0o755)
+
+
 def type_line(shell, line):
     done = shell.run_program("bash", "-o", "pipefail", "-c", line)
     assert done.code == 0, done
@@ -80,6 +94,7 @@ def test_a_second_run_changes_nothing_and_keeps_the_rollbacks():
 def go_to_day(cluster, clock, day):
     """Move every clock. The daemons restart, because their timers do not see the jump."""
     (manager,), (agent,) = cluster.managers, cluster.agents
+    agent.stop()
     agent.lose_power()
     manager.stop()
     clock.write_text(f"+{day}d")
