@@ -13,7 +13,7 @@ from strongroom.cluster.backup.file import Head, Part, PartType, decode_head, re
 from strongroom.cluster.backup.output import BackupOutput
 from strongroom.cluster.client import admin_socket
 from strongroom.cluster.client.connection import Connection, connect
-from strongroom.cluster.client.output import clear_progress, show_progress, warn
+from strongroom.cluster.client.output import announcing_delay, clear_progress, show_progress, warn
 from strongroom.cluster.host.disk_space import format_needed, is_disk_full
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import errors
@@ -101,6 +101,7 @@ def _request_increment(name: str) -> str:
     return api.create_backup(since=head.revision, base=digest, exported=head.exported).target
 
 
+@announcing_delay("the backup")
 def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
     """Pass a downloading backup to `write`, while checking the backup for damage.
 

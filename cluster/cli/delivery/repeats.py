@@ -74,7 +74,10 @@ class StoredChange:
             failure = f"{names}: unhealthy"
         else:
             return ExitCode.DONE
-        advice = "fix the program or its values; `strongroom status` names a safe way back, if any"
+        advice = (
+            "fix the program or its values; on a terminal, `strongroom status` names a safe way "
+            "back, if any"
+        )
         return complain(f"the change is stored, but fails: {failure}; {advice}", ExitCode.STOPPED)
 
     def _fetch_rollouts(self) -> Iterator[rollouts.Rollout]:
