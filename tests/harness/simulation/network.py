@@ -50,6 +50,12 @@ class Network:
             ends = {self._callers.pop(ports, None), self.listeners.get(ports[1])}
             self._sockets[connection.fileno()] = connection, ends
 
+    def note_blocking_client(self, connection: socket.socket) -> None:
+        """Let isolation also hold back responses on a connection that the loop did not open."""
+        with contextlib.suppress(OSError):  # the server has reset it
+            server = self.listeners.get(connection.getpeername()[1])
+            self._sockets[connection.fileno()] = connection, {server}
+
     def delivers_to(self, fd: int) -> bool:
         if not self.isolated or fd not in self._sockets:
             return True

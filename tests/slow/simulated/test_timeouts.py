@@ -1,7 +1,9 @@
 """`--timeout` bounds every command's wait, also if managers freeze. The time is simulated."""
 
 import asyncio
+import ssl
 import time
+from unittest import mock
 
 import pytest
 
@@ -33,6 +35,11 @@ WAITS = {
     "compose --project-name=shop up db --service=db --node=n1 --secret=web-v": ("rotate",),
 }
 IN_GATE = {UPDATE, "secret rotate web-v --generate", "node evict n1 --rotate"}
+HOOK_CALL = "strongroom.cluster.hook.directory.HookDirectory.call"
+
+
+async def hang(*_args, **_more):
+    await asyncio.Future()
 
 
 def run_until_timeout(trial, line):
@@ -46,8 +53,15 @@ def run_frozen(trial, line, managers, after_s):
     members = trial.cluster.members
     isolated = members.loop.network.isolated
     members.loop.call_later(after_s, isolated.update, managers)
+    send = ssl.SSLSocket.send
+
+    def send_noted(connection, *args):
+        members.loop.network.note_blocking_client(connection)
+        return send(connection, *args)
+
     try:
-        return run_until_timeout(trial, line)
+        with mock.patch.object(ssl.SSLSocket, "send", send_noted):
+            return run_until_timeout(trial, line)
     finally:
         isolated.clear()
 
@@ -83,14 +97,12 @@ def test_wait_ends_although_every_manager_is_frozen(prepare, monkeypatch, line, 
     trial = prepare(f"{change} none unchecked", managers)
     # Whatever a command waits for does not happen: the node, the hook and etcd are slow.
     trial.agent.stop()
-    for slow in (
-        "strongroom.cluster.hook.directory.HookDirectory.call",
-        "tests.harness.simulation.shared_engine._Membership.remove_member",
-    ):
-        monkeypatch.setattr(slow, lambda *_args, **_more: asyncio.Future())
+    monkeypatch.setattr(HOOK_CALL, hang)
+    monkeypatch.setattr("tests.harness.simulation.shared_engine._Membership.remove_member", hang)
     for command in earlier:
         trial.types(command)
     done = run_frozen(trial, line, {"m1", "m2", "m3"}, after_s=1)
+    assert "no manager" in done.stdout + done.stderr, done
     assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
 
 
@@ -99,12 +111,12 @@ def test_watch_of_a_restart_ends_although_the_manager_is_frozen(prepare):
     assert (done.code, "not yet proven" in done.stderr) == (0, True)
 
 
-def test_another_manager_reports_for_a_frozen_one(prepare):
+def test_another_manager_reports_for_a_frozen_one(prepare, monkeypatch):
     trial = prepare("hook none unchecked", 3)
     ask_m1_first(trial)
-    trial.agent.stop()
+    monkeypatch.setattr(HOOK_CALL, hang)
     done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
-    assert (done.code, "missing: n1" in done.stderr) == (4, True), done
+    assert (done.code, "is in step prepare" in done.stderr) == (4, True), done
 
 
 def test_rollouts_of_an_import_share_the_timeout(prepare):
@@ -136,7 +148,7 @@ def test_write_passes_a_frozen_etcd_and_takes_effect_once(prepare, monkeypatch, 
     trial = prepare("rotate none unchecked", 3)
     ask_m1_first(trial)
     engine = trial.cluster.members.engine("m1")
-    monkeypatch.setattr(engine, "status", asyncio.Future)
+    monkeypatch.setattr(engine, "status", hang)
     engine.late_writes.append(0.1 if is_applied else 12)
     trial.cluster.members.loop.call_later(0.2, lambda: engine.switch(cut_off=True))
     began_s = time.monotonic()
