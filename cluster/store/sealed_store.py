@@ -48,7 +48,7 @@ from strongroom.cluster.store.ingest import Ingest
 from strongroom.cluster.store.key_epochs import KEYRING_KEY, KeyringCell
 from strongroom.cluster.store.majority import Majority
 from strongroom.cluster.store.records.audit import AuditEntry
-from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
+from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord, ManagerState
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
@@ -257,7 +257,8 @@ class SealedStore:
 
     def give_way(self) -> None:
         """Count as cut off and fail all pending writes, if the other managers can serve alone."""
-        managers = len(list(self.view.managers.intact()))
+        states = [stored.record.state for stored in self.view.managers.intact()]
+        managers = states.count(ManagerState.ACTIVE)
         if managers - 1 > managers // 2:
             self.majority.record(is_lost=True)
             self._batcher.fail_pending()

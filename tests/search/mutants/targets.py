@@ -47,6 +47,7 @@ TESTS: Final = {
     ),
     "cluster/store/sealed_store.py": (
         "unit/store/test_sealed_store.py unit/store/test_sealed_store_own_writes.py",
+        "unit/store/test_majority.py",
     ),
     "cluster/pki/tls.py": ("unit/pki/test_tls*.py",),
     "cluster/pki/join_token.py": ("unit/pki/test_join_token*.py", "property/test_join_token.py"),

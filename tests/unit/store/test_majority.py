@@ -9,6 +9,7 @@ import pytest
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.store import majority
 from strongroom.cluster.store.majority import Majority, MajorityWatch
+from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import StoreLab, node
 from tests.harness.simulation.skipping_loop import SkippingLoop
@@ -74,11 +75,22 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab
     assert set(store.view.nodes) == {"back"}
 
 
-async def test_store_without_other_managers_keeps_waiting_for_its_engine(lab: StoreLab) -> None:
+@pytest.mark.parametrize("active", [1, 2, 3])
+async def test_store_gives_way_only_if_the_others_are_a_majority(lab: StoreLab, active) -> None:
     store = await lab.open("m1")
+    for number, name in enumerate(("m1", "m2", "m3")):
+        state = ManagerState.ACTIVE if number < active else ManagerState.PENDING
+        record = ManagerRecord(
+            id=name, name=name, state=state, api_address="", join_address="", joined_at=0.0
+        )
+        await store.commit(Write((Create(record),)))
+    writing = asyncio.create_task(store.commit(Write((Create(node("queued")),))))
+    await asyncio.sleep(0)
     store.give_way()
-    await store.commit(Write((Create(node("alone")),)))
-    assert set(store.view.nodes) == {"alone"}
+    (result,) = await asyncio.gather(writing, return_exceptions=True)
+    assert store.majority.is_lost == isinstance(result, NoQuorum) == (active == 3)
+    await store.mark()
+    assert set(store.view.nodes) == (set() if active == 3 else {"queued"})
 
 
 @pytest.mark.parametrize("leader", ["", None, "m2"])
