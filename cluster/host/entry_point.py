@@ -46,7 +46,7 @@ def run(command: Callable[[], int], explain: Explain, *, owns_process: bool) -> 
         try:
             code = command()
         except SystemExit as ended:
-            if not ended.code:  # argparse has printed the help
+            if not isinstance(ended, _Terminated):  # argparse may have printed the help
                 _check_output()
             raise
         _check_output()
