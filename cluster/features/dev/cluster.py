@@ -22,6 +22,7 @@ from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.credentials import ReservedFile, signing_request
 from strongroom.cluster.client.defaults import DEV_MANAGER
 from strongroom.cluster.client.enrolment import keep
+from strongroom.cluster.client.output import announcing_delay
 from strongroom.cluster.features.dev import kernel, processes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import dev_paths
@@ -179,6 +180,7 @@ class DevCluster:
         self._wait_until(f"the {name} has started", has_line)
         return line.decode().strip()
 
+    @announcing_delay("the temporary cluster to start")
     def _wait_until(self, what: str, is_done: Callable[[], bool]) -> None:
         while not is_done():
             for name, process in self.processes.items():
