@@ -32,7 +32,10 @@ def advise_by_name(decrypt_command: str, name: str) -> str:
         return f"if it is a .env file, run `{decrypt_command} | {_IMPORT}`"
     if not name or words & {"pem", "key", "crt", "p12"}:
         return f"to store it as one value, run `{decrypt_command} | {_CREATE}`"
-    return f"if it is flat YAML or JSON, run `{decrypt_command} | {_IMPORT} --from yaml`"
+    return (
+        f"if it is flat YAML or JSON, run `{decrypt_command} | {_IMPORT} --from yaml`, and if it "
+        f"is one value, end that pipe with `{_CREATE}`"
+    )
 
 
 def advise_for_sops(text: str, name: str) -> str:

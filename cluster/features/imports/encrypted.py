@@ -19,9 +19,9 @@ class Encryption(NamedTuple):
     def refusal(self, what: str, advice: str = "") -> InvalidRequest:
         """Return an error that says that `what`, such as "the file", must be decrypted first."""
         return InvalidRequest(
-            f"{what} is encrypted by {self.tool}; decrypt it first; {advice or self.advice}; to "
-            "store the ciphertext itself, use `strongroom secret create NAME FILE`; see "
-            "docs/how-to/imports.md#encrypted-files"
+            f"{what} is encrypted by {self.tool}; decrypt it first; {advice or self.advice}; keep "
+            "your other arguments, such as --context; to store the ciphertext itself, use "
+            "`strongroom secret create NAME FILE`; see docs/how-to/imports.md#encrypted-files"
         )
 
     def advise(self, text: str, name: str) -> str:
