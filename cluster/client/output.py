@@ -52,7 +52,7 @@ def open_streams(*, needs_output: bool) -> None:
     if sys.stdin is None:
         sys.stdin = open(os.devnull)  # noqa: SIM115, PTH123  # stays open
     if sys.stdout is None and needs_output:
-        message = "standard output is closed; redirect it to a file or to /dev/null"
+        message = "standard output is closed; redirect it to a file or a pipe"
         raise SystemExit(ExitCode.FAILED if sys.stderr is None else complain(message))
     if sys.stdout is None:
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115, PTH123  # stays open

@@ -82,7 +82,14 @@ def interrupt(manager):
             return finish(process)
 
     manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 2, "rollout": "r"}))
-    for request in ("GET /v1/nodes", "GET /v1/rollouts/r", "POST /v1/tokens", "GET /v1/backup"):
+    for request in (
+        "GET /v1/nodes",
+        "GET /v1/rollouts/r",
+        "POST /v1/tokens",
+        "GET /v1/backup",
+        "POST /v1/recovery-keys",
+        "PUT /v1/unlock-keys/second",
+    ):
         manager.on(request, hold)
     with socket.create_server("agent.sock", family=socket.AF_UNIX) as agent:
         threading.Thread(target=serve_as_agent, daemon=True).start()
@@ -202,3 +209,26 @@ def test_full_standard_error_leaves_the_exit_code(manager, words, code):
     manager.on("GET /v1/nodes", (403, {"code": "permission_denied", "message": "no"}))
     with started(f"strongroom {words} 2>/dev/full") as process:
         assert finish(process)[0] == code
+
+
+@pytest.mark.parametrize("words", ["backup key create", "key unlock add second"])
+def test_interrupted_command_says_that_its_key_may_be_invalid(interrupt, words):
+    _, _, err = interrupt(f"exec strongroom {words} --output out/key", signal.SIGTERM)
+    assert "if it does not list" in err
+    assert Path("out/key").read_text().startswith("SR")
+
+
+def test_key_that_is_thrown_away_gets_a_warning(manager):
+    manager.on("POST /v1/recovery-keys", (201, {"id": "k"}))
+    with started("strongroom backup key create --output - >/dev/null") as process:
+        assert "nobody has it" in finish(process)[2]
+
+
+def test_lost_output_does_not_keep_a_new_password_from_its_hook(manager):
+    manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
+    manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
+    manager.on("POST /v1/secrets/db/rotation", (202, {"name": "db"}))
+    create = "strongroom secret create db --generate password --hook party --detach"
+    with started(f"{create} >/dev/full") as process:
+        assert finish(process)[0] == 1
+    assert manager.asked[-1].path == "/v1/secrets/db/rotation"

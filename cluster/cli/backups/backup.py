@@ -437,7 +437,7 @@ def _create_key(args: Namespace) -> None:
     keep_new_key(args.output, key.text(), "recovery key")
     try:
         response = connection.send(api.create_recovery_key(body=key.for_cluster()))
-    except ClusterError:
+    except BaseException:  # also after a signal
         output.warn(
             "run `strongroom backup key ls`; if it does not list the new key, destroy the key"
         )

@@ -335,7 +335,7 @@ def _create(
     keep_new_key(args.output, key.text(), "unlock key")
     try:
         response = connection.send(request_for(key.for_cluster()))
-    except ClusterError:
+    except BaseException:  # also after a signal
         output.warn(
             f"run `strongroom key unlock ls`; if it does not list {key.half.id}, destroy the new "
             "key"

@@ -6,6 +6,7 @@ expiry, and the number of old values to retain.
 
 import argparse
 from argparse import Namespace
+from contextlib import suppress
 from typing import Final
 
 from strongroom.cluster.cli.delivery.update_flags import has_step_flags
@@ -177,7 +178,8 @@ def schedule_new(
         output.print_result(args, {**created, **scheduled}, line, name=created.get("name"))
         return output.ExitCode.DONE
     if args.format == "table" and not args.quiet:
-        output.say(line)
+        with suppress(OSError):  # the hook must still run; lost output is reported at the end
+            output.say(line)
     code = secret_rotation.start(
         args, connection, rotations.RotationDraft(), {**created, **scheduled}
     )

@@ -63,5 +63,5 @@ def _judge_refusal(row, error):
     named = {find_command(line.removeprefix("strongroom ")) for line in advised}
     if unexpected := named - {*CHANGE_NOTHING, *row.advice}:
         yield f"the refusal advises {unexpected}"
-    if "context rm" in named and not re.search("delet.* key", error):
+    if "context rm" in named and not re.search("(delete|deleting).* key", error):
         yield "the refusal does not say that `context rm` deletes a key"
