@@ -10,6 +10,7 @@ import sys
 from argparse import Namespace
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from operator import length_hint
 from pathlib import Path
 
 import pytest
@@ -394,6 +395,9 @@ async def test_name_is_not_blamed_just_after_a_manager_is_reached(
 ):
     monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
     sessions = iter([False, *[True] * polls])
+    # Each poll takes a millisecond by this clock, however busy the machine is.
+    clock = Namespace(monotonic=lambda: -length_hint(sessions) * 0.001)
+    monkeypatch.setattr(exec_, "time", clock)
     control = ControlServer(tmp_path, lambda _: None, dict, lambda: next(sessions))
     arguments = Namespace(run_dir=tmp_path, service="red", timeout=polls * 0.001)
     await control.start()
