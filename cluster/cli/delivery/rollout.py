@@ -326,7 +326,8 @@ class _Watch:
             poll_s = DRAWN_POLL_S if self._draws else POLL_S
             if self._service and not self._has_explained:
                 poll_s = min(poll_s, EARLY_POLL_S)
-            latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
+            with announcing_delay("the nodes"):
+                latest = self._poll(progress, min(max(left_s, 0.0), poll_s))
             progress = latest or progress
             # The managers limit these waits, so the default timeout starts again, or is lifted.
             if latest is not None and latest.get("taking_up") and not self._args.timeout_given:
@@ -364,7 +365,6 @@ class _Watch:
             return ""
         return tasks.get("waiting") or ""
 
-    @announcing_delay("the nodes")
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
         """Wait up to `wait_s` for the rollout to advance beyond `seen`, and return its progress.
 
