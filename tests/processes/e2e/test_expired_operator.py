@@ -80,7 +80,8 @@ def test_an_admin_with_sudo_gets_their_own_context_back(cluster, monkeypatch):
         sudo = ("env", "-i", "PATH=/usr/bin", f"HOME={cluster.base}", "SUDO_USER=nobody")
         socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
         done = ada.run_program(*sudo, *shlex.split(command), *socket)
-        assert (done.code, done.stderr) == (0, "")
+        assert done.code == 0
+        assert done.stderr.startswith("strongroom: renewed the certificate of context work;")
         assert {path.stat().st_uid for path in ada.home.rglob("*")} == {user.pw_uid}
         ada.ok("secret", "ls")
 
