@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import redirect_stdout
 
 from strongroom.cluster.client.output import say, warn
-from strongroom.cluster.features.setup import machine, plan, report
+from strongroom.cluster.features.setup import machine, plan, report, units
 from strongroom.cluster.features.setup.choices import Choices, choose, choose_key_file
 from strongroom.cluster.features.setup.record import Record
 
@@ -37,13 +37,26 @@ def _carry_out(choices: Choices, record: Record) -> None:
 
 def remove(*, dry_run: bool) -> None:
     """Stop and remove Strongroom's systemd units. With `dry_run`, only print the steps."""
-    steps = plan.plan_removal(Record.load())
+    record = Record.load()
+    steps = plan.plan_removal(record)
+    has_plugin = record.docker or (units.DIRECTORY / units.DOCKER_SOCKET).exists()
     if dry_run:
         _show(steps)
+        if has_plugin:
+            warn(
+                "to leave for good, first remove Docker's volumes: docs/how-to/install.md#uninstall"
+            )
         return
     _run_steps(steps)
     say("No unit is left. Data, keys and settings stay; services keep their files until a reboot.")
     say("Run setup to start again, or delete the rest: docs/how-to/install.md#uninstall")
+    if has_plugin:
+        warn(
+            "Docker waits for the removed plugin, also in other projects, until you run setup "
+            "again or restart Docker. Any volume of the plugin that you have not removed also "
+            "delays each start of Docker: "
+            "docs/how-to/troubleshoot.md#docker-is-slow-after-an-uninstall"
+        )
 
 
 def _show(steps: Sequence[plan.Step]) -> None:

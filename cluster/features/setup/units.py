@@ -35,6 +35,7 @@ _RELEASED: Final = frozenset({
     "1a2632b672dac93a0556e205126ff2b99b26c5108d517533455b4e583250d28a",  # agent, to 0.4.0
     "06b161844920d6716dad1fef80435bcc845f4f587e79f272d0f7be8aa98136bc",  # agent, to 0.7.0
     "f39666d5d7acb704824bfbad541f15fd9104cd12140d184362d375f165d7106d",  # socket, to 0.3.0
+    "a85c16bac6211ce430643de606eb62f1c0a355181f5773bed8028ef42c55e982",  # socket, to 0.7.0
     "49109cb588071bc538c7308068b08dbe74926c8cb3863b32dbf5511c18ad1978",  # bin/strongroom
 })  # fmt: skip
 

@@ -80,6 +80,8 @@ class BootedMachine:
         self.home = self.disk / HOME.lstrip("/")
         self.usr_changes = self.disk / "usr-changes"
         """If it exists, it lies over /usr from the next boot on."""
+        self.nspawn_flags: list[str] = []
+        """Further flags for the next boot."""
         self.moved_s = 0.0, 0.0
         """When `lease` last began and ended. It breaks the connections of that moment."""
         self._write_system()
@@ -113,7 +115,7 @@ class BootedMachine:
         words += ["sh", "-c", _BOOT, self._group, f"--directory={self.disk}"]
         changed = f"--overlay-ro=/usr:{self.usr_changes}:/usr"
         words += [changed if self.usr_changes.exists() else "--bind-ro=/usr"]
-        words += [f"--bind={self.disk}/local:/usr/local"]
+        words += [f"--bind={self.disk}/local:/usr/local", *self.nspawn_flags]
         if sys.base_prefix != "/usr":
             words += [f"--bind-ro={sys.base_prefix}"]
         container = self._container = subprocess.Popen(words, stdin=subprocess.DEVNULL)

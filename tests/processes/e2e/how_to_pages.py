@@ -77,7 +77,14 @@ ELSEWHERE: Final = {
     ("signed-images", ""): "tests/systems/containers/test_signed_images_page.py",
     ("adopt", ""): "tests/systems/containers/test_adopt.py",
     ("backup#2-admit-operators-and-keys", ""): "tests/processes/e2e/test_restored_rights.py",
-    ("install#uninstall", ""): "tests/systems/other_software/test_setup.py",
+    **{
+        (place, ""): "tests/systems/containers/test_host_agent_leaves.py"
+        for place in (
+            "install#uninstall",
+            "troubleshoot#docker-is-slow-while-the-agent-is-stopped",
+            "troubleshoot#docker-is-slow-after-an-uninstall",
+        )
+    },
     ("nodes#a-reinstalled-machine", ""): "tests/systems/other_software/test_setup.py",
     ("backup#rotate-passwords", ""): "tests/systems/year/test_year.py",
     ("backup#restore", "sudo"): "tests/systems/year/test_year.py",

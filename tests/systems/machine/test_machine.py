@@ -129,7 +129,7 @@ def uninstall(user):
     wanted = {"credential": credential.encode()}
     assert search_device(user.guest.disk, wanted)
     user.type("sudo systemctl disable --now web && sudo rm /etc/systemd/system/web.service")
-    for command in commands_of("install#uninstall"):
+    for command in commands_of("install#remove-strongroom"):
         user.type(command)
     assert not search_device(user.guest.disk, wanted)
 

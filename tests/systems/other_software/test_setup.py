@@ -137,7 +137,7 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
     assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
 
     machine.ok("sudo systemctl disable --now web && sudo rm /etc/systemd/system/web.service")
-    for command in commands_of("install#uninstall"):
+    for command in commands_of("install#remove-strongroom"):
         machine.ok(command)
     places = "/etc /opt /usr/local /var/lib ~/.config"
     assert machine.ok(f"sudo find {places} -path '*strongroom*' ! -type d ! -empty") == ""

@@ -93,7 +93,7 @@ def test_a_run_resumed_after_the_cluster_exists_asks_for_the_key(machine):
 def test_a_user_who_lost_the_key_of_an_interrupted_run_can_start_again(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     interrupt_at(machine, setup, "wait_until_serving")
-    for command in commands_of("install#uninstall"):
+    for command in commands_of("install#remove-strongroom"):
         machine.run(command)
     machine.ok(VERIFY, read_key(machine, setup))
     deliver(machine)

@@ -1,0 +1,76 @@
+"""A machine that boots, on which systemd runs Docker as well as Strongroom's units.
+
+Docker's programs are those of `tools/container_engine.sh`. They can be from another Debian than the
+machine's /usr, so their unit has its own /usr. The daemon and its data belong to the machine.
+"""
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from tests.harness.containers.machine import ROOT
+from tests.harness.host.booted import USER, BootedMachine, bootable_site
+
+CONTAINER: Final = "--network none --stop-timeout 0 -v /usr:/usr:ro links"
+"""Flags and image for `docker run`. The image has only the links into /usr."""
+_UNIT: Final = """
+[Service]
+Type=notify
+TimeoutStartSec=0
+Delegate=yes
+KillMode=process
+BindReadOnlyPaths=/engine:/usr
+ExecStart=/bin/bash /etc/start-docker
+"""
+_START: Final = """
+# systemd-nspawn mounts the controllers of cgroup v1 read-only.
+while read -r _ place kind _; do
+    [[ $kind != cgroup ]] || mount -o remount,bind,rw "$place"
+done </proc/mounts
+exec dockerd --group {user} --log-level warn --storage-driver vfs --bridge none --iptables=false \
+    --ip6tables=false --ip-forward=false --exec-opt native.cgroupdriver=cgroupfs \
+    --cgroup-parent /{cgroup}
+"""
+_CLIENT: Final = """#!/bin/sh
+libraries=/engine/lib/$(uname -m)-linux-gnu
+exec "$libraries"/ld-linux-*.so.? --library-path "$libraries" /engine/bin/docker "$@"
+"""
+
+
+def _merge_usr() -> Path:
+    """Return a copy of the engine's /usr, with what an older Debian unpacks beside it."""
+    merged = ROOT.parent / "usr"
+    if not merged.exists():
+        beside = [ROOT / name for name in ("bin", "sbin", "lib", "lib64")]
+        for source in (ROOT / "usr", *beside):
+            if source.is_dir() and not source.is_symlink():
+                subprocess.run(["cp", "-alf", source, merged], check=True)
+    return merged
+
+
+@contextlib.contextmanager
+def booted_engine(venv: Path) -> Iterator[BootedMachine]:
+    """Boot a machine whose user may use its Docker; `venv` is one of `install_wheel`."""
+    # The script removes the cgroups that are named after its engine.
+    cgroup = f"strongroom-{ROOT.parent.suffix.lstrip('.')}-booted"
+    with bootable_site() as site:
+        machine = BootedMachine(site.add("m1", "10.0.0.1"), venv)
+        machine.nspawn_flags = [
+            f"--bind-ro={_merge_usr()}:/engine",
+            "--capability=CAP_NET_ADMIN",
+            "--system-call-filter=@keyring bpf",
+        ]
+        (machine.disk / "etc/systemd/system/docker.service").write_text(_UNIT)
+        (machine.disk / "etc/start-docker").write_text(_START.format(user=USER, cgroup=cgroup))
+        (machine.disk / "etc/resolv.conf").touch()
+        (machine.disk / "local/bin/docker").write_text(_CLIENT)
+        (machine.disk / "local/bin/docker").chmod(0o755)
+        try:
+            machine.boot()
+            machine.ok("sudo systemctl start docker || ! sudo journalctl -u docker")
+            machine.ok("tar -C / -c bin lib lib64 | docker import - links")
+            yield machine
+        finally:
+            machine.power_off()
