@@ -9,8 +9,8 @@ container's `State.Error`, until a start succeeds. Containers without such an er
 `docker stop` has no effect on a blocked container. Remove the container if the agent should not
 start it.
 
-One background task sends all requests to Docker, so the agent's main loop never waits for Docker.
-The task polls only while there is a problem, because each request would wake a socket-activated
+Background tasks send all requests to Docker, so the agent's main loop never waits for Docker.
+They poll only while there is a problem, because each request would wake a socket-activated
 Docker daemon.
 """
 
@@ -25,7 +25,7 @@ from typing import Final
 import structlog
 
 from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK, Admission
-from strongroom.agent.features.volume_plugin.engine import Engine, ListedContainer
+from strongroom.agent.features.volume_plugin.engine import JOINED, Engine, ListedContainer
 from strongroom.agent.features.volume_plugin.local_volumes import describe_replaced
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
@@ -50,7 +50,6 @@ The delay allows for the Docker daemon's startup, during which it does not respo
 LONGEST_RETRY_S: Final = 300.0
 NO_ENGINE_SOCKET: Final = "its agent has no --engine-socket"
 _NOT_RUNNING: Final = frozenset({"created", "exited"})
-_SHARED_NETWORK: Final = "container:"
 _NETWORK_ERROR: Final = "cannot join network"
 
 
@@ -96,6 +95,9 @@ class BlockedContainers:
         If Docker cannot reach the plugin, it may replace one of the plugin's volumes with an empty
         local volume of the same name.
         """
+        self._local: set[str] = set()
+        """The names of the agent's volumes that Docker last listed as local volumes."""
+        self._should_list_local = asyncio.Event()
         self._wake = asyncio.Event()
         self._poll_fast_until_s = 0.0
         self._engine_error = ""
@@ -132,18 +134,39 @@ class BlockedContainers:
             refused = sorted(self._refused & self._volumes.known.keys())
             blocked = (self._describe_refused(self._volumes.find(name)) for name in refused)
         else:
-            causes = (hold.causes for hold in self._holds.values())
-            blocked = chain(*self._replaced.values(), *causes)
+            causes = chain.from_iterable(hold.causes for hold in self._holds.values())
+            others = (cause for cause in causes if cause.volume not in self._replaced)
+            blocked = chain(*self._replaced.values(), others)
         return EngineReport(tuple(blocked)[:MAX_BLOCKED_CONTAINERS], cannot_start)
 
     async def run(self) -> None:
         """Start blocked containers as their volumes become ready, until cancelled."""
         if self._engine is None:
             return
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._poll_local_volumes(self._engine))
+            await self._poll_containers(self._engine)
+
+    async def _poll_local_volumes(self, engine: Engine) -> None:
+        """Look for replaced volumes, in a separate task because any plugin can delay the list."""
+        while True:
+            await self._should_list_local.wait()
+            self._should_list_local.clear()
+            try:
+                local = await engine.list_local_volumes() & self._volumes.known.keys()
+            except ClusterError:
+                await asyncio.sleep(POLL_S)
+                self._should_list_local.set()
+                continue
+            if local != self._local:
+                self._local = local
+                self._wake.set()
+
+    async def _poll_containers(self, engine: Engine) -> None:
         while True:
             self._wake.clear()
             try:
-                await self._check_all(self._engine)
+                await self._check_all(engine)
             except ClusterError as error:
                 self._record_failure(error)
             else:
@@ -181,11 +204,12 @@ class BlockedContainers:
         order. Raises ClusterError if Docker fails to list the containers.
         """
         listed = await engine.list_containers() if self._volumes.known else ()
-        local = await engine.list_local_volumes() if self._volumes.known else set()
+        if self._volumes.known:
+            self._should_list_local.set()
         self._replaced = {
             name: describe_replaced(volume, listed)
             for name, volume in self._volumes.known.items()
-            if name in local
+            if name in self._local
         }
         self._refused.clear()
         stopped = [entry for entry in reversed(listed) if entry.state in _NOT_RUNNING]
@@ -340,9 +364,9 @@ def _find_network_owner(
     container: ListedContainer, listed: Iterable[ListedContainer]
 ) -> ListedContainer | None:
     mode = container.host_config.network_mode
-    if not mode.startswith(_SHARED_NETWORK):
+    if not mode.startswith(JOINED):
         return None
-    wanted = mode.removeprefix(_SHARED_NETWORK)
+    wanted = mode.removeprefix(JOINED)
     by_name = (other for other in listed if other.name == wanted)
     by_id = (other for other in listed if other.id.startswith(wanted))
     return next(by_name, None) or next(by_id, None)

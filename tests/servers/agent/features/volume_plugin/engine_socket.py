@@ -30,6 +30,8 @@ class ServedEngine:
     containers: dict[str, Container] = field(default_factory=dict)
     responds: asyncio.Event = field(default_factory=asyncio.Event)
     """Clear while the engine starts."""
+    lists_volumes: asyncio.Event = field(default_factory=asyncio.Event)
+    """Clear while the engine waits for another plugin."""
     lists: int = 0
     local_volumes: list[str] = field(default_factory=list)
 
@@ -66,6 +68,7 @@ class ServedEngine:
 
     async def _respond(self, kind: str, name: str = "", verb: str = "") -> tuple[int, object]:
         if kind == "volumes":
+            await self.lists_volumes.wait()
             return 200, {"Volumes": [{"Name": volume} for volume in self.local_volumes]}
         if not verb:
             self.lists += 1
@@ -94,10 +97,12 @@ def _listed(container: Container) -> dict[str, object]:
 async def served_engine(socket: Path, plugin: Path) -> AsyncIterator[ServedEngine]:
     engine = ServedEngine(plugin)
     engine.responds.set()
+    engine.lists_volumes.set()
     server = await asyncio.start_unix_server(engine.serve, socket)
     try:
         yield engine
     finally:
         engine.responds.set()
+        engine.lists_volumes.set()
         server.close()
         await asyncio.sleep(0)

@@ -188,6 +188,18 @@ async def test_error_from_before_the_agent_ran_is_replaced_by_the_reason(config,
         assert (container.status, container.starts) == ("exited", 1)
 
 
+async def test_held_container_starts_while_another_plugin_delays_the_list_of_volumes(
+    config, manager, engine
+) -> None:
+    engine.lists_volumes.clear()
+    container = engine.add("db")
+    async with running(config):
+        await create(config, wait="0")
+        await engine.start(container)
+        await assign(manager, RED)
+        await until(lambda: container.status == "running")
+
+
 async def test_start_that_fails_for_another_reason_is_not_repeated(config, manager, engine) -> None:
     container = engine.add("db", breaks="port is already allocated")
     async with running(config):
