@@ -34,7 +34,7 @@ part-containers: ## The lab, a user's compose file, the small cluster's year and
 	@$(MAKE) test-containers ARGS="tests/systems/containers $(ARGS)"
 
 part-new-docker: ## What needs Docker 26 or later
-	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="tests/systems/new_docker $(ARGS)"
+	@ENGINE_SUITE=forky $(MAKE) test-containers ARGS="tests/systems/new_docker tests/systems/containers/test_sidecars.py $(ARGS)"
 
 part-rootless: ## The README's commands on a rootless Docker
 	@ENGINE_SUITE=forky ROOTLESS=yes $(MAKE) test-containers ARGS="tests/systems/rootless $(ARGS)"

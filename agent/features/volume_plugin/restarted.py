@@ -11,15 +11,14 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from strongroom.agent.features.volume_plugin.engine import Engine, InspectedContainer
+from strongroom.agent.features.volume_plugin.engine import KILLED, Engine, InspectedContainer
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.agent.programs.restart import PROBATION_S, PROOF_S
 from strongroom.cluster.protocol.errors import ClusterError, NotFound
 from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPROVEN
 
 PERIOD_S: Final = 1.0
-_KILLED: Final = 128 + signal.SIGKILL
-_ORDERLY: Final = frozenset({0, 128 + signal.SIGTERM, _KILLED})
+_ORDERLY: Final = frozenset({0, 128 + signal.SIGTERM, KILLED})
 """The container exit codes that do not count as a crash: success, SIGTERM and SIGKILL."""
 
 
@@ -50,7 +49,7 @@ class _Probation:
         if state.status in {"exited", "dead"}:
             has_crashed = self.has_started and state.exit_code not in _ORDERLY
             # The kernel kills a sidecar when the container that it belongs to crashes.
-            self.is_down |= has_crashed or (self.is_sidecar and state.exit_code == _KILLED)
+            self.is_down |= has_crashed or (self.is_sidecar and state.exit_code == KILLED)
             if not has_crashed:
                 self.notice = RESTART_FAILED if self.notice == RESTART_FAILED else ""
                 return self.is_down

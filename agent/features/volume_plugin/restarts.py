@@ -3,21 +3,28 @@
 The volume option `on-change-restart` turns this on.
 
 A pending restart is dropped if the container stops, because Docker's restart request would start
-the container again. It is also dropped if somebody else restarts the container. Source:
-docs/design/internals.md#notifications.
+the container again. It is also dropped if somebody else restarts the container.
+
+A restart cuts off the container's sidecars (see `sidecars.py`), so their restarts are saved as
+pending before it begins. Each volume has its own task, but a container's restart first carries out
+the pending restarts of the containers that it has joined, and counts for all volumes. So one change
+restarts each container once. Source: docs/design/internals.md#notifications.
 """
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 import structlog
 
 from strongroom.agent.features.volume_plugin.admission import BLOCKED_MARK
 from strongroom.agent.features.volume_plugin.engine import SHORT_ID, Engine
 from strongroom.agent.features.volume_plugin.restarted import RestartedContainers
-from strongroom.agent.features.volume_plugin.running import Run, find_sidecars
+from strongroom.agent.features.volume_plugin.running import Run
+from strongroom.agent.features.volume_plugin.sidecars import Member, fetch_member, fetch_sidecars
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.state_files import load_state, save_state
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, NotFound, Unavailable
@@ -25,6 +32,8 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTARTING
 
 log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
 
 FIRST_PAUSE_S: Final = 5.0
 LONGEST_PAUSE_S: Final = 300.0
@@ -48,9 +57,9 @@ class Restarts:
         group: asyncio.TaskGroup,
         now_s: Callable[[], float],
         on_change: Callable[[], None],
-        file: Path,
+        run_dir: Path,
     ) -> None:
-        """Load the pending container restarts from `file`, which preserves them across runs.
+        """Load the pending container restarts from `run_dir`, which preserves them across runs.
 
         `on_change` is called after each restart attempt, and when a restarted container fails or
         recovers.
@@ -60,9 +69,16 @@ class Restarts:
         self._group = group
         self._now_s = now_s
         self._on_change = on_change
-        self._file = file
-        self._owed = load_state(file, dict[str, set[Run]]) or {}
-        self._retries = dict.fromkeys(self._owed, _Retry("the agent was stopped, and tries again"))
+        self._file = run_dir / "volume-restarts.json"
+        self._owed = load_state(self._file, dict[str, set[Run]]) or {}
+        self._sidecars_file = run_dir / "volume-sidecars.json"
+        self._sidecars = load_state(self._sidecars_file, dict[str, set[str]]) or {}
+        """For each volume name, the ids of the sidecars that its restarts may have cut off."""
+        self._retries = dict.fromkeys(
+            [*self._owed, *self._sidecars], _Retry("the agent was stopped, and tries again")
+        )
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """A container's lock is held while it, or a container that has joined it, is restarted."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.on_probation = RestartedContainers(group, on_change)
 
@@ -78,7 +94,7 @@ class Restarts:
 
     def start_due(self) -> None:
         """Start a background task for each volume whose container restarts are due."""
-        for name in self._owed.keys() - self._tasks.keys():
+        for name in {*self._owed, *self._sidecars} - self._tasks.keys():
             if name not in self._retries or self._now_s() >= self._retries[name].due_s:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
 
@@ -98,16 +114,17 @@ class Restarts:
 
         Returns an empty string if there was no failure.
         """
-        if name in self._retries:
-            owed = sorted(container_id[:SHORT_ID] for container_id, _ in self._owed[name])
-            reason = self._retries[name].reason
-            return f"container {join_first(owed, _MOST_NAMED)} was not restarted: {reason}"
-        down = [] if name in self._tasks else self.on_probation.list_down(name)
+        failures = []
         # Not the engine's message: it is long, has the cause at its end, and may quote a command.
-        ids = " ".join(container_id[:SHORT_ID] for container_id in down[:_MOST_NAMED])
-        return ids and (
-            f"container {ids} is stopped since its restart; run `docker start {ids}`, or remove it"
-        )
+        if not self.is_under_way(name) and (down := self.on_probation.list_down(name)):
+            ids = " ".join(container_id[:SHORT_ID] for container_id in down[:_MOST_NAMED])
+            advice = f"run `docker start {ids}`, or remove it"
+            failures.append(f"container {ids} is stopped since its restart; {advice}")
+        if name in self._retries:
+            owed = sorted(container_id[:SHORT_ID] for container_id in self._get_pending(name))
+            ids = join_first(owed, _MOST_NAMED)
+            failures.append(f"container {ids} was not restarted: {self._retries[name].reason}")
+        return "; ".join(failures)
 
     def list_notices(self) -> Iterator[tuple[str, str]]:
         """Yield (service name, status message) for each unfinished or failed container restart."""
@@ -131,89 +148,145 @@ class Restarts:
 
         Restarts that become pending during this call are included.
         """
-        failed: set[Run] = set()
-        reason = ""
+        failed: dict[str, str] = {}
         try:
-            while due := [run for run in self._find_owed(name) if run not in failed]:
-                run = due[0]
-                # Before any request: another volume's task may be about to stop a sidecar.
-                sidecars = find_sidecars(run[0])
-                try:
-                    await self._restart(await self._reach_engine(run), name, run, sidecars)
-                except ClusterError as error:
-                    failed.add(run)
-                    reason = error.message
-                    log.warning("volume.not_notified", volume=name, reason=reason)
-                else:
-                    self._set_owed(name, self.get_owed(name) - {run})
+            while due := [pending for pending in self._find_pending(name) if pending not in failed]:
+                await self._restart_in_order(due[0], failed)
         finally:
             del self._tasks[name]
-        if name in self._owed:
-            last_pause_s = self._retries[name].pause_s if name in self._retries else 0.0
-            pause_s = min(2 * last_pause_s or FIRST_PAUSE_S, LONGEST_PAUSE_S)
+        if self._get_pending(name):
+            reason = next(iter(failed.values()))
+            last = self._retries.get(name, _Retry(""))
+            if reason != last.reason:
+                log.warning("volume.not_notified", volume=name, reason=reason)
+            # A sidecar does not work while it waits, so its pause does not grow.
+            longest_s = LONGEST_PAUSE_S if name in self._owed else FIRST_PAUSE_S
+            pause_s = min(2 * last.pause_s or FIRST_PAUSE_S, longest_s)
             self._retries[name] = _Retry(reason, pause_s, self._now_s() + pause_s)
         self._on_change()
 
-    async def _reach_engine(self, run: Run) -> Engine:
-        """Return the Docker client after Docker has confirmed that a container is running.
+    async def _restart_in_order(self, container_id: str, failed: dict[str, str]) -> None:
+        """Carry out the pending restarts of the containers that one has joined, and then its own.
 
-        `run` identifies the container. Raises ClusterError if there is no confirmation.
-
-        Call this before each restart, so that no restart request goes to a hung Docker daemon. The
-        daemon would act on it much later, even if a user had stopped the container by then.
+        `failed` collects the reason for each container whose restart must be retried later.
         """
         if self._engine is None:
-            raise Unavailable(_NO_ENGINE_SOCKET)
-        status = (await self._engine.inspect_container(run[0])).state.status
-        if status not in {"running", "paused"}:
-            raise Conflict(f"the engine lists it as {status}")
-        return self._engine
+            failed[container_id] = _NO_ENGINE_SOCKET
+            return
+        current = container_id
+        try:
+            order = (await fetch_member(self._engine, container_id)).list_start_order()
+            async with AsyncExitStack() as locks:
+                for member_id in sorted(order):
+                    lock = self._locks.setdefault(member_id, asyncio.Lock())
+                    await locks.enter_async_context(lock)
+                for current in filter(self._list_volumes_owing, order):
+                    if current in failed:
+                        raise Conflict(failed[current])
+                    await self._restart_if_needed(self._engine, current)
+        except ClusterError as error:
+            if isinstance(error, NotFound):
+                self._settle(current, set())
+            failed[current] = failed[container_id] = error.message
 
-    async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
-        """Restart a container of volume `name`, if the container is still running.
-
-        `run` identifies the container. `sidecars` has the ids of other containers that share its
-        pid namespace. The restart kills them, so they are restarted afterwards.
+    async def _restart_if_needed(self, engine: Engine, container_id: str) -> None:
+        """Restart a container if it still runs with old files, or is a sidecar that is cut off.
 
         Raises ClusterError if the restart must be retried.
         """
-        if run not in self._find_runs(name):
-            return
-        volume = self._volumes.find(name)
-        # Its restart kills its sidecars, so they are restarted after it.
-        for member in (run[0], *sidecars):
-            is_sidecar, is_down = member in sidecars, False
-            try:
-                if is_sidecar and (await engine.inspect_container(member)).is_one_off:
-                    continue
-                await engine.restart_container(member)
-                log.info("volume.container_restarted", volume=name, container=member)
-            except ClusterError as error:
-                if run in self._find_runs(name):
-                    raise
-                log.warning("container.not_started", container=member, code=error.code)
-                if isinstance(error, NotFound) or BLOCKED_MARK in error.message:
-                    continue  # a blocked container is reported as such, and started later
-                is_down = True
-            self.on_probation.watch(engine, volume, member, is_sidecar=is_sidecar, is_down=is_down)
+        sidecars = await fetch_sidecars(engine, container_id)
+        # Last, so that no restart request goes to a hung Docker daemon. The daemon would act on it
+        # much later, even if a user had stopped the container by then.
+        member = await fetch_member(engine, container_id)
+        container, runs = member.container, self._find_outdated_runs(container_id)
+        names = self._list_volumes_owing(container_id)
+        if runs and not container.is_running:
+            raise Conflict(f"the engine lists it as {container.state.status}")
+        if runs or (names and member.is_cut_off()):
+            if not runs and container.is_running and not member.can_start:
+                raise Conflict("it has joined a container that does not run")
+            self._add_sidecars(names, sidecars)
+            await self._restart(engine, member, names, runs)
+            # Others may have joined the old namespaces while the container was stopping.
+            with suppress(ClusterError):
+                self._add_sidecars(names, await fetch_sidecars(engine, container_id))
+        self._settle(container_id, runs)
 
-    def _find_runs(self, name: str) -> list[Run]:
-        return [container.run for container in self._volumes.containers(name)]
+    async def _restart(
+        self, engine: Engine, member: Member, names: list[str], runs: set[Run]
+    ) -> None:
+        """Restart a container for the volumes in `names`, and start watching it for crashes.
+
+        `runs` is empty if the container is restarted only because it is a sidecar. Raises
+        ClusterError if the restart must be retried.
+        """
+        container_id, is_down = member.container.id, False
+        try:
+            await engine.restart_container(container_id)
+            log.info("volume.container_restarted", volume=names[0], container=container_id)
+        except ClusterError as error:
+            if runs & self._find_outdated_runs(container_id):
+                raise
+            if not runs and (
+                isinstance(error, Unavailable)
+                or (await engine.inspect_container(container_id)).is_running
+            ):
+                raise
+            log.warning("container.not_started", container=container_id, code=error.code)
+            if isinstance(error, NotFound) or BLOCKED_MARK in error.message:
+                return  # a blocked container is reported as such, and started later
+            is_down = True
+        for volume in filter(None, map(self._volumes.known.get, names)):
+            self.on_probation.watch(
+                engine, volume, container_id, is_sidecar="pid" in member.joined, is_down=is_down
+            )
+
+    def _get_pending(self, name: str) -> set[str]:
+        """Return the ids of the containers and sidecars to which volume `name` owes a restart."""
+        return {run[0] for run in self.get_owed(name)}.union(self._sidecars.get(name, ()))
+
+    def _list_volumes_owing(self, container_id: str) -> list[str]:
+        names = sorted({*self._owed, *self._sidecars})
+        return [name for name in names if container_id in self._get_pending(name)]
+
+    def _find_pending(self, name: str) -> list[str]:
+        """Return the ids of the containers to restart for volume `name`, the sidecars first."""
+        return [*sorted(self._sidecars.get(name, ())), *(run[0] for run in self._find_owed(name))]
+
+    def _find_outdated_runs(self, container_id: str) -> set[Run]:
+        """Return the container's current run if it began before a change of one of its volumes."""
+        names = self._list_volumes_owing(container_id)
+        return {run for name in names for run in self._find_owed(name) if run[0] == container_id}
 
     def _find_owed(self, name: str) -> list[Run]:
-        """Return the running containers of volume `name` that need a restart, oldest first.
-
-        In this order, a container comes before the sidecars that share its pid namespace.
-        """
-        runs = self._find_runs(name)
+        """Return the running containers of volume `name` that need a restart, oldest first."""
+        runs = [container.run for container in self._volumes.containers(name)]
         self.note_running(name, runs)
         return [run for run in runs if run in self.get_owed(name)]
 
+    def _add_sidecars(self, names: list[str], sidecars: set[str]) -> None:
+        for sidecar in sidecars:
+            # Its own volumes must still wait for it if its run ends with a pid namespace.
+            for name in {*names, *self._list_volumes_owing(sidecar)}:
+                self._set_sidecars(name, {sidecar, *self._sidecars.get(name, ())})
+
+    def _settle(self, container_id: str, runs: set[Run]) -> None:
+        """Drop a container's pending restarts as a sidecar, and those of `runs`."""
+        for name in self._list_volumes_owing(container_id):
+            self._set_owed(name, self.get_owed(name) - runs)
+            self._set_sidecars(name, self._sidecars.get(name, set()) - {container_id})
+
     def _set_owed(self, name: str, runs: set[Run]) -> None:
-        before = self._owed.pop(name, set())
-        if runs:
-            self._owed[name] = runs
-        else:
+        self._store(self._file, self._owed, name, runs)
+
+    def _set_sidecars(self, name: str, sidecars: set[str]) -> None:
+        self._store(self._sidecars_file, self._sidecars, name, sidecars)
+
+    def _store(self, file: Path, table: dict[str, set[T]], name: str, entries: set[T]) -> None:
+        before = table.pop(name, set())
+        if entries:
+            table[name] = entries
+        if not self._get_pending(name):
             self._retries.pop(name, None)
-        if runs != before:
-            save_state(self._file, self._owed)
+        if entries != before:
+            save_state(file, table)

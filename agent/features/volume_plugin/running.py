@@ -95,19 +95,23 @@ def containers_with(device: int, path: Path) -> Iterator[Container]:
                 yield Container(pidfd, container_id, handled, mounts, directory / "root")
 
 
-def find_sidecars(container_id: str) -> list[str]:
-    """Return the ids of the containers that have joined the pid namespace of `container_id`.
-
-    The kernel kills these sidecars when the namespace's owner stops.
-    """
-    members: dict[Path, list[_Process]] = {}
+def find_sharing() -> set[str]:
+    """Return the ids of the containers that share a pid or IPC namespace with another one."""
+    members: dict[Path, set[str]] = {}
     for process in _list_first_processes():
         with suppress(OSError):
-            members.setdefault((process.directory / "ns/pid").readlink(), []).append(process)
-    for owner, *others in members.values():
-        if owner.is_init and owner.container_id == container_id:
-            return [process.container_id for process in others]
-    return []
+            for kind in ("pid", "ipc"):
+                namespace = (process.directory / "ns" / kind).readlink()
+                members.setdefault(namespace, set()).add(process.container_id)
+    return {container_id for ids in members.values() if len(ids) > 1 for container_id in ids}
+
+
+def is_same_namespace(kind: str, pid: int, other_pid: int) -> bool:
+    """Return whether two processes exist, and share their namespace of this kind."""
+    try:
+        return Path(f"/proc/{pid}/ns/{kind}").samefile(f"/proc/{other_pid}/ns/{kind}")
+    except OSError:
+        return False
 
 
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:

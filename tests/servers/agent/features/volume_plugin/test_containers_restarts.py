@@ -8,9 +8,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from strongroom.agent.features.volume_plugin import restarted, restarts
+from strongroom.agent.features.volume_plugin import restarted
 from strongroom.agent.features.volume_plugin.containers import Containers
-from strongroom.agent.features.volume_plugin.engine import ContainerState, InspectedContainer
+from strongroom.agent.features.volume_plugin.engine import (
+    ContainerConfig,
+    ContainerState,
+    HostConfig,
+    InspectedContainer,
+    ListedContainer,
+)
 from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
@@ -50,6 +56,8 @@ class Node:
         self.restarted: list[str] = []
         self.exit_codes: dict[str, int] = {}
         self.removed: set[str] = set()
+        self.modes: dict[str, HostConfig] = {}
+        self.one_off: set[str] = set()
         self.now_s = 0.0
         self.attempts_s: list[float] = []
         self.on_inspect = self.on_restart = lambda _name: None
@@ -58,19 +66,29 @@ class Node:
         self.on_inspect(name)
         if name in self.removed:
             raise NotFound("no such container")
-        if name in self.exit_codes:
-            return InspectedContainer(
-                name, ContainerState("exited", exit_code=self.exit_codes[name])
-            )
-        return InspectedContainer(name, ContainerState("running"))
+        config = ContainerConfig(stdin_once=name in self.one_off)
+        modes = self.modes.get(name, HostConfig())
+        return InspectedContainer(name, self.get_state(name), config, host_config=modes)
 
     async def restart_container(self, name: str) -> None:
         self.on_restart(name)
         self.restarted.append(name)
-        self.pids[name] = 100 + len(self.restarted)
+        if name in self.pids:
+            self.pids[name] = 100 + len(self.restarted)
 
-    async def list_containers(self, _volumes):
-        return ()
+    async def list_containers(self, _volumes=None):
+        return [
+            ListedContainer(name, state=self.get_state(name).status, host_config=modes)
+            for name, modes in self.modes.items()
+        ]
+
+    def get_state(self, name: str) -> ContainerState:
+        if name in self.exit_codes:
+            return ContainerState("exited", exit_code=self.exit_codes[name])
+        return ContainerState("running")
+
+    def join_networks(self, **owners: str) -> None:
+        self.modes |= {name: HostConfig(f"container:{owner}") for name, owner in owners.items()}
 
     @asynccontextmanager
     async def agent(self, *, has_socket=True):
@@ -201,8 +219,65 @@ async def test_held_container_has_not_failed_and_is_searched_for(node) -> None:
         assert (node.get_notices(), node.attempts_s) == ({UNPROVEN}, [0])
 
 
-async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node, monkeypatch):
-    monkeypatch.setattr(restarts, "find_sidecars", lambda name: ["b"] if name == "a" else [])
+async def test_sidecars_are_restarted_once_after_what_they_have_joined(node) -> None:
+    node.join_networks(a="y", x="a", y="b")
+    async with node.agent():
+        await node.change_files()
+    assert node.restarted == ["b", "y", "a", "x", "c"]
+
+
+@pytest.mark.threat("T-215")
+async def test_jobs_stopped_sidecars_and_those_that_lose_nothing_are_left_alone(node) -> None:
+    node.join_networks(job="a", stopped="a", b="owner", behind="b", via_host="c", x="y", y="x")
+    node.modes["c"] = HostConfig("host")
+    node.one_off.add("job")
+    node.exit_codes["stopped"] = 137
+    async with node.agent():
+        await node.change_files()
+    assert node.restarted == ["a", "b", "c"]
+
+
+async def test_sidecar_that_joins_while_a_container_stops_is_restarted(node) -> None:
+    node.on_restart = lambda _: node.join_networks(x="a")
+    async with node.agent():
+        await node.change_files()
+    assert node.restarted == ["a", "x", "b", "c"]
+
+
+async def test_sidecar_waits_for_a_restart_that_has_to_be_repeated(node) -> None:
+    node.join_networks(x="a")
+    node.on_restart = refuse_a
+    async with node.agent():
+        await node.change_files()
+        await node.wait(20)
+        node.on_restart = lambda _: None
+        await node.wait(20)
+    assert node.restarted == ["b", "c", "a", "x"]
+
+
+@pytest.mark.parametrize("error", [Unavailable, Conflict])
+async def test_next_agent_owes_the_failed_restart_of_a_sidecar_that_still_runs(node, error) -> None:
+    def refuse_sidecars(name: str) -> None:
+        if name in node.modes:
+            raise error("no")
+
+    node.join_networks(x="a", y="a", z="a")
+    node.on_restart = refuse_sidecars
+    async with node.agent():
+        await node.change_files()
+        assert node.get_error() == "container x, y, z was not restarted: no"
+    node.on_restart = lambda _: None
+    node.exit_codes["y"] = 137
+    node.removed.add("z")
+    async with node.agent():
+        assert node.owes_restart()
+        await node.wait(1)
+        assert (node.get_error(), node.owes_restart()) == ("", False)
+    assert node.restarted == ["a", "b", "c", "x"]
+
+
+async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node):
+    node.modes["b"] = HostConfig(pid_mode="container:a")
     async with node.agent():
         await node.change_files()
         node.pids.clear()
@@ -236,7 +311,7 @@ async def test_missed_restart_is_reported_until_the_container_has_started_again(
     ],
 )
 async def test_notices_follow_a_restarted_container(states, expected, tmp_path) -> None:
-    states = f"running {states}"  # before the restart
+    states = f"running running {states}"  # before the restart
     script, crashes, seen = iter(states.replace("change", "change exited").split()), [], []
 
     async def note_notice(_: str = "") -> None:
@@ -255,7 +330,11 @@ async def test_notices_follow_a_restarted_container(states, expected, tmp_path) 
                 return InspectedContainer(name, state, restart_count=len(crashes))
         raise NotFound("no such container")
 
-    engine = SimpleNamespace(restart_container=note_notice, inspect_container=inspect_container)
+    engine = SimpleNamespace(
+        restart_container=note_notice,
+        inspect_container=inspect_container,
+        list_containers=Node(tmp_path).list_containers,
+    )
     async with asyncio.TaskGroup() as group:
         volumes = volumes_of({"a": 10})
         containers = Containers(volumes, engine, group, lambda: 0.0, lambda: None, tmp_path)

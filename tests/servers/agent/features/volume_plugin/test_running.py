@@ -81,14 +81,16 @@ def test_container_is_found_once_by_its_first_process(machine, command):
     assert machine.find_pids() == [first]
 
 
-def test_sidecar_is_found_after_the_container_with_which_it_ends(machine):
-    app = machine.start("app", OWN_PIDS, VOLUME)
-    sidecar = machine.start("sidecar", f"nsenter --pid --target {app} {HOST_PIDS}", VOLUME)
+def test_containers_that_share_a_pid_or_ipc_namespace_are_found(machine):
+    app = machine.start("app", f"{OWN_PIDS} --ipc", VOLUME)
+    sidecar = machine.start("sidecar", f"nsenter --pid --target {app} {HOST_PIDS} --ipc", VOLUME)
     assert machine.find_pids() == [app, sidecar]
-    machine.start("host", HOST_PIDS)
-    machine.start("other-host", HOST_PIDS)
-    for name, expected in {"app": [machine.identify("sidecar")], "sidecar": [], "host": []}.items():
-        assert running.find_sidecars(machine.identify(name)) == expected
+    memory = machine.start("memory", f"nsenter --ipc --target {app} {OWN_PIDS}")
+    alone = machine.start("alone", f"{OWN_PIDS} --ipc")
+    for name in ("app", "sidecar", "memory", "alone"):
+        assert (machine.identify(name) in running.find_sharing()) is (name != "alone")
+    for pid in (sidecar, memory, alone, 0):
+        assert running.is_same_namespace("ipc", app, pid) is (pid == memory)
 
 
 @pytest.mark.parametrize(("name", "expected"), [(r"name\xc3", True), ("runc:[2:INIT]", False)])

@@ -1,0 +1,195 @@
+"""A restart keeps the containers working that joined the restarted one's namespaces.
+
+The judges are real connections, shared memory of both kinds, and each container's count of starts.
+The part `new-docker` runs this file too.
+"""
+
+import re
+
+import pytest
+
+from tests.harness.clusters.running import wait_until
+from tests.harness.containers import socket_unit
+from tests.harness.containers.stale_files import IMAGE, short_id
+
+PROGRAM = """\
+import os, signal, socket, sys, time
+
+def stop(*_):
+    print("stop", flush=True)
+    while os.path.exists("/linger"):
+        time.sleep(0.1)
+    sys.exit()
+
+signal.signal(signal.SIGTERM, stop)
+server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+print("start", flush=True)
+while True:
+    server.accept()[0].close()
+"""
+VOLUME = "-v web:/run/secrets"
+OTHER_VOLUME = "-v other:/run/secrets"
+
+
+class Site:
+    def __init__(self, machine):
+        self.machine = machine
+        self.ports = {}
+
+    def create(self, name, flags):
+        self.ports[name] = 9000 + len(self.ports)
+        network = "" if "--network" in flags else "--network none"
+        self.machine.ok(
+            f"docker create --name {name} --stop-timeout 80 -e PORT={self.ports[name]}"
+            f' {network} {flags} {IMAGE} python3 -Sc "$(cat)"',
+            PROGRAM,
+        )
+
+    def start(self, **containers):
+        for name, flags in containers.items():
+            if name not in self.ports:
+                self.create(name, flags)
+            self.machine.ok(f"docker start {name}")
+        self.assert_starts(**dict.fromkeys(containers, 1))
+
+    def rotate(self, flags=""):
+        return self.machine.run(f"strongroom secret rotate key --generate password {flags}")
+
+    def count(self, name, line):
+        return self.machine.ok(f"docker logs {name}").split().count(line)
+
+    def assert_starts(self, **expected):
+        def observe():
+            return {name: self.count(name, "start") for name in expected}
+
+        try:
+            wait_until(lambda: observe() == expected, "the starts", 60)
+        finally:
+            assert observe() == expected
+
+    def reaches(self, client, server):
+        connect = f"bash -c ': </dev/tcp/127.0.0.1/{self.ports[server]}'"
+        return self.machine.run(f"docker exec {client} {connect}").returncode == 0
+
+    def shares_memory(self, reader, writer):
+        written = self.machine.ok(
+            f"docker exec {writer} sh -c 'ipcmk -M 1 >/dev/null; ipcs -m | tee /dev/shm/list'"
+        )
+        read = self.machine.run(f"docker exec {reader} sh -c 'ipcs -m; cat /dev/shm/list'")
+        return read.stdout == 2 * written
+
+    def get_status(self):
+        done = self.machine.run("strongroom status")
+        return done.stdout + done.stderr
+
+    def wait_until_owed(self, name):
+        finding = f"{short_id(self.machine, name)}.* was not restarted"
+        wait_until(lambda: re.search(finding, self.get_status()), "a finding", 60)
+
+    def wait_until_settled(self):
+        wait_until(lambda: "not restarted" not in self.get_status(), "no finding", 60)
+
+
+@pytest.fixture
+def site(machine):
+    machine.ok("strongroom secret create key --generate password")
+    for name in ("web", "other"):
+        machine.ok(
+            f"strongroom service create {name} --secret key\n"
+            f"docker volume create -d strongroom -o on-change-restart=true -o wait=0 {name}"
+        )
+    yield Site(machine)
+    machine.run("docker ps -aq | xargs -r docker rm -f")
+    machine.ok("strongroom service rm web other; strongroom secret rm key")
+
+
+def test_each_sidecar_is_restarted_once_after_all_that_it_has_joined(site):
+    # Docker replaces a name by the id, unless the container does not exist yet.
+    site.create("named", "--network container:vpn")
+    site.start(vpn=f"{VOLUME} --network bridge --ipc shareable", db=f"{VOLUME} --ipc shareable")
+    site.start(
+        named="",
+        middle=f"--network container:{short_id(site.machine, 'vpn')} --ipc shareable",
+        last="--network container:middle",
+        memory="--ipc container:vpn",
+        mixed=f"{OTHER_VOLUME} --ipc container:middle",
+        both=f"{VOLUME} --network container:vpn --ipc container:db",
+        profiler=f"{OTHER_VOLUME} --pid container:vpn --network container:last",
+    )
+    done = site.rotate("--timeout 3m")
+    assert done.returncode == 0, done.stderr
+    for name in ("named", "middle", "last", "both", "profiler"):
+        assert site.reaches(name, "vpn"), name
+    for reader, writer in {"memory": "vpn", "mixed": "middle", "both": "db"}.items():
+        assert site.shares_memory(reader, writer), reader
+    site.assert_starts(**dict.fromkeys(site.ports, 2))
+
+
+def test_containers_that_lose_nothing_are_left_alone(site):
+    site.start(
+        owner="--ipc shareable",
+        guest=f"{VOLUME} --network container:owner --ipc container:owner",
+        behind="--network container:guest --ipc container:guest",
+        on_host=f"{VOLUME} --network host --ipc host",
+        via_host="--network container:on_host --ipc container:on_host",
+    )
+    assert site.rotate().returncode == 0
+    site.assert_starts(owner=1, guest=2, behind=1, on_host=2, via_host=1)
+    for pair in (("behind", "guest"), ("via_host", "on_host")):
+        assert (site.reaches(*pair), site.shares_memory(*pair)) == (True, True)
+
+
+def test_sidecars_stay_owed_when_the_agent_is_killed_and_the_engine_is_away(site):
+    machine, joins = site.machine, "--network container:vpn"
+    site.start(vpn=f"{VOLUME} --ipc shareable", memory="--ipc container:vpn")
+    site.start(client=joins, stopped=joins, by_hand=joins, profiler=f"{joins} --pid container:vpn")
+    machine.ok("docker exec vpn touch /linger")
+    site.rotate("--detach")
+    wait_until(lambda: site.count("vpn", "stop"), "the restart has begun")
+    machine.stop_agent("KILL")
+    machine.start_agent(("--engine-socket", "/run/late.sock"))
+    try:
+        machine.run("docker exec vpn rm /linger")
+        site.assert_starts(vpn=2)
+        assert (site.reaches("client", "vpn"), site.shares_memory("memory", "vpn")) == (False,) * 2
+        machine.ok("docker stop stopped; docker restart by_hand")
+        wait_until(lambda: "late.sock" in site.get_status(), "a finding", 60)
+    finally:
+        machine.ok("ln -s docker.sock /run/late.sock")
+    site.wait_until_settled()
+    site.assert_starts(vpn=2, memory=2, client=2, stopped=1, by_hand=2, profiler=2)
+    assert all(site.reaches(name, "vpn") for name in ("client", "by_hand", "profiler"))
+    assert site.shares_memory("memory", "vpn")
+
+
+def test_sidecar_follows_a_container_whose_start_failed_once_the_advice_is_typed(site):
+    site.start(vpn=VOLUME, client="--network container:vpn")
+    site.machine.ok("docker exec vpn mv /usr/bin/python3 /python3")
+    assert site.rotate().returncode == 6
+    site.machine.ok("strongroom secret rollback key")
+    site.wait_until_owed("client")
+    site.machine.ok("docker cp vpn:/python3 - | docker cp - vpn:/usr/bin")
+    site.machine.ok(re.search(r"'(docker start .*?)'", site.get_status())[1])
+    site.wait_until_settled()
+    site.assert_starts(vpn=2, client=2)
+    assert site.reaches("client", "vpn")
+
+
+def test_held_container_and_its_sidecar_return_despite_another_plugins_dead_socket(site):
+    """Docker retries a dead socket for 15 s. This one is silent, so no time has to be measured."""
+    machine, path = site.machine, "/run/docker/plugins/dead.sock"
+    site.start(
+        vpn=f"{VOLUME} --ipc shareable", client="--network container:vpn --ipc container:vpn"
+    )
+    pid = machine.ok(
+        f"python {socket_unit.__file__} {path} sh -c 'echo $$; exec sleep 600 >&- 2>&-'"
+    )
+    try:
+        machine.ok("strongroom service rm web")
+        wait_until(lambda: "is held" in machine.state("vpn")["Error"], "the hold")
+        machine.ok("strongroom service create web --secret key --detach")
+        site.assert_starts(vpn=2, client=2)
+        assert (site.reaches("client", "vpn"), site.shares_memory("client", "vpn")) == (True, True)
+        assert machine.run("timeout 1 docker volume ls").returncode == 124
+    finally:
+        machine.ok(f"rm {path}; kill {pid}")
