@@ -121,11 +121,22 @@ def admin_socket(manager: str) -> str:
 
 
 def state_of(manager: str) -> str:
-    """Return a manager's state, or an empty string if it does not respond."""
+    """Return a manager's state, or an empty string if it does not respond.
+
+    `docker compose restart` starts this script while the managers stop and start. A manager reports
+    `serving` until its engine has stopped, and `locked` until its engine has started again. Those
+    moments are returned as `unavailable` and `unlocking`, so that no advice is based on them.
+    """
     try:
-        return str(ask("status", "--admin-socket", admin_socket(manager))["state"])
+        status = ask("status", "--admin-socket", admin_socket(manager))
     except BootstrapError:
         return ""
+    if status["ready"] and "cluster" not in status:
+        return "unavailable"
+    is_trying_key = status["unlocks_by_itself"] and not status["not_unlocked_because"]
+    if status["state"] == "locked" and is_trying_key:
+        return "unlocking"
+    return str(status["state"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,23 +178,19 @@ class Cluster:
         return "agent" if self.is_small else node
 
 
-def wait_for_stable_states(cluster: Cluster) -> dict[str, str]:
-    """Wait until each manager's state is `empty`, `locked` or `serving`; return the states."""
-    states: dict[str, str] = {}
-    for manager in cluster.managers:
-
-        def is_stable(manager: str = manager) -> bool:
-            states[manager] = state_of(manager)
-            return states[manager] in {"empty", "locked", "serving"}
-
-        wait_until(
-            is_stable,
-            cluster.timeout_s,
-            f"manager {manager} does not answer on its admin socket; nothing was changed. Is it in"
-            f" the compose file, and up? See `{cluster.compose} logs {manager}`, then start"
-            " bootstrap again",
-        )
-    return states
+def wait_for_stable_state(cluster: Cluster, manager: str) -> str:
+    """Wait until a manager's state is `empty`, `locked` or `serving`, and return it."""
+    end = time.monotonic() + cluster.timeout_s
+    while (state := state_of(manager)) not in {"empty", "locked", "serving"}:
+        if time.monotonic() > end:
+            problem = f"is still {state}" if state else "does not answer on its admin socket"
+            question = "" if state else " Is it in the compose file, and up?"
+            raise BootstrapError(
+                f"manager {manager} {problem}; nothing was changed.{question} See"
+                f" `{cluster.compose} logs {manager}`, then start bootstrap again"
+            )
+        time.sleep(PERIOD_S)
+    return state
 
 
 def create_cluster(cluster: Cluster, states: Mapping[str, str]) -> None:
@@ -338,12 +345,12 @@ def write_join_token(cluster: Cluster, node: str) -> None:
     token.rename(place)
 
 
-def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
-    """Print how to unlock the managers in `locked`.
+def show_unlock_steps(cluster: Cluster, states: Mapping[str, str]) -> None:
+    """Print how to unlock the managers whose state in `states` is `locked`.
 
-    `empty` lists the managers that have not joined yet. If there are any, the setup is incomplete,
-    and BootstrapError is raised after printing.
+    Deleting the lab is advised only if no manager is unlocked or may still unlock itself.
     """
+    locked = [manager for manager, state in states.items() if state == "locked"]
     lines = []
     for manager in locked:
         unlock = f"docker compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
@@ -358,13 +365,14 @@ def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[s
         advise(
             "The managers are locked. The demo has saved their key, and unlocks them:", f"  {DEMO}"
         )
+    elif UNLOCK_KEY.exists() and not cluster.is_demo:
+        retry = "The key in memory has not worked yet, and is tried again. For the reason, see:"
+        advise(*lines, retry, f"  docker compose logs {' '.join(locked)}")
+    elif {"starting", "serving"} & set(states.values()):
+        advise(*lines)
     else:
         lost = "Without the key, nothing opens this lab. To delete it and start over:"
         advise(*lines, lost, f"  {START_OVER}", f"  {DEMO}")
-    if empty:
-        raise BootstrapError(
-            f"{' and '.join(empty)} hold no data; unlock the others, then start bootstrap again"
-        )
 
 
 def show_next_steps(cluster: Cluster) -> None:
@@ -375,7 +383,8 @@ def show_next_steps(cluster: Cluster) -> None:
     say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
     if not cluster.is_small and UNLOCK_KEY.exists() and not SAVED_KEY.exists():
         advise(
-            "The unlock key is only in memory: Ctrl-C, `down` or a reboot loses it, and the lab.",
+            "The unlock key is only in memory.",
+            "Ctrl-C, `stop`, `down` or a reboot loses it, and the lab.",
             "Save it now, from another terminal in this directory:",
             f"  {SAVE_KEY}",
             "Or let the demo save it in a volume, and give the services their secrets:",
@@ -386,13 +395,16 @@ def show_next_steps(cluster: Cluster) -> None:
 def complete_setup(cluster: Cluster) -> None:
     """Run the missing steps of the cluster's setup.
 
-    If any manager is locked, prints how to unlock it instead.
+    If any manager is locked, prints how to unlock it instead. Raises BootstrapError then if another
+    manager has not joined yet.
     """
-    states = wait_for_stable_states(cluster)
-    locked = [name for name in cluster.managers if states[name] == "locked"]
-    if locked:
-        empty = [name for name in cluster.managers if states[name] == "empty"]
-        show_unlock_steps(cluster, locked, empty)
+    states = {manager: wait_for_stable_state(cluster, manager) for manager in cluster.managers}
+    if "locked" in states.values():
+        show_unlock_steps(cluster, states)
+        if empty := [manager for manager, state in states.items() if state == "empty"]:
+            raise BootstrapError(
+                f"{' and '.join(empty)} hold no data; unlock the others, then start bootstrap again"
+            )
         return
     create_cluster(cluster, states)
     ensure_context(cluster)

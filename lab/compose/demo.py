@@ -83,7 +83,9 @@ def unlock_managers() -> dict[str, str]:
         states.update({manager: state_of(manager) for manager in LAB.managers})
         locked = [manager for manager, state in states.items() if state == "locked"]
         if locked and not SAVED_KEY.exists():
-            bootstrap.show_unlock_steps(LAB, locked, [])
+            if {"", "unlocking", "unavailable"} & set(states.values()):
+                return False  # the advice must name every locked manager
+            bootstrap.show_unlock_steps(LAB, states)
             raise BootstrapError("this lab was started without the demo, which has no key for it")
         for manager in locked:
             if manager in tried and LAB.token_of(manager).exists():
@@ -109,7 +111,7 @@ def unlock(manager: str) -> None:
     except BootstrapError:
         # It may have just unlocked itself, or its join may be incomplete.
         if state_of(manager) == "locked" and not LAB.token_of(manager).exists():
-            bootstrap.show_unlock_steps(LAB, [manager], [])
+            bootstrap.show_unlock_steps(LAB, {manager: "locked"})
             raise
 
 

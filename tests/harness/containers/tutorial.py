@@ -111,8 +111,9 @@ def follow_page() -> None:
 
 
 def read_advice() -> list[str]:
-    """Return the commands in the bootstrap's log, once it has ended."""
-    script = "id=$(docker compose ps -aq bootstrap); docker wait $id; docker logs --tail 12 $id"
+    """Return the commands that the bootstrap's last run advises, once it has succeeded."""
+    script = """id=$(docker compose ps -aq bootstrap); code=$(docker wait $id)
+        docker logs --since $(docker inspect --format '{{.State.StartedAt}}' $id) $id; exit $code"""
     return list_commands(ok(script, directory=LAB))
 
 

@@ -36,6 +36,31 @@ def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() ->
     assert tutorial.read_advice() == [DEMO]
 
 
+def test_advice_after_restart_and_stop_is_true() -> None:
+    def advice_after(script: str) -> list[str]:
+        ok(script, directory=LAB)
+        return tutorial.read_advice()
+
+    def wait_for_managers() -> None:
+        wait_until(lambda: tutorial.count_ready_managers() == 3, "all managers are ready")
+
+    tutorial.start_without_demo()
+    of_working_lab = tutorial.read_advice()
+    for _ in range(3):
+        assert advice_after("docker compose restart") == of_working_lab
+        wait_for_managers()
+    assert tutorial.list_keys_on_disk() == []
+
+    *unlock, _delete, _demo = advice_after("docker compose stop; docker compose start")
+    assert unlock == commands_of(f"{tutorial.PAGE}#unlock")
+    assert advice_after("\n".join([*unlock, "docker compose up -d"])) == []
+    # The key has left memory. m1 stays unlocked, with a majority and then without one.
+    assert advice_after("docker compose restart m3; docker compose up -d") == unlock[2:]
+    assert advice_after("docker compose restart m2; docker compose up -d") == unlock[1:]
+    assert advice_after("\n".join([*unlock[1:], "docker compose up -d"])) == []
+    wait_for_managers()
+
+
 def test_advice_of_a_locked_lab_unlocks_it_or_starts_over() -> None:
     tutorial.start_without_demo()
     save, _ = tutorial.read_advice()

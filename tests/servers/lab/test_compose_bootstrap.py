@@ -1,0 +1,90 @@
+"""What the bootstrap makes of real managers that it meets in the middle of a restart.
+
+tests/systems/containers/test_demo.py restarts the lab on a real engine, where the timing varies.
+"""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from strongroom.lab.compose import bootstrap
+from strongroom.lab.compose.bootstrap import START_OVER, BootstrapError, Cluster
+from tests.harness.clusters.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(managers=3, agents=0, engine="etcd") as running:
+        yield running
+
+
+@pytest.fixture(autouse=True)
+def _volumes(cluster, tmp_path, monkeypatch):
+    """Give the bootstrap what its container has, and the managers their key file."""
+    monkeypatch.setattr(bootstrap, "ADMIN", tmp_path)
+    monkeypatch.setattr(bootstrap, "UNLOCK_KEY", tmp_path / "key")
+    monkeypatch.setattr(bootstrap, "SAVED_KEY", tmp_path / "saved")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "operator"))
+    monkeypatch.setenv("PATH", str(SCRIPTS), prepend=os.pathsep)
+    for manager in cluster.managers:
+        (tmp_path / manager.name).symlink_to(manager.admin_socket.parent)
+        flags = ["--unlock-key-file", str(bootstrap.UNLOCK_KEY)]
+        monkeypatch.setattr(manager, "argv", manager.argv + flags)
+    yield
+    for manager in cluster.managers:
+        if not manager.running:
+            manager.start()
+        manager.unlock(cluster.unlock_key)
+
+
+def describe(*managers, timeout_s=PATIENCE_S, is_small=False):
+    return Cluster(managers, (), "etcd", timeout_s, is_small)
+
+
+def restart_m3(cluster):
+    cluster.managers[2].stop()
+    cluster.managers[2].start()
+
+
+def test_manager_that_is_unlocking_itself_is_waited_for(cluster, capsys):
+    os.mkfifo(bootstrap.UNLOCK_KEY)  # the manager reads until the test writes
+    restart_m3(cluster)
+    with bootstrap.UNLOCK_KEY.open("w") as pipe:
+        bootstrap.UNLOCK_KEY.unlink()
+        bootstrap.UNLOCK_KEY.write_text(cluster.unlock_key)
+        for is_small in (False, True):
+            with pytest.raises(BootstrapError, match="m3 is still unlocking"):
+                bootstrap.complete_setup(describe("m3", timeout_s=0, is_small=is_small))
+        pipe.write(cluster.unlock_key)
+    bootstrap.complete_setup(describe("m3"))
+    assert capsys.readouterr().out.startswith("bootstrap: the cluster is up")
+
+
+def test_manager_that_is_stopping_is_waited_for(cluster):
+    manager = cluster.managers[2]
+    tasks = Path(f"/proc/{manager.pid}/task")
+    (etcd,) = (int(pid) for file in tasks.glob("*/children") for pid in file.read_text().split())
+    os.kill(etcd, signal.SIGSTOP)  # the manager responds until its etcd has ended
+    try:
+        os.kill(manager.pid, signal.SIGTERM)
+        wait_until(lambda: "cluster" not in manager.admin("GET", "/admin/status").body, "it stops")
+        with pytest.raises(BootstrapError):
+            bootstrap.wait_for_stable_state(describe("m3", timeout_s=0), "m3")
+    finally:
+        manager.kill()
+
+
+def test_deleting_is_advised_only_without_a_key_and_an_unlocked_manager(cluster, capsys):
+    def advises_deleting(*managers):
+        bootstrap.complete_setup(describe(*managers))
+        said = capsys.readouterr().out
+        assert "exec -T m3 strongroom unlock" in said
+        return START_OVER in said
+
+    restart_m3(cluster)
+    assert advises_deleting("m3")
+    assert not advises_deleting("m1", "m2", "m3")
+    bootstrap.UNLOCK_KEY.write_text("with which the manager's attempt fails")
+    assert not advises_deleting("m3")
