@@ -97,6 +97,8 @@ COPY --from=packages /opt/lab /opt/lab
 # The lab's applications run on /usr/bin/python3, which python:3.x does not have.
 RUN [ -e /usr/bin/python3 ] || ln -s "$(command -v python3)" /usr/bin/python3
 ENV PATH=/opt/lab/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH= PYTHONDONTWRITEBYTECODE=
+# `dev` and the tour then print the `docker exec` that a second terminal needs.
+ENV STRONGROOM_LAB_IMAGE=yes
 WORKDIR /lab
 CMD ["bash", "--rcfile", "/opt/lab/welcome.sh"]
 

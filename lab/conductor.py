@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import NoReturn
 
+from strongroom.cluster.client.lab_container import format_docker_exec
 from strongroom.cluster.client.output import ExitCode
 from strongroom.lab.machine import ports
 from strongroom.lab.machine.capabilities import SWAP_WARNING, Means, probe
@@ -254,7 +255,7 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
     lab.narrator.say(
         f"""Strongroom's lab, {scenario.name}: {cast}, all on this machine. The explanation is in
         {find_manual_page(scenario.tutorial)}. Data and logs are in {layout.state}, sockets and
-        mounts in {layout.runtime}. In a second terminal, run `{_source_command(layout)}` and then
+        mounts in {layout.runtime}. In a second terminal, run {_describe_entry(layout)} and then
         `strongroom status`. If you started the lab with sudo, also use sudo there for
         `--admin-socket` and `strongroom-agent exec`."""
     )
@@ -278,15 +279,17 @@ def _print_limits(lab: Lab, scenario: Scenario) -> None:
         )
 
 
-def _source_command(layout: Layout) -> str:
-    return shlex.join([".", str(layout.state / "env")])
+def _describe_entry(layout: Layout) -> str:
+    """Return the commands that connect a second terminal to the lab, as part of a sentence."""
+    commands = (format_docker_exec(), shlex.join([".", str(layout.state / "env")]))
+    return ", then ".join(f"`{command}`" for command in commands if command)
 
 
 def _stay_up(lab: Lab) -> None:
     try:
         lab.narrator.say(
             f"""The lab stays up until Ctrl-C. In a second terminal, run
-            `{_source_command(lab.layout)}`, then `strongroom status`, `strongroom secret ls`, or
+            {_describe_entry(lab.layout)}, then `strongroom status`, `strongroom secret ls`, or
             any other command. Logs are in {lab.layout.logs}."""
         )
         while sys.stdin.readline():

@@ -89,6 +89,7 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
     """
     import shlex
 
+    from strongroom.cluster.client.lab_container import format_docker_exec
     from strongroom.cluster.host.memory import active_swaps
 
     lines = []
@@ -107,6 +108,8 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
     ):
         lines.append(warning)
     if not args.quiet and sys.stderr.isatty():
+        if docker_exec := format_docker_exec():
+            lines += ["A second terminal must first enter this container:", f"  {docker_exec}"]
         lines += [
             "To use this cluster in a second terminal, paste there:",
             f"  export {dev_paths.VARIABLE}={shlex.quote(str(cluster.directory))}",

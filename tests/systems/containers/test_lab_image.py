@@ -68,6 +68,7 @@ BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, _, START_BOARD, RUN_LESSON, COMPOSE_L
     "teach-a-class"
 )
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
+COMPOSE_LAB = COMPOSE_LESSON.replace("lesson", "lab")
 UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
 """Lines of a process's status."""
 
@@ -363,6 +364,41 @@ def test_homework_works_in_the_students_container(tmp_path: Path) -> None:
         enter(student, start, "logging in with hunter2")
         run(*without_terminal(SECOND_TERMINAL), stdin="\n".join([*exports, rotate]))
         student.read_until("logging in with correct-horse", PROMPT_PATIENCE_S)
+
+
+def type_in_second_terminal(place: Path, docker_exec: str, *lines: str) -> None:
+    """Enter a container, and type lines that must all succeed."""
+    with closing(Terminal(User(place, place), *docker_exec.split(), env=ENVIRONMENT)) as terminal:
+        terminal.read_until(":/lab", PROMPT_PATIENCE_S)
+        terminal.type("\n".join(["set -e", *lines, "echo $((6 * 7))x; exit\n"]))
+        terminal.read_until("42x", PROMPT_PATIENCE_S)
+        assert terminal.process.wait(PATIENCE_S) == 0
+
+
+@pytest.mark.usefixtures("room")
+@pytest.mark.parametrize(
+    "start", [COMPOSE_LAB, COMPOSE_LESSON, RUN_LESSON], ids=["lab", "lesson", "docker-run"]
+)
+def test_second_terminal_reaches_dev_by_the_printed_lines(tmp_path: Path, start: str) -> None:
+    with open_terminal(tmp_path, start) as first:
+        first.read_until("Strongroom's repository", PROMPT_PATIENCE_S)
+        shown = enter(first, "strongroom dev", "(strongroom dev) ")
+        type_in_second_terminal(
+            tmp_path,
+            *re.findall(r"(?m)^  ((?:docker|export) .*)", shown),
+            "printf from-the-second | strongroom secret create db",
+            "strongroom service create web --secret db",
+            "strongroom-agent exec --service web -- strongroom-agent get db",
+        )
+        enter(first, "cat $STRONGROOM_DEV/secrets/web/db", "from-the-second")
+
+
+def test_second_terminal_reaches_the_tour_by_the_printed_commands(tmp_path: Path) -> None:
+    with open_terminal(tmp_path, f"{COMPOSE_LAB} strongroom lab --scenario failover") as first:
+        first.type("\n" * 50)
+        first.read_until("The lab stays up", PATIENCE_S)
+        shown = " ".join(first.read_until("Logs", PROMPT_PATIENCE_S).split())
+        type_in_second_terminal(tmp_path, *re.findall(r"`(.*?)`", shown))
 
 
 def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
