@@ -7,7 +7,7 @@ docs/design/internals.md#restarts.
 
 import asyncio
 import signal
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -37,6 +37,8 @@ class _Probation:
     notice: str = UNPROVEN
     running_s: float = 0.0
     restart_count: int | None = None
+    has_lost_sidecars: bool = False
+    """Whether a crash has cut off the container's sidecars again."""
 
     def judge(self, container: InspectedContainer) -> bool:
         """Update a restarted container's status from the latest `docker inspect` result.
@@ -57,6 +59,7 @@ class _Probation:
             self.is_down = False
         if has_crashed:
             self.notice, self.running_s = RESTART_FAILED, 0.0
+            self.has_lost_sidecars = True
         elif state.status != "restarting":
             self.has_started = True
             self.running_s += PERIOD_S
@@ -69,8 +72,18 @@ class _Probation:
 class RestartedContainers:
     """Watches recently restarted containers, and remembers which of them have failed."""
 
-    def __init__(self, group: asyncio.TaskGroup, on_change: Callable[[], None]) -> None:
-        """Set up the watcher. `on_change` is called when a container fails or recovers."""
+    def __init__(
+        self,
+        group: asyncio.TaskGroup,
+        on_change: Callable[[], None],
+        on_stable: Callable[[Engine, str, str], Awaitable[None]],
+    ) -> None:
+        """Set up the watcher. `on_change` is called when a container fails or recovers.
+
+        `on_stable` gets the volume's name and the container's id when a container that had crashed
+        has run for `PROOF_S` seconds.
+        """
+        self._on_stable = on_stable
         self._on_change = on_change
         self._group = group
         self._watched: dict[tuple[str, str], _Probation] = {}
@@ -142,6 +155,9 @@ class RestartedContainers:
                 was_down = probation.is_down
                 try:
                     goes_on = probation.judge(await engine.inspect_container(key[1]))
+                    if probation.has_lost_sidecars and probation.running_s >= PROOF_S:
+                        await self._on_stable(engine, probation.volume, key[1])
+                        probation.has_lost_sidecars = False
                 except ClusterError as error:
                     goes_on = not isinstance(error, NotFound)
                 if not goes_on and self._watched.get(key) is probation:

@@ -80,7 +80,7 @@ class Restarts:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A container's lock is held while it, or a container that has joined it, is restarted."""
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.on_probation = RestartedContainers(group, on_change)
+        self.on_probation = RestartedContainers(group, on_change, self._reconnect_sidecars)
 
     def get_owed(self, name: str) -> set[Run]:
         """Return the containers that must still be restarted because volume `name` changed."""
@@ -240,6 +240,10 @@ class Restarts:
             self.on_probation.watch(
                 engine, volume, container_id, is_sidecar="pid" in member.joined, is_down=is_down
             )
+
+    async def _reconnect_sidecars(self, engine: Engine, name: str, container_id: str) -> None:
+        self._add_sidecars([name], await fetch_sidecars(engine, container_id))
+        self.start_due()
 
     def _get_pending(self, name: str) -> set[str]:
         """Return the ids of the containers and sidecars to which volume `name` owes a restart."""

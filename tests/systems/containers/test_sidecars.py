@@ -175,6 +175,15 @@ def test_sidecar_follows_a_container_whose_start_failed_once_the_advice_is_typed
     assert site.reaches("client", "vpn")
 
 
+def test_sidecar_follows_a_container_that_crashes_after_its_restart(site):
+    site.start(vpn=f"{VOLUME} --restart always", client="--network container:vpn")
+    site.rotate("--detach")
+    site.assert_starts(vpn=2, client=2)
+    site.machine.ok(f"sleep 2; kill -KILL {site.machine.state('vpn')['Pid']}")
+    site.assert_starts(vpn=3, client=3)
+    assert site.reaches("client", "vpn")
+
+
 def test_held_container_and_its_sidecar_return_despite_another_plugins_dead_socket(site):
     """Docker retries a dead socket for 15 s. This one is silent, so no time has to be measured."""
     machine, path = site.machine, "/run/docker/plugins/dead.sock"

@@ -276,6 +276,17 @@ async def test_next_agent_owes_the_failed_restart_of_a_sidecar_that_still_runs(n
     assert node.restarted == ["a", "b", "c", "x"]
 
 
+async def test_sidecar_follows_a_container_that_recovers_from_a_crash_after_its_restart(node):
+    node.join_networks(x="a")
+    async with node.agent():
+        await node.change_files()
+        node.exit_codes["a"] = 1
+        await until(lambda: RESTART_FAILED in node.get_notices())
+        del node.exit_codes["a"]
+        await until(lambda: not node.get_notices())
+    assert node.restarted == ["a", "x", "b", "c", "x"]
+
+
 async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node):
     node.modes["b"] = HostConfig(pid_mode="container:a")
     async with node.agent():
