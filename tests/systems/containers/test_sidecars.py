@@ -168,7 +168,7 @@ def test_sidecar_follows_a_container_whose_start_failed_once_the_advice_is_typed
     assert site.rotate().returncode == 6
     site.machine.ok("strongroom secret rollback key")
     site.wait_until_owed("client")
-    site.machine.ok("docker cp vpn:/python3 - | docker cp - vpn:/usr/bin")
+    site.machine.ok("docker cp vpn:/python3 - >saved; docker cp - vpn:/usr/bin <saved")
     site.machine.ok(re.search(r"'(docker start .*?)'", site.get_status())[1])
     site.wait_until_settled()
     site.assert_starts(vpn=2, client=2)
