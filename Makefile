@@ -232,7 +232,7 @@ lint-workflows: ## Check the hosted CI's workflow with actionlint (needs actionl
 .PHONY: type
 type: venv ## Check types
 	@$(PY) -m mypy
-	@$(PY) -m mypy --exclude tools/site tools docs/examples/five_ideas.py
+	@$(PY) -m mypy --exclude tools/site tools docs/examples/five_ideas.py packaging/small-cluster/stand_in.py
 
 .PHONY: format
 format: venv ## Format the code
