@@ -204,8 +204,8 @@ bench: venv tools ## Measure; prints a table, writes build/bench/latest.json (AR
 	@tools/keep_ownership.sh $(PY) -m bench.run $(ARGS)
 
 .PHONY: bench-compose
-bench-compose: venv tools ## Measure containers that wait for their secrets, in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m bench.compose
+bench-compose: venv tools ## Measure containers that wait for their secrets, and other projects (only those: ARGS=neighbours), in an engine of its own (needs root)
+	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m bench.compose $(ARGS)
 
 .PHONY: bench-peers
 bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn (ARGS="--full")

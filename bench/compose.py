@@ -3,6 +3,8 @@
 Both bring up the same PostgreSQL, turn by turn, and remove it with its data. A rotation is timed
 from the operator's command to the new bytes, as a process in the running container reads them.
 Then the machine boots with a locked manager (`bench.boot`), for each way to run the agent.
+
+`bench.neighbours` comes first, because it needs a new engine. The argument `neighbours` ends there.
 """
 
 import os
@@ -13,7 +15,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from bench import boot
+from bench import boot, neighbours
 from tests.harness.containers.example import (
     CLUSTER,
     EXAMPLE,
@@ -53,6 +55,9 @@ def main() -> int:
     if "STRONGROOM_LAB" not in os.environ:
         sys.stderr.write("run it by `make bench-compose`, which starts an engine\n")
         return 2
+    neighbours.show_table()
+    if sys.argv[1:] == ["neighbours"]:
+        return 0
     begin()
     (LAB / EXAMPLE / "files.yml").write_text(FILES)
     (LAB / EXAMPLE / "db-password").write_text("not-generated")

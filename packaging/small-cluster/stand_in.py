@@ -89,7 +89,7 @@ def fetch_volumes() -> list[str]:
 
 
 def wait_until_agent_leaves(volumes: list[str]) -> list[str] | None:
-    """Return the agent's last volumes once nobody listens on the socket; None if the agent stays."""
+    """Return the agent's last volumes once nobody listens on the socket; None if it stays."""
     deadline = time.monotonic() + LONGEST_WAIT_S
     while not has_received(signal.SIGTERM):
         is_last_try = has_received(signal.SIGUSR1) or time.monotonic() > deadline

@@ -37,6 +37,11 @@ CLIENT = """#!/bin/sh
 exec setpriv --reuid 0 --regid 0 --clear-groups /srv/bin/{name} "$@"
 """
 COMPOSE_2 = CLIENT.replace("/srv/bin/{name}", f"{TOOLS.resolve()}/compose/usr/bin/docker-compose")
+# adopt needs compose 2. The cluster keeps the engine's own, whose builds find the lab's layers.
+TWO_COMPOSES = f"""#!/bin/sh
+case $* in *strongroom.yml*)
+{CLIENT.format(name="docker-compose")}esac
+{COMPOSE_2}"""
 AS_READER = (
     *("setpriv", f"--reuid={READER}", f"--regid={READER}", "--clear-groups"),
     *("--inh-caps=+setuid,+setgid", "--ambient-caps=+setuid,+setgid"),

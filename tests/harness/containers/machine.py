@@ -82,6 +82,10 @@ class Machine:
     def install(self) -> None:
         """Found a cluster of one manager and one node, beside an engine without containers."""
         self.remove()
+        self.create_cluster()
+
+    def create_cluster(self) -> None:
+        """Start a new manager and agent, and leave the engine as it is."""
         self.directory.mkdir()
         self.start_manager()
         self.ok(

@@ -15,14 +15,13 @@ import pytest
 from strongroom import __version__
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.containers.example import (
-    CLIENT,
     CLUSTER,
-    COMPOSE_2,
     HERE,
     KEY,
     LAB,
     READER,
     ROOT,
+    TWO_COMPOSES,
     container,
     end,
     enter,
@@ -43,11 +42,6 @@ pytestmark = pytest.mark.usefixtures("images", "without_lab")
 PASSWORD, TOKEN = "shop-postgres-password", "shop-api-token"
 ROTATE = f"strongroom secret rotate {PASSWORD} --generate"
 ENGINE_LOG = ROOT / "var/log/dockerd.log"
-# adopt needs compose 2. The cluster keeps the engine's own, whose builds find the lab's layers.
-TWO_COMPOSES = f"""#!/bin/sh
-case $* in *strongroom.yml*)
-{CLIENT.format(name="docker-compose")}esac
-{COMPOSE_2}"""
 
 # As the manual of the releases has them.
 RELEASED_REMOVAL = """\

@@ -50,7 +50,7 @@ from tests.harness.containers.example import (
     typed,
     wait_until,
 )  # fmt: skip
-from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
+from tests.harness.containers.machine import PLUGIN_SOCKET
 from tests.harness.containers.releases import unpack_release
 from tests.harness.documentation.pages import section
 from tests.processes.e2e.how_to_pages import PAGES, commands_of
@@ -140,35 +140,19 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
 
 @pytest.mark.usefixtures("example")
 def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
-    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
-    assert "restart Docker" in ok("./small-cluster compose kill agent 2>&1")
+    old = inside("web", f"cat {SECRET}")
+    assert "strongroom-stand-in" in ok("./small-cluster compose kill agent 2>&1")
     assert inside("web", f"cat {SECRET}") == old != ""
-    ok(f"docker start {agent}")  # docker-compose 1.29 would wait 15 s for each volume
+    ok("./small-cluster compose start agent")
     ok("docker compose restart web\n")
     assert inside("web", f"cat {SECRET}") == old
 
 
 @pytest.mark.usefixtures("example")
-def test_stopped_cluster_delays_nobody_after_the_restart_that_it_advises() -> None:
-    wait_until(connected, "the database is initialised")
-    old = inside("web", f"cat {SECRET}")
+def test_stop_with_a_wrong_key_stops_nothing() -> None:
+    running = containers_of(CLUSTER)
     assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
-    for _ in range(2):
-        stop = typed("small-cluster#stop")[0]
-        assert "restart Docker" in ok(f"{stop} 2>&1", directory=LAB / SMALL_CLUSTER)
-    assert inside("web", f"cat {SECRET}") == old != ""
-    ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)  # a restart of Docker alone would leave it
-    log = ROOT / "var/log/dockerd.log"
-    Machine().power_cut()
-    pauses = log.read_text().count("retrying in")
-    ok("docker volume create bystander; docker volume ls; docker volume rm bystander")
-    assert (containers_of(CLUSTER), log.read_text().count("retrying in")) == (set(), pauses)
-    for command in ("status", "unlock < /mnt/usb/unlock.key"):
-        done = enter(f"strongroom {command}")
-        assert (done.returncode, done.stdout) == (5, "")
-        assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
-    ok(typed("compose#after-a-restart")[0], directory=LAB / SMALL_CLUSTER)
-    wait_until(connected, "the application has started by itself, and logs in")
+    assert containers_of(CLUSTER) == running
 
 
 @pytest.mark.usefixtures("example")

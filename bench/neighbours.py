@@ -1,0 +1,79 @@
+"""Measures what the small cluster costs a compose project that does not use it.
+
+The project runs `volume ls`, a first `compose up` and a restart of Docker: first on an engine that
+has never had Strongroom, and then in each state of the cluster. Docker's shutdown is not timed.
+"""
+
+import os
+import statistics
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from tests.harness.containers import guest, neighbour
+from tests.harness.containers.example import end, prepare, typed
+from tests.harness.containers.guest import START, maintain
+
+ROUNDS: Final = 5
+RESTARTS: Final = 3
+TARGET: Final = 1.5
+Medians = tuple[float, float, float]
+"""The seconds of `volume ls`, of a first `compose up`, and of Docker's start."""
+
+
+def measure_state(
+    enter_again: Callable[[], object] = lambda: None, uses: list[tuple[float, float]] | None = None
+) -> Medians:
+    """Time the project. `enter_again` brings back a state that a restart of Docker ends."""
+    lists, ups = zip(*uses or [neighbour.use_docker() for _ in range(ROUNDS)], strict=True)
+    starts = []
+    for _ in range(RESTARTS):
+        starts.append(neighbour.restart_docker())
+        enter_again()
+    return statistics.median(lists), statistics.median(ups), statistics.median(starts)
+
+
+def measure_restore() -> Medians:
+    """Time the project while `restore` runs, and Docker's start directly afterwards."""
+    maintain("./small-cluster compose down --volumes")
+    uses = []
+    with ThreadPoolExecutor() as pool:
+        restore = pool.submit(maintain, typed("small-cluster#restore")[0])
+        while not restore.done():
+            uses.append(neighbour.use_docker())
+        restore.result()
+    maintain("docker volume create --driver strongroom app")
+    return measure_state(guest.wait_until_locked, uses)
+
+
+def show_row(state: str, medians: Medians, reference: Medians) -> None:
+    """Print a row of the table, with each time's ratio to the engine without Strongroom."""
+    cells = [
+        f"{own:.2f} s ({own / plain:.1f}{', missed' if own / plain > TARGET else ''})"
+        for own, plain in zip(medians, reference, strict=True)
+    ]
+    sys.stdout.write(f"| {state} | {' | '.join(cells)} |\n")
+    sys.stdout.flush()
+
+
+def show_table() -> None:
+    """Measure and print every state. The engine must be new."""
+    prepare()
+    # Docker starts this container in every state, as it would a user's other projects.
+    maintain(f"docker run -d --restart always --init {os.environ['BASE_IMAGE']} sleep infinity")
+    sys.stdout.write("| small cluster | `volume ls` | first `compose up` | Docker's start |\n")
+    reference = measure_state()
+    show_row("never installed", reference, reference)
+    guest.install_cluster()
+    maintain("docker rm --force app", "strongroom backup create /mnt/backups")
+    show_row("running", measure_state(lambda: maintain(START)), reference)
+    neighbour.restart_docker()
+    guest.wait_until_locked()
+    show_row("locked", measure_state(guest.wait_until_locked), reference)
+    maintain("./small-cluster stop")
+    show_row("stopped", measure_state(lambda: maintain("./small-cluster stop")), reference)
+    show_row("restoring", measure_restore(), reference)
+    maintain("./small-cluster uninstall --yes")
+    show_row("uninstalled", measure_state(), reference)
+    end()

@@ -1,0 +1,71 @@
+"""A small cluster whose one application is the container `app`, with the volume `app`."""
+
+import os
+import subprocess
+
+from tests.harness.containers.example import (
+    CLUSTER,
+    LAB,
+    SMALL_CLUSTER,
+    container,
+    enter,
+    ok,
+    wait_until,
+)
+
+START = "./small-cluster start --key /mnt/usb/unlock.key"
+STAND_IN = "strongroom-stand-in"
+VALUE = "Zq81kkPw0o2"
+RUN = "docker run --network none --volume app:/run/secrets"
+
+
+def maintain(*commands: str) -> str:
+    """Return all that commands print in the small cluster's directory; they must succeed."""
+    return ok("\n".join(["exec 2>&1", *commands]), directory=LAB / SMALL_CLUSTER)
+
+
+def attempt(command: str) -> subprocess.CompletedProcess[str]:
+    """Run a command that may fail in the small cluster's directory."""
+    return enter(command, directory=LAB / SMALL_CLUSTER)
+
+
+def install_cluster(flags: str = "--own-project") -> None:
+    """Start a new cluster, and the application with its secret."""
+    maintain(
+        "rm -f /mnt/usb/unlock.key",
+        f"{START} {flags}",
+        f"printf {VALUE} | strongroom secret create key",
+        "strongroom service create app --secret key",
+    )
+    start_application()
+
+
+def start_application() -> None:
+    maintain(
+        "docker volume create --driver strongroom app",
+        f"{RUN} -d --name app --restart always --init {os.environ['BASE_IMAGE']} sleep infinity",
+    )
+
+
+def read_secret(name: str = "app") -> str:
+    """Return the secret as a container reads it; nothing if it cannot."""
+    return attempt(f"docker exec {name} cat /run/secrets/key").stdout
+
+
+def wait_for_secret(name: str = "app") -> None:
+    wait_until(lambda: read_secret(name) == VALUE, f"container {name} has its secret")
+
+
+def wait_until_locked() -> None:
+    """Wait until the manager and the agent are back after a restart of Docker."""
+
+    def read_state() -> str:
+        status = "strongroom status --admin-socket --quiet"
+        return attempt(f"docker exec {container('m1', CLUSTER)} {status}").stdout
+
+    wait_until(lambda: read_state() == "locked\n", "the manager is locked")
+    wait_until(lambda: attempt("docker volume inspect app").returncode == 0, "the agent responds")
+
+
+def list_containers() -> list[str]:
+    return maintain("docker ps --all --format '{{.Names}}'").split()

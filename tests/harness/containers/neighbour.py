@@ -1,0 +1,71 @@
+"""The judge of "Strongroom is a guest": a compose project that has never used it, and Docker's log.
+
+Docker logs a line whenever it must retry a plugin, so the tests need no stopwatch. The benchmark
+times the same commands.
+"""
+
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.harness.containers.example import ROOT, ok
+from tests.harness.containers.machine import Machine
+
+DIRECTORY = ROOT / "srv/neighbour"
+ENGINE_LOG = ROOT / "var/log/dockerd.log"
+COMPOSE = """\
+services:
+  blog:
+    image: BASE_IMAGE
+    command: sleep infinity
+    stop_signal: SIGKILL
+    volumes: ["posts:/posts", "pictures:/pictures"]
+volumes: {posts: {}, pictures: {}}
+"""
+
+
+def list_retries() -> list[str]:
+    """Return the lines of Docker's log in which it waits for our plugin."""
+    return re.findall(r"(?m)^.*strongroom.*retrying in.*$", ENGINE_LOG.read_text())
+
+
+@contextmanager
+def expect_no_retry() -> Iterator[None]:
+    """Check that Docker never waits for our plugin in the block."""
+    earlier = len(list_retries())
+    yield
+    retries = list_retries()[earlier:]
+    assert not retries, "\n".join(retries)
+
+
+def time_command(command: str) -> float:
+    """Run a command in the project's directory, and return its seconds."""
+    DIRECTORY.mkdir(exist_ok=True)
+    (DIRECTORY / "compose.yaml").write_text(COMPOSE.replace("BASE_IMAGE", os.environ["BASE_IMAGE"]))
+    began = time.monotonic()
+    ok(command, as_root=True, directory=DIRECTORY)
+    return time.monotonic() - began
+
+
+def use_docker() -> tuple[float, float]:
+    """Run `volume ls` and a first `compose up`, remove the project, and return both times."""
+    seconds = time_command("docker volume ls"), time_command("docker compose up -d")
+    time_command("docker compose down --volumes")
+    return seconds
+
+
+def restart_docker() -> float:
+    """Restart Docker, and return the seconds from its start until it responds."""
+    with Machine().docker_stopped():
+        began = time.monotonic()
+    return time.monotonic() - began
+
+
+def assert_undisturbed() -> None:
+    """Check that the project waits for nothing before, during and after a restart of Docker."""
+    with expect_no_retry():
+        use_docker()
+        restart_docker()
+        use_docker()

@@ -1,0 +1,159 @@
+"""In no state of the small cluster does Docker wait for it on behalf of another project.
+
+The tests share one cluster, and run in their order.
+"""
+
+import json
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.harness.containers import guest, neighbour
+from tests.harness.containers.example import (
+    CLUSTER,
+    container,
+    containers_of,
+    end,
+    ok,
+    prepare,
+    remove_cluster,
+    typed,
+    wait_until,
+)
+from tests.harness.containers.guest import RUN, STAND_IN, START, VALUE, attempt, maintain
+from tests.harness.containers.machine import PLUGIN_SOCKET
+from tests.harness.containers.neighbour import expect_no_retry
+
+IMAGE = os.environ.get("BASE_IMAGE")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster():
+    prepare()
+    remove_cluster()
+    guest.install_cluster()
+    yield
+    end()
+
+
+def stop():
+    return maintain(*typed("small-cluster#stop"))
+
+
+def wait_until_stand_in_has_gone():
+    wait_until(lambda: STAND_IN not in guest.list_containers(), "the stand-in has gone")
+
+
+def test_running_cluster_delays_nobody():
+    neighbour.assert_undisturbed()
+
+
+def test_locked_cluster_delays_nobody():
+    guest.wait_until_locked()
+    neighbour.assert_undisturbed()
+    maintain(START)
+    guest.wait_for_secret()
+
+
+def test_compose_command_that_leaves_the_agent_running_leaves_no_stand_in():
+    assert STAND_IN not in maintain("./small-cluster compose stop operator")
+    wait_until_stand_in_has_gone()
+
+
+def test_stop_names_a_stand_in_that_has_no_rights_and_is_outside_the_project():
+    maintain("docker volume create --driver strongroom --opt service=app unused")
+    with expect_no_retry():
+        assert STAND_IN in stop()
+        assert STAND_IN in stop()
+    assert guest.read_secret() == VALUE
+    assert containers_of(CLUSTER) == set()
+    (stand_in,) = json.loads(maintain(f"docker inspect {STAND_IN}"))
+    assert [mount["Source"] for mount in stand_in["Mounts"]] == ["/run/docker/plugins"]
+    assert stand_in["HostConfig"]["NetworkMode"] == "none"
+    status = maintain(f"docker exec {STAND_IN} cat /proc/1/status")
+    assert set(re.findall(r"Cap\w+:\s+(\w+)", status)) == {"0" * 16}
+
+
+@pytest.mark.threat("T-220")
+def test_no_container_starts_with_an_empty_volume_while_the_cluster_is_stopped():
+    with expect_no_retry():
+        for volume in ("app", "unused"):
+            maintain(f"docker volume inspect {volume}")
+            done = attempt(f"docker run --rm --network none -v {volume}:/files {IMAGE} echo ran")
+            assert done.stdout == ""
+            assert "small-cluster start" in done.stderr
+        assert attempt("docker restart app").returncode != 0
+        maintain(START)
+    guest.wait_for_secret()
+    wait_until_stand_in_has_gone()
+
+
+def test_stopped_cluster_delays_nobody():
+    stop()
+    neighbour.assert_undisturbed()
+    assert maintain("docker ps --quiet") == ""
+    assert STAND_IN not in guest.list_containers()
+    for command in ("status", "unlock < /mnt/usb/unlock.key"):
+        done = attempt(f"strongroom {command}")
+        assert (done.returncode, done.stdout) == (5, "")
+        assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
+    maintain(typed("compose#after-a-restart")[0])
+    guest.wait_for_secret()
+
+
+def test_judge_notices_a_killed_agent_and_stop_ends_the_delay():
+    maintain(f"docker kill {container('agent', CLUSTER)}")
+    with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
+        neighbour.time_command("docker volume ls")
+    with expect_no_retry():
+        stop()
+        neighbour.use_docker()
+    assert "small-cluster start" in attempt(f"{RUN} --rm {IMAGE} true").stderr
+
+
+@pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
+def test_stand_in_that_denies_a_volume_lets_a_container_start_without_its_secret():
+    list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
+    assert attempt(list_files).returncode != 0
+    maintain(f"docker kill --signal HUP {STAND_IN}")
+    wait_until(lambda: "empty" in maintain(f"docker logs {STAND_IN}"), "it denies all volumes")
+    assert maintain(list_files) == ""
+    maintain("docker volume rm unused", START)
+
+
+@pytest.mark.parametrize("remedy", [START, "./small-cluster stop"])
+def test_start_and_stop_both_help_a_paused_agent(remedy):
+    maintain(f"docker pause {container('agent', CLUSTER)}", remedy)
+    with expect_no_retry():
+        assert "app" in maintain("timeout 50 docker volume ls --quiet").split()
+
+
+def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_is_quick():
+    maintain("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
+    ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
+    printed = stop()
+    assert "small-cluster start --key FILE" in printed
+    assert "restart Docker" in printed
+    ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)
+    earlier = len(neighbour.list_retries())
+    maintain(START)
+    assert len(neighbour.list_retries()) - earlier <= 4, "only the search for the cluster waits"
+    guest.start_application()
+    assert guest.read_secret() == VALUE
+
+
+def test_restore_delays_nobody_and_down_keeps_the_applications_files():
+    maintain("strongroom backup create /mnt/backups")
+    with expect_no_retry(), ThreadPoolExecutor() as pool:
+        assert STAND_IN in maintain("./small-cluster compose down --volumes --remove-orphans")
+        assert guest.read_secret() == VALUE
+        assert "app" in maintain("docker volume ls --quiet").split()
+        restore = pool.submit(maintain, typed("small-cluster#restore")[0])
+        while not restore.done():
+            neighbour.use_docker()
+        assert "docker restart app" in restore.result()
+    maintain("docker volume create --driver strongroom app", "docker restart app")
+    assert guest.read_secret() == VALUE
+    neighbour.assert_undisturbed()

@@ -1,0 +1,229 @@
+"""`small-cluster uninstall` leaves the machine as it was, and applications keep their passwords."""
+
+import os
+import re
+import shlex
+
+import pytest
+
+from tests.harness.containers import guest, neighbour
+from tests.harness.containers.example import (
+    HERE,
+    HOME,
+    LAB,
+    ROOT,
+    TWO_COMPOSES,
+    end,
+    first_start,
+    ok,
+    prepare,
+    remove_cluster,
+    typed,
+    wait_until,
+)
+from tests.harness.containers.guest import STAND_IN, VALUE, attempt, maintain
+from tests.harness.containers.machine import Machine
+from tests.harness.containers.neighbour import expect_no_retry
+from tests.harness.containers.shop import DIRECTORY, FIRST_PASSWORD, WEB, Shop
+from tests.harness.documentation.pages import section
+from tests.processes.e2e.how_to_pages import PAGES
+
+UNINSTALL = "./small-cluster uninstall --yes"
+IMAGES = ("manager", "bootstrap", "agent", "app")
+SPEC = ROOT / "etc/docker/plugins/strongroom.spec"
+INVENTORY = f"""
+docker ps --all --format 'container {{{{.Names}}}}'
+docker volume ls --format 'volume {{{{.Name}}}}'
+docker network ls --format 'network {{{{.Name}}}}'
+docker image ls --filter dangling=false --format 'image {{{{.Repository}}}}'
+sed -n 's/.* - tmpfs strongroom/mount /p' /proc/1/mountinfo
+find {HOME} /run/strongroom* /run/docker/plugins /proc/1/root/etc/docker . 2>/dev/null || true
+"""
+# Kills the script, whose process id is in SCRIPT, after the Docker command that matches LAST.
+INTERRUPTING_DOCKER = f"""#!/bin/sh
+{HOME}/bin/docker "$@" || exit
+case "$*" in $LAST) kill -KILL $SCRIPT ;; esac
+"""
+
+
+@pytest.fixture(autouse=True)
+def clean_engine(images):
+    """Remove the names of our images. Their layers stay under other names, for quick builds."""
+    prepare()
+    remove_cluster()
+    ok("mkdir ~/.config ~/.cache")
+    (ROOT / "etc/docker").mkdir(exist_ok=True)
+    for name in IMAGES:
+        ok(f"docker tag strongroom-{name} saved-{name}; docker image rm strongroom-{name}")
+    yield
+    for name in IMAGES:
+        ok(f"docker tag saved-{name} strongroom-{name}; docker image rm saved-{name}")
+    end()
+
+
+def take_inventory():
+    """Return Docker's objects, our mounts, and the files where Strongroom writes any."""
+    return set(ok(INVENTORY, as_root=True).splitlines())
+
+
+def list_additions(before):
+    """Return what is new on the machine, except backups and keys."""
+    return {item for item in take_inventory() - before if not item.endswith((".backup", ".key"))}
+
+
+def list_mounts():
+    return {item for item in take_inventory() if item.startswith("mount :")}
+
+
+def reply_on_a_terminal(command, reply):
+    return attempt(f"echo {reply} | SHELL=/bin/sh script -qec {shlex.quote(command)} /dev/null")
+
+
+def assert_nothing_is_left(before, printed):
+    """Restart Docker, remove the image as `printed` advises, and compare the machine."""
+    assert list_mounts() == set()
+    neighbour.assert_undisturbed()
+    maintain(*re.findall(r"`(docker image rm .*?)`", printed))
+    assert list_additions(before) == set()
+    assert "no small cluster" in maintain(UNINSTALL)
+
+
+def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
+    (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
+    shop = Shop(LAB)
+    (hook,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "small-cluster#hooks"))
+    shop.write("shop.toml", hook)
+    shop.type("ln -s mnt/usb/unlock.key ../unlock.key", "docker compose up -d")
+    before = take_inventory()
+    shop.type(*first_start(), directory=LAB)
+    shop.type(*typed("adopt#plan-and-apply")[1:])
+    shop.wait_for_logins()
+    shop.type(*typed("adopt#remove-the-originals"), *typed("small-cluster#hooks"))
+    assert shop.read("shop-postgres-password") != FIRST_PASSWORD
+    assert "adopt.md#go-back-to-plain-compose" in shop.refused(UNINSTALL)
+
+    backup, export, *after_editing = typed("adopt#go-back-to-plain-compose")
+    shop.type(backup, export)
+    for file, setting, secret in (
+        (".env", "POSTGRES_PASSWORD=", "shop-postgres-password"),
+        ("compose.yaml", "API_TOKEN: ", "shop-api-token"),
+    ):
+        shop.type(f'sed -i "s|{setting}.*|{setting}$(cat /dev/shm/exported/{secret})|" {file}')
+    guard = r'"_passwords-are-in-strongroom[^"]*", '
+    shop.write("compose.yaml", re.sub(guard, "", (DIRECTORY / "compose.yaml").read_text()))
+    shop.type(*after_editing)
+    (drop_role,) = re.findall(r"`(docker compose exec .*DROP.*)`", (PAGES / "adopt.md").read_text())
+    wait_until(lambda: attempt(f"cd ~/shop; {drop_role}").returncode == 0, "the role is dropped")
+    done = reply_on_a_terminal(*typed("small-cluster#uninstall"), "y")
+
+    assert done.returncode == 0, done.stdout
+    assert_nothing_is_left(before, done.stdout)
+    shop.time_return(lambda: shop.type("docker compose up -d --force-recreate"))
+    assert shop.type(f"docker exec {WEB} printenv API_TOKEN") == "first-token\n"
+
+
+@pytest.mark.threat("T-221")
+def test_uninstall_refuses_asks_and_can_be_interrupted_at_each_step():
+    ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
+    before = take_inventory()
+    guest.install_cluster("--own-project --unlock file")
+    installed = take_inventory()
+    assert "app uses app" in attempt(UNINSTALL).stderr
+    maintain("docker stop app")
+    assert "app uses app" in attempt(UNINSTALL).stderr
+    maintain("docker rm app")
+    assert reply_on_a_terminal("./small-cluster uninstall", "n").returncode == 1
+    unconfirmed = attempt("./small-cluster uninstall")
+    assert unconfirmed.returncode == 2
+    assert take_inventory() == installed - {"container app"}
+
+    maintain(*re.findall(r"(?m)^  (\S*strongroom backup .*)$", unconfirmed.stdout))
+    assert maintain("cat /dev/shm/exported/key; rm -r /dev/shm/exported") == VALUE
+
+    # This container's private copies of the mounts outlast an unmount.
+    image = os.environ["BASE_IMAGE"]
+    maintain(f"docker run -d --name monitor --network none -v /run:/host:ro {image} sleep infinity")
+    maintain(
+        "docker exec -d monitor sh -c 'exec sleep 999 </host/strongroom-agent/secrets/app/key'"
+    )
+    read_open_file = "docker exec monitor sh -c 'cat /proc/$(pgrep -xf \"sleep 999\")/fd/0'"
+    assert maintain(read_open_file) == VALUE
+    with expect_no_retry():
+        for last in ("rm --force*", "*shred*", "volume rm *m1-data", "image rm*"):
+            script = f"export SCRIPT=$BASHPID LAST='{last}' PATH=~/trap:$PATH; exec {UNINSTALL}"
+            assert maintain(f"({script}) || echo $?").endswith("137\n")
+        printed = maintain(UNINSTALL)
+    assert maintain(read_open_file) == ""
+    maintain("docker rm --force monitor")
+    assert_nothing_is_left(before, printed)
+
+
+@pytest.mark.control("T-221", without="packaging/small-cluster/remove-mounts.sh")
+def test_uninstall_cures_a_machine_on_which_the_cluster_was_deleted_by_hand():
+    before = take_inventory()
+    guest.install_cluster()
+    # Docker's database still has a trace of this name, which is now somebody else's volume.
+    maintain("docker volume create --driver strongroom reused; docker volume rm reused")
+    maintain("docker volume create reused")
+    maintain("docker rm --force app", "./small-cluster compose down --volumes")
+    SPEC.unlink()
+    with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
+        neighbour.restart_docker()
+    assert ok("cat /run/strongroom-agent/secrets/app/key", as_root=True) == VALUE
+
+    printed = maintain(UNINSTALL)
+
+    assert STAND_IN not in guest.list_containers()
+    maintain("docker volume rm reused")
+    assert_nothing_is_left(before, printed)
+
+
+def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
+    guest.install_cluster(flags="")
+    maintain("docker rm --force app", "./small-cluster stop")
+    assert "STRONGROOM_PROJECT=strongroom " in attempt(f"STRONGROOM_PROJECT=x {UNINSTALL}").stderr
+    ok("cd ~/.config/strongroom; cp contexts/{small-cluster,work}.json; echo work >current")
+    ok("docker compose up --no-start m1 m2", directory=LAB)
+    lab = {item for item in take_inventory() if re.search(r"_lab-|^container .*m[12]", item)}
+    neighbour.restart_docker()
+
+    maintain(UNINSTALL)
+
+    left = take_inventory()
+    assert lab <= left
+    assert {"image strongroom-manager", "image strongroom-bootstrap"} <= left
+    assert "volume strongroom_m1-data" not in left
+    assert ok("cd ~/.config/strongroom; cat current; ls contexts") == "work\nwork.json\n"
+    ok("docker compose start m1 m2", directory=LAB)
+    neighbour.assert_undisturbed()
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_uninstall_spares_the_agent_on_the_host_and_its_volume_of_the_same_name(is_running):
+    guest.install_cluster()
+    maintain("docker rm --force app", "./small-cluster stop")
+    host = Machine()
+    host.create_cluster()
+    host.ok(
+        "printf first | strongroom secret create key; strongroom service create app --secret key"
+    )
+    guest.start_application()
+    if not is_running:
+        maintain("docker rm --force app")
+        host.stop_agent()
+        neighbour.restart_docker()
+    # What the small cluster's agent would leave if it had run beside the other one.
+    orphan = "/run/strongroom-agent/secrets/orphan"
+    host.ok(f"mkdir {orphan}; mount -t tmpfs strongroom:orphan:20009:20009 {orphan}")
+
+    printed = maintain(UNINSTALL)
+
+    assert host.ok("cat /run/strongroom-agent/secrets/app/key") == "first"
+    if not is_running:
+        assert orphan in printed
+        host.start_agent()
+        guest.start_application()
+    host.ok("printf second | strongroom secret rotate key")
+    assert guest.read_secret() == "second"
+    assert orphan not in host.ok("cat /proc/1/mountinfo")
+    assert [name for name in guest.list_containers() if "strongroom" in name] == []
