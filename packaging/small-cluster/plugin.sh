@@ -89,6 +89,12 @@ replace_agent() { # after it has stopped
     fi
 }
 
+cover_for_removed_agent() { # otherwise compose would wait 15 s for each volume, until it has created the new agent
+    [ -z "$(container_of agent --all)" ] && wants_agent_container || return 0
+    start_stand_in
+    hand_over_socket || true
+}
+
 clear_removed_agent() { # as after `docker rm -f`
     ! has_stand_in && has_image strongroom-agent || return 0
     [ -z "$(remove_dead_socket)" ] || warn_about_delays
