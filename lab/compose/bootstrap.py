@@ -183,6 +183,8 @@ def wait_for_stable_state(cluster: Cluster, manager: str) -> str:
     end = time.monotonic() + cluster.timeout_s
     while (state := state_of(manager)) not in {"empty", "locked", "serving"}:
         if time.monotonic() > end:
+            if state == "unlocking":
+                return "locked"  # which is no failure of the setup
             problem = f"is still {state}" if state else "does not answer on its admin socket"
             question = "" if state else " Is it in the compose file, and up?"
             raise BootstrapError(

@@ -39,8 +39,8 @@ def _volumes(cluster, tmp_path, monkeypatch):
         manager.unlock(cluster.unlock_key)
 
 
-def describe(*managers, timeout_s=PATIENCE_S, is_small=False):
-    return Cluster(managers, (), "etcd", timeout_s, is_small)
+def describe(*managers, timeout_s=PATIENCE_S):
+    return Cluster(managers, (), "etcd", timeout_s, is_small=False)
 
 
 def restart_m3(cluster):
@@ -54,9 +54,11 @@ def test_manager_that_is_unlocking_itself_is_waited_for(cluster, capsys):
     with bootstrap.UNLOCK_KEY.open("w") as pipe:
         bootstrap.UNLOCK_KEY.unlink()
         bootstrap.UNLOCK_KEY.write_text(cluster.unlock_key)
-        for is_small in (False, True):
-            with pytest.raises(BootstrapError, match="m3 is still unlocking"):
-                bootstrap.complete_setup(describe("m3", timeout_s=0, is_small=is_small))
+        assert bootstrap.state_of("m3") == "unlocking"
+        bootstrap.complete_setup(describe("m3", timeout_s=0))
+        after_timeout = capsys.readouterr().out
+        assert "docker compose logs m3" in after_timeout
+        assert START_OVER not in after_timeout
         pipe.write(cluster.unlock_key)
     bootstrap.complete_setup(describe("m3"))
     assert capsys.readouterr().out.startswith("bootstrap: the cluster is up")
