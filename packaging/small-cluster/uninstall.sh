@@ -107,15 +107,25 @@ To keep an application, give it its passwords back: docs/how-to/adopt.md#go-back
 }
 
 explain_uninstall() {
-    say "this destroys the small cluster, with all of its secrets:"
+    if has_volume m1-data; then
+        say "this destroys the small cluster, with all of its secrets:"
+    else
+        say "this removes what is left of the small cluster:"
+    fi
     print_item containers "$cluster_containers"
     print_item "the cluster's volumes" "$cluster_volumes"
     print_item "applications' volumes of secrets" "$plugin_volumes"
     print_item networks "$(list_networks)"
-    print_item images "$(list_images)"
+    print_item "images, unless the stand-in needs one" "$(list_images)"
     print_item "your files" "$(list_user_files)"
     print_item "root's files" "$spec, and the cluster's mounts in /run/strongroom-agent"
     has_volume m1-data || return 0
+    if $is_confirmed; then
+        say "your passwords remain only where you have saved them, as with \`backup create\` and \`backup export\`"
+        return
+    fi
+    [ -z "$plugin_volumes" ] ||
+        say "a project that is only down can never start again if its compose files name one of those volumes; see docs/how-to/adopt.md#go-back-to-plain-compose"
     key=$(quoted "$(cat "$configuration_home/small-cluster-key-path" 2>/dev/null || echo FILE)")
     backup="~/strongroom-$(date +%Y%m%d-%H%M%S).backup"
     say "it may have the only copy of your passwords, and older backups lack later rotations. To take them with you, first run:"
@@ -146,18 +156,19 @@ remove_containers() {
     fi
 }
 
-is_remembered() { docker volume inspect -- "$1" 2>&1 >/dev/null | grep -q 'in driver "strongroom"'; } # volume
-
-# For each volume of a missing plugin, Docker would wait 15 s at every start. It forgets a volume when it looks it up and
-# the stand-in denies it. If nobody responds, a local volume of the same name replaces the record. Neither way can remove
-# somebody else's volume.
+# For each volume of a missing plugin, Docker would wait 15 s at every start, and `docker volume rm` needs the plugin. But a
+# new local volume of the same name replaces Docker's record. Its label ensures that nobody else's volume is removed.
 forget_plugin_volumes() {
     remembered=$(list_remembered_volumes) || is_spec_needed=true
+    listed=$(docker volume ls --quiet 2>/dev/null)
     for volume in $(printf '%s\n' "$plugin_volumes" "$remembered" | sort -u); do
-        is_remembered "$volume" || continue
-        docker volume create --driver local -- "$volume" >/dev/null 2>&1 && docker volume rm -- "$volume" >/dev/null ||
-            fail "Docker cannot forget the volume $volume while it waits for the agent; restart Docker"
+        if is_listed "$volume" "$listed"; then
+            docker volume inspect -- "$volume" # succeeds if somebody else has the name by now
+        else
+            docker volume create --driver local --label strongroom-leftover -- "$volume"
+        fi >/dev/null || fail "Docker cannot forget the volume $volume while it waits for the agent; restart Docker"
     done
+    docker volume ls --quiet --filter label=strongroom-leftover 2>/dev/null | xargs -r docker volume rm >/dev/null
 }
 
 remove_files_of_root() {
@@ -199,9 +210,9 @@ remove_images() {
 explain_what_stays() {
     say "uninstalled. These stay:"
     echo "  your backups, exports and key files, and this checkout with its settings"
-    ! has_stand_in || echo "  the container $stand_in, which keeps Docker from waiting for the agent, and ends when Docker stops"
+    ! has_stand_in || echo "  the container $stand_in. Do not remove it, or Docker waits for the agent; it ends when Docker stops"
     unused=$(list_images)
-    [ -z "$unused" ] || echo "  its image; after Docker's next start, run \`docker image rm $unused\`"
+    [ -z "$unused" ] || echo "  its image. Only after Docker's next start, run \`docker image rm $unused\`"
     print_item "images that the lab or other containers need" "$(for image in strongroom-bootstrap strongroom-manager strongroom-agent; do
         ! has_image $image || is_listed $image "$unused" || echo $image
     done)"
@@ -219,7 +230,7 @@ uninstall() {
     cluster_containers=$(list_cluster_containers) cluster_volumes=$(list_cluster_volumes) is_spec_needed=false
     refuse_other_cluster
     if [ -z "$cluster_containers$cluster_volumes$(list_images)$(list_user_files)" ] && [ ! -e $spec ]; then
-        say "there is no small cluster to uninstall"
+        say "there is no small cluster to uninstall; if Docker is slow, see docs/how-to/troubleshoot.md#docker-is-slow-after-an-uninstall"
         return
     fi
     plugin_volumes=$(list_plugin_volumes)
@@ -234,14 +245,14 @@ uninstall() {
     # Only a container can act as root, and `docker system prune --all` may have removed the image.
     has_image strongroom-agent || { [ -z "$cluster_containers$cluster_volumes" ] && [ ! -e $spec ]; } || build_images
     if has_image strongroom-agent; then
-        say "removing the containers and the applications' volumes"
+        say "removing the plugin from Docker"
         remove_containers
         forget_plugin_volumes
         say "erasing the mounted files and the keys"
         remove_files_of_root
         erase_keys
     fi
-    say "removing the store, the networks, your context and the images"
+    say "removing the rest"
     for network in $(list_networks); do docker network rm "$network" >/dev/null; done
     for volume in $cluster_volumes; do docker volume rm "$volume" >/dev/null; done
     remove_user_files

@@ -140,7 +140,7 @@ def test_uninstall_refuses_asks_and_can_be_interrupted_at_each_step():
     maintain(*re.findall(r"(?m)^  (\S*strongroom backup .*)$", unconfirmed.stdout))
     assert maintain("cat /dev/shm/exported/key; rm -r /dev/shm/exported") == VALUE
 
-    # This container's private copies of the mounts outlast an unmount.
+    # An open file outlasts an unmount.
     image = os.environ["BASE_IMAGE"]
     maintain(f"docker run -d --name monitor --network none -v /run:/host:ro {image} sleep infinity")
     maintain(
@@ -149,7 +149,7 @@ def test_uninstall_refuses_asks_and_can_be_interrupted_at_each_step():
     read_open_file = "docker exec monitor sh -c 'cat /proc/$(pgrep -xf \"sleep 999\")/fd/0'"
     assert maintain(read_open_file) == VALUE
     with expect_no_retry():
-        for last in ("rm --force*", "*shred*", "volume rm *m1-data", "image rm*"):
+        for last in ("rm --force*", "volume create*", "*shred*", "volume rm *m1-data", "image rm*"):
             script = f"export SCRIPT=$BASHPID LAST='{last}' PATH=~/trap:$PATH; exec {UNINSTALL}"
             assert maintain(f"({script}) || echo $?").endswith("137\n")
         printed = maintain(UNINSTALL)
@@ -176,6 +176,15 @@ def test_uninstall_cures_a_machine_on_which_the_cluster_was_deleted_by_hand():
     assert STAND_IN not in guest.list_containers()
     maintain("docker volume rm reused")
     assert_nothing_is_left(before, printed)
+
+
+def test_uninstall_finishes_after_every_container_and_image_was_removed():
+    before = take_inventory()
+    guest.install_cluster()
+    maintain("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
+    maintain("docker image rm strongroom-manager strongroom-bootstrap strongroom-agent")
+
+    assert_nothing_is_left(before, maintain(UNINSTALL))
 
 
 def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
