@@ -251,6 +251,8 @@ uninstall() {
         say "erasing the mounted files and the keys"
         remove_files_of_root
         erase_keys
+    else
+        warn "without the image strongroom-agent, mounted values and Docker's hidden volumes were not checked; if you removed the cluster by hand, see docs/how-to/troubleshoot.md#docker-is-slow-after-an-uninstall"
     fi
     say "removing the rest"
     for network in $(list_networks); do docker network rm "$network" >/dev/null; done

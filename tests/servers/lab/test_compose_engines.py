@@ -227,3 +227,15 @@ def test_command_leaves_its_container_only_for_docker_or_ssh_keygen(clone, words
     (clone / SMALL_CLUSTER).with_name("run-on-host.sh").write_text('shift; printf %s "$*"')
     done = enter(clone, f"packaging/small-cluster/strongroom {words}")
     assert (done.returncode, done.stdout) == (0, words if is_on_host else "")
+
+
+def test_uninstall_without_an_image_says_that_it_has_not_checked_the_mounts(clone):
+    if Path("/etc/docker/plugins/strongroom.spec").exists():
+        pytest.skip("this machine has a spec file, for which the script would build the image")
+    add_program(clone, "docker", '#!/bin/sh\n[ "$1" != image ]\n')
+    leftover = clone / SETTINGS / "strongroom.unlock"
+    leftover.touch()
+    done = enter(clone, f"{SMALL_CLUSTER} uninstall --yes")
+    assert done.returncode == 0, done.stderr
+    assert not leftover.exists()
+    assert "were not checked" in done.stderr
