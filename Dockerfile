@@ -51,7 +51,7 @@ COPY --from=packages /out/agent /opt/strongroom/
 # The bytecode of the shared modules was removed with the code of the managers.
 RUN python3 -m compileall -q -l /opt/strongroom/lib/strongroom/cluster \
     && install -d -m 0700 -o 64000 -g 64000 /var/lib/strongroom-agent \
-    && python3 -c 'import strongroom.agent.main, strongroom.agent.joining'
+    && python3 -c 'import strongroom.agent.main, strongroom.agent.membership.joining'
 USER 64000:64000
 CMD ["strongroom-agent", "run"]
 

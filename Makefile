@@ -184,7 +184,7 @@ test-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, t
 	@SUITE=forky WITH_PYTHON=3.15 tools/keep_ownership.sh tools/test_fresh.sh \
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
 
-WITHOUT_ROOT := tests/main_job tests/unit/features/doctor tests/unit/agent/test_hardening.py tests/unit/agent/workload
+WITHOUT_ROOT := tests/main_job tests/unit/features/doctor tests/unit/agent/host/test_hardening.py tests/unit/agent/workload
 WITHOUT_ROOT += tests/unit/agent/features
 
 # Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.

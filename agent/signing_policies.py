@@ -14,9 +14,9 @@ from collections.abc import Iterable
 import msgspec
 
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.host.state_files import load_state, save_state
 from strongroom.agent.mounts.table import MountTable
-from strongroom.agent.programs.service_ids import WITHHELD
-from strongroom.agent.state_files import load_state, save_state
+from strongroom.agent.programs.confinement.service_ids import WITHHELD
 from strongroom.cluster.protocol import wire
 
 

@@ -1,6 +1,6 @@
 """The fork server: runs health checks and on-change commands without starting Python each time.
 
-The agent starts this module as a separate program (see `agent.programs.fork_server`). For each
+The agent starts this module as a separate program (see `programs.commands.fork_server`). For each
 command, the agent passes a connected socket over the server's standard input. A supervisor process
 then runs the command as `strongroom-agent exec` would. The protocol on that socket is:
 
@@ -26,9 +26,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-from strongroom.agent import linux
 from strongroom.agent.cli.exec import Arguments, execute
 from strongroom.agent.cli.features import import_for_exec
+from strongroom.agent.host import linux
 from strongroom.agent.output import FAILED
 from strongroom.cluster.protocol.dumps import forbid_dumps
 

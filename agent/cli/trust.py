@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.parsing import flag, path_flag
 
 if TYPE_CHECKING:
-    from strongroom.agent.identity import DataDirectory
+    from strongroom.agent.membership.identity import DataDirectory
 
 _POLL_S: Final = 0.1
 _POLLS: Final = 150
@@ -63,9 +63,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Exchange a trust token for a new certificate, print the node's id, return the exit code."""
-    from strongroom.agent.hardening import harden_process
-    from strongroom.agent.identity import DataDirectory
-    from strongroom.agent.trust import TrustHandover
+    from strongroom.agent.host.hardening import harden_process
+    from strongroom.agent.membership.identity import DataDirectory
+    from strongroom.agent.membership.trust import TrustHandover
     from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied, Unavailable
 
     data = DataDirectory(arguments.data_dir)
@@ -110,7 +110,7 @@ def _install(data: "DataDirectory") -> str | None:
     A running agent installs them itself, so this function then only waits for the agent. Returns a
     message for the user, or None if the wait timed out.
     """
-    from strongroom.agent.trust import TrustHandover
+    from strongroom.agent.membership.trust import TrustHandover
     from strongroom.cluster.protocol.errors import AlreadyExists
 
     handover = TrustHandover(data)

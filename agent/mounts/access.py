@@ -9,7 +9,7 @@ import errno
 import os
 import stat
 
-from strongroom.agent import acl
+from strongroom.agent.host import acl
 
 CLOSED_MODE = 0o750
 OPEN_MODE = 0o751

@@ -16,7 +16,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.cluster.host.system import Entropy
 
 

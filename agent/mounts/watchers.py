@@ -15,7 +15,7 @@ import stat
 from collections.abc import Iterable
 from contextlib import suppress
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.erasing import open_at_once
 
 REMINDER_S = 2.0

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import (
     CANNOT_EXECUTE,
     FAILED_BEFORE_EXEC,

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
-from strongroom.agent import acl
+from strongroom.agent.host import acl
 from strongroom.agent.programs.launch import Launch, complain
 
 _READ, _ALL = 0o4, 0o7

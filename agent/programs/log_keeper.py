@@ -24,7 +24,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import Launch, complain
 from strongroom.agent.programs.output_copy import Captured, Copier, capture
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION, short_address

@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import BROKEN_PIPE, OUTPUT_LOST, Launch, complain
 from strongroom.cluster.host import job_control, memory
 from strongroom.cluster.host.system import Clock

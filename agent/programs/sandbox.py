@@ -36,13 +36,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from strongroom.agent import linux
-from strongroom.agent.programs import mount_namespace, supervision
-from strongroom.agent.programs.account import AccountEntries
+from strongroom.agent.host import linux
+from strongroom.agent.programs import supervision
+from strongroom.agent.programs.confinement import mount_namespace
+from strongroom.agent.programs.confinement.account import AccountEntries
+from strongroom.agent.programs.confinement.privileges import drop_rights
 from strongroom.agent.programs.final_program import run_program
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, PRIVATE_DIRECTORY, Launch, complain
 from strongroom.agent.programs.mount_watch import REPLACED, MountWatch
-from strongroom.agent.programs.privileges import drop_rights
 from strongroom.agent.programs.standard_streams import capture_output, opened_by_name, share_pipes
 from strongroom.cluster.host.job_control import INTERRUPTED, StopReports
 from strongroom.cluster.host.tracebacks import report_uncaught

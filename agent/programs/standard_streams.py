@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import Launch
 
 if TYPE_CHECKING:

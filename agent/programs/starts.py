@@ -18,9 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
+from strongroom.agent.host.processes import identify
 from strongroom.agent.programs.launch import complain
-from strongroom.agent.programs.processes import identify
 from strongroom.cluster.protocol.printable import printable
 
 _DIRECTORY: Final = "programs"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import Watch
 from strongroom.cluster.host import job_control
 

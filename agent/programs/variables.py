@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent.programs.directory_events import DirectoryEvents
+from strongroom.agent.host.directory_events import DirectoryEvents
 from strongroom.agent.programs.launch import Launch, complain
 from strongroom.agent.programs.mount_watch import REPLACED
 

@@ -20,8 +20,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.agent.bounded_log import BoundedLog
-from strongroom.agent.local_http import REQUEST_LIMIT
+from strongroom.agent.host.bounded_log import BoundedLog
+from strongroom.agent.host.local_http import REQUEST_LIMIT
 from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.peers import Peer, attested
 from strongroom.agent.workload.requests import HttpRequest, RequestReader, starts_with_head

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.cluster.protocol.errors import PermissionDenied, TooManyRequests
 
 _CREDENTIALS: Final = struct.Struct("3i")

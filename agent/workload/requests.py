@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import h11
 import httptools
 
-from strongroom.agent.local_http import REQUEST_LIMIT, server_side
+from strongroom.agent.host.local_http import REQUEST_LIMIT, server_side
 from strongroom.agent.workload.call import MAX_LINE_BYTES, PROTOCOL_VERSION
 from strongroom.cluster.protocol.errors import MalformedMessage
 

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent.bounded_log import BoundedLog
+from strongroom.agent.host.bounded_log import BoundedLog
 from strongroom.agent.workload.call import short_address
 from strongroom.agent.workload.connection import Connection, Endpoint, HttpHandler, RequestHandler
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, PermissionDenied

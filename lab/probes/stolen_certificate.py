@@ -13,7 +13,7 @@ import sys
 from base64 import b64encode
 from pathlib import Path
 
-from strongroom.agent.identity import AgentIdentity, DataDirectory
+from strongroom.agent.membership.identity import AgentIdentity, DataDirectory
 from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, staged
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol import wire

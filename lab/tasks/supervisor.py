@@ -18,7 +18,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.lab.machine.layout import HOST
 
 LOG = "shop.log"

@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from strongroom.agent.programs.health import MIN_INTERVAL_S, Basis, Finding, HealthWatch
+from strongroom.agent.programs.monitoring.health import MIN_INTERVAL_S, Basis, Finding, HealthWatch
 from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
 from tests.harness.fakes.scripted_peer import service
 

@@ -34,8 +34,10 @@ ALLOWED = {
     "cluster/backup/file.py: _read(read, aead.DIGEST_SIZE) != digest.digest()": (
         "tells accidents in a file, whose end is sealed too"
     ),
-    "agent/joining.py: joined.bundle.root_digest() != token.root_digest": "public certificates'",
-    "agent/trust.py: bundle.root_digest() == token.root_digest": "the same",
+    "agent/membership/joining.py: joined.bundle.root_digest() != token.root_digest": (
+        "digests of public certificates"
+    ),
+    "agent/membership/trust.py: bundle.root_digest() == token.root_digest": "the same",
     "cluster/features/sign_on/login_command.py: context.sign_on.root_digest != place.root_digest": (
         "the same"
     ),

@@ -42,8 +42,10 @@ WITHOUT: Final = {
     "agent/cli/ls.py::run": FRAMED,
     "agent/features/doctor/command.py::_fetch_status": FRAMED,
     "agent/features/spiffe/command.py::_describe": FRAMED,
-    "agent/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
-    "agent/joining.py::_with_renewed_authorities": "bundles that `TrustBundle.verify` took",
+    "agent/membership/identity.py::AgentIdentity.validity": "the own leaf, which `own-leaf` took",
+    "agent/membership/joining.py::_with_renewed_authorities": (
+        "bundles that `TrustBundle.verify` has accepted"
+    ),
     "cluster/backup/authorities.py::_has_expired": STORE,
     "cluster/control/operations/node_trust.py::NodeTrust.spend_token": STORE,
     "cluster/features/docker_api/routes_events.py::_Reading.encoded": (

@@ -15,7 +15,7 @@ from tests.rules.imports import imported_modules, is_within, nodes_of
 Modules = Mapping[str, ast.Module]
 
 CRYPTOGRAPHY_USERS = {
-    "agent/identity.py": "makes the node's private key",
+    "agent/membership/identity.py": "makes the node's private key",
     "cluster/pki/": "issues and checks certificates",
     "cluster/seal/": "seals and opens records",
 }

@@ -12,7 +12,7 @@ DOCUMENTED = {"_asdict", "_exit", "_fields", "_replace"}
 FALLS_BACK = {
     # place: what happens without the name. tests/unit/cli/test_main_private_names.py runs that.
     "agent/cli/verbs.py: _actions": "no flag is suggested",
-    "agent/linux.py: _socket": "`socket` is imported",
+    "agent/host/linux.py: _socket": "`socket` is imported",
     "agent/programs/notify_relay.py: _socket": "`socket` is imported",
     "agent/programs/restart.py: _blake2": "`hashlib` is imported",
     "cluster/client/caller.py: _thread": "`threading` is imported",

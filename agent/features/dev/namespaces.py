@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.cluster.protocol.dumps import forbid_dumps
 
 _CLONE_NEWUSER: Final = 0x10000000

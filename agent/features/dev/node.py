@@ -13,14 +13,14 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from strongroom.agent import linux
 from strongroom.agent.cli.features import load_features
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.features.dev.namespaces import can_enter_user_namespace, succeeds_in_child
-from strongroom.agent.hardening import harden_process
-from strongroom.agent.identity import DataDirectory
-from strongroom.agent.joining import join
+from strongroom.agent.host import linux
+from strongroom.agent.host.hardening import harden_process
 from strongroom.agent.main import Agent
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import join
 from strongroom.agent.mounts.mounts import ServiceMount
 from strongroom.agent.output import USAGE, fail, log_to_stderr, note, print_result
 from strongroom.cluster.host.system import Clock, Entropy

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.programs.launch import FAILED_BEFORE_EXEC, Watch, complain
 from strongroom.agent.programs.supervision import GRACE_S, WAITED, reap, supervise
 from strongroom.cluster.host.tracebacks import report_uncaught

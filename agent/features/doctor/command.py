@@ -13,11 +13,11 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
+from strongroom.agent.host.id_owners import owners_within
 from strongroom.agent.mounts.proof import prove
 from strongroom.agent.output import FAILED, print_result
-from strongroom.agent.programs import seccomp
-from strongroom.agent.programs.id_owners import owners_within
+from strongroom.agent.programs.confinement import seccomp
 from strongroom.agent.workload.call import Refused, call
 from strongroom.cluster.host import memory, swap
 from strongroom.cluster.host.checks import Check, Strength, check_if, weakest

@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 import structlog
 
-from strongroom.agent import linux
 from strongroom.agent.feature_interfaces import SendLogs
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line, Redactor, redacted
 from strongroom.agent.workload.call import Refused, TruncatedResponse, ask

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strongroom.agent import linux
 from strongroom.agent.cli.exec import advise_on_agent
+from strongroom.agent.host import linux
 from strongroom.agent.output import OK, USAGE, code_of, fail, log_to_stderr
 from strongroom.agent.workload.call import Refused, call
 from strongroom.agent.workload.demands import add_label_argument, check_description
@@ -129,7 +129,7 @@ def _serve(place: _Place) -> int:
 
     # What reports an error is read now: the service's user may not read where it is installed.
     import strongroom.cluster.protocol.printable  # noqa: F401
-    from strongroom.agent.hardening import harden_process
+    from strongroom.agent.host.hardening import harden_process
     from strongroom.cluster.protocol.errors import ClusterError
 
     log_to_stderr()

@@ -26,8 +26,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.spiffe import spiffe_workload_pb2 as pb
+from strongroom.agent.host.bounded_log import BoundedLog
 from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.pki.csr import UNREADABLE
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, Unavailable

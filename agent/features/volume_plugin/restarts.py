@@ -26,7 +26,7 @@ from strongroom.agent.features.volume_plugin.restarted import RestartedContainer
 from strongroom.agent.features.volume_plugin.running import Run
 from strongroom.agent.features.volume_plugin.sidecars import Member, fetch_member, fetch_sidecars
 from strongroom.agent.features.volume_plugin.volumes import Volumes
-from strongroom.agent.state_files import load_state, save_state
+from strongroom.agent.host.state_files import load_state, save_state
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTARTING

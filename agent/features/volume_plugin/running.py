@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from strongroom.agent import linux
-from strongroom.agent.programs.processes import read_handled, read_start_time, read_status
+from strongroom.agent.host import linux
+from strongroom.agent.host.processes import read_handled, read_start_time, read_status
 from strongroom.cluster.host.system_calls import open_pidfd
 
 _CONTAINER_ID: Final = re.compile(rb"[0-9a-f]{64}")

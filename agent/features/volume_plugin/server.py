@@ -23,14 +23,19 @@ from typing import Final
 
 import h11
 
-from strongroom.agent import linux
-from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.agent.features.volume_plugin.blocked import BlockedContainers
 from strongroom.agent.features.volume_plugin.containers import Containers
 from strongroom.agent.features.volume_plugin.volume_sockets import VolumeSockets
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes, demanded_labels, parse
-from strongroom.agent.local_http import REQUEST_LIMIT, encoded_response, read_request, server_side
+from strongroom.agent.host import linux
+from strongroom.agent.host.bounded_log import BoundedLog
+from strongroom.agent.host.local_http import (
+    REQUEST_LIMIT,
+    encoded_response,
+    read_request,
+    server_side,
+)
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

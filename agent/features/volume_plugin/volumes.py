@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
-from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin.copies import DIRECTORY_MODE, Copy
 from strongroom.agent.features.volume_plugin.image_rules import Access
 from strongroom.agent.features.volume_plugin.running import Container, containers_with
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.erasing import Eraser
 from strongroom.agent.mounts.mounts import ServiceMount, attached_services
 from strongroom.agent.mounts.table import MountTable

@@ -28,7 +28,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError
@@ -90,7 +90,7 @@ class Credential:
     @classmethod
     def of_node(cls, data_dir: Path) -> Self:
         """Return what a thief finds in an agent's data directory."""
-        from strongroom.agent.identity import DataDirectory
+        from strongroom.agent.membership.identity import DataDirectory
 
         with _DECODING:
             identity = DataDirectory(data_dir).load_identity()

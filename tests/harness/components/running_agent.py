@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from strongroom.agent.cli.features import load_features
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.feature_interfaces import Features
-from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import Agent
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.fakes.tls_peer import TlsPeer
 

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
-from strongroom.agent.identity import AgentIdentity
+from strongroom.agent.membership.identity import AgentIdentity
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.pki import csr
 from strongroom.cluster.pki.ca import issue_leaf

@@ -13,7 +13,7 @@ from typing import BinaryIO
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 
 MEMORY_ONLY = "size=256k,nr_inodes=64,noswap,nosuid,nodev,noexec"
 """Options of a tmpfs that is accepted, less its owner and mode."""

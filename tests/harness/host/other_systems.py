@@ -7,7 +7,7 @@ from pathlib import Path
 _IN_USER_NAMESPACE = """
 import os, sys
 from pathlib import Path
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 
 unshared, tell = os.pipe()
 if os.fork() == 0:  # only a process outside the namespace may map a range
@@ -25,7 +25,7 @@ os.execvp(sys.argv[2], sys.argv[2:])
 """
 _WITHOUT_SUBREAPER = """
 import errno, os, struct, sys
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 
 load, equal, answer = 0x20, 0x15, 0x06
 program = [

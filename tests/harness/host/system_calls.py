@@ -4,7 +4,7 @@ import os
 import struct
 from collections.abc import Mapping
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 
 MOUNT_SETATTR = 442
 MLOCKALL = {"x86_64": 151, "aarch64": 230}[os.uname().machine]

@@ -17,9 +17,9 @@ from structlog.typing import EventDict
 from uvicorn.server import ServerState
 
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.identity import DataDirectory
-from strongroom.agent.joining import join
 from strongroom.agent.main import Agent
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import join
 from strongroom.cluster.client.enrolment import context_of
 from strongroom.cluster.config import Config
 from strongroom.cluster.manager.lifecycle import Lifecycle

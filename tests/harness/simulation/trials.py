@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from strongroom.agent.programs.health import Finding
-from strongroom.agent.programs.health_checks import HealthChecks
+from strongroom.agent.programs.monitoring.health import Finding
+from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.cluster.hook.directory import HookDirectory
 from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.verdicts import CRASH_AFTER_S, NEW, OLD, Row, Trial

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from cryptography import x509
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.pki.ca import LEAF_BACKDATE
 from tests.harness.clusters.command_line import CommandLine, admin_shell

@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from strongroom.agent.identity import DataDirectory
-from strongroom.agent.joining import renew_expired
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import renew_expired
 from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.clusters.snapshots import Site, Snapshot

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.release.releases import NEW, V6, Shell, Site, of_release
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.clusters.running import (
     SCRIPTS,

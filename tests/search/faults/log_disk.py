@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from tests.harness.clusters.running import Process
 from tests.harness.host.frozen import freeze_process
 from tests.search.faults.cluster import FaultManager

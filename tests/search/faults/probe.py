@@ -23,8 +23,8 @@ from typing import Any, Final, TextIO
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
 
-from strongroom.agent.identity import DataDirectory
-from strongroom.agent.joining import renew_expired
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import renew_expired
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.pki.tls import client_context

@@ -13,12 +13,13 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent import joining as node_joining
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.agent.features.service_logs import logs
 from strongroom.agent.features.spiffe.server import load_svid
+from strongroom.agent.membership import joining as node_joining
 from strongroom.agent.mounts.rendering import rendered
-from strongroom.agent.programs import health_checks, log_keeper
+from strongroom.agent.programs import log_keeper
+from strongroom.agent.programs.monitoring import health_checks
 from strongroom.agent.session.lapsed import LapsedList
 from strongroom.agent.session.lease import LeaseFile
 from strongroom.cluster.api.bodies import decode_body, validated_type

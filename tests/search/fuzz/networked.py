@@ -17,8 +17,8 @@ from joserfc.jwk import KeySet
 
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.features.volume_plugin import server as plugin_server
-from strongroom.agent.identity import check_leaf
-from strongroom.agent.local_http import read_request, server_side
+from strongroom.agent.host.local_http import read_request, server_side
+from strongroom.agent.membership.identity import check_leaf
 from strongroom.agent.workload import call, requests
 from strongroom.cluster.api.bodies import decode_body
 from strongroom.cluster.features.docker_api.filters import Filters

@@ -15,10 +15,10 @@ import strongroom.cluster.config
 from strongroom.agent.cli import verbs as agent_command
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.agent.features.volume_plugin.image_rules import Clearance
-from strongroom.agent.identity import AgentIdentity, DataDirectory
+from strongroom.agent.host.state_files import load_state
+from strongroom.agent.membership.identity import AgentIdentity, DataDirectory
 from strongroom.agent.mounts.file_sets import read_manifest
 from strongroom.agent.mounts.mounts import ServiceMount
-from strongroom.agent.state_files import load_state
 from strongroom.cluster.backup.file import ExportPiece, Part, PartType, decode_export_piece
 from strongroom.cluster.backup.reading import OpenBackup, Verification
 from strongroom.cluster.cli import main as operator_command

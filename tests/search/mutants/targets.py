@@ -52,7 +52,7 @@ TESTS: Final = {
     "cluster/pki/tls.py": ("unit/pki/test_tls*.py",),
     "cluster/pki/join_token.py": ("unit/pki/test_join_token*.py", "property/test_join_token.py"),
     "cluster/pki/node_envelope.py": ("unit/pki/test_node_envelope*.py",),
-    "agent/acl.py": ("unit/agent/test_acl*.py",),
+    "agent/host/acl.py": ("unit/agent/host/test_acl*.py",),
     "agent/mounts/generations.py": (
         "unit/agent/mounts/test_generations.py",
         "unit/agent/mounts/test_removal.py unit/agent/mounts/test_mounts_access.py",
@@ -70,7 +70,7 @@ TESTS: Final = {
         "property/test_agent_assignments.py",
     ),
     "agent/session/holdings.py": ("unit/agent/session/test_holdings*.py", _SESSION),
-    "agent/programs/seccomp.py": ("unit/agent/programs/test_seccomp.py",),
+    "agent/programs/confinement/seccomp.py": ("unit/agent/programs/confinement/test_seccomp.py",),
     "agent/programs/standard_streams.py": ("unit/agent/programs/test_standard_streams*.py",),
     "agent/workload/connection.py": (
         "unit/agent/workload/test_connection_steps.py",

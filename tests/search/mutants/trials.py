@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from tests.search.mutants.mutations import Mutant
 from tests.search.mutants.worker import COLLECT_ONLY, Job, Outcome
 

@@ -17,9 +17,10 @@ from types import FrameType
 from typing import Any, Final
 from unittest import mock
 
-from strongroom.agent import linux, main
+from strongroom.agent import main
 from strongroom.agent.cli.features import load_features
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.host import linux
 from strongroom.agent.session.client import Event, ManagerConnections
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire

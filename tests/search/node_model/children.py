@@ -7,7 +7,7 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection, Pipe
 from typing import Final
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 
 _PR_SET_PDEATHSIG: Final = 1
 

@@ -10,8 +10,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
-from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
+from strongroom.agent.host import linux
 from strongroom.agent.session.client import Closed, Connected, Event, Received
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.addresses import short_address

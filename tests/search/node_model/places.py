@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from tests.search.node_model.catalogue import CERTIFICATE_MODES
 from tests.search.node_model.model import File, Model
 from tests.search.node_model.witnesses import Inode

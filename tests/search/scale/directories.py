@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig, MountKind
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.file_sets import read_manifest
 from strongroom.agent.mounts.mounts import ServiceMount, _Owner, _require_not_insecure
 from strongroom.agent.mounts.proof import MountProof, prove

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from strongroom.agent.identity import AgentIdentity, DataDirectory, check_leaf
-from strongroom.agent.joining import read_reply, save_new_identity
+from strongroom.agent.membership.identity import AgentIdentity, DataDirectory, check_leaf
+from strongroom.agent.membership.joining import read_reply, save_new_identity
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.pki.trust_bundle import ProvenCluster, TrustBundle

@@ -17,7 +17,7 @@ from operator import methodcaller
 from types import TracebackType
 from typing import Any, Self
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from tests.harness.clusters.running import RunningCluster
 from tests.search.scale.fleet import AGENTS_OF_A_PART, PATIENCE_S, Latency, SimulatedFleet
 from tests.search.scale.joins import CALLERS

@@ -7,7 +7,7 @@ backup is needed.
 import json
 from typing import Final
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import wait_until
 from tests.search.stories.model import MEMBERS
 from tests.search.stories.story import Story, expect

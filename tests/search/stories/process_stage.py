@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.protocol import wire
 from tests.harness.clusters.command_line import CommandLine, Done
 from tests.harness.clusters.running import (

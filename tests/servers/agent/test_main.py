@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.identity import DataDirectory
 from strongroom.agent.main import TICK_S, Agent
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.agent.workload import call
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from strongroom.agent.config import AgentConfig, MountKind
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.agent.session.client import Closed, Connected, ManagerConnections
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire

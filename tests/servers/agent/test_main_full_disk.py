@@ -9,9 +9,9 @@ from datetime import timedelta
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.trust import TrustHandover
 from strongroom.agent.session.pending_writes import RETRY_S
-from strongroom.agent.trust import TrustHandover
 from strongroom.agent.workload.call import call
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire

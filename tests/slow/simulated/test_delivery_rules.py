@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
 from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.engine.interface import Entry, Put

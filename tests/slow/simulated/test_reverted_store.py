@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from strongroom.agent.identity import DataDirectory
-from strongroom.agent.joining import renew_expired
-from strongroom.agent.trust import TrustHandover
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import renew_expired
+from strongroom.agent.membership.trust import TrustHandover
 from strongroom.cluster.control.rules.recovery import restored
 from strongroom.cluster.dispatcher import sessions
 from strongroom.cluster.dispatcher.assignments import assignments_of

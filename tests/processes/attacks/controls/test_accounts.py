@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.main import TICK_S
-from strongroom.agent.programs.service_ids import NodeIds
+from strongroom.agent.programs.confinement.service_ids import NodeIds
 from strongroom.cluster.control.rules.services import user_ids
 from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
@@ -33,7 +33,7 @@ async def as_sent(ids: NodeIds, services: object, _mounted: object) -> object:
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-61", without="agent/programs/service_ids.py::NodeIds")
+@pytest.mark.control("T-61", without="agent/programs/confinement/service_ids.py::NodeIds")
 async def test_no_check_reads_an_accounts_file(
     config: AgentConfig,
     shared: Path,
@@ -112,7 +112,7 @@ async def test_no_deployer_names_an_account(
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-61", without="agent/programs/service_ids.py::NodeIds")
+@pytest.mark.control("T-61", without="agent/programs/confinement/service_ids.py::NodeIds")
 async def test_what_an_old_agent_left_waits_for_a_judgement(
     config: AgentConfig,
     shared: Path,

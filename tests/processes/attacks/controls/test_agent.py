@@ -13,22 +13,23 @@ from urllib.parse import urlsplit
 import pytest
 from msgspec.structs import replace
 
-from strongroom.agent import linux
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.spiffe import server as spiffe
+from strongroom.agent.host import linux
 from strongroom.agent.mounts import mounts
 from strongroom.agent.mounts.generations import Generations
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.agent.mounts.proof import MountProof
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.output import NOT_FOUND_OR_NOT_PERMITTED
-from strongroom.agent.programs import health_checks, privileges
-from strongroom.agent.programs.privileges import restriction
-from strongroom.agent.programs.service_command import (
+from strongroom.agent.programs.commands.service_command import (
     MAX_CONCURRENT,
     CommandScheduler,
     ServiceCommands,
 )
+from strongroom.agent.programs.confinement import privileges
+from strongroom.agent.programs.confinement.privileges import restriction
+from strongroom.agent.programs.monitoring import health_checks
 from strongroom.agent.session.holdings import AssignmentState, Verdict
 from strongroom.agent.session.lease import Grant, Lease
 from strongroom.agent.session.session import Session
@@ -232,7 +233,7 @@ async def test_planted_hook_is_not_run(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-57", without="agent/programs/service_command.py::ServiceCommands")
+@pytest.mark.control("T-57", without="agent/programs/commands/service_command.py::ServiceCommands")
 async def test_command_is_for_one_service(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the id, whoever has the name by then runs it, and gives it what it has."""
     with reachable_directory() as directory:
@@ -276,7 +277,7 @@ async def test_directory_is_one_services(tmp_path: Path, monkeypatch: pytest.Mon
     assert await seen() == ["workload.sock"]
 
 
-@pytest.mark.control("T-59", without="agent/programs/service_command.py::CommandScheduler")
+@pytest.mark.control("T-59", without="agent/programs/commands/service_command.py::CommandScheduler")
 async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     """If no slot ended, as many slow checks as there are slots would block all others."""
 
@@ -298,7 +299,7 @@ async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not await last_begins()
 
 
-@pytest.mark.control("T-60", without="agent/programs/privileges.py::restriction")
+@pytest.mark.control("T-60", without="agent/programs/confinement/privileges.py::restriction")
 def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without limits a check may have all the memory there is."""
 
@@ -315,7 +316,7 @@ def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.needs_root
-@pytest.mark.control("T-77", without="agent/linux.py::forbid_tracing")
+@pytest.mark.control("T-77", without="agent/host/linux.py::forbid_tracing")
 def test_command_reads_no_memory_of_a_program(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without it, the uid that both have is enough to open the program's environment."""
 

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from strongroom.agent.programs.health_checks import HealthChecks
-from strongroom.agent.programs.privileges import MEMORY_BYTES
-from strongroom.agent.programs.service_command import CommandScheduler
+from strongroom.agent.programs.commands.service_command import CommandScheduler
+from strongroom.agent.programs.confinement.privileges import MEMORY_BYTES
+from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, ServiceAssignment
 from tests.harness.components.running_agent import enrol, running, until
 from tests.harness.fakes.clock import ManualClock

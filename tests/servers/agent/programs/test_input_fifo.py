@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from strongroom.agent import acl
+from strongroom.agent.host import acl
 from tests.harness.components.node import EXEC_TIMEOUT_S, running_node
 
 pytestmark = pytest.mark.needs_root

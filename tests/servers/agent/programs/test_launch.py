@@ -17,7 +17,7 @@ import pytest
 
 from strongroom.agent.cli import exec as exec_
 from strongroom.agent.mounts.mounts import File
-from strongroom.agent.programs import seccomp
+from strongroom.agent.programs.confinement import seccomp
 from strongroom.agent.programs.final_program import default_environment
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.sandbox import exec_service

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.agent.programs import notify_relay, restart
 from strongroom.agent.programs.launch import Launch

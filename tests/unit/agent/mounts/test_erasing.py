@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.erasing import Eraser
 from tests.harness.host.mounts import file_lease, release_lease
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.generations import SOCKET, Generations, PlainFile
 from strongroom.agent.mounts.watchers import REMINDER_S
 from strongroom.agent.workload.call import short_address

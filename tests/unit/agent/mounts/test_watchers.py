@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.mounts.generations import Generations, PlainFile
 from strongroom.agent.mounts.watchers import REMINDER_S
 from strongroom.cluster.protocol.secret_bytes import SecretBytes

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from strongroom.agent import acl, linux
+from strongroom.agent.host import acl, linux
 from strongroom.agent.programs import standard_streams
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.standard_streams import capture_output, opened_by_name

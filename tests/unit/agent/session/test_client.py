@@ -13,7 +13,7 @@ from types import FrameType
 
 from structlog.testing import capture_logs
 
-from strongroom.agent.identity import DataDirectory
+from strongroom.agent.membership.identity import DataDirectory
 from strongroom.agent.session.client import Closed, Connected, ManagerConnections, failure_of
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki import csr

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 from structlog.testing import capture_logs
 
-from strongroom.agent.bounded_log import BoundedLog
+from strongroom.agent.host.bounded_log import BoundedLog
 from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.connection import REQUEST_TIMEOUT_S, Connection, Endpoint
 from strongroom.cluster.protocol.errors import ServiceNotFound

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from strongroom.agent import linux
+from strongroom.agent.host import linux
 from strongroom.agent.workload.peers import attested
 from strongroom.cluster.protocol.errors import PermissionDenied
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strongroom.agent.identity import AgentIdentity
+from strongroom.agent.membership.identity import AgentIdentity
 from strongroom.cluster.control.issuing import trust_bundle
 from strongroom.cluster.control.operations import new_root
 from strongroom.cluster.control.operations.service_certificates import ServiceCertificates

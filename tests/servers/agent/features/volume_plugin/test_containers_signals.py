@@ -6,10 +6,10 @@ import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
-from strongroom.agent import linux
 from strongroom.agent.features.volume_plugin import containers
 from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
+from strongroom.agent.host import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
 

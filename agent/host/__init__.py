@@ -1,0 +1,1 @@
+"""What the agent uses of its machine: system calls, processes, accounts, state files, sockets."""

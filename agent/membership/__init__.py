@@ -1,0 +1,1 @@
+"""The node's membership of a cluster: its identity, joining, and the managers' addresses."""

@@ -1,0 +1,1 @@
+"""Runs health checks and on-change commands in the sandbox of their service."""

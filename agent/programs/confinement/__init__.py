@@ -1,0 +1,1 @@
+"""Confines a program: its account, the mounts that it sees, its privileges and system calls."""

@@ -1,0 +1,1 @@
+"""Tells programs that their files changed, and the managers which programs still use old ones."""

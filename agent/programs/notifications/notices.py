@@ -1,0 +1,252 @@
+"""Tells the managers why a service's programs do not use the current files yet.
+
+A *notice* is a text that gives the reason, for example that a program is still restarting. An empty
+notice means that nothing is pending. Notices come from `agent.programs.notifications.on_change`,
+`agent.programs.starts` and the Docker plugin.
+
+The agent sends the notices with each ack. So a manager never assumes too early that delivered files
+are in use. Source: docs/design/internals.md#notifications.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from strongroom.agent.mounts.table import MountTable
+from strongroom.agent.programs.notifications.failed_restarts import FailedRestarts
+from strongroom.agent.programs.notifications.on_change import OnChange
+from strongroom.agent.programs.starts import FATAL, Start, load_stamps, load_starts
+from strongroom.agent.session.assignments import describe_versions, version_key
+from strongroom.cluster.protocol import notices
+from strongroom.cluster.protocol.lockouts import limit_programs
+from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, ServiceResult
+
+_PERIOD_S: Final = 0.25
+_REPEAT_S: Final = 30.0
+"""How often the agent repeats which programs have their secrets in environment variables.
+
+Such programs never get new values. The report is repeated because managers discard it while the
+cluster is being upgraded. The same goes for the report of an invalid certificate.
+"""
+
+
+class ContainerNotices(NamedTuple):
+    """The callbacks through which `Notices` asks the Docker plugin about containers.
+
+    See the methods of the same names in `VolumeDriver`.
+    """
+
+    find_notices: Callable[[], dict[str, set[str]]]
+    find_containers: Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
+
+
+class Notices:
+    """Tracks, for each service, why its programs do not use the current secret files yet."""
+
+    def __init__(
+        self,
+        run_dir: Path,
+        table: MountTable,
+        on_change: OnChange,
+        failed: FailedRestarts,
+        containers: ContainerNotices,
+        *,
+        list_invalid_certificates: Callable[[], set[str]],
+    ) -> None:
+        self._list_invalid_certificates = list_invalid_certificates
+        self._invalid: set[str] = set()
+        """The ids of the services whose certificate is not valid now. No rollout waits for them."""
+        self._failed = failed
+        self._containers = containers
+        self._of_containers: dict[str, set[str]] = {}
+        self._run_dir = run_dir
+        self._table = table
+        self._on_change = on_change
+        self._of_starts: dict[str, str] = {}
+        self._fixed: dict[str, dict[str, tuple[str, ...]]] = {}
+        """The programs that never get new secret values, keyed by service id.
+
+        They have their secrets in environment variables, and are not restarted on a change. They
+        are reported to the managers, but a rollout does not wait for them.
+        """
+        self._look_at_s = self._repeat_at_s = 0.0
+        self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
+        """The last notice sent for each service id, as (connection id, spec number, report).
+
+        A manager forgets a notice when the agent reconnects, and when the service's settings (spec)
+        change. The notice is then sent again.
+        """
+
+    @property
+    def restarting(self) -> set[str]:
+        """The ids of the services with a program that is being restarted."""
+        known = {*self._of_starts, *self._of_containers}
+        return {i for i in known if notices.RESTARTING in notices.parts_of(self._get_notice(i))}
+
+    def look(self) -> None:
+        """Check which programs started with outdated files, and update the services' notices."""
+        self._of_containers = self._containers.find_notices()
+        self._invalid = self._list_invalid_certificates()
+        starts: dict[str, list[Start]] = {}
+        for start in load_starts(self._run_dir):
+            starts.setdefault(start.service_id, []).append(start)
+        self._of_starts, self._fixed = {}, {}
+        for service_id, found in starts.items():
+            service = self._table.get_mounted(service_id)
+            if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
+                with suppress(OSError):
+                    stamps = load_stamps(mount.files / "..data")
+                    states = {start.state for start in found if start.stamps == stamps}
+                    if "aborted" in states:
+                        self._failed.add(service, self._table.mounted)
+                    if states & FATAL:
+                        self._failed.add_crash(service, self._table.mounted)
+                    self._fixed[service_id] = _list_fixed(found, stamps)
+                    versions = describe_versions(service)
+                    self._of_starts[service_id] = notices.join_notices(
+                        _describe_restarts(found, stamps),
+                        _describe_environments(found, stamps, versions),
+                    )
+        for service_id in {*self._of_starts, *self._of_containers, *self._failed.service_ids}:
+            if (service := self._table.get_mounted(service_id)) is not None:
+                self._follow_failure(service, starts.get(service_id, []))
+
+    def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
+        """Keep reporting that a service failed to restart, until the service recovers.
+
+        `starts` has the records that `exec` wrote when it started the service's programs.
+        """
+        service_id = service.service_id
+        parts = notices.parts_of(self._get_notice(service_id))
+        if notices.RESTART_FAILED in parts:
+            self._failed.add(service, self._table.mounted)
+        if service_id not in self._failed.service_ids:
+            return
+        containers = self._containers.find_containers(lambda name: name == service.name)
+        running = (start.program for start in starts if start.state not in FATAL)
+        programs = frozenset((*running, *(i for _, i in containers)))
+        notice = notices.UNPROVEN
+        if self._table.mount_of(service_id).is_complete:
+            notice = self._failed.follow(service, programs, fails=notices.RESTART_FAILED in parts)
+        if notice and not {
+            notices.RESTARTING,
+            notices.RESTART_FAILED,
+            notices.UNPROVEN,
+        }.intersection(parts):
+            self._of_starts[service_id] = notices.join_notices(
+                notice, self._of_starts.get(service_id, "")
+            )
+
+    def look_if_due(self, now_s: float) -> bool:
+        """Check the programs if the polling interval has passed.
+
+        Return whether the set of restarting services has changed.
+        """
+        before = self.restarting
+        if now_s >= self._look_at_s:
+            self._look_at_s = now_s + _PERIOD_S
+            self.look()
+        if now_s >= self._repeat_at_s:
+            self._repeat_at_s = now_s + _REPEAT_S
+            for service_id in self._invalid.union(filter(self._fixed.get, self._fixed)):
+                if not self._get_notice(service_id):
+                    self._reported[service_id] = None
+        return self.restarting != before
+
+    def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
+        """Return copies of `results` with what is known of their programs and certificates.
+
+        `results` are the entries of an ack to a manager, one for each service.
+        """
+        completed = []
+        for result in results:
+            notice = self._get_notice(result.service_id)
+            reported = self._reported.get(result.service_id)
+            fixed = self._fixed.get(result.service_id, {})
+            before = (reported[2].error, reported[2].fixed_programs) if reported else ("", {})
+            is_invalid = result.service_id in self._invalid
+            if (notice, fixed) != before or is_invalid:
+                self._reported[result.service_id] = None
+            completed.append(
+                msgspec.structs.replace(
+                    result, notice=notice, fixed_programs=fixed, certificate_invalid=is_invalid
+                )
+            )
+        return tuple(completed)
+
+    def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
+        """Return the notices that must be sent on `connection_id`, and mark them as sent.
+
+        Pass `failures_only=True` for a manager of an older release. It would show every notice as a
+        failure, even one that only reports a delay.
+        """
+        news = []
+        known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}
+        for service_id in sorted(known | self._invalid):
+            service = self._table.get_mounted(service_id)
+            if service is None:
+                self._reported.pop(service_id, None)
+                continue
+            mounted = tuple(sorted({version_key(file) for file in service.files}, key=str))
+            notice = self._get_notice(service_id)
+            if failures_only and notice not in notices.UNDER_WAY:  # which is no success either
+                notice = notices.failure_in(notice)
+            result = OnChangeResult(
+                service_id,
+                mounted,
+                notice,
+                self._fixed.get(service_id, {}),
+                service_id in self._invalid,
+            )
+            report = (connection_id, service.spec_number, result)
+            # What is only under way has come with the ack.
+            if self._reported.get(service_id) != report and result.error not in notices.UNDER_WAY:
+                news.append(result)
+            self._reported[service_id] = report
+        return tuple(news)
+
+    def _get_notice(self, service_id: str) -> str:
+        of_starts = self._of_starts.get(service_id, "")
+        of_containers = sorted(
+            self._of_containers.get(service_id, set()) - {*notices.parts_of(of_starts)}
+        )
+        return notices.join_notices(
+            of_starts, *of_containers, self._on_change.get_notice(service_id)
+        )
+
+
+def _list_fixed(starts: list[Start], stamps: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    fixed = (start for start in starts if start.state == "fixed")
+    return limit_programs(
+        {start.program: tuple(sorted(stamps.keys() - start.stamps.keys())) for start in fixed}
+    )
+
+
+def _describe_restarts(starts: list[Start], stamps: Mapping[str, str]) -> str:
+    restarted = [start for start in starts if start.state not in {"fixed", *FATAL}]
+    if any(start.stamps != stamps or start.state == "starting" for start in restarted):
+        return notices.RESTARTING
+    if any(start.state == "failed" for start in restarted):
+        return notices.RESTART_FAILED
+    return notices.UNPROVEN if any(start.state == "unproven" for start in restarted) else ""
+
+
+def _describe_environments(
+    starts: list[Start], stamps: Mapping[str, str], versions: Mapping[str, str]
+) -> str:
+    fixed = [start for start in starts if start.state == "fixed"]
+    stale = [start.program for start in fixed if _has_old_value(start, stamps, versions)]
+    if not stale:
+        return ""
+    return notices.join_notices(
+        f"{notices.OLD_ENVIRONMENT} {', '.join(stale)}", notices.RESTART_ADVICE
+    )
+
+
+def _has_old_value(start: Start, stamps: Mapping[str, str], versions: Mapping[str, str]) -> bool:
+    same_version = {target for target, _ in start.versions.items() & versions.items()}
+    same_file = {target for target, _ in start.stamps.items() & stamps.items()}
+    return bool(start.stamps.keys() - same_version - same_file)

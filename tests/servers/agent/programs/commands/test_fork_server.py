@@ -1,0 +1,194 @@
+"""The process that forks the agent's commands: when it runs, and what it and its children hold."""
+
+import asyncio
+import os
+import shutil
+import signal
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import strongroom
+from strongroom.agent.host.processes import identify
+from strongroom.agent.programs.commands import fork_server
+from strongroom.agent.programs.commands.service_command import ServiceCommands
+from strongroom.cluster.protocol import dev_paths
+from tests.harness.components.node import Node, running_node
+from tests.harness.components.running_agent import until
+from tests.harness.host.mounts import reachable_directory
+from tests.harness.host.processes import children_of
+
+pytestmark = pytest.mark.needs_root
+
+
+class Commands:
+    """Runs shell scripts as the agent of a node does."""
+
+    def __init__(self, node: Node, commands: ServiceCommands) -> None:
+        self.node = node
+        self._commands = commands
+        self._others = set(children_of(os.getpid()))
+
+    async def run(self, service: str, script: str) -> int:
+        command = ("sh", "-c", script)
+        return await self._commands.run(self.node.ids[service], service, command, 300.0)
+
+    def find_servers(self) -> list[int]:
+        return list(set(children_of(os.getpid())) - self._others)
+
+    @asynccontextmanager
+    async def hanging(self, service: str) -> AsyncIterator[asyncio.Task[int]]:
+        """Yield the task of a command that has started and never ends."""
+        began = self.node.run_directory.with_name(f"{service}-began")
+        task = asyncio.create_task(self.run(service, f"touch {began}; exec sleep 3618"))
+        try:
+            await until(began.exists)
+            yield task
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+
+@pytest.fixture
+async def commands() -> AsyncIterator[Commands]:
+    with reachable_directory() as directory:
+        directory.chmod(0o777)
+        async with running_node(directory) as node:
+            with closing(ServiceCommands(node.run_directory)) as service_commands:
+                yield Commands(node, service_commands)
+
+
+@pytest.fixture
+def unisolated(commands: Commands, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Make the node that of `strongroom dev` without root."""
+    node = commands.node
+    node.control._describe = lambda name: replace(node.describe(name), unisolated=True)
+    monkeypatch.setenv(dev_paths.VARIABLE, str(tmp_path))
+
+
+def list_descendants(pid: int) -> list[int]:
+    return [one for child in children_of(pid) for one in (child, *list_descendants(child))]
+
+
+def list_sockets(pid: int) -> set[str]:
+    targets = {str(descriptor.readlink()) for descriptor in Path(f"/proc/{pid}/fd").iterdir()}
+    return {target for target in targets if target.startswith("socket:")}
+
+
+def read_memory(pid: int) -> Iterator[bytes]:
+    """Yield each writable region of a process."""
+    with Path(f"/proc/{pid}/mem").open("rb", buffering=0) as memory:
+        for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+            addresses, rights, *_ = line.split()
+            if rights.startswith("rw"):
+                start, end = (int(address, 16) for address in addresses.split("-"))
+                yield os.pread(memory.fileno(), end - start, start)
+
+
+def find_in_memory(pid: int, *needles: bytes) -> set[bytes]:
+    return {needle for region in read_memory(pid) for needle in needles if needle in region}
+
+
+async def test_one_server_runs_while_commands_are_in_use(commands, monkeypatch) -> None:
+    assert commands.find_servers() == []
+    assert await commands.run("red", "exit 3") == 3
+    (server,) = commands.find_servers()
+    monkeypatch.setattr(fork_server, "IDLE_S", 0.0)
+    async with commands.hanging("blue") as hanging:
+        assert await commands.run("red", "exec /absent") == 127
+        await asyncio.sleep(0.01)  # a timer that is due runs now
+        assert commands.find_servers() == [server]
+        assert not hanging.done()
+    await until(lambda: not commands.find_servers())
+    assert await commands.run("red", "true") == 0
+
+
+async def test_killed_server_takes_its_commands_along_and_is_replaced(commands) -> None:
+    async with commands.hanging("blue") as hanging:
+        (server,) = commands.find_servers()
+        processes = [server, *list_descendants(server)]
+        os.kill(server, signal.SIGKILL)
+        assert await hanging == -signal.SIGKILL
+        await until(lambda: not any(map(identify, processes)))
+    assert await commands.run("red", "true") == 0
+    assert server not in commands.find_servers()
+
+
+@pytest.mark.usefixtures("unisolated")
+async def test_command_that_replaces_its_supervisor_has_its_exit_code(commands) -> None:
+    assert await commands.run("red", "exit 3") == 3
+    assert await commands.run("red", "kill $$") == -signal.SIGTERM
+
+
+async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> None:
+    async with commands.hanging("blue"):
+        (server,) = commands.find_servers()
+        supervisor, _init, command, *_ = list_descendants(server)
+        assert os.getsid(command) == supervisor
+    assert await commands.run("red", r"exec grep -Eq 'SigBlk:\s0+$' /proc/self/status") == 0
+
+
+@pytest.mark.parametrize("in_dev", [False, True])
+async def test_server_is_found_through_pythonpath_and_outlives_its_files(
+    commands, monkeypatch, tmp_path, request, in_dev
+) -> None:
+    """The agent's image has the package there, and an upgrade replaces the files."""
+    if in_dev:
+        request.getfixturevalue("unisolated")
+    package = tmp_path / "strongroom"
+    (source,) = strongroom.__path__
+    shutil.copytree(source, package, ignore=shutil.ignore_patterns("lab"))
+    monkeypatch.setattr(fork_server, "_LIBRARY", str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+    assert await commands.run("red", "true") == 0
+    (server,) = commands.find_servers()
+    assert find_in_memory(server, bytes(package / "agent/cli/exec.py"))
+    shutil.rmtree(package)
+    assert await commands.run("red", "true") == 0
+
+
+async def test_server_imports_nothing_else_from_pythonpath(commands, monkeypatch, tmp_path) -> None:
+    (tmp_path / "json.py").write_text("raise SystemExit(1)")
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{fork_server._LIBRARY}")
+    assert await commands.run("red", "true") == 0
+
+
+@pytest.mark.threat("T-200")
+@pytest.mark.control("T-200", without="agent/programs/commands/fork_server.py::_choose_environment")
+async def test_server_holds_no_value_credential_or_command(commands, monkeypatch) -> None:
+    """This process is the agent, and has all three. Commands print their values."""
+    needles = value, credential, word = b"red-value", b"credential-7c1e", b"word-of-red-51b0"
+    monkeypatch.setenv("API_TOKEN", credential.decode())
+    script = f"cat /run/secrets/db && cat /run/secrets/db >&2 # {word.decode()}"
+
+    async def find_in_server() -> set[bytes]:
+        assert await commands.run("red", script) == 0
+        (server,) = commands.find_servers()
+        return find_in_memory(server, *needles)
+
+    assert value == commands.node.held.values["red"]["db"]
+    assert await find_in_server() == set()
+    commands._commands.close()
+    monkeypatch.setattr(fork_server, "_choose_environment", lambda: dict(os.environ))
+    assert await find_in_server() == {credential}
+
+
+@pytest.mark.threat("T-200")
+async def test_command_inherits_nothing_of_the_server_or_of_another_command(commands) -> None:
+    async with commands.hanging("blue"):
+        (server,) = commands.find_servers()
+        of_blue = list_descendants(server)
+        async with commands.hanging("red"):
+            of_red = set(list_descendants(server)) - set(of_blue)
+            assert find_in_memory(of_blue[0], b"blue-began"), "the control: the search finds it"
+            assert len(list_sockets(server)) == 3, "the agent's, and one for each command"
+            assert len(of_red) >= 3
+            for pid in of_red & set(children_of(server)):
+                assert not find_in_memory(pid, b"blue-began")
+            for pid in of_red:
+                with suppress(FileNotFoundError):  # `touch` has ended
+                    assert not list_sockets(pid)

@@ -1,0 +1,44 @@
+"""Commands that run as a service are gone once `run` is over, however it ends."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from strongroom.agent.programs.commands import service_command
+from strongroom.agent.programs.commands.service_command import ServiceCommands
+from tests.harness.components.node import running_node
+from tests.harness.components.running_agent import until
+from tests.harness.host.mounts import reachable_directory
+
+
+@pytest.mark.needs_root
+@pytest.mark.threat("T-57")
+async def test_a_command_is_ended_though_its_caller_is_cancelled_again(monkeypatch):
+    """A service is removed while its command is being ended: the next one must not meet it."""
+    ending, still_running = asyncio.Event(), []
+    end = service_command._end
+
+    async def slow_end(supervisor):
+        ending.set()
+        await asyncio.sleep(0.05)
+        await end(supervisor)
+        still_running.append(supervisor.is_running())
+
+    monkeypatch.setattr(service_command, "_end", slow_end)
+    with (
+        reachable_directory() as directory,
+        closing(ServiceCommands(directory / "run")) as commands,
+    ):
+        directory.chmod(0o777)
+        began = directory / "began"
+        command = ("sh", "-c", f"touch {began}; exec sleep 3600")
+        async with running_node(directory) as node, asyncio.timeout(60):
+            task = asyncio.create_task(commands.run(node.ids["red"], "red", command, 300.0))
+            await until(began.exists)
+            task.cancel()
+            await ending.wait()
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+    assert still_running == [False]

@@ -1,0 +1,202 @@
+"""Commands of the agent run beside a service's programs, and can signal them."""
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from strongroom.agent.host import processes
+from strongroom.agent.host.processes import find_running, programs_of
+from strongroom.agent.programs.commands.service_command import ServiceCommands
+from strongroom.cluster.host.system_calls import send_pidfd_signal
+from tests.harness.clusters.running import PATIENCE_S
+from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.host.mounts import reachable_directory
+
+pytestmark = pytest.mark.needs_root
+
+SERVER = """
+import signal
+import os
+signal.signal(signal.SIGHUP, lambda *_: os.write(1, b"reloaded\\n"))
+print("ready", flush=True)
+while True:
+    signal.pause()
+"""
+LEAVES_A_DAEMON = "setsid sh -c 'setsid sleep 3617 & exec sleep 3617' & sleep 0.2"
+
+
+@pytest.fixture
+def shared() -> Iterator[Path]:
+    with reachable_directory() as directory:
+        directory.chmod(0o777)
+        yield directory
+
+
+@pytest.fixture
+async def node(shared: Path) -> AsyncIterator[Node]:
+    async with running_node(shared) as running:
+        yield running
+
+
+@pytest.fixture
+async def server(node: Node) -> AsyncIterator[asyncio.subprocess.Process]:
+    process = await node.start_exec("red", PYTHON, "-I", "-c", SERVER)
+    assert process.stdout is not None
+    assert await process.stdout.readline() == b"ready\n"
+    yield process
+    if process.returncode is None:
+        process.kill()
+    await process.communicate()
+
+
+async def run(node: Node, *command: str, timeout_s: float = 60.0) -> int:
+    """Run a command as the agent does."""
+    with closing(ServiceCommands(node.run_directory)) as commands:
+        return await commands.run(node.ids["red"], "red", command, timeout_s)
+
+
+def sleeping() -> list[str]:
+    found = []
+    for process in Path("/proc").iterdir():
+        if process.name.isdigit():
+            try:
+                if b"\x003617\x00" in (process / "cmdline").read_bytes():
+                    found.append(process.name)
+            except OSError:
+                pass
+    return found
+
+
+async def test_command_signals_the_program_by_its_pid(
+    node: Node, server: asyncio.subprocess.Process
+) -> None:
+    """As `nginx -s reload` does: the program's pid file says 2."""
+    assert await run(node, "sh", "-c", "kill -HUP 2") == 0
+    assert server.stdout is not None
+    assert await server.stdout.readline() == b"reloaded\n"
+
+
+async def test_command_finds_the_program_by_name(
+    node: Node, server: asyncio.subprocess.Process
+) -> None:
+    assert await run(node, "grep", "-q", "reloaded", "/proc/2/cmdline") == 0
+
+
+@pytest.mark.threat("T-77")
+@pytest.mark.usefixtures("server")
+async def test_command_beside_a_program_reads_nothing_of_its_memory(node: Node) -> None:
+    """Whoever may change the service may have it signalled, not read what it works on."""
+    for file in ("environ", "mem"):
+        assert await run(node, "sh", "-c", f"exec 3</proc/2/{file}") != 0
+
+
+async def test_command_beside_a_program_moves_files_between_directories(
+    node: Node, server: asyncio.subprocess.Process, shared: Path
+) -> None:
+    (shared / "f").touch()
+    (shared / "a").mkdir()
+    for one in (shared / "f", shared / "a"):
+        os.chown(one, node.uids["red"], -1)
+    script = "import os, sys; os.chdir(sys.argv[1]); os.rename('f', 'a/f')"
+    assert await run(node, PYTHON, "-I", "-c", script, str(shared)) == 0
+    assert (shared / "a/f").exists()
+    assert server.returncode is None
+
+
+@pytest.mark.threat("T-57")
+async def test_nothing_that_a_command_leaves_outlives_it(
+    node: Node, server: asyncio.subprocess.Process
+) -> None:
+    """Beside a program there is no pid namespace whose end would end it all."""
+    assert await run(node, "sh", "-c", LEAVES_A_DAEMON) == 0
+    assert sleeping() == []
+    with pytest.raises(TimeoutError):
+        await run(node, "sh", "-c", f"{LEAVES_A_DAEMON}; sleep 3617", timeout_s=1.5)
+    assert sleeping() == []
+    assert server.returncode is None
+
+
+async def test_program_that_was_found_is_checked_again_without_a_search(
+    node: Node, server: asyncio.subprocess.Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
+    # A process that has the pid of the last one is no program for that reason.
+    found = find_running(device, uid, Path(f"/proc/{os.getpid()}"))
+    assert found is not None
+    assert b"reloaded" in (found / "cmdline").read_bytes()
+    with monkeypatch.context() as patch:
+        patch.setattr(processes, "_list_processes", lambda _: pytest.fail("it has searched"))
+        assert find_running(device, uid, found) == found
+    assert find_running((node.mounts_root / "blue").stat().st_dev, uid, found) is None
+    server.terminate()
+    await server.wait()
+    assert find_running(device, uid, found) is None
+
+
+@pytest.mark.parametrize("flag", ["--reuid", "--ruid"])
+async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(
+    node: Node, flag: str
+) -> None:
+    """Its unit binds the files to /run/secrets; nothing starts it through `exec`.
+
+    The real uid decides, as for a setuid program.
+    """
+    uid, files = node.uids["red"], node.mounts_root / "red"
+    forks = f"import os; os.fork()\n{SERVER}"
+    binds = f"mkdir -p /run/secrets; mount --bind {files} /run/secrets"
+    unit = f'{binds}; exec setpriv {flag} {uid} "$@"'
+    command = ["unshare", "--mount", "sh", "-c", unit, "sh", PYTHON, "-I", "-c", forks]
+    daemon = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    assert daemon.stdout is not None
+    try:
+        for _ in range(2):
+            assert await daemon.stdout.readline() == b"ready\n"
+        assert find_running(files.stat().st_dev, uid, None) == Path(f"/proc/{daemon.pid}")
+        found = 0
+        for program in programs_of(files.stat().st_dev, uid):
+            found += 1
+            assert (program.own_namespace, program.handles(signal.SIGHUP)) == (False, True)
+            send_pidfd_signal(program.pidfd, signal.SIGHUP)
+        assert found == 1
+        assert await daemon.stdout.readline() == b"reloaded\n"
+    finally:
+        for one in Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split():
+            os.kill(int(one), signal.SIGKILL)
+        daemon.kill()
+        await daemon.wait()
+
+
+async def test_program_that_waits_for_a_signal_handles_it(node: Node) -> None:
+    """`sigwait` in its only thread: the kernel shows the signal as neither caught nor blocked."""
+    script = (
+        "import signal\nwanted = {signal.SIGHUP}\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, wanted)\n"
+        "print('ready', flush=True)\nsignal.sigwait(wanted)\nprint('reloaded', flush=True)"
+    )
+    arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red"]
+    waiting = await start_agent_command(*arguments, "--", PYTHON, "-I", "-c", script)
+    assert waiting.stdout is not None
+    assert await waiting.stdout.readline() == b"ready\n"
+    device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
+    async with asyncio.timeout(PATIENCE_S):
+        await asyncio.sleep(0.1)  # until it waits: before that the signal is blocked for all to see
+        for program in programs_of(device, uid):
+            assert program.handles(signal.SIGHUP)
+            send_pidfd_signal(program.pidfd, signal.SIGHUP)
+        assert await waiting.stdout.readline() == b"reloaded\n"
+        assert await waiting.wait() == 0
+
+
+async def test_job_is_no_program_of_the_service(node: Node) -> None:
+    arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red", "--job"]
+    job = await start_agent_command(*arguments, "--", "sh", "-c", "echo ready; read line")
+    assert job.stdout is not None
+    assert await job.stdout.readline() == b"ready\n"
+    device = (node.mounts_root / "red").stat().st_dev
+    assert [one.pidfd for one in programs_of(device, node.uids["red"])] == []
+    assert (await finished(job, b"\n")).code == 0

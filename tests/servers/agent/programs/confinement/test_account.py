@@ -1,0 +1,90 @@
+"""A service's uid has a name, a group and a home, which only its programs see."""
+
+import asyncio
+import os
+import pwd
+import shlex
+import sys
+from dataclasses import replace
+
+import pytest
+
+from strongroom.agent.programs.confinement.account import choose_user_name
+from tests.harness.components.node import finished, running_node
+
+HOME = "/run/strongroom-exec/home"
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with running_node(tmp_path) as running:
+        yield running
+
+
+async def start(node, script, *flags, prepare="true"):
+    """Run `prepare` as root in a mount namespace that stands for the machine, then `exec`."""
+    words = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
+    words += ["--run-dir", str(node.run_directory), *flags, "--", "sh", "-ec", script]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
+    outer = f"{prepare}\nexec {shlex.join(words)}"
+    return await asyncio.create_subprocess_exec(
+        "unshare", "--mount", "sh", "-ec", outer, cwd="/", **pipes
+    )
+
+
+@pytest.mark.parametrize("is_health_check", [False, True])
+async def test_uid_has_a_name_and_a_writable_home_while_the_variable_stays(node, is_health_check):
+    script = "touch ~red/file; echo $(id -un) $(id -gn) $USER $LOGNAME $HOME ~red $(id -un 0)"
+    flags = ("--ends-with", str(os.getpid())) if is_health_check else ()
+    done = await finished(await start(node, script, *flags, prepare="umask 077"))
+    assert (done.stdout, done.stderr) == (f"red red red red / {HOME} root\n", "")
+
+
+@pytest.mark.threat("T-19")
+async def test_entry_and_home_are_invisible_outside_and_the_entry_cannot_be_changed(node):
+    writable = "find /etc/passwd /etc/group /run/strongroom-exec -writable"
+    process = await node.start_exec("red", "sh", "-c", f"touch ~red/a; echo $({writable}); read x")
+    assert await process.stdout.readline() == f"{HOME} {HOME}/a\n".encode()
+    with pytest.raises(KeyError):
+        pwd.getpwuid(node.uids["red"])
+    other = await node.run_exec("blue", "sh", "-c", f"ls {HOME} && ! getent passwd red")
+    assert (other.code, other.stdout) == (0, "")
+    await finished(process)
+
+
+@pytest.mark.parametrize(("given", "home"), [("/srv/a", "/srv/a"), ("/a:b", HOME), ("/\nb", HOME)])
+async def test_entry_has_the_home_that_the_operator_sets(node, given, home):
+    flags = ("--env", f"HOME={given}", "--env", "USER=own")
+    assert (await finished(await start(node, "echo ~red $USER", *flags))).stdout == f"{home} own\n"
+
+
+def test_service_never_gets_the_name_of_an_account_or_group():
+    assert choose_user_name("root", 62_001) == choose_user_name("tty", 62_001) == "strongroom-62001"
+    assert choose_user_name("web", pwd.getpwnam("games").pw_uid) == ""
+
+
+async def test_no_entry_hides_an_account_of_a_directory_service(node):
+    node.control._describe = lambda name: replace(node.describe(name), has_account=True)
+    process = await start(node, "grep -c ^red: /etc/passwd", "--ends-with", str(os.getpid()))
+    assert (await finished(process)).stdout == "0\n"
+
+
+async def test_entry_returns_after_the_machine_gets_another_account(node, tmp_path):
+    etc = tmp_path / "etc"
+    prepare = f"mkdir -m 755 {etc}; cp /etc/passwd /etc/group /etc/ld.so.cache {etc}"
+    script = "id -un; read x; until id -un 2>/dev/null >&2; do sleep 0.1; done; id -un; id -u new"
+    process = await start(node, script, prepare=f"{prepare}; mount --bind {etc} /etc")
+    assert await process.stdout.readline() == b"red\n"
+    (etc / "passwd+").write_text("new:x:7:7::/:/bin/sh")
+    (etc / "passwd+").chmod(0o644)
+    (etc / "passwd+").rename(etc / "passwd")
+    assert (await finished(process, b"\n")).stdout == "red\n7\n"
+
+
+async def test_program_still_starts_in_a_unit_whose_run_is_read_only(node):
+    prepare = (
+        "mount -nt tmpfs run /run; mkdir /run/secrets /run/strongroom; mount -nro remount /run"
+    )
+    done = await finished(await start(node, "cat /run/secrets/db", prepare=prepare))
+    assert (done.code, done.stdout) == (0, "red-value")
+    assert "/run/strongroom-exec" in done.stderr

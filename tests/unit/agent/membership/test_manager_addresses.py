@@ -1,0 +1,98 @@
+"""A node reaches its manager at an address that is not the advertised one."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import join, renew_expired, update_address
+from strongroom.agent.membership.manager_addresses import ReachedAddresses
+from strongroom.agent.session.client import Connected, ManagerConnections
+from strongroom.cluster.host.system import Clock, Entropy
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol import fallback_addresses
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.identity import Kind
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.fakes.tls_peer import TlsPeer, served
+
+
+@pytest.fixture(autouse=True)
+def settings_file(tmp_path, monkeypatch):
+    """The file whose existence makes this a manager's machine."""
+    file = tmp_path / "manager.toml"
+    monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(file),))
+    return file
+
+
+@pytest.fixture
+async def manager():
+    async with served(TlsPeer()) as running:
+        yield running
+
+
+@pytest.fixture
+def data(tmp_path, manager):
+    """A node that knows only an outdated host."""
+    data = DataDirectory(tmp_path / "data")
+    data.prepare()
+    api, joining = f"127.0.0.9:{manager.port}", f"127.0.0.9:{manager.join_port}"
+    data.save_identity(replace(manager.identity(), managers=(api,), join_addresses=(joining,)))
+    return data
+
+
+async def connects(data, given=()):
+    async with asyncio.TaskGroup() as group:
+        links = ManagerConnections(
+            data.fetch_identity(), data, given, Clock(), Entropy(), group, print
+        )
+        for _ in range(8):
+            links.open()
+            if isinstance(await links.events.get(), Connected):
+                await links.close_all()
+                return True
+    return False
+
+
+@pytest.mark.parametrize("way", ["update", "repeated join", "last session", "loopback"])
+async def test_sessions_and_renewals_use_the_fallback(manager, data, entropy, settings_file, way):
+    assert not await connects(data)
+    identity, before = data.fetch_identity(), (data.path / "identity.json").read_bytes()
+    if way == "update":
+        await asyncio.to_thread(update_address, [manager.join_address], data)
+    elif way == "repeated join":
+        token = JoinToken.new(identity.bundle.root_digest(), entropy)
+        await asyncio.to_thread(join, [manager.join_address], token, identity.name, data)
+    elif way == "last session":
+        ReachedAddresses(data).save_served(manager.address, identity)
+    else:
+        settings_file.touch()
+    assert ((data.path / "identity.json").read_bytes(), manager.joins) == (before, [])
+    assert await connects(data)
+    assert not await connects(data, identity.managers), "--manager allows no other address"
+    assert (await asyncio.to_thread(renew_expired, identity, data)).chain != identity.chain
+
+
+@pytest.mark.threat("T-08")
+@pytest.mark.parametrize("server", ["another cluster", "copied bundle", "node"])
+async def test_the_address_of_an_impostor_is_not_stored(manager, data, server):
+    own, other = manager.authority, ClusterAuthority()
+    shown = own.issue(Kind.NODE, "n2") if server == "node" else other.issue(Kind.MANAGER, "m1")
+    impostor = TlsPeer(authority=other if server == "another cluster" else own)
+    async with served(impostor, shown):
+        with pytest.raises(PermissionDenied, match="check the address"):
+            await asyncio.to_thread(update_address, [impostor.join_address], data)
+    assert [file.name for file in data.path.iterdir()] == ["identity.json"]
+
+
+async def test_a_fallback_is_forgotten_once_an_advertised_address_serves(manager, data):
+    reached, identity = ReachedAddresses(data), data.fetch_identity()
+    reached.save_served(manager.address, identity)
+    reached.save_served(identity.managers[0], identity)
+    assert reached.load_fallbacks(identity) == ()
+
+
+async def test_a_damaged_file_is_ignored(data):
+    (data.path / "join-address").write_bytes(b"\xff\0")
+    assert ReachedAddresses(data).load_fallbacks(data.fetch_identity()) == ()

@@ -1,0 +1,122 @@
+"""A running agent moves to a cluster with another root CA and address, and its files stay."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strongroom.agent.config import AgentConfig
+from strongroom.agent.membership.identity import DataDirectory
+from strongroom.agent.membership.joining import return_addresses
+from strongroom.agent.membership.trust import TrustHandover
+from strongroom.cluster.host.system import Entropy
+from strongroom.cluster.pki.join_token import JoinToken
+from strongroom.cluster.protocol.errors import PermissionDenied
+from strongroom.cluster.protocol.wire import RevisionPair
+from tests.harness.components.authority import ClusterAuthority
+from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.fakes.clock import ManualClock
+from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+
+
+class TrustingManager(TlsPeer):
+    """Names its incarnation, as in the reply to a trust token."""
+
+    incarnation = (1, "first")
+
+    def _http(self, method: str, path: str, body: bytes) -> bytes:
+        reply = msgspec.json.decode(super()._http(method, path, body))
+        more = {"incarnation": self.incarnation} if path == "/v1/trust" else {}
+        return msgspec.json.encode({**reply, **more})
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Iterator[AgentConfig]:
+    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+        yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
+
+
+async def request(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer):
+    token = JoinToken.new(root_of.authority.bundle().root_digest(), Entropy())
+    return await asyncio.to_thread(TrustHandover(data).request, token, [manager.join_address])
+
+
+@pytest.mark.needs_root
+async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) -> None:
+    data, red = DataDirectory(config.data_dir), service("red", ("a", 1), uid=61001)
+    file = config.mount_root / "red" / "a"
+    async with served(TrustingManager(red)) as old, served(TrustingManager(red)) as new:
+        enrol(config, old)
+        async with running(config):
+            await until(lambda: bool(old.acks))
+            before, highest = file.stat(), data.load_highest()
+            new.incarnation = (highest.counter, highest.unique)
+            await request(data, new, new)
+            await until(lambda: bool(new.acks))
+            assert (file.stat().st_dev, file.stat().st_ino) == (before.st_dev, before.st_ino)
+    stored = data.fetch_identity()
+    assert (stored.bundle, stored.managers) == (new.authority.bundle(), (new.address,))
+    assert [path.name for path in data.path.rglob("*request*")] == []
+
+
+async def test_later_incarnation_of_a_copy_does_not_keep_the_node_away(tmp_path: Path) -> None:
+    data = DataDirectory(tmp_path / "data")
+    data.prepare()
+    async with served(TrustingManager()) as manager:
+        data.save_identity(manager.identity())
+        for seen, kept in (
+            (RevisionPair(1, "first", 9), RevisionPair(1, "first", 9)),
+            (RevisionPair(2**60, "thief", 9), RevisionPair(0, "thief", 0)),
+        ):
+            data.save_highest(seen)
+            identity = await request(data, manager, manager)
+            assert TrustHandover(data).install().chain == identity.chain
+            assert data.load_highest() == kept
+
+
+@pytest.mark.threat("T-131")
+async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
+    data = DataDirectory(tmp_path / "data")
+    data.prepare()
+    async with (
+        served(TrustingManager()) as own,
+        served(TrustingManager(authority=ClusterAuthority("other.test"))) as other,
+    ):
+        data.save_identity(own.identity())
+        with pytest.raises(PermissionDenied, match="root certificate"):
+            await request(data, other, own)
+        with pytest.raises(PermissionDenied, match=r"belongs to lab\.test"):
+            await request(data, other, other)
+    assert other.joins == []
+    assert TrustHandover(data).install() is None
+
+
+def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
+    identity = replace(
+        TrustingManager().identity(), managers=("old:8443",), join_addresses=("old:8450",)
+    )
+    assert return_addresses(identity, ()) == ("old:8450",)
+    assert return_addresses(identity, ("old:8443",)) == ("old:8450",)
+    moved = ("[::1]:9450", "[::1]:8450", "[::1]:7444", "old:8450")
+    assert return_addresses(identity, ("[::1]:9443",)) == moved
+
+
+@pytest.mark.needs_root
+async def test_agent_with_an_expired_certificate_returns_at_its_override(config) -> None:
+    async with served(TrustingManager()) as manager:
+        # The old manager had the same ports on another host.
+        identity, data = manager.identity(), DataDirectory(config.data_dir)
+        old = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.managers]
+        old_join = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.join_addresses]
+        data.prepare()
+        data.save_identity(replace(identity, managers=(*old,), join_addresses=(*old_join,)))
+        clock = ManualClock(identity.validity[1] + timedelta(seconds=1))
+        async with running(replace(config, managers=(manager.address,)), clock):
+            await until(lambda: data.fetch_identity().chain != identity.chain)
+    assert data.fetch_identity().join_addresses == (manager.join_address,)
