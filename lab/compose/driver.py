@@ -174,7 +174,7 @@ def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) ->
     # The probes run on this machine, as `python` of the lab's own installation.
     environment = dict(os.environ, PATH=f"{layout.programs}:{os.environ['PATH']}")
     engine = Engine(environment, repository)
-    capabilities = Capabilities(Means.GIVEN, delivery="", isolation=ISOLATION)
+    capabilities = Capabilities(Means.GIVEN, why_no_delivery="", why_no_isolation=ISOLATION)
     shell = ContainerShell(narrator, environment, layout, engine)
     containers = Containers(layout, environment, engine)
     return ContainerLab(layout, capabilities, narrator, shell, containers, engine=engine)

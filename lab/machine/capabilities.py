@@ -1,7 +1,7 @@
 """Detects which features of the lab work on this machine, by trying each feature.
 
-- `isolation`: each service gets its own uid and namespaces.
-- `delivery`: secrets are written to a tmpfs.
+- *isolation*: each service gets its own uid and namespaces.
+- *delivery*: secrets are written to a tmpfs.
 
 Delivery can work without isolation. The services then share an existing tmpfs, as in `strongroom
 dev`.
@@ -36,16 +36,12 @@ class Means(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The result of testing which lab features work on this machine.
-
-    The fields `delivery` and `isolation` each say why that feature fails. They are empty if it
-    works.
-    """
+    """The result of testing which lab features work on this machine."""
 
     means: Means
-    delivery: str
+    why_no_delivery: str
     """The reason why secrets cannot be delivered; empty if they can."""
-    isolation: str
+    why_no_isolation: str
     """The reason why services cannot be isolated; empty if they can."""
     allows_swap: bool = False
     """Whether the agents must be allowed to use a tmpfs that can be swapped to disk."""

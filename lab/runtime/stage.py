@@ -325,7 +325,7 @@ class Question:
 
     They would give the answer away, so they are printed after it.
     """
-    can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
+    can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.why_no_delivery
     """A function that returns whether this machine can demonstrate the correct answer."""
 
 
@@ -355,7 +355,7 @@ class Step:
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
         """Return the step's introduction, adapted to the lab's capabilities and storage engine."""
-        if self.promises_isolation and capabilities.isolation:
+        if self.promises_isolation and capabilities.why_no_isolation:
             return f"This step cannot be shown. {NOT_ISOLATED}"
         if self.text_on_sqlite and storage.engine == "sqlite":
             return self.text_on_sqlite

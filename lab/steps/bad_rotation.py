@@ -16,8 +16,8 @@ _NOT_SHOWN = "a service's health check decides whether a rotation continues"
 
 
 def _add_health_check(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     update = ("strongroom", "service", "update", TWITTER.name)
     lab.shell.run(*update, "--constraint-rm", "node.labels.side==right", "--replicas", "2")
@@ -39,8 +39,8 @@ def _add_health_check(lab: Lab) -> None:
 
 
 def _rotate_well(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     socket, new = str(lab.layout.third_party_socket), lab.value_file("twitter-credential.2")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
@@ -61,8 +61,8 @@ def _rotate_well(lab: Lab) -> None:
 
 
 def _rotate_badly(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     make_value(lab, "twitter-credential.mistyped")
     bad, before = lab.value_file("twitter-credential.mistyped"), _read_api_statuses(lab)
@@ -91,8 +91,8 @@ def _rotate_badly(lab: Lab) -> None:
 
 
 def _show_history(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     lab.shell.run("strongroom", "rollout", "ls")
     lab.shell.run("strongroom", "secret", "versions", TWITTER.secret)

@@ -9,8 +9,8 @@ _NOT_SHOWN = "the third party is told of a new credential"
 
 
 def _schedule(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     program, socket = lab.app("third_party_api.py"), lab.layout.third_party_socket
     _write_hook(lab, f"exec {PYTHON} -I {program} hook {socket}")
@@ -24,8 +24,8 @@ def _schedule(lab: Lab) -> None:
 
 
 def _rotate(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     pid, old = lab.program_pid(TWITTER), lab.value_file(TWITTER.secret)
     before = lab.digest_in_place(TWITTER)
@@ -51,8 +51,8 @@ def _rotate(lab: Lab) -> None:
 
 
 def _break_hook(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     _write_hook(lab, "exit 1")
     lab.shell.run("cat", str(lab.layout.hooks / _HOOK))
@@ -72,8 +72,8 @@ def _break_hook(lab: Lab) -> None:
 
 
 def _repair_hook(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     before, operation = lab.digest_in_place(TWITTER), rotation(lab)["operation"]
     program, socket = lab.app("third_party_api.py"), lab.layout.third_party_socket

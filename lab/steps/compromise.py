@@ -18,8 +18,8 @@ _NOT_SHOWN = "a node to break into"
 
 
 def _prepare_services(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     update = ("strongroom", "service", "update")
     lab.shell.run(*update, RED.name, "--constraint-rm", "node.labels.side==left", "--global")
@@ -28,8 +28,8 @@ def _prepare_services(lab: Lab) -> None:
 
 
 def _break_in(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     source, loot = lab.layout.node_data(_NODE), _stolen_directory(lab)
     lab.narrator.command(["cp", "-a", str(source), loot])
@@ -47,8 +47,8 @@ def _break_in(lab: Lab) -> None:
 
 
 def _show_exposure(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     lab.shell.run("strongroom", "node", "exposure", _NODE)
     exposure = lab.shell.ask("strongroom", "node", "exposure", _NODE)
@@ -66,8 +66,8 @@ def _show_exposure(lab: Lab) -> None:
 
 
 def _evict(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     mount = lab.mount_of(TWITTER) / TWITTER.target
     before = lab.digest_of(lab.value_file(TWITTER.secret))
@@ -91,8 +91,8 @@ def _evict(lab: Lab) -> None:
 
 
 def _rotate_the_rest(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     make_value(lab, f"{RED.secret}.2")
     new = lab.value_file(f"{RED.secret}.2")
@@ -106,8 +106,8 @@ def _rotate_the_rest(lab: Lab) -> None:
 
 
 def _try_stolen_copies(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     refused = lab.shell.attempt(*_build_api_call(lab))
     lab.narrator.observe("the copied credential is refused (401)", seen="401" in refused.stdout)

@@ -23,8 +23,8 @@ _ACCEPTED = "twitter: the API answers 200"
 
 
 def _add_leases(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     make_value(lab, _UNLEASED)
     lab.shell.run("strongroom", "secret", "create", _UNLEASED, str(lab.value_file(_UNLEASED)))
@@ -37,8 +37,8 @@ def _add_leases(lab: Lab) -> None:
 
 
 def _plug_in(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     port = lab.layout.story_port(0)
     target = lab.layout.address(MANAGERS[0], 3).split(":")
@@ -59,8 +59,8 @@ def _plug_in(lab: Lab) -> None:
 
 
 def _pull_cable(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     cable = lab.processes[_CABLE]
     lab.narrator.command(["kill", "-STOP", str(cable.popen.pid)])
@@ -94,8 +94,8 @@ def _rotate_meanwhile(lab: Lab) -> None:
 
 
 def _plug_in_again(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     cable = lab.processes[_CABLE]
     lab.narrator.command(["kill", "-CONT", str(cable.popen.pid)])

@@ -49,7 +49,7 @@ def _lose_first_site(lab: Lab) -> None:
     lab.narrator.say(
         f"The last backup is {age_s:.0f} s old. Everything written since then is lost."
     )
-    if not lab.capabilities.delivery:
+    if not lab.capabilities.why_no_delivery:
         has_newest = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(_newer(RED.secret)))
         lab.narrator.observe(f"red on {_MOVES} reads its newest password", seen=has_newest)
 
@@ -64,8 +64,8 @@ def _restore(lab: Lab) -> None:
         *("--recovery-key-file", str(_recovery_key(lab))),
         *("--new-unlock-key-file", str(lab.layout.private / "second-unlock-key")),
     )
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
     else:
         _move(lab, _MOVES, _SECOND)
         lab.wait_until(
@@ -94,8 +94,8 @@ def _restore(lab: Lab) -> None:
 def _restart_first_site(lab: Lab) -> None:
     start_locked(lab, [_FIRST])
     lab.shell.run(*unlock_words(lab, _FIRST), stdin=lab.layout.unlock_key)
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     _start(lab, _LOST, _FIRST)
     lab.wait_until(
@@ -116,8 +116,8 @@ def _restart_first_site(lab: Lab) -> None:
 
 
 def _show_ignored_rotations(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     before = str(lab.value_file(_newer(RED.secret)))
     wrong = str(lab.value_file(BLUE.secret))
@@ -133,8 +133,8 @@ def _show_ignored_rotations(lab: Lab) -> None:
 def _shut_down_first_site(lab: Lab) -> None:
     lab.narrator.command(["kill", str(lab.processes[_FIRST].popen.pid)])
     lab.processes.stop(_FIRST)
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_delivery)
         return
     _run_at_second_site(
         lab, "secret", "rotate", TWITTER.secret, str(lab.value_file(TWITTER.secret)), "--detach"

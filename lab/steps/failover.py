@@ -101,8 +101,8 @@ def kill_manager(lab: Lab, name: str) -> None:
 
 def show_red_reads(lab: Lab) -> None:
     """Show that the service `red` can still read the original value of its secret."""
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("secrets stay readable", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("secrets stay readable", lab.capabilities.why_no_delivery)
         return
     with lab.narrator.highlight():
         lab.shell.run(*lab.exec_words(RED, "wc", "-c", lab.secret_path(RED)))
@@ -118,7 +118,7 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
     took_s = time.monotonic() - killed_at
     with lab.narrator.highlight():
         lab.narrator.say(f"Time from the kill until the rotation finished: {took_s:.2f} s.")
-    if lab.capabilities.delivery:
+    if lab.capabilities.why_no_delivery:
         lab.narrator.observe("a rotation is stored", seen=True)
         return
     if watch.seen_at is not None:
@@ -126,8 +126,8 @@ def _rotate(lab: Lab, new: str, killed_at: float) -> None:
         lab.narrator.say(f"Blue's file held the new value {file_s:.2f} s after the kill.")
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(new))
     lab.narrator.observe(_STILL_ROTATES, seen=in_place)
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown("blue was sent a signal", lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown("blue was sent a signal", lab.capabilities.why_no_isolation)
         return
     blue = lab.processes[BLUE.name]
     lab.wait_until("blue has the signal", lambda: "blue: it changed" in blue.last_lines(), "blue")
@@ -161,6 +161,6 @@ STEP = Step(
         explanation="""Two of three managers are a majority, so they elect a new leader and accept
         changes. Services read local files, without a manager.""",
         ideas=(Idea.RAFT,),
-        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
+        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.why_no_delivery,
     ),
 )

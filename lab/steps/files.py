@@ -6,8 +6,8 @@ from strongroom.lab.runtime.stage import RED, SERVICES, Idea, Lab, Question, Ste
 
 
 def _run(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("secrets as files in memory", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("secrets as files in memory", lab.capabilities.why_no_delivery)
         return
     for service in SERVICES:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
@@ -17,8 +17,8 @@ def _run(lab: Lab) -> None:
         _show_shared_directory(lab)
     else:
         _show_mount(lab)
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown("files under uids of their own", lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown("files under uids of their own", lab.capabilities.why_no_isolation)
         return
     _show_file(lab)
     _show_socket(lab)
@@ -30,7 +30,7 @@ def _show_shared_directory(lab: Lab) -> None:
         lab.narrator.say("This tmpfs is shared, and the kernel may swap it to a disk.")
     lab.narrator.observe("the file system is", seen=done.stdout.split()[-1], expected="tmpfs")
     lab.narrator.not_shown(
-        "a mount of its own, with protecting options", lab.capabilities.isolation
+        "a mount of its own, with protecting options", lab.capabilities.why_no_isolation
     )
 
 

@@ -13,8 +13,8 @@ def _run(lab: Lab) -> None:
     _create_cluster(lab)
     _join_managers(lab)
     _show_managers(lab)
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("agents join and deliver", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("agents join and deliver", lab.capabilities.why_no_delivery)
         return
     for node in NODES:
         _join_agent(lab, node)

@@ -31,8 +31,8 @@ _GETS_NO_OTHER = "node2's certificate does not get red's secret (403)"
 
 
 def _attack_neighbours(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown("isolation between blue and red", lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown("isolation between blue and red", lab.capabilities.why_no_isolation)
         with lab.narrator.highlight():
             lab.narrator.say(
                 "Here both run as you. With root, each gets a uid and a mount of its own."
@@ -111,8 +111,10 @@ def _workload_socket(lab: Lab, service: Service) -> str:
 
 
 def _try_with_stolen_certificate(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a stolen certificate of another node", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(
+            "a stolen certificate of another node", lab.capabilities.why_no_delivery
+        )
         return
     probe = [LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate"]
     stolen = str(lab.layout.node_data("node2"))
@@ -145,7 +147,7 @@ NEIGHBOUR = Step(
         explanation="""Each service has its own tmpfs and its own user. But root on a node can read
         every secret that is on that node.""",
         ideas=(Idea.MEMORY,),
-        can_be_shown=lambda lab: not lab.capabilities.isolation,
+        can_be_shown=lambda lab: not lab.capabilities.why_no_isolation,
     ),
     promises_isolation=True,
 )

@@ -53,7 +53,7 @@ def _judge_rotations(lab: Lab, output: list[str], last: str) -> None:
     stored = sorted(int(version["number"]) for version in shown["versions"])
     check = "versions stored: none lost, none applied twice"
     lab.narrator.observe(check, seen=stored, expected=[1, *expected])
-    if lab.capabilities.delivery:
+    if lab.capabilities.why_no_delivery:
         return
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(last))
     lab.narrator.observe("blue's file holds the last version", seen=in_place)
@@ -72,7 +72,7 @@ def _lose_majority(lab: Lab) -> None:
         _observe_then_restore_majority(lab, rotation)
         done = rotation.finish()
     lab.narrator.observe("the waiting rotation has finished", seen=done.code == 0)
-    if not lab.capabilities.delivery:
+    if not lab.capabilities.why_no_delivery:
         in_place = lab.digest_in_place(RED) == lab.digest_of(new)
         lab.narrator.observe("red's file holds the new value", seen=in_place)
 
@@ -82,7 +82,7 @@ def _observe_then_restore_majority(lab: Lab, rotation: Running) -> None:
     pause(3)
     check = "without a majority the rotation is not acknowledged"
     lab.narrator.observe(check, seen=rotation.is_running)
-    if not lab.capabilities.delivery:
+    if not lab.capabilities.why_no_delivery:
         unchanged = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(RED.secret))
         lab.narrator.observe("red reads its secret as before", seen=unchanged)
     first, _other = missing(lab)

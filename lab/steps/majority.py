@@ -56,6 +56,6 @@ STEP = Step(
         off and still making changes. So a lone manager accepts none. The nodes keep their
         files.""",
         ideas=(Idea.RAFT,),
-        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.delivery,
+        can_be_shown=lambda lab: len(lab.managers) > 1 and not lab.capabilities.why_no_delivery,
     ),
 )

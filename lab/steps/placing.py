@@ -26,8 +26,8 @@ def _run(lab: Lab) -> None:
     socket = str(lab.layout.third_party_socket)
     lab.shell.run(*lab.third_party("issue", socket, str(lab.value_file(TWITTER.secret))))
     _create_secrets(lab)
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("services get their secrets", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("services get their secrets", lab.capabilities.why_no_delivery)
         return
     for service in SERVICES:
         _create_service(lab, service)
@@ -95,7 +95,7 @@ def _create_service(lab: Lab, service: Service) -> None:
     words += ["--secret", f"source={service.secret},target={service.target}"]
     words += ["--constraint", f"node.labels.side=={_SIDES[service.node]}"]
     words += ["--uid", str(service.uid), "--gid", str(service.uid)]
-    if service is BLUE and not lab.capabilities.isolation:
+    if service is BLUE and not lab.capabilities.why_no_isolation:
         words += ["--on-change-signal", "HUP"]
     with lab.narrator.highlight(when=service is TWITTER):
         lab.shell.run(*words)

@@ -28,7 +28,7 @@ def _cut_power(lab: Lab) -> None:
     done = lab.shell.attempt("strongroom", "secret", "ls")
     check = "no manager responds: the command's exit code is"
     lab.narrator.observe(check, seen=done.code, expected=_EXIT_UNAVAILABLE)
-    if lab.capabilities.delivery:
+    if lab.capabilities.why_no_delivery:
         return
     reads = [
         lab.digest_in_place(service) == lab.digest_of(_value(lab, service.secret))
@@ -104,7 +104,7 @@ def _unlock(lab: Lab) -> None:
     for name in others or [first]:
         lab.shell.run(*unlock_words(lab, name), stdin=key)
     show_all_ready(lab)
-    if lab.capabilities.delivery:
+    if lab.capabilities.why_no_delivery:
         return
     make_value(lab, f"{RED.secret}.2")
     new = lab.value_file(f"{RED.secret}.2")

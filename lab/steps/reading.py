@@ -79,8 +79,8 @@ def _search_disks(lab: Lab) -> None:
 
 
 def _listen(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a rotation on the wire", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("a rotation on the wire", lab.capabilities.why_no_delivery)
         return
     socket = str(lab.layout.third_party_socket)
     new = lab.value_file("twitter-credential.2")

@@ -28,8 +28,8 @@ _NOT_SHOWN = "services that know each other by their certificates"
 
 
 def _enable_certificates(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     update = ("strongroom", "service", "update")
     everywhere = ("--constraint-rm", "node.labels.side==left", "--global")
@@ -46,8 +46,8 @@ def _enable_certificates(lab: Lab) -> None:
 
 
 def _start_calls(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     start_copy(lab, RED, _app(lab, "listen", 0))
     start_copy(lab, _FAR, _app(lab, "call", 0))
@@ -57,8 +57,8 @@ def _start_calls(lab: Lab) -> None:
 
 
 def _refuse(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     blue = lab.shell.attempt(*lab.exec_words(BLUE, *_app(lab, "call", 0), "3"))
     lab.narrator.observe("blue gets no response from red", seen=blue.code == 1)
@@ -76,8 +76,8 @@ def _refuse(lab: Lab) -> None:
 
 
 def _renew(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     make_value(lab, f"{RED.secret}.2")
     new = str(lab.value_file(f"{RED.secret}.2"))

@@ -9,8 +9,10 @@ _UNTOUCHED = (*NODES, *(service.name for service in SERVICES))
 
 
 def _run(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a rotation reaches a running service", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(
+            "a rotation reaches a running service", lab.capabilities.why_no_delivery
+        )
         return
     before = _processes(lab)
     socket = str(lab.layout.third_party_socket)

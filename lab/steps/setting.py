@@ -10,8 +10,8 @@ def _run(lab: Lab) -> None:
         founding.STEP.run(lab)
         placing.STEP.run(lab)
     lab.shell.run("strongroom", "status")
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("services get their secrets", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("services get their secrets", lab.capabilities.why_no_delivery)
         return
     lab.shell.run("strongroom", "service", "ls")
     lab.narrator.observe("services run, each with its secret", seen=_running(lab), expected=3)

@@ -20,8 +20,8 @@ def _stolen_directory(lab: Lab) -> Path:
 
 
 def _copy_disk(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a node to steal", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("a node to steal", lab.capabilities.why_no_delivery)
         return
     source, loot = lab.layout.node_data(_NODE), _stolen_directory(lab)
     lab.narrator.command(["cp", "-a", str(source), str(loot)])
@@ -40,8 +40,10 @@ def _copy_disk(lab: Lab) -> None:
 
 
 def _use_stolen_key(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("what a stolen key gives access to", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown(
+            "what a stolen key gives access to", lab.capabilities.why_no_delivery
+        )
         return
     loot = str(_stolen_directory(lab))
     own = lab.shell.attempt(*_PROBE, loot, "issue", TWITTER.name, TWITTER.secret)
@@ -64,8 +66,8 @@ def _use_stolen_key(lab: Lab) -> None:
 
 
 def _evict(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("an eviction", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("an eviction", lab.capabilities.why_no_delivery)
         return
     view = lab.mount_of(TWITTER) / TWITTER.target
     if not view.exists():
@@ -84,8 +86,8 @@ def _evict(lab: Lab) -> None:
 
 
 def _rotate(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("a rotation afterwards", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("a rotation afterwards", lab.capabilities.why_no_delivery)
         return
     socket = str(lab.layout.third_party_socket)
     old, new = lab.value_file(TWITTER.secret), lab.value_file("twitter-credential.2")

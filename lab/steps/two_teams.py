@@ -48,8 +48,8 @@ def _create_teams(lab: Lab) -> None:
         lab.shell.run("strongroom", "operator", "add", team, *role, "--output", token)
         joining = ("--manager", lab.join_addresses(), "--token-file", token)
         lab.shell.run("strongroom", "operator", "enrol", *joining, "--context", team)
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     _shared_directory(lab).mkdir(mode=0o1777)
     _shared_directory(lab).chmod(0o1777)
@@ -63,8 +63,8 @@ def _create_teams(lab: Lab) -> None:
 
 
 def _choose_account(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     account = pwd.getpwnam(_ACCOUNT)
     private = lab.layout.runtime / f"key-of-{_ACCOUNT}"
@@ -96,8 +96,8 @@ def _choose_account(lab: Lab) -> None:
 
 
 def _leave_commands_running(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     loot = _shared_directory(lab) / "loot"
     again = loot.with_name("again")
@@ -129,8 +129,8 @@ def _leave_commands_running(lab: Lab) -> None:
 
 
 def _revoke_access(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     make_value(lab, "lent")
     file = str(lab.value_file("lent"))
@@ -155,8 +155,8 @@ def _revoke_access(lab: Lab) -> None:
 
 
 def _hang_health_checks(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     sleep = ("--health-cmd", "/bin/sleep", "--health-cmd", "300", "--health-timeout", "300s")
     for number in range(_SLOW):
@@ -180,8 +180,8 @@ def _hang_health_checks(lab: Lab) -> None:
 
 
 def _confine_secret(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.why_no_isolation)
         return
     server, laptop = NODES[0], NODES[1]
     lab.narrator.say(f"{server} is a production server, and {laptop} is a developer's laptop.")

@@ -12,15 +12,15 @@ _INVOLVED = (*NODES, "red", "blue")
 
 
 def _attack_red(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown("blue cannot read red's secret", lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown("blue cannot read red's secret", lab.capabilities.why_no_isolation)
     else:
         try_neighbour(lab, BLUE, RED)
 
 
 def _try_to_leave_sandbox(lab: Lab) -> None:
-    if lab.capabilities.isolation:
-        lab.narrator.not_shown("blue cannot leave its sandbox", lab.capabilities.isolation)
+    if lab.capabilities.why_no_isolation:
+        lab.narrator.not_shown("blue cannot leave its sandbox", lab.capabilities.why_no_isolation)
         return
     # Outside there is no /run/secrets: the control takes the mount that blue's is a copy of, in a
     # mount namespace of its own, so that nothing outlives it.
@@ -37,8 +37,8 @@ def _try_to_leave_sandbox(lab: Lab) -> None:
 def _ask_manager(lab: Lab) -> None:
     address = lab.layout.address(lab.managers[0], 3).split(":")
     attack = [PYTHON, "-I", lab.app("attacker.py"), "manager", *address]
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("blue asks a manager", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("blue asks a manager", lab.capabilities.why_no_delivery)
         return
     done = lab.shell.attempt(*lab.exec_words(BLUE, *attack))
     lab.narrator.observe("the manager refuses blue's connection", seen="kept out" in done.stdout)
@@ -49,8 +49,8 @@ def _ask_manager(lab: Lab) -> None:
 
 
 def _read_own_secret(lab: Lab) -> None:
-    if lab.capabilities.delivery:
-        lab.narrator.not_shown("blue has its own secret", lab.capabilities.delivery)
+    if lab.capabilities.why_no_delivery:
+        lab.narrator.not_shown("blue has its own secret", lab.capabilities.why_no_delivery)
         return
     attack = [PYTHON, "-I", lab.app("attacker.py"), "file", lab.secret_path(BLUE)]
     done = lab.shell.attempt(*lab.exec_words(BLUE, *attack))

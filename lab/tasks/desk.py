@@ -126,10 +126,10 @@ def set_stage(lab: Lab, task: Task) -> None:
     """
     if not task.managers:
         return
-    if lab.capabilities.delivery:
+    if lab.capabilities.why_no_delivery:
         as_root = format_command(f"task {task.name}", as_root=True)
-        raise LabError(f"{lab.capabilities.delivery}; try `{as_root}`")
-    if lab.capabilities.isolation:
+        raise LabError(f"{lab.capabilities.why_no_delivery}; try `{as_root}`")
+    if lab.capabilities.why_no_isolation:
         lab.narrator.say(NOT_ISOLATED)
     if lab.capabilities.allows_swap:
         lab.narrator.say(SWAP_WARNING)

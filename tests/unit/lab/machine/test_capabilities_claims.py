@@ -10,8 +10,8 @@ from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.registry import TASKS
 from tests.harness.training.lessons import find_isolation_claims
 
-WITH_ROOT = Capabilities(Means.KERNEL, delivery="", isolation="")
-WITHOUT_ROOT = Capabilities(Means.SHARED, delivery="", isolation="no right to mount")
+WITH_ROOT = Capabilities(Means.KERNEL, why_no_delivery="", why_no_isolation="")
+WITHOUT_ROOT = Capabilities(Means.SHARED, why_no_delivery="", why_no_isolation="no right to mount")
 
 
 @pytest.mark.parametrize("engine", ["etcd", "sqlite"])
