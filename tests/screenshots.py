@@ -4,8 +4,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from tests.harness.browser.opened_page import opened_page
 from tests.harness.clusters.running import RunningCluster, running_cluster
-from tests.processes.e2e.opened_page import opened_page
 
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"
 PAGES: Final = (("picture", "/picture", "#picture"), ("secrets", "/deliveries", ".legend"))

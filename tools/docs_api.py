@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.errors import ClusterError, PermissionDenied
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
-from tests.processes.attacks.authorisation_table import DOCKER_TABLE, TABLE
+from tests.harness.security.authorisation_table import DOCKER_TABLE, TABLE
 
 _SUMMARY = re.compile(r"[^;]+?(?=;|\.( |$))")
 _ROLES = {"blue-deployer": "deployer", "red-deployer": "deployer", "other-node": "node",
@@ -145,7 +145,7 @@ def _callers(operation: Operation[..., object]) -> str:
         if (row.method, row.route) == (operation.method, operation.path):
             callers = reversed(row.allowed.split())
             return ", ".join(dict.fromkeys(_ROLES.get(caller, caller) for caller in callers))
-    raise LookupError(f"no row in tests/processes/attacks/authorisation_table.py: {operation.name}")
+    raise LookupError(f"no row in tests/harness/security/authorisation_table.py: {operation.name}")
 
 
 def _described(operation: Operation[..., object]) -> Schema:

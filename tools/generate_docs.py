@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.rules.controls import controls
-from tests.rules.threat_rows import marks
+from tests.harness.security.controls import controls
+from tests.harness.security.threat_rows import marks
 from tools import docs_completion, docs_man, docs_workbook
 from tools.docs_api import api_page, openapi_file
 from tools.docs_commands import commands_page

@@ -8,8 +8,8 @@ from pathlib import Path
 from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import TOUR
 from tests.harness.documentation.pages import anchor, section
-from tests.rules.controls import controls
-from tests.rules.threat_rows import list_places
+from tests.harness.security.controls import controls
+from tests.harness.security.threat_rows import list_places
 from tests.systems.features.deletion import list_features, load_needs
 
 PAGE = "docs/design/internals.md"

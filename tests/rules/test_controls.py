@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.rules.controls import Control, controls, controls_in
-from tests.rules.threat_rows import Place, Row, rows
+from tests.harness.security.controls import Control, controls, controls_in
+from tests.harness.security.threat_rows import Place, Row, rows
 
 
 @pytest.fixture(scope="module")

@@ -65,14 +65,25 @@ def test_long_variants_lie_where_a_part_runs_them(root: Path) -> None:
     ] == [], "move the test to a folder that tests/long.mk runs with `-m long`"
 
 
-def test_nothing_imports_from_a_test_file(root: Path) -> None:
-    """Otherwise a test file cannot move to another folder, or go, without breaking others."""
-    statement = re.compile(r"^ *(?:from|import) tests[\w.]*(?:\.| import )test_\w+", re.MULTILINE)
-    found = [
+def find_imports(root, folders, module_pattern):
+    """List the imports of a matching module, also those in a script that is held in a string."""
+    statement = re.compile(rf"^ *(?:from|import) {module_pattern}", re.MULTILINE)
+    return [
         f"{path.relative_to(root)}: {line}"
-        for folder in ("bench", "tests", "tools")
+        for folder in folders
         for path in (root / folder).rglob("*.py")
         for line in statement.findall(path.read_text())
         if not line.endswith(f"{path.parent.name}.{path.stem}")  # its own subprocess
     ]
+
+
+def test_nothing_imports_from_a_test_file_or_a_conftest(root: Path) -> None:
+    """Otherwise such a file cannot be moved or deleted without breaking others."""
+    module = r"tests[\w.]*(?:\.| import )(?:test_\w+|conftest)"
+    found = find_imports(root, ("bench", "tests", "tools"), module)
     assert found == [], "move what is shared into a module beside the tests"
+
+
+def test_tools_and_harness_import_nothing_from_the_folder_of_a_tier(root: Path) -> None:
+    found = find_imports(root, ("tools", "tests/harness"), r"tests(?:\.| import )(?!harness)[\w.]+")
+    assert found == [], "move what is shared into tests/harness"

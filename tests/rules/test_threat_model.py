@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.rules.threat_rows import Place, Row, marks, marks_in, rows
+from tests.harness.security.threat_rows import Place, Row, marks, marks_in, rows
 
 
 @pytest.fixture(scope="module")

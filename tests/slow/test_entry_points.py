@@ -14,7 +14,7 @@ import pytest
 
 from strongroom.agent.cli import zipapp
 from tests.harness.clusters.running import PATIENCE_S
-from tests.unit.cli.conftest import authority, context, files, home, manager
+from tests.unit.cli.fixtures import authority, context, files, home, manager
 
 __all__ = ["authority", "context", "files", "home", "manager"]
 

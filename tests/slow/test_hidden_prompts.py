@@ -22,7 +22,7 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import MalformedJoinToken
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.harness.clusters.running import PATIENCE_S
-from tests.unit.cli.conftest import admin, authority, context, files, home, manager
+from tests.unit.cli.fixtures import admin, authority, context, files, home, manager
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager"]
 

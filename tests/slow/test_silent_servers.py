@@ -12,7 +12,7 @@ import pytest
 
 from strongroom.agent.output import TIMED_OUT
 from tests.harness.host.mounts import reachable_directory
-from tests.unit.cli.conftest import authority, context_for, files, home
+from tests.unit.cli.fixtures import authority, context_for, files, home
 
 __all__ = ["authority", "files", "home"]
 

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.harness.containers.machine import Machine, engine_version
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.servers.etcd_cluster import TOOLS
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 EXAMPLE = "docs/examples/compose"
 """The application, the reader's settings, and the small cluster's released paths."""

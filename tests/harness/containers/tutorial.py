@@ -6,7 +6,7 @@ import shlex
 
 from tests.harness.containers.browser import ADDRESS, OPEN
 from tests.harness.containers.example import HOME, LAB, ROOT, container, enter, ok, wait_until
-from tests.processes.e2e.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import commands_of
 
 PAGE = "../tutorial/compose"
 LAB_KEY = ROOT / HOME.lstrip("/") / "strongroom-lab.key"

@@ -40,7 +40,7 @@ from tests.harness.security.attacker import (
     join_node,
     tls_connection,
 )
-from tests.processes.attacks.authorisation_table import (
+from tests.harness.security.authorisation_table import (
     DOCKER_TABLE,
     OPERATORS,
     SPEC,

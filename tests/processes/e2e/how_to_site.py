@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import SETUP, commands_of, typed_elsewhere
 from tests.harness.host.machines import Machine, Site
-from tests.processes.e2e.how_to_pages import SETUP, commands_of, typed_elsewhere
 
 RUN_ON: Final = (
     "strongroom manager run",

@@ -8,9 +8,9 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine, admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster, wait_until
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.host.faketime import clock_environment
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 LONGEST_PAUSE_DAYS = 5
 

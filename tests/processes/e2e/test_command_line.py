@@ -20,9 +20,9 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.training.lab_place import REPOSITORY
-from tests.processes.e2e.how_to_pages import commands_of
 
 
 @dataclass(frozen=True, slots=True)

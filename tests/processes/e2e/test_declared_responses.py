@@ -38,9 +38,9 @@ from tests.harness.clusters.running import (
 )
 from tests.harness.documentation.api_schema import SEEN, validate_response
 from tests.harness.security.attacker import Insider, enrol_operator, join_node, stranger_call
+from tests.harness.security.authorisation_table import DOCKER_TABLE, SPEC, TABLE, joining_manager
 from tests.harness.servers.directory import password_of, running_slapd
 from tests.harness.servers.id_tokens import claims_of, id_token, signing_provider
-from tests.processes.attacks.authorisation_table import DOCKER_TABLE, SPEC, TABLE, joining_manager
 
 NOT_CALLED = {
     # operation: why not

@@ -22,10 +22,10 @@ from tests.harness.clusters.dev import (
     user,
 )
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.host.mounts import reachable_directory
 from tests.harness.host.other_systems import OLD_QEMU, without_noswap
 from tests.harness.host.processes import children_of
-from tests.processes.e2e.how_to_pages import commands_of
 
 __all__ = ["user"]  # fixtures
 

@@ -6,8 +6,8 @@ import re
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.training.lab_place import REPOSITORY
-from tests.processes.e2e.how_to_pages import commands_of
 
 PAGE = REPOSITORY / "docs/how-to/grow.md"
 

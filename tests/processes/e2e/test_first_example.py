@@ -17,7 +17,7 @@ from tests.harness.clusters.dev import (
     run_dev,
     user,
 )
-from tests.processes.e2e.how_to_pages import ROOT
+from tests.harness.documentation.how_to_pages import ROOT
 
 __all__ = ["user"]  # fixtures
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.host.machines import Site
-from tests.processes.e2e.how_to_pages import (
+from tests.harness.documentation.how_to_pages import (
     ELSEWHERE,
     FIRST,
     GROWTH,
@@ -21,6 +20,7 @@ from tests.processes.e2e.how_to_pages import (
     commands_of,
     typed_elsewhere,
 )
+from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_site import (
     RUN_ON,
     clean,

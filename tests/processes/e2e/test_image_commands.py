@@ -15,8 +15,8 @@ import pytest
 from tests.harness.clients.signing import VECTORS, SshSigner, digest
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, Process, running_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.servers.registry import REGISTRY, push_image, running_registry
-from tests.processes.e2e.how_to_pages import commands_of
 
 COSIGN = Path(__file__).parents[3] / ".tools/cosign/bin/cosign"
 RITA = ("--context", "rita")

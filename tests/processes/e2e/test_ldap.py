@@ -15,6 +15,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
 from tests.harness.documentation.advice import Advice
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.servers.directory import (
     GROUPS,
@@ -23,7 +24,6 @@ from tests.harness.servers.directory import (
     password_of,
     running_slapd,
 )
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.rights_site import rights_site
 
 CREATE = ("secret", "create", "seen", "--generate", "--label", "team=web")

@@ -15,9 +15,9 @@ from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.pki.ca import LEAF_BACKDATE
 from tests.harness.clusters.command_line import CommandLine, admin_shell
 from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.network.ports import free_ports
 from tests.harness.servers.directory import READER_PASSWORD, password_of, running_slapd
-from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 

@@ -15,9 +15,9 @@ from tests.harness.clusters.dev import (
     new_user,
 )
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import GUIDE_IN_DEV, PAGES
 from tests.harness.documentation.pages import section
 from tests.harness.network.ports import free_ports
-from tests.processes.e2e.how_to_pages import GUIDE_IN_DEV, PAGES
 
 PROMPT = "(strongroom dev) $ "
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, AgentProcess, running_cluster, wait_until
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 
 pytestmark = pytest.mark.needs_root
 

@@ -3,10 +3,10 @@
 import pytest
 
 from tests.harness.clusters.running import SCRIPTS, empty_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.release.releases import NEW, Shell, Site
 from tests.harness.servers.database import describe
 from tests.processes.e2e.database_rotation import on_postgresql, rotate
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.restoring import admit, restore, restore_into, type_on_node
 
 pytestmark = pytest.mark.needs_root

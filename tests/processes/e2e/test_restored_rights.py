@@ -7,8 +7,8 @@ import pytest
 from strongroom.cluster.backup.keys import UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.documentation.printed_commands import find_commands, run_commands
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.rights_site import rights_site
 
 KEYS = ("first.key", "bob.key", "eve.key", "safe.key", "leaked.key")

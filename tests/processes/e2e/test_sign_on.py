@@ -10,6 +10,7 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine, Done
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.network.ports import free_ports
 from tests.harness.security.leaks import forms
 from tests.harness.servers.hook_endpoint import system_bundle
@@ -17,7 +18,6 @@ from tests.harness.servers.id_tokens import claims_of, id_token, signing_provide
 from tests.harness.servers.lemonldap import lemonldap
 from tests.harness.servers.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
 from tests.harness.servers.proxy import tunnel_proxy
-from tests.processes.e2e.how_to_pages import commands_of
 
 AUDIT = ("audit", "query", "--action", "operator.login")
 PEOPLE = {"ada": {"groups": ["web"]}, "bob": {"groups": ["web"]}, "carol": {}}

@@ -6,9 +6,9 @@ import pytest
 
 from tests.harness.clients.signing import SshSigner, digest
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.documentation.printed_commands import run_commands
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 from tests.processes.e2e.rights_site import rights_site
 
 PLACE = "teams#remove-somebody-who-left"

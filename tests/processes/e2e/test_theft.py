@@ -21,8 +21,8 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
+from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES
 
 pytestmark = pytest.mark.needs_root
 

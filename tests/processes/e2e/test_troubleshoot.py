@@ -13,10 +13,10 @@ import pytest
 
 from strongroom.cluster.features.setup import units
 from tests.harness.clusters.running import Process, wait_until
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.host.faketime import need_faketime
 from tests.harness.host.machines import Machine, Site
-from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.processes.e2e.how_to_site import type_on
 
 MANAGER: Final = "strongroom manager run --name m1 --advertise 10.0.0.1 --hook-directory $PWD/hooks"

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from tests.harness.browser.chromium import Tab
+from tests.harness.browser.opened_page import MAIN, opened_page
 from tests.harness.clusters.running import RunningCluster, running_cluster
-from tests.processes.e2e.opened_page import MAIN, opened_page
 
 VIEWS = {
     "/": "What needs attention",

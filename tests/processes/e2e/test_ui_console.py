@@ -13,9 +13,9 @@ from strongroom.cluster.cli.main import command_module
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock
+from tests.harness.browser.opened_page import MAIN, opened_page
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
-from tests.processes.e2e.opened_page import MAIN, opened_page
 from tests.unit.features.ui.browser import Browser
 
 LIVE = "document.getElementById('live')?.textContent"

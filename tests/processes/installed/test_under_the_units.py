@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.processes.e2e.how_to_pages import SETUP
+from tests.harness.documentation.how_to_pages import SETUP
 from tests.systems.year import packages
 from tests.systems.year.owner import FIRST_SETUP, new_owner
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, with_today
-from tests.processes.release.conftest import Tellings
+from tests.processes.release.fixtures import Tellings
 
 pytestmark = pytest.mark.needs_root
 

@@ -9,7 +9,7 @@ from tests.harness.clusters.running import empty_cluster
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import lost
 from tests.harness.release.releases import NEW, RELEASED, Release, Shell, Site
-from tests.processes.release.conftest import Tellings
+from tests.processes.release.fixtures import Tellings
 
 pytestmark = pytest.mark.needs_root
 

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, Release
 from tests.harness.release.story import Told, lines
-from tests.processes.release.conftest import Tellings
+from tests.processes.release.fixtures import Tellings
 
 
 @pytest.mark.parametrize(

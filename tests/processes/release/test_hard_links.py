@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.release.releases import NEW, V5, V6, V7, Site, of_release
-from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = pytest.mark.needs_root
 

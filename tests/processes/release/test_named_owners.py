@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.release.releases import NEW, V6, Site, of_release
-from tests.processes.e2e.how_to_pages import commands_of
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 

@@ -13,7 +13,7 @@ from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Shell, Site, of_release
 from tests.harness.release.third_party import CredentialServer
-from tests.processes.release.conftest import Tellings
+from tests.processes.release.fixtures import Tellings
 
 pytestmark = pytest.mark.needs_root
 

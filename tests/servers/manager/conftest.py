@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.manager.storage import engine_start
-from tests.unit.backup.conftest import lab
+from tests.unit.backup.fixtures import lab
 
 __all__ = ["lab"]
 

@@ -5,9 +5,9 @@ import stat
 
 import pytest
 
+from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import section
 from tests.harness.simulation.user import admin, cluster, socket_of
-from tests.processes.e2e.how_to_pages import PAGES
 
 __all__ = ["admin", "cluster"]  # fixtures
 

@@ -1,5 +1,5 @@
 """The checkout, as the rules read it."""
 
-from tests.rules.conftest import root
+from tests.rules.fixtures import root
 
 __all__ = ["root"]

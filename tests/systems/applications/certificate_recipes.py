@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.servers.postgresql import find_programs
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 RECIPES = "certificates#let-red-talk-only-to-red"
 DRIVER = Path("/usr/share/java/postgresql.jar")

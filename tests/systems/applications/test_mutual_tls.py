@@ -18,8 +18,8 @@ import pytest
 from cryptography import x509
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.host.machines import Site
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.how_to_site import ensure_manager, ensure_node, type_on
 from tests.systems.applications import certificate_recipes as recipes
 

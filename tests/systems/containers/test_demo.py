@@ -7,7 +7,7 @@ import pytest
 from tests.harness.containers import tutorial
 from tests.harness.containers.example import LAB, enter, ok, prepare, wait_until
 from tests.harness.containers.machine import Machine
-from tests.processes.e2e.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import commands_of
 
 pytestmark = pytest.mark.usefixtures("without_lab", "reader")
 

@@ -7,7 +7,7 @@ import time
 from tests.harness.clients.docker_bundle import operator_with_docker
 from tests.harness.clusters.command_line import SCRIPTS
 from tests.harness.containers.machine import DOCKER
-from tests.processes.e2e.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import commands_of
 
 
 def test_the_pages_commands_and_what_users_know():

@@ -9,8 +9,8 @@ import shutil
 import pytest
 
 from tests.harness.containers.booted_engine import CONTAINER, booted_engine
+from tests.harness.documentation.how_to_pages import SETUP, commands_of
 from tests.harness.host.installed import install_wheel
-from tests.processes.e2e.how_to_pages import SETUP, commands_of
 from tests.systems.other_software.setup_steps import VALUE, deliver
 
 CREATE_VOLUME = "docker volume create --driver strongroom --opt service=web"

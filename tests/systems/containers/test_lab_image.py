@@ -16,8 +16,8 @@ import yaml
 
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.clusters.dev import Terminal, User
+from tests.harness.documentation.how_to_pages import ROOT, commands_of
 from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
-from tests.processes.e2e.how_to_pages import ROOT, commands_of
 
 PATIENCE_S = 600
 PROMPT_PATIENCE_S = 180

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.containers.machine import Machine
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 PLACE = "signed-images#try-a-moved-tag-in-the-lab"
 

@@ -3,8 +3,8 @@
 import os
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.servers.registry import REGISTRY, registry_config
-from tests.processes.e2e.how_to_pages import commands_of
 
 COMPOSE = """\
 version: "3.8"

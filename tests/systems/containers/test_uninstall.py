@@ -25,8 +25,8 @@ from tests.harness.containers.guest import STAND_IN, VALUE, attempt, maintain
 from tests.harness.containers.machine import Machine
 from tests.harness.containers.neighbour import expect_no_retry
 from tests.harness.containers.shop import DIRECTORY, FIRST_PASSWORD, WEB, Shop
+from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES
 
 UNINSTALL = "./small-cluster uninstall --yes"
 IMAGES = ("manager", "bootstrap", "agent", "app")

@@ -21,7 +21,7 @@ from tests.harness.containers.releases import (
     WITH_ETCD_3_4,
     unpack_release,
 )
-from tests.processes.e2e.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import commands_of
 
 MANAGERS = ("m1", "m2", "m3")
 WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")

@@ -34,8 +34,8 @@ from tests.harness.containers.example import (
 from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
 from tests.harness.containers.releases import NEWEST, unpack_release
 from tests.harness.containers.shop import DB, DIRECTORY, FIRST_PASSWORD, WEB, Shop
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 

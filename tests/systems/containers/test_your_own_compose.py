@@ -52,8 +52,8 @@ from tests.harness.containers.example import (
 )  # fmt: skip
 from tests.harness.containers.machine import PLUGIN_SOCKET
 from tests.harness.containers.releases import unpack_release
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 
 pytestmark = pytest.mark.usefixtures("without_lab")
 

@@ -10,9 +10,9 @@ import sys
 import uuid
 from pathlib import Path
 
+from tests.harness.documentation.how_to_pages import ROOT, commands_of
 from tests.harness.host.booted import HOME, UID, USER
 from tests.harness.servers.etcd_cluster import need_etcd
-from tests.processes.e2e.how_to_pages import ROOT, commands_of
 from tests.systems.year import packages
 
 INSTALL_PACKAGE = [command for command in commands_of("install#packages") if "venv" in command]

@@ -10,8 +10,8 @@ import time
 
 import pytest
 
+from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, commands_of
 from tests.systems.machine.raw_disk import compute_marker, search_device
 from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.processes.e2e.how_to_pages import SETUP, commands_of
+from tests.harness.documentation.how_to_pages import SETUP, commands_of
 from tests.systems.machine.image import INSTALL_PACKAGE
 from tests.systems.machine.raw_disk import compute_marker, search_device
 from tests.systems.machine.thief import Thief

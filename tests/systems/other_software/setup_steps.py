@@ -5,7 +5,7 @@ import shlex
 import subprocess
 
 from tests.harness.clusters.running import wait_until
-from tests.processes.e2e.how_to_pages import SETUP
+from tests.harness.documentation.how_to_pages import SETUP
 
 VALUE = b"\x00s3cret\xff\r\n."
 FILE = "/run/strongroom-agent/secrets/web/db-password"

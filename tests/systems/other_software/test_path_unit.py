@@ -5,8 +5,8 @@ import re
 import pytest
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES, SETUP
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, SETUP
 
 pytestmark = pytest.mark.needs_root
 

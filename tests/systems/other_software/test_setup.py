@@ -9,10 +9,10 @@ import pytest
 from cryptography import x509
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
 from tests.harness.documentation.pages import section
 from tests.harness.host.booted import HOME, booted_machines
 from tests.harness.repetition.elsewhere import run_twice
-from tests.processes.e2e.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
 from tests.systems.other_software.setup_steps import (
     FILE,
     VALUE,

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.documentation.how_to_pages import SETUP, commands_of
 from tests.harness.host.booted import booted_machines
-from tests.processes.e2e.how_to_pages import SETUP, commands_of
 from tests.systems.other_software.setup_steps import (
     deliver,
     names,

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.host.machines import Site
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.processes.e2e.how_to_site import type_on
 
 pytestmark = pytest.mark.needs_root

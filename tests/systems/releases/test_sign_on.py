@@ -3,10 +3,10 @@
 import shlex
 
 from tests.harness.clusters.running import empty_cluster
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.release.comparison import lost
 from tests.harness.release.releases import NEW, V4, Shell, Site
 from tests.harness.servers.directory import READER_PASSWORD, password_of, running_slapd
-from tests.processes.e2e.how_to_pages import commands_of
 
 OF_FORMAT_4 = ("--full-schema", "--person-filter", "(!(uid=bob))", "--id-attribute", "uid")
 

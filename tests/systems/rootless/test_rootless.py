@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from tests.harness.clusters.dev import Terminal, User
-from tests.processes.e2e.how_to_pages import ROOT, commands_of
+from tests.harness.documentation.how_to_pages import ROOT, commands_of
 
 CLONE = Path(os.environ.get("STRONGROOM_LAB", ""))
 README = (ROOT / "README.md").read_text()

@@ -15,6 +15,7 @@ from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.browser.chromium import chromium_tab
 from tests.harness.clusters.dev import NO_NAMESPACES
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.servers.etcd_cluster import need_etcd
 from tests.harness.training.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
 from tests.harness.training.lessons import (
@@ -24,7 +25,6 @@ from tests.harness.training.lessons import (
     list_exercises,
 )
 from tests.harness.training.tour import find_screen_faults, list_named_ideas, split_steps
-from tests.processes.e2e.how_to_pages import commands_of
 
 DONE, NOT_SHOWN = 0, 3
 

@@ -2,8 +2,8 @@
 
 import itertools
 
+from tests.harness.browser.opened_page import opened_page
 from tests.harness.clusters.running import running_cluster, wait_until
-from tests.processes.e2e.opened_page import opened_page
 
 NODES = [f"prod-eu-central-1-worker-{number:02}" for number in range(1, 7)]
 TEAMS = ("analytics", "billing", "checkout", "identity", "search", "shipping")

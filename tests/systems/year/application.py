@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES
 
 
 class Attempt(NamedTuple):

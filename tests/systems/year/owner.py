@@ -8,11 +8,11 @@ import time
 from contextlib import ExitStack, contextmanager
 
 from tests.harness.clusters.running import wait_until
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, commands_of
 from tests.harness.documentation.pages import section
 from tests.harness.host.booted import BootedMachine, bootable_site
 from tests.harness.network.netns import network_of
 from tests.harness.servers.postgresql import postgresql
-from tests.processes.e2e.how_to_pages import PAGES, ROOT, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, SETUP, commands_of
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, ROOT, SETUP, commands_of
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 from tests.systems.year.owner import FIRST_SETUP, SECRETS, new_owner

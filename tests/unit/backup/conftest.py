@@ -1,16 +1,5 @@
-"""A founded cluster to back up."""
+"""Makes the fixtures of `fixtures.py` available to every test in this folder."""
 
-from collections.abc import AsyncIterator
-from pathlib import Path
+from tests.unit.backup.fixtures import lab
 
-import pytest
-
-from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import founded_cluster
-from tests.unit.backup.lab import BackupLab
-
-
-@pytest.fixture
-async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        yield BackupLab(founded, tmp_path)
+__all__ = ["lab"]

@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.protocol.errors import IntegrityError
 from tests.unit.cli.canned import Asked, Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 ON_TERMINAL = "import sys; from strongroom.cluster.cli.main import main; sys.exit(main())"
 SERVICES: dict[str, Any] = {

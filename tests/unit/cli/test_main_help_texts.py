@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.cli.main import COMMANDS
 from strongroom.cluster.cli.shared.features import FEATURE_MODULES
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 

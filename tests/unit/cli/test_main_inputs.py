@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 CREATED = (201, {"id": "x", "name": "db", "version": 1})
 COMMAND = "from strongroom.cluster.cli.main import main; raise SystemExit(main())"

@@ -13,7 +13,7 @@ from strongroom.cluster.cli.main import COMMANDS, command_module
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 PROBE = """
 import json, sys

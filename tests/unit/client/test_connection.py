@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.screen import on_screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
-from tests.unit.cli.conftest import Run, context_for, reply_to
+from tests.unit.cli.fixtures import Run, context_for, reply_to
 
 CREATED = (201, {"id": "x", "name": "db", "version": 1})
 LOCKED = (503, {"code": "locked", "message": "the manager is locked", "retryable": True})

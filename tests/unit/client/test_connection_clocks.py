@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.cli.canned import tls_manager
-from tests.unit.cli.conftest import context_for, reply_to
+from tests.unit.cli.fixtures import context_for, reply_to
 
 
 def clock_ahead(hours):

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol import fallback_addresses, https_client
 from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
 from tests.unit.cli.canned import tls_manager
-from tests.unit.cli.conftest import context_for, reply_to
+from tests.unit.cli.fixtures import context_for, reply_to
 
 LIST, EMPTY = "GET /v1/secrets", (200, {"secrets": []})
 NO_QUORUM = (503, {"code": "no_quorum", "message": "no majority"})

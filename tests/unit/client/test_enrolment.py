@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.client.enrolment import new_name
 from strongroom.cluster.protocol.errors import AlreadyExists
-from tests.unit.cli.conftest import context_for, reply_to
+from tests.unit.cli.fixtures import context_for, reply_to
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.harness.clients.config_readers import path_with_compose
-from tests.unit.cli.conftest import (
+from tests.unit.cli.fixtures import (
     admin,
     authority,
     context,

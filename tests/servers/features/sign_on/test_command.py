@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.servers.id_tokens import SigningProvider, signing_provider
 from tests.unit.cli.canned import Asked, Canned, tls_manager
-from tests.unit.cli.conftest import (
+from tests.unit.cli.fixtures import (
     Run,
     authority,
     context,

@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, context_for
+from tests.unit.cli.fixtures import Run, context_for
 
 VECTORS = Path(__file__).parents[3] / "vectors"
 CONTENT = (VECTORS / "backup_v1.bin").read_bytes()

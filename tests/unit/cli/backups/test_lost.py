@@ -5,7 +5,7 @@ import json
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.rules.exposure.eviction_report import MUST_ROTATE, ROTATING
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 
 def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(

@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness.documentation.printed_commands import find_commands
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 LOSS = {
     "own": "a:1",

@@ -10,7 +10,7 @@ from strongroom.cluster.cli.delivery import exposure
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 ROW = {
     "secret": "db",

@@ -11,7 +11,7 @@ from strongroom.cluster.cli.delivery.progress_bars import BAR, bars
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.client.output import clear_progress, say, show_progress
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 POLICY = {"canary": 1, "parallelism": 1}
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.cli.canned import Canned, Reply
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 NEW = "workload-2"
 WAITING = [

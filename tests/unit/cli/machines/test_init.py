@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.screen import Screen
 from tests.unit.cli.canned import Asked, Canned, tls_manager
-from tests.unit.cli.conftest import Run, context_for, reply_to
+from tests.unit.cli.fixtures import Run, context_for, reply_to
 
 KEY = "SRUNLK-1-canary"
 

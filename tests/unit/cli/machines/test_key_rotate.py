@@ -6,7 +6,7 @@ from strongroom.cluster.cli.machines import key
 from strongroom.cluster.client import connection
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 OLDER = 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
 

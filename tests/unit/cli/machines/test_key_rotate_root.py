@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, context_for
+from tests.unit.cli.fixtures import Run, context_for
 
 AT = "2026-01-01T00:00:00.000Z"
 DONE = {"replaced_at": AT, "step": None, "steps": 3, "waiting": []}

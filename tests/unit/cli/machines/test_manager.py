@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 REMOVING = {"id": "m3-id", "name": "m3", "state": "removing", "managers_left": 3}
 DISK = "the disk of m3 still has the store"

@@ -18,7 +18,7 @@ from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager import statuses as cluster
 from tests.servers.manager.founded import Founded, founded_cluster
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, enter_dev
+from tests.unit.cli.fixtures import Run, enter_dev
 
 pytestmark = pytest.mark.usefixtures("context")
 

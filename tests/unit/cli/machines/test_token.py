@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 TOKEN = "SRTKN-1-canary"
 MADE: dict[str, Any] = {"id": "t1", "role": "worker", "expires_at": "then", "token": TOKEN}

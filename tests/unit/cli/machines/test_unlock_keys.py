@@ -9,7 +9,7 @@ from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, context_for
+from tests.unit.cli.fixtures import Run, context_for
 
 EVERYWHERE = (200, {"unlock_keys": [], "waiting": []})
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 NO_ROUTE = (404, {"code": "not_found", "message": "there is no such path; see /openapi.json"})
 

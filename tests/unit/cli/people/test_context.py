@@ -10,7 +10,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, context_for
+from tests.unit.cli.fixtures import Run, context_for
 
 
 def test_files_are_for_their_owner_alone(

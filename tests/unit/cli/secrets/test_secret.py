@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 VALUE = b"\x00canary-4711\xff\n\r\x00"
 SECRETS = {

@@ -9,7 +9,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned, Reply
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 LISTS = [("secret", "secrets"), ("config", "configs"), ("node", "nodes"), ("service", "services")]
 SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}

@@ -11,7 +11,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Asked, Canned
 from tests.unit.cli.canned_services import CHANGED, SERVICE, SPEC, answering
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 
 def test_create_sends_only_what_was_said(run: Run, manager: Canned, context: Context) -> None:

@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.canned_services import SERVICE, SPEC, answering
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 
 def test_create_asks_for_a_certificate(run: Run, manager: Canned, context: Context) -> None:

@@ -19,7 +19,7 @@ from tests.harness.components.stores import sqlite_lab
 from tests.harness.documentation.declared_fields import list_fields
 from tests.unit.api.lab import ApiLab
 from tests.unit.cli.canned import Asked, Canned, Reply
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 EXAMPLES = {
     "replicated": """

@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 UP = ("compose", "--project-name=shop", "up", "--service=db", "--node=n1", "--timeout=0")
 

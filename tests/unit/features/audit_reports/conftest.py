@@ -1,5 +1,5 @@
 """The manager's side is tested on a control layer."""
 
-from tests.unit.control.conftest import lab, second, stores
+from tests.unit.control.fixtures import lab, second, stores
 
 __all__ = ["lab", "second", "stores"]

@@ -12,7 +12,7 @@ from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, s
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 from tests.unit.cli.canned import Asked, Canned, Reply
-from tests.unit.cli.conftest import Run, admin, authority, context, files, home, manager, run
+from tests.unit.cli.fixtures import Run, admin, authority, context, files, home, manager, run
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager", "run"]  # fixtures
 

@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.api.application import application
 from strongroom.cluster.features.audit_reports.manager import archive_routes
 from tests.harness.components.stores import StoreLab
-from tests.unit.api.conftest import lab, stores
+from tests.unit.api.fixtures import lab, stores
 from tests.unit.api.lab import ApiLab, ask
 from tests.unit.features.audit_reports.reading import Archive
 

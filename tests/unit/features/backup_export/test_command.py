@@ -31,7 +31,7 @@ from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.founded import founded_cluster
 from tests.unit.backup.lab import BackupLab
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run, Transcript
+from tests.unit.cli.fixtures import Run, Transcript
 
 VECTORS = Path(__file__).parents[3] / "vectors"
 KNOWN = json.loads((VECTORS / "backup_v2.json").read_text())

@@ -1,5 +1,5 @@
 """A founded cluster to back up."""
 
-from tests.unit.backup.conftest import lab
+from tests.unit.backup.fixtures import lab
 
 __all__ = ["lab"]

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.features.completion.names import find_wanted
-from tests.unit.cli.conftest import context_for
+from tests.unit.cli.fixtures import context_for
 
 
 @pytest.mark.parametrize(

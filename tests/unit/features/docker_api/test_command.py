@@ -2,7 +2,7 @@
 
 import json
 
-from tests.unit.cli.conftest import authority, context, files, home, manager, run
+from tests.unit.cli.fixtures import authority, context, files, home, manager, run
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures of the commands
 

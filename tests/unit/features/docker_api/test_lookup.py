@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.features.docker_api import lookup
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.unit.api.conftest import lab, stores
+from tests.unit.api.fixtures import lab, stores
 
 __all__ = ["lab", "stores"]  # fixtures
 

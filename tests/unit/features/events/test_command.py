@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.events import command as events
 from tests.unit.cli.canned import Asked, Canned
-from tests.unit.cli.conftest import Run, authority, context, files, home, manager, run
+from tests.unit.cli.fixtures import Run, authority, context, files, home, manager, run
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures
 

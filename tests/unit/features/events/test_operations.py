@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from tests.harness.components.stores import StoreLab
-from tests.unit.control.conftest import lab, second, stores
+from tests.unit.control.fixtures import lab, second, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 from tests.unit.features.events.reading import ALL, brief, now, told
 

@@ -19,7 +19,7 @@ from strongroom.cluster.features.events.routes import (
 )
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.unit.api.conftest import lab, stores
+from tests.unit.api.fixtures import lab, stores
 from tests.unit.api.lab import Answer, ApiLab, ask, caller_of
 
 __all__ = ["lab", "stores"]  # fixtures

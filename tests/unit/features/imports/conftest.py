@@ -1,6 +1,6 @@
 """The command is tested against a manager with canned responses."""
 
-from tests.unit.cli.conftest import (
+from tests.unit.cli.fixtures import (
     admin,
     authority,
     context,

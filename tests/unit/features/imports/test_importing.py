@@ -11,7 +11,7 @@ from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.backup_export.export_format import ExportedSecret, encode_batches
 from tests.harness.components.authority import TRUST_DOMAIN
 from tests.unit.cli.canned import Asked, Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 ENV = b"DB_PASSWORD='c4n4ry one'\nAPI_KEY=c4n4ry-two\nNONE=\n"
 PROBE = "/v1/imports/comparisons"

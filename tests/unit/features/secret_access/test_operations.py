@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Write
-from tests.unit.control.conftest import lab, stores
+from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, ControlLab, drafted
 
 __all__ = ["lab", "stores"]  # fixtures

@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.service_logs import command
 from tests.unit.cli.canned import Asked, Canned, Reply
-from tests.unit.cli.conftest import (
+from tests.unit.cli.fixtures import (
     Run,
     authority,
     context,

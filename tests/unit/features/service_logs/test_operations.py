@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.errors import (
     TooManyRequests,
 )
 from strongroom.cluster.protocol.wire import LOG_LINES, LogChunk, LogLine
-from tests.unit.control.conftest import lab, stores
+from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 from tests.unit.features.service_logs.stage import Stage, read, texts
 

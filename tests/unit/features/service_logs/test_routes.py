@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.api.conftest import lab, stores
+from tests.unit.api.fixtures import lab, stores
 from tests.unit.api.lab import ApiLab
 
 __all__ = ["lab", "stores"]  # fixtures

@@ -4,8 +4,8 @@ import re
 
 from strongroom.cluster.features.setup.unit_advice import list_advice
 from strongroom.cluster.features.setup.units import MANAGER
+from tests.harness.documentation.how_to_pages import PAGES, ROOT
 from tests.harness.documentation.pages import section
-from tests.processes.e2e.how_to_pages import PAGES, ROOT
 
 SHIPPED = (ROOT / "packaging/systemd" / MANAGER).read_text()
 

@@ -10,7 +10,7 @@ from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.ui import pages
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock
-from tests.unit.cli.conftest import authority, context, files, home, manager, run
+from tests.unit.cli.fixtures import authority, context, files, home, manager, run
 from tests.unit.features.ui.browser import Browser
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures of the commands

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.features.ui.command import default_place
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 
 
 def test_wrong_port_is_refused(run: Run) -> None:

@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from strongroom.cluster.client.task_report import describe_state
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import enter_dev
+from tests.unit.cli.fixtures import enter_dev
 from tests.unit.features.ui.browser import Browser
 from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, at
 

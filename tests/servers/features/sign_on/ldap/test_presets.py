@@ -12,8 +12,8 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     TooManyRequests,
 )
+from tests.harness.documentation.how_to_pages import commands_of
 from tests.harness.servers.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
-from tests.processes.e2e.how_to_pages import commands_of
 from tests.servers.features.sign_on.ldap.scene import scene_with
 from tests.servers.features.sign_on.ldap.states import outcomes
 

@@ -29,7 +29,7 @@ from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import ProjectRecord
 from strongroom.cluster.store.steps import Remove
 from tests.harness.components.stores import sqlite_lab
-from tests.unit.control.conftest import lab, stores
+from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 
 __all__ = ["lab", "stores"]  # fixtures

@@ -22,7 +22,7 @@ from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.browser.web_forms import MULTIPART, error_of, hidden_fields, multipart
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.conftest import Run
+from tests.unit.cli.fixtures import Run
 from tests.unit.features.ui.browser import Browser, Seen
 
 HOST = "abc.localhost:4000"

@@ -8,7 +8,7 @@ import ast
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.rules.threat_rows import Place, modules_with
+from tests.harness.security.threat_rows import Place, modules_with
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,109 @@
+"""Clusters of every release, each founded and filled by typing the stories."""
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+
+from tests.harness.clusters.running import RunningCluster, empty_cluster
+from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, V7, Release, Site
+from tests.harness.release.story import Told, tell
+from tests.harness.release.third_party import CredentialServer
+
+Telling = tuple[Site, list[Told]]
+Tellings = Callable[..., Telling]
+
+_STORIES = {
+    # manager, commands and agent, engine; in the order in which tests need them
+    (NEW, V1, "sqlite"): (V1,),
+    (V1, NEW, "sqlite"): (V1,),
+    (NEW, V2, "sqlite"): (V1, V2),
+    (V2, NEW, "sqlite"): (V1, V2),
+    (NEW, V3, "sqlite"): (V1, V2, V3),
+    (V3, NEW, "sqlite"): (V1, V2, V3),
+    (NEW, V4, "sqlite"): (V1, V2, V3, V4),
+    (V4, NEW, "sqlite"): (V1, V2, V3, V4),
+    (NEW, V5, "sqlite"): (V1, V2, V3, V4, V5),
+    (V5, NEW, "sqlite"): (V1, V2, V3, V4, V5),
+    (NEW, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (V6, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (NEW, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (V7, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (V2, V2, "sqlite"): (V1, V2),
+    (V3, V3, "sqlite"): (V1, V2, V3),
+    (V4, V4, "sqlite"): (V1, V2, V3, V4),
+    (V5, V5, "sqlite"): (V1, V2, V3, V4, V5),
+    (V6, V6, "sqlite"): (V1, V2, V3, V4, V5, V6),
+    (V7, V7, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (NEW, NEW, "sqlite"): (V1, V2, V3, V4, V5, V6, V7),
+    (V1, V1, "sqlite"): (V1,),
+    (V1, V1, "etcd"): (V1,),
+    (V2, V2, "etcd"): (V2,),
+    (V3, V3, "etcd"): (V2, V3),
+    (V4, V4, "etcd"): (V2, V3, V4),
+    (V5, V5, "etcd"): (V2, V3, V4, V5),
+    (V6, V6, "etcd"): (V2, V3, V4, V5, V6),
+    (V7, V7, "etcd"): (V2, V3, V4, V5, V6, V7),
+}
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave the programs of all but the newest release to `make test-all`."""
+    if _releases_of(item) & OLDER:
+        item.add_marker(pytest.mark.long)
+
+
+def _releases_of(item: pytest.Item) -> set[Release]:
+    values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return {value for value in values if isinstance(value, Release)}
+
+
+def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) -> bool:
+    """Return whether one of the selected tests is likely to ask for this combination."""
+    return any(
+        {manager, commands} <= _releases_of(item) | {NEW}
+        and (manager is commands or "manager" in item.fixturenames)
+        for item in items
+        if "told" in item.fixturenames
+    )
+
+
+@pytest.fixture(scope="session")
+def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
+    """Give what a manager of one release told the commands of another, and the cluster, which has
+    an agent of the commands' release.
+
+    The first test that asks has all that the run needs on its engine made, three at a time: a
+    command mostly waits. With `-k`, only those that tests ask for are made.
+    """
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+
+        @functools.cache
+        def start(manager: Release, commands: Release, engine: str) -> Future[Telling]:
+            cluster = stack.enter_context(empty_cluster(engine))
+            return pool.submit(_fill, cluster, manager, commands)
+
+        def get(manager: Release, commands: Release, engine: str = "sqlite") -> Telling:
+            wanted = start(manager, commands, engine)
+            for one in () if request.config.option.keyword else _STORIES:
+                if one[2] == engine and _is_needed(*one[:2], request.session.items):
+                    start(*one)
+            return wanted.result()
+
+        yield get
+        pool.shutdown(cancel_futures=True)
+
+
+def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telling:
+    stories = _STORIES[manager, commands, cluster.engine]
+    if V2 in stories:
+        cluster.manager_flags = CredentialServer(cluster.base).install()
+    # The commands of 0.2.0 and later meet today's manager during an upgrade, on their own format.
+    founder = manager if commands in {V1, NEW} else commands
+    site = Site.found(cluster, founder, commands)
+    site.add_agent(commands)
+    if founder is not manager:
+        site.restart(cluster.managers[0], manager)
+    return site, tell(site, *stories, only_changes=cluster.engine == "etcd")
