@@ -71,5 +71,6 @@ def _timed(
     done = shell.run_program(str(SCRIPTS / "strongroom"), "secret", "import", ".env", *flags)
     taken = time.perf_counter() - started
     lines = [line for line in done.stdout.splitlines() if line.startswith("line ")]
-    assert (done.code, Counter(line.split()[-1] for line in lines)) == (0, expected), done.stderr
+    assert done.code == 0, done.stderr
+    assert Counter(line.split()[-1] for line in lines) == expected, done.stderr
     return taken

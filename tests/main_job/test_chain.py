@@ -22,7 +22,8 @@ def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
         assert (agent.mount("red")).stat().st_dev == before
         (task,) = cluster.ok("GET", "/v1/services/red/tasks")["tasks"]
         (reference,) = task["references"]
-        assert (reference["version_desired"], reference["version_mounted"]) == (2, 2)
+        assert reference["version_desired"] == 2
+        assert reference["version_mounted"] == 2
 
 
 def test_three_managers_lose_their_leader_and_nothing_else() -> None:

@@ -50,7 +50,8 @@ def run(tmp_path_factory):
     trace = tmp_path_factory.mktemp("five-ideas") / "trace"
     argv = [*call_trace.command(trace, call_trace.ROOT / PROGRAM), etcd_binaries()[0]]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=300, check=False)
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout
+    assert done.returncode == 0, done.stdout
+    assert done.stderr == "", done.stdout
     return done.stdout, trace.read_text().splitlines()
 
 

@@ -37,7 +37,8 @@ def carry_out(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, Servi
                 assert node.pop(service.service_id) == service
             case Publish():
                 old = node[service.service_id]
-                assert (old.name, old.uid) == (service.name, service.uid)
+                assert old.name == service.name
+                assert old.uid == service.uid
                 node[service.service_id] = service
             case Mount():
                 assert service.service_id not in node

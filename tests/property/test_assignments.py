@@ -155,7 +155,8 @@ def test_assignments_match_naive_model(world: World) -> None:
 def test_assignment_says_whom_it_is_for(world: World) -> None:
     for key, assignment in assignments_of(world.view, HERE).items():
         service = world.services[key]
-        assert (assignment.name, assignment.uid) == (service.name, service.spec.uid)
+        assert assignment.name == service.name
+        assert assignment.uid == service.spec.uid
         assert assignment.spec_number == service.spec_number
         assert {(one.secret_id, one.version) for one in versions_of(assignment)} == {
             (file.secret_id, file.version) for file in assignment.files

@@ -41,7 +41,8 @@ def test_a_record_opens_to_what_went_in(
 ) -> None:
     keyring, engine_key, sealed = seal(seed, kind, record_id, generation, plaintext, epochs=epochs)
     opened = open_record(keyring, kind=kind, engine_key=engine_key, sealed=sealed)
-    assert (opened.generation, opened.plaintext) == (generation, plaintext)
+    assert opened.generation == generation
+    assert opened.plaintext == plaintext
     assert opened.epoch == keyring.current == peek(sealed).epoch
     assert peek(sealed).generation == generation
 

@@ -177,7 +177,8 @@ def test_placement_settles_at_once_and_moves_nothing_afterwards(world: World) ->
     again = after.place()
     settled = after.after(again)
     once_more = settled.place()
-    assert (once_more.create, once_more.remove) == ((), ())
+    assert once_more.create == ()
+    assert once_more.remove == ()
 
 
 @given(worlds())
@@ -285,7 +286,8 @@ def test_a_stranded_task_is_replaced_where_possible_and_else_kept() -> None:
     states = {"n1": NodeState.DOWN, "n2": NodeState.UNKNOWN}
     world = World([service], nodes, states, [_task("s", "n1")], frozenset())
     kept = world.place()
-    assert (kept.create, kept.remove) == ((), ())
+    assert kept.create == ()
+    assert kept.remove == ()
     states["n2"] = NodeState.READY
     moved = world.place()
     assert [task.node_id for task in moved.create] == ["n2"]

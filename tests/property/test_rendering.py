@@ -49,7 +49,10 @@ def test_yaml_reads_the_value(value: str) -> None:
 def test_a_url_reads_the_value(value: bytes) -> None:
     found = render('db://app:{{ secret "pw" | url }}@host:1/db?x=1#f', value).decode("ascii")
     parts = urlsplit(found)
-    assert (parts.username, parts.hostname, parts.port, parts.path) == ("app", "host", 1, "/db")
+    assert parts.username == "app"
+    assert parts.hostname == "host"
+    assert parts.port == 1
+    assert parts.path == "/db"
     assert unquote_to_bytes(parts.password or "") == value
 
 
@@ -72,7 +75,8 @@ def test_a_shell_reads_the_value(value: bytes) -> None:
         return
     script = 'set -a; . /dev/stdin; printf %s "$A"'
     done = subprocess.run(["sh", "-c", script], input=found, capture_output=True, check=True)
-    assert (done.stdout, done.stderr) == (b"x" + value + b"y", b"")
+    assert done.stdout == b"x" + value + b"y"
+    assert done.stderr == b""
 
 
 @given(value=BYTES)
@@ -125,7 +129,8 @@ LOGIN = (
 @given(value=st.from_regex(r"[A-Za-z0-9_-]{24,64}", fullmatch=True))
 def test_a_url_reads_the_user_and_the_password_of_a_postgresql_hook(value: str) -> None:
     parts = urlsplit(render(LOGIN, value.encode()).decode())
-    assert (parts.username, parts.password) == (f"web%2F1_{value[:8]}", value[8:])
+    assert parts.username == f"web%2F1_{value[:8]}"
+    assert parts.password == value[8:]
     text = (
         '[{{ secret "pw" | postgresql-user "web" | json }}, "{{secret "pw"|postgresql-password}}"]'
     )

@@ -102,7 +102,8 @@ async def test_failed_confirmation_survives_its_manager(
     await rotating.start()
     await Mortal(rotating, dies_before).go_on()
     assert rotating.rotation.step is RotationStep.FAILED
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
     assert rotating.party.accepted == {b"first"}
     _check_order(rotating, [PREPARE, CONFIRM, ROLLBACK])
 

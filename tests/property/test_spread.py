@@ -112,7 +112,8 @@ def test_a_preference_moves_nothing(nodes: list[NodeRecord], where: set[int]) ->
     """However uneven it is: only what is placed anew follows it."""
     held = [task(n.id) for n in nodes if int(n.id[1:]) in where]
     changes = placed([service(len(held), ZONE, RACK)], nodes, held)
-    assert (changes.create, changes.remove) == ((), ())
+    assert changes.create == ()
+    assert changes.remove == ()
 
 
 @given(clusters(), st.integers(0, 10))

@@ -73,6 +73,7 @@ def test_lesson_fills_90_minutes_and_gives_each_exercise_its_time(lesson: str) -
     assert set(list_exercises(lesson)) <= set(minutes)
     rows = re.findall(r"(?m)^\| (\d+)-(\d+) (?:.*exercise \[`([\w-]+)`)?", read_plan(lesson))
     assert any(name for _, _, name in rows)
-    assert (rows[0][0], rows[-1][1]) == ("0", "90")
+    assert rows[0][0] == "0"
+    assert rows[-1][1] == "90"
     assert all(earlier[1] == later[0] for earlier, later in pairwise(rows))
     assert [name for start, end, name in rows if int(end) - int(start) < minutes.get(name, 0)] == []

@@ -121,6 +121,7 @@ async def test_a_plain_get_loads_next_to_nothing(
         printed, _ = await found.communicate()
     finally:
         await server.close()
-    assert (found.returncode, printed[:5]) == (0, b"value")
+    assert found.returncode == 0
+    assert printed[:5] == b"value"
     loaded = set(printed.decode().rpartition("\n\n")[2].split()) & NEVER_FOR_GET
     assert (loaded == set()) == ("--newline" not in words)

@@ -69,7 +69,8 @@ def test_every_kind_of_process_loads_the_planted_bug(tmp_path: Path) -> None:
         done = subprocess.run(
             [*command, "--help"], cwd="/", env={}, capture_output=True, text=True, check=False
         )
-        assert (done.returncode, done.stderr) == (1, "planted\n"), command
+        assert done.returncode == 1, command
+        assert done.stderr == "planted\n", command
     # The harness starts the programs that `running` names.
     script = "from tests.harness.clusters.running import SCRIPTS; print(SCRIPTS)"
     scripts = subprocess.check_output([python, "-c", script], cwd=tmp_path, text=True)

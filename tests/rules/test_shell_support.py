@@ -39,7 +39,8 @@ TRIED = [
 
 def offered(shell: str, program: str) -> set[str]:
     done = subprocess.run([shell, "-c", program], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     return set(done.stdout.split())
 
 
@@ -163,7 +164,8 @@ def test_roff_takes_every_page_without_a_warning(root: Path) -> None:
             ["groff", "-man", "-ww", "-z", "-Tutf8", page], capture_output=True, text=True,
             check=False,
         )  # fmt: skip
-        assert (done.returncode, done.stderr) == (0, "")
+        assert done.returncode == 0
+        assert done.stderr == ""
 
 
 def test_no_page_is_left_of_a_command_that_is_gone(root: Path) -> None:

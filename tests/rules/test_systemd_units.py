@@ -41,7 +41,8 @@ def test_systemd_reads_the_unit_without_a_word(root: Path, name: str, tmp_path: 
         ["systemd-analyze", "verify", "--man=no", str(copy)],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    assert (done.returncode, done.stdout) == (0, "")
+    assert done.returncode == 0
+    assert done.stdout == ""
     # It tells of other units of this machine as well.
     assert name not in done.stderr
 
@@ -57,7 +58,8 @@ def test_systemd_holds_the_engines_socket_for_the_agent(root: Path, tmp_path: Pa
         ["systemd-analyze", "verify", "--man=no", str(copy), str(agent)],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    assert (done.returncode, done.stdout) == (0, "")
+    assert done.returncode == 0
+    assert done.stdout == ""
     assert "strongroom-agent" not in done.stderr
 
 

@@ -104,4 +104,5 @@ def test_search_index_of_the_students_has_no_word_from_a_solution(root, sites, t
         {word for word in read_indexed_words(sites / copy, page) if word[:-2].lower() not in shown}
         for copy in ("site", "site-students")
     )
-    assert (len(trainers) > 10, students) == (True, set())
+    assert len(trainers) > 10
+    assert students == set()

@@ -110,7 +110,8 @@ WAITING = [
 @pytest.mark.parametrize("command", WAITING)
 def test_ctrl_c_stops_a_script(interrupt, command):
     code, out, err = interrupt(f"{command}; echo continued", signal.SIGINT)
-    assert (code, out) == (-signal.SIGINT, "")
+    assert code == -signal.SIGINT
+    assert out == ""
     assert err.count("\n") <= 1
 
 
@@ -190,7 +191,8 @@ PRINTING = [
 def test_full_output_is_one_line_and_exit_code_1(command):
     with started(f"{command} >/dev/full") as process:
         code, _, err = finish(process)
-    assert (code, err.count("\n")) == (1, 1)
+    assert code == 1
+    assert err.count("\n") == 1
     assert "standard output" in err
 
 

@@ -215,7 +215,8 @@ def test_script_responds_to_successive_prompts(shell, admin, awaited):
     shell.expect("Join token: ")
     assert shell.run("canary-1", awaited, 0.05, "canary-2\n") == 0
     sent = admin.only().json
-    assert (sent["token"], sent["unlock_key"]) == ("canary-1", "canary-2")
+    assert sent["token"] == "canary-1"
+    assert sent["unlock_key"] == "canary-2"
     assert not shell.has_leaked()
 
 

@@ -25,7 +25,8 @@ BACKUPS = {"backup_every": "24h", "backup_directory": "/mnt/backups"}
 )
 def test_address_is_a_host_and_a_port(text: str, host: str, port: int) -> None:
     found = Address.parse(text, 7)
-    assert (found.host, found.port) == (host, port)
+    assert found.host == host
+    assert found.port == port
     assert Address.parse(str(found), 1) == found
 
 
@@ -45,17 +46,16 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
     path = tmp_path / "manager.toml"
     path.write_text('name = "file"\nadvertise = "file.example"\napi_listen = "127.0.0.1:1"\n')
     config = load(path, {"name": "flag", "advertise": None})
-    assert (config.name, config.advertise) == ("flag", "file.example")
+    assert config.name == "flag"
+    assert config.advertise == "file.example"
     assert config.api_address == "file.example:1"
 
 
 def test_listeners_take_their_own_ports() -> None:
     config = load(None, LEAST | {"api_listen": "127.0.0.1", "join_listen": "127.0.0.1"})
-    assert (config.api_address, config.join_address, config.peer_address) == (
-        "10.0.0.1:7443",
-        "10.0.0.1:7444",
-        "10.0.0.1:7445",
-    )
+    assert config.api_address == "10.0.0.1:7443"
+    assert config.join_address == "10.0.0.1:7444"
+    assert config.peer_address == "10.0.0.1:7445"
 
 
 def test_paths_follow_from_the_directories() -> None:
@@ -142,7 +142,8 @@ def test_numbers_need_no_quotes(tmp_path: Path) -> None:
     path = tmp_path / "manager.toml"
     path.write_text("hook_timeout_s = 20\naudit_keep_days = 5\n")
     config = load(path, LEAST)
-    assert (config.hook_timeout_s, config.audit_keep_days) == (20.0, 5)
+    assert config.hook_timeout_s == 20.0
+    assert config.audit_keep_days == 5
 
 
 def test_absent_file_is_refused_by_its_name(tmp_path: Path) -> None:
@@ -165,7 +166,8 @@ def test_command_for_backups_is_split_as_in_a_shell() -> None:
     settings = {**LEAST, **BACKUPS, "backup_command": "sh -c 'cat > /mnt/x'"}
     config = load(None, settings)
     assert config.backup_command == ("sh", "-c", "cat > /mnt/x")
-    assert (config.backup_every, config.backup_keep) == (timedelta(days=1), 7)
+    assert config.backup_every == timedelta(days=1)
+    assert config.backup_keep == 7
 
 
 def test_the_unlock_command_names_its_program_by_path() -> None:

@@ -78,7 +78,9 @@ def test_a_message_of_a_library_is_a_line_of_json_too() -> None:
         [sys.executable, "-c", program], capture_output=True, check=True, timeout=60, cwd=ROOT
     ).stderr
     event = json.loads(written)
-    assert (event["library"], event["text"], event["level"]) == ("uvicorn", "something", "warning")
+    assert event["library"] == "uvicorn"
+    assert event["text"] == "something"
+    assert event["level"] == "warning"
 
 
 @pytest.mark.parametrize("log_format", ["json", "text"])
@@ -90,7 +92,8 @@ def test_without_standard_error_a_program_starts(log_format: str) -> None:
         ["/bin/sh", "-c", command, sys.executable, program],
         stdout=subprocess.PIPE, check=False, timeout=60, cwd=ROOT,
     )  # fmt: skip
-    assert (done.returncode, done.stdout.splitlines()[-1:]) == (0, [b"started"])
+    assert done.returncode == 0
+    assert done.stdout.splitlines()[-1:] == [b"started"]
 
 
 FAILING = """

@@ -106,7 +106,8 @@ def test_records_of_format_1_open(case: Vector) -> None:
         keyring, kind=case["kind"], engine_key=engine_key, sealed=bytes.fromhex(case["sealed"])
     )
     assert opened.plaintext.hex() == case["plaintext"]
-    assert (opened.generation, opened.epoch) == (case["generation"], case["epoch"])
+    assert opened.generation == case["generation"]
+    assert opened.epoch == case["epoch"]
 
 
 def test_stream_keys_stay_what_they_were() -> None:
@@ -145,10 +146,8 @@ def test_seal_files_of_format_2_open_with_each_key(tmp_path: Path, name: str) ->
         assert contents == contents_of(vector["contents"])
         assert seal_key.key_ids == {one["id"] for one in vector["unlock_keys"]}
         half = unlock_key.half
-        assert (half.public_key.hex(), half.verifier.reveal().hex()) == (
-            known["public_key"],
-            known["verifier"],
-        )
+        assert half.public_key.hex() == known["public_key"]
+        assert half.verifier.reveal().hex() == known["verifier"]
 
 
 def contents_of(vector: Vector) -> SealFileContents:

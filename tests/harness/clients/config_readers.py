@@ -54,7 +54,8 @@ def read_by_compose(content: bytes, directory: Path) -> dict[str, str]:
     (directory / "compose.yaml").write_text("services: {app: {image: app, env_file: app.env}}")
     command = [program, "--project-name", "app", "config", "--format", "json"]
     done = subprocess.run(command, cwd=directory, env={}, capture_output=True, check=False)
-    assert (done.returncode, done.stderr) == (0, b"")
+    assert done.returncode == 0
+    assert done.stderr == b""
     variables = json.loads(done.stdout)["services"]["app"]["environment"]
     # The output is a compose file again, so each dollar is doubled.
     return {name: value.replace("$$", "$") for name, value in variables.items()}

@@ -99,12 +99,14 @@ def follow_page() -> None:
     first = check_last_screen(said)
     for command in commands_of(f"{PAGE}#attack"):
         done = enter(command, directory=LAB)
-        assert (done.returncode, done.stdout[:8]) == (1, "kept out"), command
+        assert done.returncode == 1, command
+        assert done.stdout[:8] == "kept out", command
     assert json.loads(follow_section("rotate").splitlines()[-1])["refused"] == 0
     try_suggestions(said)
     red = inside("red", "sha256sum /run/secrets/red-password")
     again = check_last_screen(follow_section("stop-everything"))
-    assert (again["red"], again["blue"]) == (red, first["blue"])
+    assert again["red"] == red
+    assert again["blue"] == first["blue"]
     ok("docker compose up -d --no-deps page", directory=LAB)  # it mounts the volume with the key
     follow_section("clean-up")
     assert list_keys_on_disk() == []
@@ -121,8 +123,10 @@ def start_without_demo() -> None:
     """Start with `up`, which creates no secret, writes no key, and advises what the page does."""
     follow_section("start-without-the-demo")
     assert read_advice()[0] == commands_of(f"{PAGE}#start-without-the-demo")[-1]
-    assert (LAB_KEY.stat().st_mode & 0o777, LAB_KEY.read_text()[:7]) == (0o600, "SRUNLK-")
-    assert (inside("operator", "strongroom secret ls -q"), list_keys_on_disk()) == ("", [])
+    assert LAB_KEY.stat().st_mode & 0o777 == 0o600
+    assert LAB_KEY.read_text()[:7] == "SRUNLK-"
+    assert inside("operator", "strongroom secret ls -q") == ""
+    assert list_keys_on_disk() == []
 
 
 def add_demo() -> None:

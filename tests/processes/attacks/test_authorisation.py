@@ -221,7 +221,8 @@ def test_refusals_of_nodes_tell_nothing(stage: Stage) -> None:
         issue(stage.cluster, service, name, other)
         for service, name in (("red", "held"), ("no-such", "no-such"))
     )
-    assert (exists.status, exists.body) == (absent.status, absent.body)
+    assert exists.status == absent.status
+    assert exists.body == absent.body
     assert exists.status == 403
 
 
@@ -235,7 +236,8 @@ def test_deployer_sees_only_what_carries_his_labels(stage: Stage) -> None:
         stage.cluster.call("GET", f"/v1/secrets/{name}", credential=blue)
         for name in ("held", "no-such")
     )
-    assert (held.status, held.body) == (absent.status, absent.body)
+    assert held.status == absent.status
+    assert held.body == absent.body
 
 
 def test_request_id_is_bound_to_its_caller_and_its_body(stage: Stage) -> None:
@@ -246,7 +248,8 @@ def test_request_id_is_bound_to_its_caller_and_its_body(stage: Stage) -> None:
     assert stage.cluster.call("POST", path, b"one", headers=header).body == first.body
     for body, credential in ((b"two", None), (b"one", stage.callers["red-deployer"])):
         answer = stage.cluster.call("POST", path, body, headers=header, credential=credential)
-        assert (answer.status, answer.body["code"]) == (409, "request_id_reused")
+        assert answer.status == 409
+        assert answer.body["code"] == "request_id_reused"
 
 
 def test_identity_is_taken_from_no_header(stage: Stage) -> None:

@@ -120,4 +120,5 @@ def test_answer_that_is_cut_short_is_not_printed(half: Path) -> None:
     assert cut.returncode != 0
     assert cut.stdout == b""
     assert VALUE[:6] not in cut.stderr
-    assert (whole.returncode, whole.stdout) == (0, VALUE)
+    assert whole.returncode == 0
+    assert whole.stdout == VALUE

@@ -154,7 +154,8 @@ async def test_value_that_was_recorded_elsewhere_is_mounted_nowhere(
         (result,) = manager.acks[0].services
         path = config.mount_root / "red"
         if bend is sealed_anew:
-            assert (result.error, len(result.mounted)) == ("", 2)
+            assert result.error == ""
+            assert len(result.mounted) == 2
             assert (path / "a").read_bytes() == value_of(VersionKey("a", 1))
             return
         assert "not sealed for this node" in result.error

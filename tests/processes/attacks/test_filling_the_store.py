@@ -128,7 +128,8 @@ def test_false_acks_leave_no_record(cluster: RunningCluster, insider: Insider) -
     """An agent acks what it never got, under services and versions of its own invention."""
     node = Credential.of_node(cluster.agents[0].data_dir)
     [delivery] = insider.all(Kind.DELIVERY, DeliveryRecord)
-    assert ([one.version for one in delivery.versions], len(delivery.states)) == ([1], 1)
+    assert [one.version for one in delivery.versions] == [1]
+    assert len(delivery.states) == 1
     assert delivery.states[0].acked_at is not None
     before = insider.entries()
     session = RawSession(cluster.managers[0], node)

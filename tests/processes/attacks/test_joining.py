@@ -86,7 +86,8 @@ def test_every_token_that_does_not_admit_reads_the_same(cluster: RunningCluster)
 def test_expired_token_admits_nobody(cluster: RunningCluster) -> None:
     token = token_for(cluster, "worker", ttl_s=0.001)
     answer = join(cluster, token, "late")
-    assert (answer.status, answer.body["code"]) == (403, "token_refused")
+    assert answer.status == 403
+    assert answer.body["code"] == "token_refused"
     assert join(cluster, token_for(cluster, "worker", ttl_s=60), "late").status == 200
 
 

@@ -157,7 +157,8 @@ async def test_red_cannot_trace_nor_leave_its_namespaces(node: Node) -> None:
     inside = json.loads((await node.run_python("red", SYSTEM_CALLS)).stdout)
     outside = json.loads((await run_outside(node.uids["red"], SYSTEM_CALLS)).stdout)
     assert set(inside.values()) == {errno.EPERM}
-    assert (outside["ptrace"], outside["process_vm_readv"]) == (0, 0)
+    assert outside["ptrace"] == 0
+    assert outside["process_vm_readv"] == 0
     assert outside["tiocsti"] == errno.ENOTTY
     assert set(inside) == set(outside)
 
@@ -209,7 +210,8 @@ async def test_red_inherits_no_way_around_the_covers(node: Node) -> None:
     finally:
         os.close(directory)
     inside = await run_plain(command, cwd=node.mounts_root)
-    assert (inside.code, inside.stdout) == (0, "[]\n")
+    assert inside.code == 0
+    assert inside.stdout == "[]\n"
     assert "blue" in (await run_plain(command[-4:], cwd=node.mounts_root)).stdout
 
 

@@ -57,11 +57,13 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         second = as_rita("image-signatures", document=key.sign(WITHDRAWN)).body["id"]
         assert as_rita("image-withdrawals", ids=[second]).status == 200
         foreign = as_rita("image-signatures", document=SshSigner(tmp_path / "other").sign(LOST))
-        assert (foreign.status, foreign.body["code"]) == (400, "foreign_signature")
+        assert foreign.status == 400
+        assert foreign.body["code"] == "foreign_signature"
 
         # This agent runs without Docker's plugin, so it cannot check images.
         (affected,) = cluster.ok("POST", f"{POLICY}/preview", {"add": ["release"]})["services"]
-        assert (affected["name"], affected["unsupported_nodes"]) == ("db", ["n1"])
+        assert affected["name"] == "db"
+        assert affected["unsupported_nodes"] == ["n1"]
         assert agent.read("db", "password") == b"hunter2"
         cluster.ok("PATCH", POLICY, {"add": ["release"]})
         wait_until(lambda: agent.read("db", "password") is None, "the files are removed")
@@ -74,7 +76,8 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         complete = (TeamSignatures("release", (KEPT,), (WITHDRAWN,), is_complete=True),)
         assert assigned_teams(cluster, node) == complete
         refused = issue(cluster, "db", "password", node)
-        assert (refused.status, "signing policy" in refused.body["message"]) == (403, True)
+        assert refused.status == 403
+        assert "signing policy" in refused.body["message"]
         shell.ok("key", "rotate")
         shell.ok("backup", "create", "all.backup")
         assert as_rita("image-signatures", document=key.sign(LOST)).status == 201

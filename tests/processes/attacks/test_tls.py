@@ -252,7 +252,8 @@ def test_resumption_does_not_outlive_trust(
             assert resumed
             assert b"200" in answer
         else:
-            assert (answer, resumed) == (b"", False)
+            assert answer == b""
+            assert resumed is False
 
 
 # --- who may serve -------------------------------------------------------------------------------

@@ -32,4 +32,5 @@ def rotate(cluster: RunningCluster) -> None:
         return found
 
     wait_until(lambda: rotation()["done"], "the rotation is over")
-    assert (rotation()["step"], rotation()["error"]) == ("done", "")
+    assert rotation()["step"] == "done"
+    assert rotation()["error"] == ""

@@ -97,7 +97,8 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent
         ("env file", ".env", [1]),
         ("other file", "notes.txt", [2]),
     ]
-    assert (files_of(shop), run("secret", "ls", "-q", "--filter", "name=shop")) == (before, (0, ""))
+    assert files_of(shop) == before
+    assert run("secret", "ls", "-q", "--filter", "name=shop") == (0, "")
 
     applied = adopt("--apply", "--exclude", "feeds")
     assert agent.read("shop-db", "shop-db-password") == PASSWORD.encode()
@@ -140,10 +141,12 @@ def test_a_name_is_not_ownership(admin, agent, run, tmp_path, monkeypatch):
     admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
     admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
     code, said = run("compose", "adopt", blog, "--apply")
-    assert (code, "service blog-db exists" in said) == (1, True)
+    assert code == 1
+    assert "service blog-db exists" in said
     names = ("--prefix", "other", "--secret-name", "DB_PASSWORD=bait")
     code, said = run("compose", "adopt", blog, "--apply", *names)
-    assert (code, "secret bait exists" in said) == (1, True)
+    assert code == 1
+    assert "secret bait exists" in said
     assert sorted(files_of(blog)) == [".env", "compose.yaml"]
     assert agent.read("blog-db", "blog-db-password") is None
 
@@ -208,7 +211,8 @@ def test_a_rotation_warns_if_the_value_may_encrypt_data(admin, run, tmp_path):
     (flow / ".env").write_text("FERNET_KEY=c4n4ry-key\n")
     assert "flow-fernet-key: stored data may depend" in run("compose", "adopt", flow, "--apply")[1]
     rotated = admin.run("secret", "rotate", "flow-fernet-key", "-", stdin=b"by hand")
-    assert (rotated.code, "stored data may depend" in rotated.stderr) == (0, True)
+    assert rotated.code == 0
+    assert "stored data may depend" in rotated.stderr
 
 
 def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tmp_path):
@@ -222,10 +226,8 @@ def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tm
     assert "restart feeds`" in report["next_steps"][0]
     again = json.loads(run(*apply)[1])
     (note,) = again["notes"]
-    assert (again["result"], note.split()[:4]) == (
-        "unchanged",
-        ["mail-db-password", "is", "not", "known"],
-    )
+    assert again["result"] == "unchanged"
+    assert note.split()[:4] == ["mail-db-password", "is", "not", "known"]
 
 
 @pytest.mark.threat("T-194")

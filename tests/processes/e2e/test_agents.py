@@ -129,7 +129,8 @@ def test_a_service_reads_by_file_get_and_ls(cluster: RunningCluster, agent: Agen
     assert inside("/bin/cat", "/run/secrets/mine")[:2] == (0, b"\x00mine\xff")
     assert inside(*command, "get", "mine") == (0, b"\x00mine\xff", b"")
     code, listed, _ = inside(*command, "ls", "-q")
-    assert (code, listed) == (0, b"mine\n")
+    assert code == 0
+    assert listed == b"mine\n"
     code, value, said = inside(*command, "get", "theirs")
     assert code != 0
     assert value == b""
@@ -285,10 +286,12 @@ def test_join_that_cannot_print_says_so_and_can_be_repeated(cluster: RunningClus
 
     for closed, why in ((">/dev/full", ": No space left on device"), (">&-", " is closed")):
         code, out, err = join(closed)
-        assert (code, out) == (1, "")
+        assert code == 1
+        assert out == ""
         assert err.endswith(f"strongroom-agent: standard output{why}\n")
     code, out, err = join("")
-    assert (code, out) == (0, f"{cluster.node('unheard')['id']}\n")
+    assert code == 0
+    assert out == f"{cluster.node('unheard')['id']}\n"
     assert "strongroom-agent run" in err
     cluster.ok("DELETE", "/v1/nodes/unheard")
 

@@ -117,7 +117,8 @@ def test_the_script_works_for_90_days_and_each_renewal_is_announced(tmp_path):
             said = job.provision()
             previous, expires = expires, job.read_expiry()
             is_renewed = expires != previous
-            assert (previous in said, "--rotate" in said) == (is_renewed, is_renewed), (day, said)
+            assert (previous in said) == is_renewed, (day, said)
+            assert ("--rotate" in said) == is_renewed, (day, said)
             renewals += is_renewed
             assert job.fetch_version() == 1 + renewals, day
             assert job.read_delivered() == {b"first"}

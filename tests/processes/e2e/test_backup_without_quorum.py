@@ -34,14 +34,16 @@ def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_export
         )
         lost.kill()
         running = shell.run("backup", "create", "running", *local)
-        assert (running.code, "has no quorum" in running.stderr) == (0, True), running
+        assert running.code == 0, running
+        assert "has no quorum" in running.stderr, running
         assert shell.json("backup", "verify", "running", *key)["contains"]["secret"] == 2
 
         survivor.stop()
         survivor.start()
         shell.ok("unlock", "--detach", "--key-file", "unlock.key", *local)
         restarted = shell.run("backup", "create", "restarted", *local)
-        assert (restarted.code, "has no quorum" in restarted.stderr) == (0, True), restarted
+        assert restarted.code == 0, restarted
+        assert "has no quorum" in restarted.stderr, restarted
         assert "lacks audit exports" not in restarted.stderr
         engine = survivor.base / "data/engine"
         wait_until(lambda: [one.name for one in engine.iterdir()] == ["member"], "the copy is gone")

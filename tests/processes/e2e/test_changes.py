@@ -163,7 +163,8 @@ def test_programs_get_no_new_output_and_a_dry_run_as_json(shell):
     preview = shell.json("service", "update", "quiet", "--signed-by=signers", "--dry-run")
     both = shell.json("service", "update", "quiet", "--signed-by=signers", "--dry-run", "--logs")
     added = [{"change": "added", "kind": "setting", "entries": ["logs"]}]
-    assert ("changes" in preview, both) == (False, {**preview, "changes": added})
+    assert "changes" not in preview
+    assert both == {**preview, "changes": added}
     assert notes(shell, "team update signers --group ops -q") == []
     said = notes(shell, "service update quiet --signed-by signers --logs --detach")
     assert said[-1] == "added setting: logs", "a rollback would leave the policy"
@@ -241,4 +242,5 @@ def test_the_last_admin_is_told_the_way_back_and_it_works():
             add, enrol = re.findall(r"`strongroom ([^`]*--[^`]*)`", said)[-2:]
             token = root.ok(*add.split(), socket)
             shell.ok(*enrol.split(), stdin=token.encode())
-            assert (removal.code, shell.json("secret", "ls")) == (0, [])
+            assert removal.code == 0
+            assert shell.json("secret", "ls") == []

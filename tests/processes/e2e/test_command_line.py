@@ -186,7 +186,8 @@ def test_a_compose_file_gets_its_service(typed: Typed) -> None:
     assert call("up", options[0]) == (0, [("info", "service shop updated"), there])
     assert call("up", project="other") == (0, [there])
     code, told = call("up", options[0], project="other")
-    assert (code, told[0][0]) == (1, "error")
+    assert code == 1
+    assert told[0][0] == "error"
     assert "was not created by this project" in told[0][1]
     assert "stays as it is" in call("down", project="other")[1][0][1]
     assert call("down") == (0, [("info", "service shop removed")])
@@ -287,7 +288,8 @@ def test_a_secret_from_creation_to_removal(typed: Typed) -> None:
     assert admin.ok("secret", "ls", "-q") == "db-password\n"
     assert admin.ok("secret", "ls", "-q", "--filter", "label=app=other") == ""
     shown = admin.json("secret", "inspect", "db-password")
-    assert (shown["name"], shown["used_by"]) == ("db-password", ["web"])
+    assert shown["name"] == "db-password"
+    assert shown["used_by"] == ["web"]
     assert "web" in admin.refused(1, "secret", "rm", "db-password")
     said = admin.ok("service", "update", "web", "--constraint", "node.name==n1")
     assert said.startswith("spec 2 on 1 of 1 node")
@@ -462,11 +464,14 @@ def test_status_and_nodes_are_shown(typed: Typed) -> None:
     """Managers, engine, lock state and agents; nodes with their states."""
     admin = typed.admin
     status = admin.json("status")
-    assert (status["engine"]["kind"], len(status["managers"])) == ("sqlite", 1)
+    assert status["engine"]["kind"] == "sqlite"
+    assert len(status["managers"]) == 1
     table = admin.ok("status")
     assert "m1" in table
     (node,) = admin.json("node", "ls")
-    assert (node["name"], node["state"], node["availability"]) == ("n1", "ready", "active")
+    assert node["name"] == "n1"
+    assert node["state"] == "ready"
+    assert node["availability"] == "active"
     admin.ok("node", "drain", "n1")
     assert admin.json("node", "inspect", "n1")["availability"] == "drain"
     admin.ok("node", "activate", "n1")
@@ -521,7 +526,9 @@ def test_backup_is_restored_into_an_empty_manager(typed: Typed) -> None:
     wait_until(lambda: root.run("node", "admit", "n1").code == 0, "n1 calls and is admitted")
     wait_until(lambda: agent.read("keeper", "kept") == b"new life", "n1 has no lost version")
     (late,) = root.json("backup", "lost")
-    assert (late["secret"], late["versions"], late["nodes"]) == ("late", [1], ["n1"])
+    assert late["secret"] == "late"
+    assert late["versions"] == [1]
+    assert late["nodes"] == ["n1"]
     assert "late 1 on n1; see `strongroom backup lost`" in root.ok("status")
     assert "not in this store" in root.ok("backup", "lost", "--rotate")
     assert agent.read("latecomer", "late") == b"lost too"

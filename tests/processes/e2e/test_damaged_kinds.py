@@ -221,7 +221,8 @@ class Trial:
 async def require_report(life: Lifecycle, kind: str) -> None:
     """Root's status and the metrics name the damage."""
     status: Any = await life.status()
-    assert (status["state"], status["ready"]) == ("serving", False)
+    assert status["state"] == "serving"
+    assert status["ready"] is False
     found = [one["why"] for one in status["cluster"]["findings"]]
     assert any(f"kind {kind} failed its integrity check" in why for why in found), found
     assert re.search(
@@ -242,7 +243,8 @@ async def try_damage(trial: Trial, kind: str) -> None:
         if kind == "keyring":
             with pytest.raises(IntegrityError, match="kind keyring"):
                 await trial.unlock(life)
-            assert (life.state, life.failed.is_set()) == (State.FAILED, False)
+            assert life.state == State.FAILED
+            assert not life.failed.is_set()
             assert "kind keyring" in (await life.status())["reason"]
             return
         await trial.unlock(life)

@@ -152,7 +152,8 @@ wait $!
 cat seen
 """
     done = run_script(user, script, account)
-    assert (done.returncode, done.stdout) == (0, b"first\nsecond\nthird\n"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == b"first\nsecond\nthird\n", done.stderr
     assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
@@ -161,7 +162,8 @@ def test_emulator_that_refuses_to_adopt_orphans_costs_only_a_warning(user):
 strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 """
     done = run_script(user, script, (*OLD_QEMU, *ORDINARY))
-    assert (done.returncode, done.stdout) == (0, b"c4nary-value"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == b"c4nary-value", done.stderr
     assert done.stderr.count("may keep running") == 1
     assert user.find_leftovers() == []
 
@@ -187,7 +189,8 @@ exit 7
 """
     empty_run = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs run /run && exec "$@"', "sh")
     done = run_script(user, script, empty_run, stdin=bytes(range(256)))
-    assert (done.returncode, done.stdout) == (7, bytes(range(256))), done.stderr
+    assert done.returncode == 7, done.stderr
+    assert done.stdout == bytes(range(256)), done.stderr
     assert "No isolation" not in done.stderr
     assert "cannot enter the current directory" in done.stderr
     seen = (user.home / "as-service").read_text()
@@ -215,7 +218,8 @@ printf new | strongroom secret rotate db --detach >&2
 until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5; done
 """
     done = run_script(user, script, NO_NAMESPACES, flags=("--keep-alive", "web"))
-    assert (done.returncode, done.stdout) == (0, b"c4nary-value" * 2), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == b"c4nary-value" * 2, done.stderr
     assert (user.home / "connections").read_text() == "10", "the second request made none"
     (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
     assert "has no /run/secrets" in line
@@ -226,7 +230,8 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 def test_root_without_noswap_is_told_to_turn_swap_off_and_then_has_isolation(user):
     script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
     done = run_script(user, script, without_noswap(user.home, has_swap=True))
-    assert (done.returncode, done.stdout) == (0, b"0\nc4nary-value"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == b"0\nc4nary-value", done.stderr
     (line,) = (line for line in done.stderr.splitlines() if line.startswith("No isolation"))
     assert "swapoff" in line
     assert "right to mount" not in line
@@ -328,7 +333,8 @@ strongroom-agent exec --service web -- no-such-program
 """
         done = run_script(user, script, () if is_isolated else ORDINARY)
     second = "open" if is_isolated else "closed"
-    assert (done.returncode, done.stdout.decode().split()) == (127, ["open", second, "Linux"])
+    assert done.returncode == 127
+    assert done.stdout.decode().split() == ["open", second, "Linux"]
     assert (f"skipping {base}/closed/uname" in done.stderr) == is_isolated
 
 

@@ -47,7 +47,8 @@ def test_a_stale_version_changes_nothing(cluster):
     service["Spec"]["Labels"]["a"] = "2"
     for query in ("", "&rollback=previous"):
         refused = update(cluster, service, query)
-        assert (refused.status, "update out of sequence" in str(refused.body)) == (409, True)
+        assert refused.status == 409
+        assert "update out of sequence" in str(refused.body)
     assert cluster.ok("GET", "/v1/services/web")["spec"]["labels"] == {**RED, "a": "1"}
 
 
@@ -70,7 +71,8 @@ def test_a_deployer_gains_nothing_over_v1(cluster, red):
     exists, absent = (
         cluster.call("GET", f"/secrets/{one}", credential=red) for one in (blue[:12], "a" * 12)
     )
-    assert (exists.status, exists.body) == (absent.status, absent.body)
+    assert exists.status == absent.status
+    assert exists.body == absent.body
     assert listed(cluster, "/secrets", red, id=blue[:12]).body == []
 
 
@@ -88,8 +90,10 @@ def test_vaults_routes_show_an_operator_only_their_own(cluster, red):
 def test_a_deployer_sees_of_nodes_only_what_tasks_show(cluster, red):
     cluster.ok("PATCH", "/v1/nodes/n1", {"add_labels": {"zone": "a"}})
     (node,) = cluster.call("GET", "/nodes", credential=red).body
-    assert (node["Description"]["Hostname"], node["Status"]["State"]) == ("n1", "ready")
-    assert (node["Spec"]["Labels"], node["Status"]["Addr"]) == ({}, "")
+    assert node["Description"]["Hostname"] == "n1"
+    assert node["Status"]["State"] == "ready"
+    assert node["Spec"]["Labels"] == {}
+    assert node["Status"]["Addr"] == ""
     assert cluster.call("GET", "/nodes/m1", credential=red).status == 403
     assert listed(cluster, "/nodes", red, label="zone=a").status == 400
 
@@ -236,4 +240,5 @@ def test_a_refusal_names_the_command_that_does_the_job(cluster):
         ("POST", "swarm/update", "ca rotate root"),
     ):
         refused = cluster.call(method, f"/v1.41/{path}")
-        assert (refused.status, f"`strongroom {command}" in refused.body["message"]) == (501, True)
+        assert refused.status == 501
+        assert f"`strongroom {command}" in refused.body["message"]

@@ -61,7 +61,8 @@ def as_with_a_user_namespace(text):
 def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
     assert re.search(r"```sh\n.*?```", TUTORIAL, re.DOTALL)[0] in README
     for short, whole in zip(steps_of(README), steps_of(TUTORIAL), strict=True):
-        assert (short.prompt, short.command) == (whole.prompt, whole.command)
+        assert short.prompt == whole.prompt
+        assert short.command == whole.command
         shown, is_shortened, _ = short.output.partition("...\n")
         assert whole.output.startswith(shown) if is_shortened else whole.output == shown
 

@@ -82,13 +82,15 @@ def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
 
     assert signature["id"] in shell.ok("image", "withdraw", image, "--dry-run")
     unconfirmed = shell.run("image", "withdraw", image, stdin=b"y\n")
-    assert (unconfirmed.code, "add --yes" in unconfirmed.stderr) == (1, True)
+    assert unconfirmed.code == 1
+    assert "add --yes" in unconfirmed.stderr
     assert answer_on_terminal(shell, b"", "image", "withdraw", image) == 1
     shell.refused(2, "image", "withdraw", "--yes")
     shell.refused(2, "image", "withdraw", image, "--signer=", "--yes")
     assert is_admitted(shell, image)
     assert answer_on_terminal(shell, b"y", "image", "withdraw", image) == 0
-    assert (is_admitted(shell, image), is_admitted(shell, other)) == (False, True)
+    assert is_admitted(shell, image) is False
+    assert is_admitted(shell, other) is True
     assert shell.json("image", "ls", image, "--withdrawn")[0]["withdrawn_by"] == "admin"
 
 
@@ -107,7 +109,8 @@ def test_a_rebuild_stays_signed_until_the_advice_of_a_withdrawal_is_followed(she
     first, second, third = (after_build(index, digest("manifest")) for index in "123")
     assert first.run(*sign).stderr == second.run(*sign).stderr == ""
     unsigned = shell.run("image", "withdraw", digest("3"), "--yes")
-    assert (unsigned.code, "cannot tell" in unsigned.stderr) == (1, True)
+    assert unsigned.code == 1
+    assert "cannot tell" in unsigned.stderr
     warnings = shell.run("image", "withdraw", digest("2"), "--yes").stderr
     assert "cannot tell" in warnings
     assert is_admitted(third, "built")

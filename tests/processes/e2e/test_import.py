@@ -191,7 +191,8 @@ def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
     assert [one["result"] for one in json.loads(done.stdout)] == ["created", "unchanged"]
     assert files_of(cluster, "shop") == {"DB_URL": "shop-db-url", "http_proxy": "shop-http-proxy"}
     spec = spec_of(cluster, "shop")
-    assert (spec["replicas"], spec["references"][0]["mode"]) == (2, "0400")
+    assert spec["replicas"] == 2
+    assert spec["references"][0]["mode"] == "0400"
     before = contents_of(cluster)
     assert run_import(admin, "shop", "DB_URL=1\n").code == 0
     assert contents_of(cluster) == before
@@ -200,7 +201,8 @@ def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
 def test_rerun_adds_what_is_new_beside_a_value_that_differs(cluster, admin):
     assert run_import(admin, "wiki", "A=1\n").code == 0
     done = run_import(admin, "wiki", "A=2\nB=1\n")
-    assert (done.code, "import - A --service=wiki --rotate`" in done.stderr) == (0, True)
+    assert done.code == 0
+    assert "import - A --service=wiki --rotate`" in done.stderr
     assert files_of(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
     assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
 
@@ -275,5 +277,6 @@ def test_deployer_stores_nothing_for_a_service_of_others(cluster, red):
 def test_deployer_imports_a_template_twice(cluster, red):
     for _ in range(2):
         done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
-        assert (done.code, done.stderr) == (0, "")
+        assert done.code == 0
+        assert done.stderr == ""
     assert set(files_of(cluster, "linked")) == {"PW", "URL", "URL.part1"}

@@ -37,7 +37,8 @@ class Project:
     def run(self, *words, code=0):
         result = main(list(words))
         said = "".join(self.capfd.readouterr())
-        assert (result, "c4n4" in said) == (code, False), said
+        assert result == code, said
+        assert "c4n4" not in said, said
         return said
 
     def write(self, name, content):
@@ -83,7 +84,8 @@ def test_template_shows_no_text_follows_rotations_and_is_imported_again(app):
     app.rotate("db-password", "a/b")
     for flags in ((), ("--templates",)):
         assert "--rotate" not in app.load(ENV, *keys, *flags)
-        assert (app.read("URL"), app.files()) == (url("a%2Fb"), files)
+        assert app.read("URL") == url("a%2Fb")
+        assert app.files() == files
     app.follow(app.load(ENV.replace("=db", "=other"), *keys), "store")
     assert app.read("URL") == url("a%2Fb", "other")
     app.follow(app.load("DB_PASSWORD=c4n4ry\n"), "detach")
@@ -184,7 +186,8 @@ def test_advice_leaves_a_rotated_key_and_plain_rotate_says_how_to_undo(app):
 )
 def test_copies_and_ambiguous_values_are_named_but_no_settings(app, content, warning):
     said = app.load(content, "--dry-run")
-    assert (warning in said, said.count("strongroom:")) == (True, bool(warning)), said
+    assert warning in said, said
+    assert said.count("strongroom:") == bool(warning), said
 
 
 def test_a_script_that_follows_the_error_of_create_keeps_the_last_good_value(app):

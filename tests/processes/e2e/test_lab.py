@@ -281,7 +281,8 @@ def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
 def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
     down = finished(place.command("shell", "red"))
     stranger = finished(place.command("shell", "purple"))
-    assert (down.returncode, stranger.returncode) == (UNUSABLE, UNUSABLE)
+    assert down.returncode == UNUSABLE
+    assert stranger.returncode == UNUSABLE
     assert "no lab is up; start one with `strongroom lab`" in down.stderr
     assert (
         "there is no service 'purple' in the lab; there are red, blue, twitter" in stranger.stderr

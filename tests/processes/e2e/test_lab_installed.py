@@ -127,7 +127,8 @@ def test_make_passes_a_scenario_that_is_not_shown_except_in_ci(account, words, e
 
 def test_lab_without_root_ends_with_what_root_would_add(account: Account) -> None:
     done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
-    assert (done.returncode, bool(not_shown(done.stdout))) == (DONE, True), done.stdout
+    assert done.returncode == DONE, done.stdout
+    assert bool(not_shown(done.stdout)) is True, done.stdout
     assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
 
 

@@ -104,7 +104,8 @@ def test_no_password_is_read_before_the_cluster_is_proven(office):
 
 def test_a_teams_group_without_members_is_a_warning(office):
     done = office.admin.run("team", "create", "typo", "--group", f"cn=wbe,{GROUPS}")
-    assert (done.code, "finds no group cn=wbe" in done.stderr) == (0, True), done
+    assert done.code == 0, done
+    assert "finds no group cn=wbe" in done.stderr, done
     groups = ("--group", f"cn=web,{GROUPS}", "--group", "web")
     (warning,) = office.admin.run("team", "update", "typo", *groups, "-q").stderr.splitlines()
     assert "'web' matches nobody" in warning
@@ -137,9 +138,9 @@ def test_a_dry_run_shows_who_would_lose_access(office):
     )
     flags = ("--dry-run", "--full-schema", "--person-filter", "(!(uid=bob))")
     done = office.admin.run(*shlex.split(typed)[1:], *flags)
-    assert (done.code, "lose access" in done.stderr, ": bob" in done.stderr) == (0, True, True), (
-        done
-    )
+    assert done.code == 0, done
+    assert "lose access" in done.stderr, done
+    assert ": bob" in done.stderr, done
     assert office.admin.json("sign-on", "show") == before
 
 
@@ -152,7 +153,8 @@ def test_flags_of_the_other_kind_are_refused(office):
         (("sign-on", "set", "--issuer", "https://x"), "required: --client-id"),
     ):
         done = office.admin.run(*words)
-        assert (done.code, said in done.stderr) == (2, True), done
+        assert done.code == 2, done
+        assert said in done.stderr, done
 
 
 @pytest.mark.threat("T-160")

@@ -112,7 +112,8 @@ def test_names_that_differ_in_case_only_are_refused(cluster: RunningCluster) -> 
     """`Password` beside `password` would be one file on some systems."""
     cluster.create_secret("cased", b"value")
     refused = cluster.call("POST", "/v1/secrets?name=Cased", b"value")
-    assert (refused.status, refused.body["code"]) == (409, "already_exists")
+    assert refused.status == 409
+    assert refused.body["code"] == "already_exists"
 
 
 def test_versions_are_numbered_and_can_be_pinned(cluster: RunningCluster) -> None:
@@ -145,7 +146,8 @@ def test_the_largest_value_arrives_and_one_more_byte_is_refused(cluster: Running
     assert cluster.rotate("large", largest[::-1]) == 2
     assert holder.read("reader", "large") == largest[::-1]
     refused = cluster.call("POST", "/v1/secrets?name=larger", largest + b"!")
-    assert (refused.status, refused.body["code"]) == (413, "payload_too_large")
+    assert refused.status == 413
+    assert refused.body["code"] == "payload_too_large"
     assert cluster.call("POST", "/v1/secrets?name=nothing", b"").status == 400
 
 
@@ -187,7 +189,8 @@ def test_a_removed_node_is_cut_wipes_and_stays_out(cluster: RunningCluster) -> N
     shell, address = CommandLine(cluster.base / "shell"), cluster.managers[0].join
     words = (*join, "--manager", address)
     again = shell.run(*words, stdin=token.encode(), program="strongroom-agent")
-    assert (again.code, again.stdout) == (1, "")
+    assert again.code == 1
+    assert again.stdout == ""
     assert f"removed from the cluster; stop its agent, delete {agent.data_dir}" in again.stderr
     shutil.rmtree(agent.data_dir)
     shell.ok(*words, stdin=token.encode(), program="strongroom-agent")

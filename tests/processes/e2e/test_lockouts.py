@@ -61,4 +61,5 @@ def test_the_gap_of_a_single_role_is_announced(user):
         strongroom secret rotate db --generate --detach
     """
     code, errors = run_dev(user, script)
-    assert (code, errors.count("logins fail until it has the new one")) == (0, 3), errors
+    assert code == 0, errors
+    assert errors.count("logins fail until it has the new one") == 3, errors

@@ -106,7 +106,8 @@ def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
         preview = ("backup", "lost", "--new", *here)
         wait_until(lambda: admin.json(*preview)[0]["reported"], "the node has reported")
         assert [row["secrets"] for row in admin.json(*preview)] == [["card:1"]]
-        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"one", None)
+        assert agent.read("app", "db") == b"one"
+        assert agent.read("pay", "card") is None
         assert "you wait for admission" in admin.run("secret", "ls").stderr
 
         run_commands(admin, admin.ok("backup", "rights", "ls", *here), without=["dave"])
@@ -114,7 +115,8 @@ def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
         assert admin.json(*preview) == []
         run_commands(admin, printed, without=["operator"])
         cluster.rotate("db", b"two")
-        assert (agent.read("app", "db"), agent.read("pay", "card")) == (b"two", None)
+        assert agent.read("app", "db") == b"two"
+        assert agent.read("pay", "card") is None
         assert "you wait for admission" in dave.run("token", "ls").stderr
         admin.ok("operator", "admit", "dave", *here)
         dave.ok("token", "ls")

@@ -72,7 +72,8 @@ def test_managers_leave_while_writes_go_on() -> None:
             assert last["error"]["code"] == "already_exists", last
 
             done = shell.run(*REMOVE, lost.name)
-            assert (done.code, done.stdout) == (0, f"manager {lost.name} removed\n"), done
+            assert done.code == 0, done
+            assert done.stdout == f"manager {lost.name} removed\n", done
             assert "tolerate no failure" in done.stderr
             assert set(_states(cluster)) == {one.name for one in stays}
             assert fresh.admin_steps("/admin/join", body)[-1] == {"done": True}

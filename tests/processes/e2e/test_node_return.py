@@ -118,7 +118,8 @@ def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) ->
 
     tokens = {name: site.admin.ok("node", "trust", name) for name in before}
     wrong = site.trust(running, tokens["n2"])
-    assert (wrong.code, "for node n2" in wrong.stderr) == (3, True)
+    assert wrong.code == 3
+    assert "for node n2" in wrong.stderr
     assert "running agent uses it" in site.trust(running, tokens["n1"]).stderr
     for path in (stopped.data_dir, *stopped.data_dir.iterdir()):
         os.chown(path, 64_000, 64_000)  # as for an agent that does not run as root
@@ -171,7 +172,8 @@ def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> 
         agent.argv += ["--manager", f"127.0.0.2:{site.manager.api_port}"]
         agent.start()
     done = site.admin.run("node", "admit", "n1", "n2")
-    assert (done.code, done.stderr) == (0, ""), done
+    assert done.code == 0, done
+    assert done.stderr == "", done
     assert {node["state"] for node in site.admin.json("node", "ls")} == {"ready"}
     site.check_delivery(b"two")
     for agent, chain in zip(agents, chains, strict=True):
@@ -188,7 +190,8 @@ def test_nodes_are_admitted_to_a_backup_from_a_step_of_a_rotation(site: Site, st
     backup = site.backup("during")
     site.restore(backup, host="127.0.0.2")
     waiting = site.step("control")
-    assert (waiting["step"], waiting["waits_for_admission"]) == (step, ["n1", "n2"])
+    assert waiting["step"] == step
+    assert waiting["waits_for_admission"] == ["n1", "n2"]
     for agent in site.cluster.agents:
         agent.stop()
         agent.argv += ["--manager", f"127.0.0.2:{site.manager.api_port}"]

@@ -179,7 +179,8 @@ def test_exec_warns_only_if_renewals_will_restart_the_program(create):
         assert done.code == 0, done
         return "strongroom ca update --service-ttl" in done.stderr
 
-    assert (is_warned("--restart-on-change"), is_warned()) == (True, False)
+    assert is_warned("--restart-on-change") is True
+    assert not is_warned()
     app.shell.ok("service", "update", "renewed", "--no-certificate")
     assert not is_warned("--restart-on-change")
 
@@ -194,7 +195,8 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     assert "the program failed after its restart" in done.stderr
     wait_until(lambda: app.log() == ["one", "stopped", "one"], "it runs again")
     done = app.rotate("bad")
-    assert (done.code, "`strongroom secret rollback fragile --to 1`" in done.stderr) == (6, True)
+    assert done.code == 6
+    assert "`strongroom secret rollback fragile --to 1`" in done.stderr
     assert app.error()
     os.kill(program.pid, signal.SIGHUP)
     app.cluster.rotate("fragile", b"good")
@@ -222,9 +224,14 @@ def test_good_restart_is_awaited_with_and_without_a_policy_and_is_no_failure(cre
     app = create("sound")
     app.start(SERVER, *RESTART)
     done = app.rotate("two")
-    assert (done.code, done.stderr, app.log()[-1], app.error()) == (0, "", "two", "")
+    assert done.code == 0
+    assert done.stderr == ""
+    assert app.log()[-1] == "two"
+    assert app.error() == ""
     done = app.rotate("three", "--canary", "1", "--format", "json")
-    assert (done.code, done.stderr, app.log()[-1]) == (0, "", "three")
+    assert done.code == 0
+    assert done.stderr == ""
+    assert app.log()[-1] == "three"
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
@@ -261,7 +268,8 @@ def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(cr
     timing = ("--health-interval", "500ms", "--health-retries", "1", "--update-monitor", "0s")
     app.shell.ok("service", "update", "judged", "--health-cmd", check, *timing)
     done = app.rotate("bad", "--on-failure", "rollback")
-    assert (done.code, "unhealthy: exit status 1" in done.stderr) == (6, True), done.stderr
+    assert done.code == 6, done.stderr
+    assert "unhealthy: exit status 1" in done.stderr, done.stderr
     assert app.log() == ["one", "stopped", "bad", "stopped", "one"]
 
 

@@ -94,7 +94,8 @@ def test_every_command_is_run_here_or_needs_no_history() -> None:
         for one in commands - {*REPORTS, "ui"}
         if one.split()[-1] not in CHANGING_VERBS and not one.startswith(WITHOUT_HISTORY)
     }
-    assert (others, REPORTS.keys() - commands) == (set(), set())
+    assert others == set()
+    assert REPORTS.keys() - commands == set()
 
 
 def run(line: str) -> Done:
@@ -209,7 +210,8 @@ def check_eviction(old: OldCluster) -> None:
 
 def check_key_rotation_and_trim(old: OldCluster, links: int) -> None:
     rotated = result("key rotate")
-    assert (rotated["epoch"], rotated["resealed"] > old.receipts) == (2, True)
+    assert rotated["epoch"] == 2
+    assert rotated["resealed"] > old.receipts
     log = old.cluster.managers[0].text
     wait_until(lambda: "keys.epoch_dropped" in log(), "the audit is trimmed", 600)
     (archive,) = result(f"audit archives --admin-socket {old.socket}")

@@ -88,7 +88,8 @@ def test_request_id_leads_from_the_command_to_the_nodes_log(
         (back, "secret.rollback", "secret/db"),
     ):
         (entry,) = audited(shell, request_id)
-        assert (entry["action"], entry["resource"]) == (action, resource)
+        assert entry["action"] == action
+        assert entry["resource"] == resource
         line = told(agent, request_id)
         assert line["revision"] >= entry["position"]
         assert line["failed"] == []

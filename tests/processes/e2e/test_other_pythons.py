@@ -160,7 +160,8 @@ def on_macos(tmp_path_factory):
 )
 def test_command_on_macos_points_to_the_lab_image(on_macos, command):
     done = on_macos(command)
-    assert (done.code, done.stdout) == (1, "")
+    assert done.code == 1
+    assert done.stdout == ""
     assert "runs only on Linux" in done.stderr
     assert "lab image" in done.stderr
 

@@ -102,10 +102,8 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         run("node admit n2")
         wait_until(lambda: holders(cluster, "shop", "cookie") == [], "shop has left n2")
         run("secret rotate prod-db -", b"second")
-        assert (holders(cluster, "pay"), cluster.agents[1].read("pay", "url")) == (
-            ["n2"],
-            b"db://second",
-        )
+        assert holders(cluster, "pay") == ["n2"]
+        assert cluster.agents[1].read("pay", "url") == b"db://second"
         run(f"secret update prod-db --confine-rm {PROD}")
         wait_until(lambda: holders(cluster, "pay") == ["n1", "n2", "n3"], "pay is everywhere")
         assert f"confined to nothing, before: {PROD}" in run("audit query --format json")
@@ -117,4 +115,5 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         assert json.loads(run("secret inspect copy-typed --format json"))["confined_to"] == [PROD]
         run("secret create open-typed -", b"unconfined")
         refused = shell.run_program("sh", "-c", copy.replace("copy-", "open- --rotate"))
-        assert (refused.code, f"--confine {PROD}" in refused.stderr) == (1, True)
+        assert refused.code == 1
+        assert f"--confine {PROD}" in refused.stderr

@@ -63,7 +63,8 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         assert agent.read("web", "db-pass.previous") == b"old"
         (task,) = admin.json("service", "ps", "web")
         mounted = {one["source"]: one["version_mounted"] for one in task["references"]}
-        assert (mounted["db-pass"], mounted["conf"]) == (None, 1)
+        assert mounted["db-pass"] is None
+        assert mounted["conf"] == 1
         assert "data-key 1 on n1" in admin.run("status").stdout
 
         export = ("export", "--run-dir", str(agent.run_dir))
@@ -119,7 +120,8 @@ def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
         agent.start()
         wait_until(lambda: listed(admin), "it is listed before admission")
         new = admin.ok("backup", "lost", "--new")
-        assert ("other:1" in new, "db-pass" in new) == (True, False)
+        assert "other:1" in new
+        assert "db-pass" not in new
         admit(admin)
         wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
         assert files() == [None, None, b"old", None]
@@ -176,11 +178,14 @@ def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill(
         assert "replaced but not revoked: db-password" in status
         assert role in status
         new = file.read_text()
-        assert (new != lost, admits(new), admits(lost)) == (True, True, True)
+        assert new != lost
+        assert admits(new) is True
+        assert admits(lost) is True
         admin.refused(1, "backup", "lost", "--revoke", f"web_{new[:8]}")
         for command in commands_of(f"{PAGE}#revoke-lost-credentials"):
             assert role in type_on_node(admin, agent, command.replace("ROLE", role))
-        assert (admits(new), admits(lost)) == (True, False)
+        assert admits(new) is True
+        assert admits(lost) is False
         assert listed(admin) == {}
         assert role not in admin.run("status").stdout
         (resume,) = commands_of(f"{PAGE}#what-waits")

@@ -77,7 +77,8 @@ def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: P
         assert site.unlocks("bob.key")
         assert not site.unlocks("eve.key")
         providers = {one["name"]: one["provider"] for one in shell.json("operator", "ls")}
-        assert (providers["bob"], providers["ada-example.org"]) == (None, site.provider.issuer)
+        assert providers["bob"] is None
+        assert providers["ada-example.org"] == site.provider.issuer
 
         # Somebody else gets a name of the backup, and nothing with it.
         shell.ok("operator", "add", "eve", "--role", "member", "--output", "other.token")

@@ -78,7 +78,8 @@ def test_a_refused_credential_takes_itself_back(
     assert held(cluster) == [b"good 2"] * 3
     assert len(issued(cluster, 3)) == 1
     versions = {one["number"]: one for one in shell.json("secret", "versions", "credential")}
-    assert (versions[2]["state"], versions[3]["state"]) == ("primary", "retired")
+    assert versions[2]["state"] == "primary"
+    assert versions[3]["state"] == "retired"
     assert newest(shell)["state"] == "rolled_back"
 
 

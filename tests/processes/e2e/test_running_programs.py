@@ -76,7 +76,9 @@ def test_files_stay_where_they_are_used():
         wait_until(lambda: holding(other) == {"daemon", "both", "job"}, "two tasks moved back")
         wait_until(lambda: holding(home) == {"program", "container", "daemon"}, "the others went")
         cluster.rotate("db", b"two")
-        assert (program(), container(), daemon()) == (b"two", b"two", b"one")
+        assert program() == b"two"
+        assert container() == b"two"
+        assert daemon() == b"one"
         assert named("node n1 keeps the files of service") == {"daemon"}
         wait_until(volumes, "the volume is reported again")
         wait_until(lambda: named(without) == {"both"}, "status names the replaced program")
@@ -85,6 +87,8 @@ def test_files_stay_where_they_are_used():
         cluster.ok("PATCH", "/v1/nodes/n1", {"availability": "drain"})
         home.start()
         wait_until(lambda: named(without) == {"both", "program", "container"}, "status names all")
-        assert (program(), container(), daemon()) == (b"", b"", b"")
+        assert program() == b""
+        assert container() == b""
+        assert daemon() == b""
         programs.close()
         wait_until(lambda: not named(without), "status names none")

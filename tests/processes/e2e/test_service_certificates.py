@@ -68,7 +68,8 @@ def test_service_finds_its_certificate_beside_its_secrets(cluster: RunningCluste
         for target in ("tls.crt", "tls.key", "ca.crt", "shared"):
             found = (mount / target).stat()
             mode = 0o400 if target == "tls.key" else 0o440
-            assert (found.st_uid, stat.S_IMODE(found.st_mode)) == (RED_UID, mode), target
+            assert found.st_uid == RED_UID, target
+            assert stat.S_IMODE(found.st_mode) == mode, target
         names = leaf(mount).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
         assert uris == [f"spiffe://{TRUST_DOMAIN}/service/red"]
@@ -136,7 +137,8 @@ def test_reds_talk_through_renewals_and_red_refuses_blue(cluster: RunningCluster
         assert any(line.get("allowed") is False for line in server.lines()), "its chain was good"
 
         cluster.rotate("shared", b"two")
-        assert (near.read("red", "shared"), far.read("red", "shared")) == (b"two", b"two")
+        assert near.read("red", "shared") == b"two"
+        assert far.read("red", "shared") == b"two"
         far.stop()
         far.start()
         wait_until(lambda: len(client.serials()) >= 3, "the server's end was renewed twice")
@@ -219,7 +221,8 @@ def test_certificate_goes_with_its_service(cluster: RunningCluster) -> None:
         "PUT", "/v1/services/green", {"spec": {"name": "green", **spec, "certificate": False}}
     )
     cluster.wait_rollout(answer["rollout"])
-    assert (agent.read("green", "tls.key"), agent.read("green", "kept")) == (None, b"kept")
+    assert agent.read("green", "tls.key") is None
+    assert agent.read("green", "kept") == b"kept"
     answer = cluster.ok(
         "PUT", "/v1/services/green", {"spec": {"name": "green", **spec, "certificate": True}}
     )

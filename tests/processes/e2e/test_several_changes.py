@@ -86,7 +86,8 @@ def test_node_update_names_exactly_the_tasks_that_it_ends(site):
     assert changes(cluster) == before
 
     done = ada.run(*update, "--label-rm", "env")
-    assert (done.code, done.stdout) == (0, f"node {agent.name} updated\n")
+    assert done.code == 0
+    assert done.stdout == f"node {agent.name} updated\n"
     assert [line.split()[2] for line in done.stderr.splitlines()] == ["bound", "confined"]
     wait_until(lambda: not (agent.read("bound", "any") or agent.read("confined", "prod")), "wiped")
     assert agent.read("free", "any")

@@ -42,8 +42,10 @@ def test_blue_neither_takes_nor_feeds_the_service_of_red(site) -> None:
     for labels in ((), ("--label=team=blue",)):
         assert admin.run(*COMPOSE, "up", "--secret=blue-db", *labels, *SHOP).code == 1
         assert "stays as it is" in admin.ok(*COMPOSE, "down", *labels, *SHOP)
-    assert (agent.read("db", "red-db"), agent.read("db", "blue-db")) == (b"red", None)
-    assert (read_as("red").stdout, read_as("blue").code) == ("red", 3)
+    assert agent.read("db", "red-db") == b"red"
+    assert agent.read("db", "blue-db") is None
+    assert read_as("red").stdout == "red"
+    assert read_as("blue").code == 3
 
     imported = ("secret", "import", "-", "--rotate", "--label=team=blue")
     assert admin.run(*imported, stdin=b"RED_DB=blue").code == 1
@@ -52,7 +54,8 @@ def test_blue_neither_takes_nor_feeds_the_service_of_red(site) -> None:
     assert "updated" in admin.ok(*COMPOSE, "up", "--secret=red-db", "--label=team=red", *SHOP)
     assert "removed" in admin.ok(*COMPOSE, "down", "--label=team=red", *SHOP)
     admin.ok(*COMPOSE, "up", "--secret=blue-db", "--label=team=blue", *SHOP)
-    assert (read_as("blue").stdout, read_as("red").code) == ("blue", 3)
+    assert read_as("blue").stdout == "blue"
+    assert read_as("red").code == 3
 
 
 def test_the_printed_command_ends_what_a_withdrawal_leaves(site) -> None:

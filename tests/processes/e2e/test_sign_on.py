@@ -88,7 +88,8 @@ def test_a_person_signs_on_every_day(stage: Stage) -> None:
         assert "go on in the terminal" in browser.visit(address, login="bob")
 
     first = stage.login(bob, sign_on, "--manager", stage.place)
-    assert (first.code, "signed on as bob-example.org (member)" in first.stdout) == (0, True), first
+    assert first.code == 0, first
+    assert "signed on as bob-example.org (member)" in first.stdout, first
     stage.admin.ok("team", "create", "web", "--group", "web", "--grant", "team=web:control")
     bob.ok("secret", "create", "web-key", "--generate", "password", "--label", "team=web")
     bob.refused(3, "secret", "create", "key", "--generate", "password", "--label", "team=ops")
@@ -126,7 +127,8 @@ def test_who_is_removed_is_out_at_once_and_stays_out(stage: Stage) -> None:
 def test_a_refusal_in_the_browser_ends_the_command(stage: Stage) -> None:
     carol, browser = stage.shell("carol"), Visitor(stage.provider)
     done = stage.login(carol, browser.refuse, "--manager", stage.place)
-    assert (done.code, "did not sign you on" in done.stdout) == (3, True), done
+    assert done.code == 3, done
+    assert "did not sign you on" in done.stdout, done
 
 
 def login_by_code(stage: Stage, name: str) -> Done:
@@ -148,7 +150,8 @@ def login_in_browser(stage: Stage, name: str, shell: CommandLine | None = None) 
 
 def test_a_machine_without_a_browser_shows_a_code(stage: Stage) -> None:
     done = login_by_code(stage, "carol")
-    assert (done.code, "signed on as carol-example.org" in done.stdout) == (0, True), done
+    assert done.code == 0, done
+    assert "signed on as carol-example.org" in done.stdout, done
 
 
 @pytest.mark.threat("T-154")
@@ -158,7 +161,8 @@ def test_a_client_secret_stays_with_the_manager(changed: Stage) -> None:
     connect = (*stage.connection, "--client-id", "with-secret")
     stage.admin.ok(*connect)
     done = login_in_browser(stage, "dave")
-    assert (done.code, "--client-secret-file" in done.stdout) == (1, True), done
+    assert done.code == 1, done
+    assert "--client-secret-file" in done.stdout, done
     connect = (*connect, "--client-secret-file", "-")
     assert "refuses this client" in stage.admin.refused(1, *connect, stdin=b"wrong")
     shown = stage.admin.ok(*connect, "--format", "json", stdin=f"{CLIENT_SECRET}\n".encode())
@@ -191,7 +195,8 @@ def test_nested_groups_by_scope_and_proxy_are_required(changed: Stage) -> None:
         assert "(admin)" in login_in_browser(stage, "frank", frank).stdout
         assert len(proxy.requests) == 2  # the provider's description, and the tokens
     done = login_in_browser(stage, "grace")
-    assert (done.code, "ask to be added to staff" in done.stdout) == (3, True), done
+    assert done.code == 3, done
+    assert "ask to be added to staff" in done.stdout, done
     assert "grace" not in frank.ok("operator", "ls")
     assert "frank-example.org" in stage.admin.run(*connect, "--admin-group", "root").stderr
     frank.refused(3, "team", "create", "franks")
@@ -240,4 +245,5 @@ def test_people_sign_on_at_lemonldap(changed: Stage, tmp_path: Path) -> None:
         assert "(admin)" in login_with("rs512", *with_secret, "--client-secret-in-form")
         assert "dwho-badwolf.org" in shell.ok("operator", "ls")
         refusal = login_with("hs512", *with_secret, "--client-secret-in-form")
-        assert ("algorithm HS512" in refusal, "again" in refusal) == (True, False), refusal
+        assert "algorithm HS512" in refusal, refusal
+        assert "again" not in refusal, refusal

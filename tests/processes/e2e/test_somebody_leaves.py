@@ -52,7 +52,9 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         assert site.unlocks("spare.key")
         leftovers = shell.ok("operator", "leftovers", "-q").split()
         kinds = [one.partition("/")[0] for one in leftovers]
-        assert (kinds.count("token"), kinds.count("recovery-key"), len(kinds)) == (1, 2, 12)
+        assert kinds.count("token") == 1
+        assert kinds.count("recovery-key") == 2
+        assert len(kinds) == 12
         assert {"operator/puppet", "node/laptop", "operator/alias-example.org"} < set(leftovers)
         assert "backup key rm" in site.findings()
         assert shell.ok("operator", "leftovers").rstrip().endswith("strongroom key rotate --root")

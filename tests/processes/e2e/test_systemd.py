@@ -78,4 +78,5 @@ def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> N
             decrypt, capture_output=True, check=False,
             env=os.environ | host_key | {"SYSTEMD_TPM2_DEVICE": other},
         )  # fmt: skip
-    assert (tried.returncode, tried.stdout) == (1, b"")
+    assert tried.returncode == 1
+    assert tried.stdout == b""

@@ -212,7 +212,8 @@ def test_node_down(machine: Machine) -> None:
     )
     assert re.search("n1 +down", machine.ok(quoted(here, "strongroom node ls")))
     file = file_of_web(machine)
-    assert (file["version_desired"], file["version_mounted"]) == (2, 1)
+    assert file["version_desired"] == 2
+    assert file["version_mounted"] == 1
     assert machine.ok(f"cat {FILE}") == "one"
     type_on(machine, AGENT)
     wait_until(lambda: machine.run(READ).stdout == b"two", "the node has the new version")

@@ -190,7 +190,8 @@ def test_secrets_and_services_are_removed(cluster: RunningCluster, person: Perso
     assert cluster.call("GET", "/v1/secrets/typo").status == 404
     person.open("/services/brief")
     person.follow("Remove\u2026")
-    assert (person.text("form dd"), person.text("form li")) == ("stays", "n1")
+    assert person.text("form dd") == "stays"
+    assert person.text("form li") == "n1"
     assert_usable(person)
     assert cluster.agents[0].read("brief", "stays") == b"two"
     person.fill(confirm="brief")

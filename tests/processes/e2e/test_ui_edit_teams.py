@@ -122,12 +122,14 @@ def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sen
         cluster.ok("POST", "/v1/teams", team)
         assert "/edit/rotate" in alice.get("/secrets/own").text
         used = alice.get("/secrets/used").text
-        assert ("/edit/attach" in used, "/edit/rotate" in used) == (True, False)
+        assert "/edit/attach" in used
+        assert "/edit/rotate" not in used
         assert "/edit/" not in alice.get("/secrets/seen").text
         for path in ("rotate?secret=used", "rotate?secret=other", "evict?node=n1"):
             assert alice.get(f"/edit/{path}").status == 403
         new = alice.get("/edit/new-service").text
-        assert ('value="used"' in new, 'value="seen"' in new) == (True, False)
+        assert 'value="used"' in new
+        assert 'value="seen"' not in new
         assert ">team=own</textarea>" in new
         unlabelled = alice.form("/edit/new-secret") | {"name": "mine", "value": "x"}
         assert "team=own" in error_of(alice.submit("/edit/new-secret", unlabelled), "labels")
@@ -144,5 +146,6 @@ def test_an_auditor_is_offered_no_form(cluster: RunningCluster) -> None:
     with page_of(cluster, "anna", "--role", "auditor") as anna:
         for path in ("/", "/secrets", "/secrets/audited", "/services", "/nodes/n1"):
             shown = anna.get(path)
-            assert (shown.status, "/edit/" in shown.text) == (200, False), path
+            assert shown.status == 200, path
+            assert "/edit/" not in shown.text, path
         assert anna.get("/edit/new-secret").status == 403

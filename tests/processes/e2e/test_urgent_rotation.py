@@ -83,7 +83,8 @@ def in_overlap(server: Server) -> Iterator[Overlap]:
         said = shell.ok("secret", "rotate", SECRET, "--generate", *PATIENT)
         assert "a login with it succeeded" in said
         overlap.second = overlap.delivered()
-        assert (admits(overlap.first), admits(overlap.second)) == (True, True)
+        assert admits(overlap.first) is True
+        assert admits(overlap.second) is True
         yield overlap
 
 
@@ -92,7 +93,8 @@ def in_overlap(server: Server) -> Iterator[Overlap]:
 def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:
     with in_overlap(server) as overlap:
         queued = overlap.shell.run("secret", "rotate", SECRET, "--generate", "--timeout", "0s")
-        assert (queued.code, overlap.delivered()) == (4, overlap.second)
+        assert queued.code == 4
+        assert overlap.delivered() == overlap.second
         overlap.cluster.agents[0].pause()  # it never acknowledges anything again
 
         said = overlap.shell.ok("node", "evict", "n1", "--rotate", "--format", "json", *PATIENT)
@@ -104,7 +106,8 @@ def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:
 
         third = overlap.delivered()
         overlap.shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *PATIENT)
-        assert (overlap.admits(third), overlap.admits(overlap.delivered())) == (False, True)
+        assert overlap.admits(third) is False
+        assert overlap.admits(overlap.delivered()) is True
 
 
 def test_pinned_password_of_an_evicted_node_is_listed_until_it_is_refused() -> None:
@@ -113,9 +116,11 @@ def test_pinned_password_of_an_evicted_node_is_listed_until_it_is_refused() -> N
         shell.ok("service", "create", "old", "--secret", f"source={SECRET},version=2", *PATIENT)
 
         said = shell.ok("node", "evict", "n1", "--rotate", "--format", "json", *PATIENT)
-        assert (overlap.admits(overlap.first), overlap.admits(overlap.second)) == (True, False)
+        assert overlap.admits(overlap.first) is True
+        assert overlap.admits(overlap.second) is False
         (row,) = json.loads(said)["secrets"]
-        assert (row["outcome"], row["versions"]) == ("must be rotated", [2])
+        assert row["outcome"] == "must be rotated"
+        assert row["versions"] == [2]
         assert json.loads(said)["must_rotate"] == 1
 
         cluster.managers[0].kill()

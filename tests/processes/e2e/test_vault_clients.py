@@ -84,9 +84,11 @@ def test_vaults_clients_read_what_their_service_has(clients):
         assert run(*bao, "kv", "get", "-field=password", "secret/login") == (0, "one")
         assert run(*bao, "kv", "get", "-field=value", "-mount=secret", "plain") == (0, "text")
         code, listed = run(*bao, "kv", "list", "-format=json", "secret/")
-        assert (code, json.loads(listed)) == (0, ["login", "plain"])
+        assert code == 0
+        assert json.loads(listed) == ["login", "plain"]
         code, shown = run(*bao, "kv", "metadata", "get", "-format=json", "secret/plain")
-        assert (code, json.loads(shown)["data"]["current_version"]) == (0, 1)
+        assert code == 0
+        assert json.loads(shown)["data"]["current_version"] == 1
         assert run(*bao, "kv", "get", "-version=2", "secret/plain")[0] == 2
         for name in ("others", "nowhere"):
             missing = f"No value found at secret/data/{name}"
@@ -130,7 +132,8 @@ def test_an_operator_sees_metadata_and_no_value(clients):
 
         assert json.loads(kv("list", "-format=json", "secret/").stdout) == ["db"]
         shown = json.loads(kv("metadata", "get", "-format=json", "secret/db").stdout)["data"]
-        assert (shown["current_version"], shown["custom_metadata"]) == (1, {"team": "red"})
+        assert shown["current_version"] == 1
+        assert shown["custom_metadata"] == {"team": "red"}
         assert "team" in kv("metadata", "get", "secret/db").stdout
         for words in (("get", "secret/db"), ("put", "secret/db", "a=b")):
             assert "only metadata" in kv(*words).stderr

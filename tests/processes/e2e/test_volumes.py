@@ -44,7 +44,8 @@ def test_an_agent_without_capabilities_fills_the_volume_it_was_given() -> None:
         cluster.create_service("red", 20_001, "credential")
         file = given_root / "red" / "credential"
         assert file.read_bytes() == b"one"
-        assert (file.stat().st_uid, file.stat().st_gid) == (AGENT_UID, SERVICE_GID)
+        assert file.stat().st_uid == AGENT_UID
+        assert file.stat().st_gid == SERVICE_GID
         assert stat.S_IMODE(file.stat().st_mode) == 0o440
         cluster.rotate("credential", b"two")
         assert file.read_bytes() == b"two"

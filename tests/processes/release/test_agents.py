@@ -148,7 +148,8 @@ def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:
         admin.ok("service", "update", "served", "--config", "app", "--detach")
         reason = "this agent cannot render the service's templates; upgrade the agent"
         wait_until(lambda: admin.json("service", "ps", "served")[0]["error"] == reason, "refused")
-        assert (node.read("served", "pw"), node.read("served", "app")) == (b"one", None)
+        assert node.read("served", "pw") == b"one"
+        assert node.read("served", "app") is None
         (receipt,) = admin.json("secret", "where", "pw")["receipts"]
         assert receipt["held"], "it still has the secret, and operators see that"
 

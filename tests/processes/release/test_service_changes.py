@@ -19,7 +19,8 @@ def test_a_dry_run_changes_nothing_and_the_undo_restores_the_spec(release) -> No
         assert admin.json("service", "inspect", "web") == before
 
         *said, undo = admin.run(*update).stderr.replace("strongroom: ", "").splitlines()
-        assert (said, undo) == (lines, "to undo: strongroom service rollback web")
+        assert said == lines
+        assert undo == "to undo: strongroom service rollback web"
         back = admin.ok("service", "rollback", "web", "--dry-run")
         assert back.startswith("attached secret: db\nchanged setting: replicas 2 -> global\n")
         admin.ok("service", "rollback", "web", "--detach")

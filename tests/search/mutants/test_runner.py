@@ -57,7 +57,8 @@ def test_six_survivors_fail_unless_one_is_harmless(mutants: list[Mutant]) -> Non
     harmless = targets.load_harmless()
     listed = next(mutant for mutant in mutants if mutant.name in harmless)
     others = [mutant for mutant in mutants if mutant.name not in harmless]
-    assert (judge([listed, *others[:5]], 100, 0), judge(others[:6], 100, 0)) == (0, 1)
+    assert judge([listed, *others[:5]], 100, 0) == 0
+    assert judge(others[:6], 100, 0) == 1
 
 
 def trial_of(place: Path, test: str):

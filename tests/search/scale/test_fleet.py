@@ -80,7 +80,8 @@ def test_a_witness_notes_the_first_moment_of_a_version_only() -> None:
     witness.acked()
     acked = witness.held["a"].acked_s
     witness.written({"a": 1})
-    assert (witness.held["a"].written_s, witness.held["a"].acked_s) == (first, acked)
+    assert witness.held["a"].written_s == first
+    assert witness.held["a"].acked_s == acked
     assert "b" not in witness.held
     witness.written({"a": 2})
     assert witness.held["a"].version == 2

@@ -54,7 +54,8 @@ async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
         await until(lambda: bool(manager.acks))
         assert content(config, "a") == b"value of a version 1"
         found = (config.mount_root / "red" / "a").stat()
-        assert (found.st_uid, stat.S_IMODE(found.st_mode)) == (61001, 0o440)
+        assert found.st_uid == 61001
+        assert stat.S_IMODE(found.st_mode) == 0o440
         (result,) = manager.acks[-1].services
         assert result.error == ""
         assert len(result.mounted) == 2
@@ -95,7 +96,8 @@ async def test_restarted_agent_adopts_its_mounts_and_asks_for_no_value(
     async with running(config):
         await until(lambda: len(manager.acks) == 2)
         after = (config.mount_root / "red" / "a").stat()
-    assert (before.st_ino, before.st_dev) == (after.st_ino, after.st_dev)
+    assert before.st_ino == after.st_ino
+    assert before.st_dev == after.st_dev
     assert [m.values for m in manager.sent if isinstance(m, wire.Values)] == [()]
 
 

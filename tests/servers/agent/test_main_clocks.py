@@ -70,7 +70,10 @@ async def test_another_manager_renews_it(config, managers, hours):
         wrong.issues_at = clock_ahead(hours)
         await wrong.tell(wire.RenewEarly((), node=True))
         await until(lambda: data.fetch_identity().chain != before)
-    assert (wrong.renewals, right.renewals, wrong.joins, right.joins) == (1, 1, [], [])
+    assert wrong.renewals == 1
+    assert right.renewals == 1
+    assert wrong.joins == []
+    assert right.joins == []
 
 
 async def test_a_node_that_is_behind_renews_when_a_rotation_waits(config, managers):
@@ -102,7 +105,8 @@ async def test_it_takes_no_older_certificate_and_pauses_longer(managers, tmp_pat
     managers[0].issues_at = clock_ahead(-14 * 24)
     monkeypatch.setattr(asyncio, "sleep", lambda seconds: pauses.append(seconds) or sleep(0))
     event, links = await connect(identity, tmp_path, Clock(), attempts=5)
-    assert (event, links.identity) == (Closed(None), identity)
+    assert event == Closed(None)
+    assert links.identity == identity
     assert list(filter(None, pauses)) == [1, 3, 6, 6]
     assert "this machine's time is" in links.failure
 

@@ -124,7 +124,8 @@ async def test_renewal_waits_for_space(config, manager, clock, data, spare_bytes
         await wait_for_status(config, "write_failure", "is full")
         await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: content(config) == b"value of a version 2")
-        assert (manager.renewals, data.fetch_identity().chain) == (issued, old)
+        assert manager.renewals == issued
+        assert data.fetch_identity().chain == old
         await free_space(config, filler, clock)
         await until(lambda: data.fetch_identity().chain != old)
     assert manager.renewals == 1

@@ -106,7 +106,8 @@ async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_d
             assert failure in await swarm_error(config, "a")
             export = await start_agent_command("export", "red", "--run-dir", str(run_dir))
             done = await finished(export)
-            assert (done.code, failure in done.stderr) == (3, True)
+            assert done.code == 3
+            assert failure in done.stderr
 
 
 async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:

@@ -262,7 +262,8 @@ class EngineConformance:
         assert not (await engine.list_page(b"p/", limit=2)).more
         assert (await engine.list_page(b"p/", limit=1)).more
         empty = await engine.list_page(b"x/")
-        assert (empty.entries, empty.more) == ((), False)
+        assert empty.entries == ()
+        assert empty.more is False
 
     async def test_pages_at_a_revision_do_not_see_later_writes(self, engine: Engine) -> None:
         await commit(engine, *(Put(b"p/%d" % number, b"old") for number in range(6)))
@@ -276,7 +277,8 @@ class EngineConformance:
             (b"p/4", b"old"),
             (b"p/5", b"old"),
         ]
-        assert (second.revision, second.more) == (first.revision, False)
+        assert second.revision == first.revision
+        assert second.more is False
 
     async def test_empty_prefix_lists_every_key(self, engine: Engine) -> None:
         leadership = await engine.campaign("duty", "me", 10)

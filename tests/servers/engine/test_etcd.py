@@ -212,4 +212,6 @@ def test_a_transaction_reads_no_more_with_more_compares() -> None:
     """Each member keeps and parses all of it, and nearly none is refused."""
     compares = [Absent(b"%d" % number) for number in range(40)]
     message = build_transaction(request_id(), compares, [Put(b"k", b"v")], lease=0)
-    assert (len(message.compare), len(message.success), len(message.failure)) == (41, 2, 1)
+    assert len(message.compare) == 41
+    assert len(message.success) == 2
+    assert len(message.failure) == 1

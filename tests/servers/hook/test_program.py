@@ -314,7 +314,8 @@ def test_name_that_is_no_text_is_listed(hooks: HookDirectory) -> None:
     assert hooks.path is not None
     Path(os.fsdecode(os.fsencode(hooks.path) + b"/gr\xf6\xdfe")).touch()
     ((name, _, problem),) = hooks.listed()
-    assert (name.encode(), bool(problem)) == (b"gr\\udcf6\\udcdfe", True)
+    assert name.encode() == b"gr\\udcf6\\udcdfe"
+    assert bool(problem) is True
 
 
 async def test_script_with_lines_of_windows_is_told_apart(hooks: HookDirectory) -> None:

@@ -124,7 +124,8 @@ def test_settings_are_added_once_and_others_stay(clone: Path, last_line: str) ->
 
 def test_running_lab_is_left_alone(clone: Path) -> None:
     done = enter(clone, ANY_ENGINE, VOLUME="clone_lab-unlock")
-    assert (done.returncode, (clone / ".env").exists()) == (1, False)
+    assert done.returncode == 1
+    assert not (clone / ".env").exists()
     assert enter(clone, ANY_ENGINE, VOLUME="clone_unlock").returncode == 0, "a small cluster's"
 
 
@@ -155,7 +156,8 @@ def test_rootless_engine_is_refused_unless_it_has_a_small_cluster(clone: Path) -
 def test_small_cluster_with_an_override_is_only_warned(clone: Path) -> None:
     (clone / SETTINGS / "strongroom.override.yml").write_text("services: {}\n")
     is_built, messages = start(clone, **NO_MEMLOCK)
-    assert (is_built, "STRONGROOM_MEMLOCK" in messages) == (True, True)
+    assert is_built is True
+    assert "STRONGROOM_MEMLOCK" in messages
 
 
 @pytest.mark.parametrize(
@@ -169,7 +171,8 @@ def test_small_cluster_with_an_override_is_only_warned(clone: Path) -> None:
 )
 def test_untried_engine_gets_a_warning(clone: Path, engine: str, named: str) -> None:
     is_built, messages = start(clone, ENGINE=engine)
-    assert (is_built, named in messages) == (True, True)
+    assert is_built is True
+    assert named in messages
 
 
 def test_other_system_is_refused_only_without_gnu_programs(clone: Path) -> None:
@@ -177,10 +180,12 @@ def test_other_system_is_refused_only_without_gnu_programs(clone: Path) -> None:
     realpath = f'#!/bin/sh\n[ "$1" != -m ] && exec {shutil.which("realpath")} "$@"\n'
     add_program(clone, "realpath", realpath)
     is_built, messages = start(clone)
-    assert (is_built, "coreutils" in messages) == (False, True)
+    assert is_built is False
+    assert "coreutils" in messages
     (clone.parent / "realpath").unlink()
     is_built, messages = start(clone)
-    assert (is_built, "made for Linux" in messages) == (True, True)
+    assert is_built is True
+    assert "made for Linux" in messages
 
 
 def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
@@ -205,8 +210,10 @@ def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
 )
 def test_unlocker_mounts_a_directory_that_it_has_after_a_boot(clone, directory, file, source):
     mount = resolve_key_mount(clone, directory, file)
-    assert (mount["source"], mount["target"]) == (source, f"/host{source}")
-    assert (mount["read_only"], mount["bind"]["propagation"]) == (True, "rslave")
+    assert mount["source"] == source
+    assert mount["target"] == f"/host{source}"
+    assert mount["read_only"] is True
+    assert mount["bind"]["propagation"] == "rslave"
     assert mount["bind"].get("create_host_path", False) == (source != directory)
 
 
@@ -226,7 +233,8 @@ def test_unlocker_mounts_a_directory_that_it_has_after_a_boot(clone, directory, 
 def test_command_leaves_its_container_only_for_docker_or_ssh_keygen(clone, words, is_on_host):
     (clone / SMALL_CLUSTER).with_name("run-on-host.sh").write_text('shift; printf %s "$*"')
     done = enter(clone, f"packaging/small-cluster/strongroom {words}")
-    assert (done.returncode, done.stdout) == (0, words if is_on_host else "")
+    assert done.returncode == 0
+    assert done.stdout == (words if is_on_host else "")
 
 
 def test_uninstall_without_an_image_says_that_it_has_not_checked_the_mounts(clone):

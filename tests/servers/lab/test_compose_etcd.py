@@ -133,9 +133,11 @@ def test_package_that_the_archive_did_not_sign_is_not_taken(mirror: Mirror) -> N
     changed.write_bytes(changed.read_bytes().replace(b"3.5.16", b"3.5.17"))
     mirror.publish("bookworm", "3.4.23")
     version, messages = mirror.fetch()
-    assert (version, messages.count("cannot be downloaded and verified")) == ("3.4.23", 2)
+    assert version == "3.4.23"
+    assert messages.count("cannot be downloaded and verified") == 2
 
 
 def test_script_and_status_agree_on_what_is_weak() -> None:
     (patch,) = map(int, re.findall(r"^fresh_patch=(\d+)$", SCRIPT.read_text(), re.MULTILINE))
-    assert (may_read_stale(f"3.5.{patch - 1}"), may_read_stale(f"3.5.{patch}")) == (True, False)
+    assert may_read_stale(f"3.5.{patch - 1}") is True
+    assert may_read_stale(f"3.5.{patch}") is False

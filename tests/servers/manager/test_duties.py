@@ -176,7 +176,8 @@ async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
     assert state(lab, lost) is NodeState.READY
     lab.clock.advance(1)
     await duties._look_for_orphans(guard)
-    assert (state(lab, lost), state(lab, back)) == (NodeState.DOWN, NodeState.READY)
+    assert state(lab, lost) == NodeState.DOWN
+    assert state(lab, back) == NodeState.READY
 
 
 async def test_holder_that_was_replaced_cannot_write(lab: ControlLab, stores: StoreLab) -> None:

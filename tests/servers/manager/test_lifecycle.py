@@ -232,7 +232,8 @@ async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) 
     async with lifecycle(config) as life:
         with pytest.raises(ClusterError, match="SQLITE_CORRUPT"):
             await steps(life, unlock_key)
-        assert (life.state, life.failed.is_set()) == (State.FAILED, False)
+        assert life.state == State.FAILED
+        assert not life.failed.is_set()
         assert "SQLITE_CORRUPT" in str((await life.status())["reason"])
 
 
@@ -256,7 +257,8 @@ async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
         assert "node" in reason
         status = await life.status()
         assert status["reason"] == reason
-        assert (status["cluster"]["nodes"], status["cluster"]["secrets"]) == (None, 0)
+        assert status["cluster"]["nodes"] is None
+        assert status["cluster"]["secrets"] == 0
 
 
 async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Config) -> None:

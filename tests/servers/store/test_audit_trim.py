@@ -423,7 +423,8 @@ async def test_growth_is_counted_behind_the_checkpoint_only(
     await nodes(store, *(f"n{number}" for number in range(12)))
     for _ in range(2):
         growth = await trim_here.measure()
-        assert (growth.audit_record_count, growth.epochs) == (12, {1})
+        assert growth.audit_record_count == 12
+        assert growth.epochs == {1}
     assert growth.size_bytes > 12 * 256
     await trim_here.trim((), describe)
     assert (await trim_here.measure()).audit_record_count == len(await links(lab, store))
@@ -495,7 +496,8 @@ async def test_deleting_never_lists_deleted_links_again(
     store = await lab.open(engine=engine)
     await nodes(store, *(f"n{number}" for number in range(20)))
     await trim(lab, store, tmp_path)
-    assert (len(engine.deleted), engine.passed) == (20, 0)
+    assert len(engine.deleted) == 20
+    assert engine.passed == 0
 
 
 class PassingEngine:

@@ -147,8 +147,10 @@ async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
         await lab.issue.issue(node_id, "red", "db", recipient)
     with engine.counting() as again:
         await lab.issue.issue(node_id, "red", "db", recipient)
-    assert (first.transactions, again.transactions) == (1, 0)
-    assert (first.barriers, again.barriers) == (0, 1), "a receipt's transaction is a barrier"
+    assert first.transactions == 1
+    assert again.transactions == 0
+    assert first.barriers == 0, "a receipt's transaction is a barrier"
+    assert again.barriers == 1, "a receipt's transaction is a barrier"
     assert first.reads == again.reads == 0
     assert again.opened == 1, "the value, and nothing else"
     assert again.sealed == 0

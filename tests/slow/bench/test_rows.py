@@ -82,7 +82,8 @@ def test_a_side_with_slow_failovers_has_fewer_of_them_and_keeps_its_ratio() -> N
 
 def test_what_could_not_run_has_a_row_that_says_why() -> None:
     row = Row.missing("a peer", "no program")
-    assert (row.n, row.met) == (0, None)
+    assert row.n == 0
+    assert row.met is None
     assert "not run: no program" in as_table([row])
 
 

@@ -134,7 +134,8 @@ def test_a_constraint_in_dockers_words_is_rewritten(cluster, admin):
     admin.fails(1, "service create shop --secret db --constraint node.hostname==n2")
     constraint = admin.reads(r"(node\.name==\w+)", VALUE="n2")
     admin.types(f"service create shop --secret db --constraint {constraint}")
-    assert (files(cluster, "shop"), files(cluster, "shop", node=1)) == ({}, {"db": b"one"})
+    assert files(cluster, "shop") == {}
+    assert files(cluster, "shop", node=1) == {"db": b"one"}
 
 
 def test_logs_are_turned_on(admin):
@@ -187,7 +188,8 @@ def test_vaults_put_stores_and_replaces_a_value(cluster, admin):
 def test_get_shows_the_versions_and_no_value(admin):
     admin.fails(2, "get db")
     shown = admin.follows("secret inspect", NAME="db")
-    assert ("primary" in shown, "one" in shown.split()) == (True, False)
+    assert "primary" in shown
+    assert "one" not in shown.split()
 
 
 def test_dockers_name_flag_is_dropped(cluster, admin):

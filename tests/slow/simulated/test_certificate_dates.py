@@ -118,7 +118,8 @@ def test_a_rotation_waits_for_a_service_that_retains_its_valid_certificate(error
         site.agent.stop()
         site.agent.start()
         time.sleep(30)
-        assert (site.read(), site.list_steps()) == (first, [1])
+        assert site.read() == first
+        assert site.list_steps() == [1]
         site.ahead_s = {}
         time.sleep(10)
         assert site.read() != first

@@ -104,7 +104,8 @@ def test_overlap_survives_a_jump_while_another_manager_restarts(three):
     three.managers["m3"].stop()
     three.set_clock("m1", WEEKS_S)
     three.wait(30)
-    assert (three.error_s("m1"), three.has_previous()) == (0, True)
+    assert three.error_s("m1") == 0
+    assert three.has_previous() is True
 
 
 @pytest.mark.parametrize("wrong", ["m1", "m2"])  # either may win the duties
@@ -121,7 +122,8 @@ def test_overlap_survives_a_power_cut_after_which_a_right_manager_is_late(three,
     three.managers["m3"].start()
     three.cluster.unlock_all()
     three.wait(30)
-    assert (three.error_s(wrong), three.has_previous()) == (0, True)
+    assert three.error_s(wrong) == 0
+    assert three.has_previous() is True
 
 
 def test_without_an_agreeing_majority_each_manager_serves_by_its_own_clock(three):

@@ -64,7 +64,8 @@ def test_harmless_parts_move_into_a_template_and_the_warning_ends(cluster, admin
     wait_until(lambda: cluster.agents[1].read("shop", "URL.part1") is None, "the parts are gone")
     assert list_fixes(admin)[1:] == [remove]
     admin.types(remove)
-    assert (list_fixes(admin), describe_url_file(admin)) == ([], before)
+    assert list_fixes(admin) == []
+    assert describe_url_file(admin) == before
     admin.types("secret rotate shop-password -", b"third")
     assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
 

@@ -32,7 +32,8 @@ def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster
     assert all(row["acked_at"] and row["held"] for row in where["receipts"])
     exposure = json.loads(shell.ok("node", "exposure", "n1", "--format", "json"))
     assert [row["secret"] for row in exposure["receipts"]] == ["credential", "key"]
-    assert (exposure["live"], exposure["held"]) == (2, 2)
+    assert exposure["live"] == 2
+    assert exposure["held"] == 2
 
     said = shell.ok("node", "evict", "n1", "--rotate")
     assert "its agent reported that it wiped all files" in said
@@ -52,5 +53,7 @@ def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster
     outcomes = {row["secret"]: row["outcome"] for row in again["secrets"]}
     assert outcomes == {"credential": "nothing to do", "key": "must be rotated"}
     exposure = json.loads(shell.ok("node", "exposure", "n1", "--format", "json"))
-    assert (exposure["state"], exposure["held"], exposure["versions"]) == ("evicted", 0, 2)
+    assert exposure["state"] == "evicted"
+    assert exposure["held"] == 0
+    assert exposure["versions"] == 2
     assert [row["live"] for row in exposure["receipts"] if row["secret"] == "key"] == [True]

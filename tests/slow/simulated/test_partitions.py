@@ -127,7 +127,8 @@ def test_wrong_record_of_a_connected_node_is_corrected(seed) -> None:
         right = await falsify(state=NodeState.DOWN)
         assert right.state is NodeState.READY
         again = await falsify(manager_id="other", session_id="abandoned")
-        assert (again.manager_id, again.session_id) == (right.manager_id, right.session_id)
+        assert again.manager_id == right.manager_id
+        assert again.session_id == right.session_id
         with cluster.isolated("n1"):
             assert (await falsify(state=NodeState.DOWN)).state is NodeState.DOWN
 

@@ -75,7 +75,9 @@ def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, repli
         program.crashes_with = lambda password: password != FIRST
     for _ in range(attempts):
         done = stage.run(ROTATE)
-        assert (done.code, "revoked" in done.stdout, "queued" in done.stderr) == (6, False, False)
+        assert done.code == 6
+        assert "revoked" not in done.stdout
+        assert "queued" not in done.stderr
     time.sleep(70)
     (way_back,) = re.findall("`strongroom (secret rollback .*)`", done.stderr)
     status = str(stage.call("GET", "/v1/status")["findings"])
@@ -135,5 +137,6 @@ def test_next_rotation_waits_for_failed_programs_that_their_units_start(stage, r
 def test_restart_that_never_ends_only_warns_after_the_patience(stage, replicas):
     replicas[0].drain_s = math.inf
     done = stage.run(ROTATE)
-    assert (done.code, "version 1 is revoked" in done.stdout) == (0, True)
+    assert done.code == 0
+    assert "version 1 is revoked" in done.stdout
     assert "has not finished its restart" in done.stderr

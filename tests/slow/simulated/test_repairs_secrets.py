@@ -77,7 +77,8 @@ def test_damaged_name_of_an_expiring_secret_is_found_by_the_verification(site):
     site.cluster.members.loop.run_until_complete(damage())
     verify = Advice(site.admin.shell, Code.DATA_DAMAGED).commands[0]
     done = site.admin.shell.run(*verify.split()[1:])
-    assert (done.code, "name" in done.stdout + done.stderr) == (1, True), done
+    assert done.code == 1, done
+    assert "name" in done.stdout + done.stderr, done
 
 
 def test_failed_rotation_shows_its_cause_and_is_repeated(site):
@@ -105,7 +106,8 @@ def test_overdue_rotation_shows_what_it_waits_for(site):
     site.skip(PERIOD_S)
     advice = Advice(site.admin.shell, Code.ROTATION_OVERDUE)
     assert "overdue" in advice.look()
-    assert (advice.repairs, "waits for a node" in advice.finding["problem"]) == ([], True)
+    assert advice.repairs == []
+    assert "waits for a node" in advice.finding["problem"]
     site.node.start()
     site.wait(60)
     assert_replaced(site)

@@ -189,4 +189,5 @@ def test_program_whose_task_moved_away_gets_new_values_again(cluster, admin):
     home.start()
     Advice(admin.shell, Code.FILES_WITHOUT_TASK).follow()
     admin.types("secret rotate db", b"two")
-    assert (home.read("web", "db"), other.read("web", "db")) == (b"two", None)
+    assert home.read("web", "db") == b"two"
+    assert other.read("web", "db") is None

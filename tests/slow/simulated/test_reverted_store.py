@@ -212,9 +212,11 @@ def test_value_stored_from_one_node_does_not_replace_the_newer_one_of_a_late_nod
     wait_until(site.lost, "n2 reports")
     site.type_advice(site.lost()["db"]["detail"], "node admit")
     pass_time(site, 10)
-    assert (site.lost()["db"]["outcome"], late.read("shop", "db")) == ("must be rotated", b"newest")
+    assert site.lost()["db"]["outcome"] == "must be rotated"
+    assert late.read("shop", "db") == b"newest"
     site.type("secret rotate db -", b"newest")
-    assert (site.lost(), site.node.read("web", "db")) == ({}, b"newest")
+    assert site.lost() == {}
+    assert site.node.read("web", "db") == b"newest"
 
 
 def test_lost_value_of_an_exposed_secret_is_not_offered_for_storing_again(two_nodes):
@@ -340,7 +342,8 @@ def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
     assert [one["state"] for one in versions].count("active") <= 1, "old versions are retired"
     site.type("secret rotate db - --detach", b"new")
     wait_until(lambda: site.files() == (b"new", None), "the other node has it", patience_s=2)
-    assert (incarnation(site), liar.read("all", "token")) == (before, had)
+    assert incarnation(site) == before
+    assert liar.read("all", "token") == had
     assert liar.read("leased", "db") is None
     assert not site.waits("n1")
 

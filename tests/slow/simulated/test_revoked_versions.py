@@ -20,7 +20,8 @@ def test_rollback_and_status_name_the_one_command_that_repairs_it(site, has_hook
     if not has_hook:
         site.admin.types("secret update db --no-rotate-every --no-hook")
     site.admin.types("secret rollback db")
-    assert (site.node.read("web", "db"), site.logs_in()) == (b"first", False)
+    assert site.node.read("web", "db") == b"first"
+    assert site.logs_in() is False
     (repair,) = commands_in(site.admin.message)
     assert commands_in(site.findings()["primary_revoked"]["why"]) == {repair}
 

@@ -41,7 +41,8 @@ def test_reverted_manager_changes_nothing_although_its_store_calls_the_node_read
     site.node.start()
     site.wait(120)
     assert site.cluster.node("n1")["waits_for_admission"]
-    assert (site.party.told, site.logs_in()) == ([], True)
+    assert site.party.told == []
+    assert site.logs_in() is True
 
 
 def test_rotation_follows_within_an_hour_after_the_third_party_was_away(site):
@@ -57,4 +58,5 @@ def test_rotation_follows_within_an_hour_after_the_third_party_was_away(site):
 def test_hook_test_passes_the_hooks_warning_on(site):
     site.party.result = HookResult(warning="Redis would not start")
     done = site.admin.shell.run("hook", "test", "party")
-    assert (done.code, done.stderr) == (0, "strongroom: Redis would not start\n")
+    assert done.code == 0
+    assert done.stderr == "strongroom: Redis would not start\n"

@@ -59,12 +59,14 @@ def test_a_rotation_sends_one_value_and_a_failover_none(seed, received):
         received.clear()
         await cluster.send(secrets.rotate_secret("db", body=SecretBytes(b"two")))
         await asyncio.sleep(1)
-        assert (versions_in(received), manifests_in(received)) == ([2], [wire.Delta])
+        assert versions_in(received) == [2]
+        assert manifests_in(received) == [wire.Delta]
 
         received.clear()
         await cluster.stop_manager(await cluster.manager_of("n1"))
         await asyncio.sleep(2)
-        assert (versions_in(received), manifests_in(received)) == ([], [wire.Snapshot])
+        assert versions_in(received) == []
+        assert manifests_in(received) == [wire.Snapshot]
         assert files(cluster) == {"db": b"two", "api": b"one"}
 
     simulate(story, seed, agents=1)

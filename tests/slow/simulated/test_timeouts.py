@@ -108,7 +108,8 @@ def test_wait_ends_although_every_manager_is_frozen(prepare, monkeypatch, line, 
 
 def test_watch_of_a_restart_ends_although_the_manager_is_frozen(prepare):
     done = run_frozen(prepare("rotate none unchecked"), UPDATE, {"m1"}, after_s=4)
-    assert (done.code, "not yet proven" in done.stderr) == (0, True)
+    assert done.code == 0
+    assert "not yet proven" in done.stderr
 
 
 def test_another_manager_reports_for_a_frozen_one(prepare, monkeypatch):
@@ -116,7 +117,8 @@ def test_another_manager_reports_for_a_frozen_one(prepare, monkeypatch):
     ask_m1_first(trial)
     monkeypatch.setattr(HOOK_CALL, hang)
     done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
-    assert (done.code, "is in step prepare" in done.stderr) == (4, True), done
+    assert done.code == 4, done
+    assert "is in step prepare" in done.stderr, done
 
 
 def test_rollouts_of_an_import_share_the_timeout(prepare):

@@ -51,7 +51,8 @@ def time_command(trial, line):
 def test_timeout_during_the_watch_only_warns(prepare, row):
     trial = prepare(row)
     done, took_s = time_command(trial, f"{CHANGES[trial.row.change]} --timeout 6s")
-    assert (done.code, "not yet proven" in done.stderr) == (0, True)
+    assert done.code == 0
+    assert "not yet proven" in done.stderr
     assert took_s < 7
     assert not trial.is_old_value_revoked()
     time.sleep(10)
@@ -101,7 +102,8 @@ def test_retry_needs_no_rollout_and_succeeds_once_the_cause_is_gone(prepare, mon
     trial.types(f"{CHANGES['update']} --detach")
     wait_until(lambda: trial.ask_program() == "crashed", "the program has crashed")
     done, took_s = time_command(trial, "service update web --label-add restarts=nothing")
-    assert (done.code, took_s < 1) == (0, True)
+    assert done.code == 0
+    assert took_s < 1
     trial.types("secret rotate web-v new")
     time.sleep(31)
     assert [rollout["name"] for rollout in trial.shell.json("rollout", "ls")] == ["web-v"]
@@ -121,7 +123,9 @@ def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
     trial.types("secret create other new")
     trial.types("service update idle --secret-add other")
     done, took_s = time_command(trial, "service rollback idle")
-    assert (done.code, "not yet proven" in done.stderr, took_s < 0.5) == (0, False, True)
+    assert done.code == 0
+    assert "not yet proven" not in done.stderr
+    assert took_s < 0.5
 
 
 def test_repeated_import_ignores_another_service_that_never_got_its_files(prepare):
@@ -131,7 +135,8 @@ def test_repeated_import_ignores_another_service_that_never_got_its_files(prepar
     trial.types("service create other --secret web-v --constraint node.name==n2 --detach")
     wait_until(lambda: trial.shell.json("service", "ps", "other"), "it is placed")
     done, took_s = time_command(trial, CHANGES["import"])
-    assert (done.code, took_s < 1) == (0, True)
+    assert done.code == 0
+    assert took_s < 1
 
 
 def test_import_without_a_service_waits_only_with_a_timeout(prepare):
@@ -152,7 +157,8 @@ def test_import_outlasts_the_retention_of_its_rollouts(prepare):
         names = ("V", *(f"K{number}" for number in range(199)))
         (trial.shell.home / "many.env").write_text("".join(f"{name}={value}\n" for name in names))
         said = trial.types("secret import many.env --prefix web- --rotate --timeout 2m")
-    assert (said.count(" rotated"), trial.ask_program()) == (200, "new")
+    assert said.count(" rotated") == 200
+    assert trial.ask_program() == "new"
     assert len(trial.shell.json("rollout", "ls")) < 100
 
 
@@ -180,7 +186,8 @@ def test_check_fails_for_a_locked_manager(prepare):
     assert "weak: " in trial.types(f"{line} --check")
     manager.stop()
     manager.start()
-    assert (trial.run(line).code, trial.run(f"{line} --check").code) == (0, 1)
+    assert trial.run(line).code == 0
+    assert trial.run(f"{line} --check").code == 1
 
 
 def test_advice_on_a_label_in_use_takes_no_files(prepare):

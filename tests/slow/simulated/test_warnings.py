@@ -29,7 +29,9 @@ def test_a_removal_from_a_team_takes_what_is_printed_or_names_what_exists(admin)
     admin.types(f"team update blue {entries.replace('--', '--no-')} --no-grant a=b:view -q")
     assert admin.message == "blue\n"
     team = admin.inspects("team", "blue")
-    assert (team["members"], team["groups"], team["grants"]) == ({}, {}, {"a=b": "view"})
+    assert team["members"] == {}
+    assert team["groups"] == {}
+    assert team["grants"] == {"a=b": "view"}
     admin.types("team update blue --no-grant a=b:view --grant a=b:use")
     assert admin.inspects("team", "blue")["grants"] == {"a=b": "use"}
 

@@ -53,7 +53,8 @@ def test_last_line_counts_the_tests_of_all_steps(run):
 
 def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
     code, last, begun = run(".ci/run", {"test": summary("2 failed, 7 passed, 1 error") + "; false"})
-    assert (code, last) == (2, "7 passed, 3 failed")
+    assert code == 2
+    assert last == "7 passed, 3 failed"
     assert begun[-1] == "test"
     assert {"lint", "type"} <= set(begun)
 
@@ -64,7 +65,8 @@ def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
     lane = f'test -z "$(ARGS)" || {{ {endless}; }}'
     recipes = {"e2e": endless, "test": lane, "test-release": failing}
     code, last, begun = run(".ci/run", recipes)
-    assert (code, last) == (2, "0 passed, 1 failed")
+    assert code == 2
+    assert last == "0 passed, 1 failed"
     assert {path.stem for path in tmp_path.glob("*.cleaned")} == {"e2e", "test"}
     assert "test-package" not in begun
 
@@ -72,7 +74,8 @@ def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
 def test_all_parts_run_also_after_one_has_failed(run):
     recipes = {"part-static": "false", "part-release": summary("4 passed")}
     code, last, begun = run("tools/test_all.sh", recipes)
-    assert (code, last) == (1, "4 passed, 1 failed")
+    assert code == 1
+    assert last == "4 passed, 1 failed"
     assert begun == PARTS
 
 
@@ -86,7 +89,8 @@ def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
     recipes = {"part-static": "false", "part-quick": summary("4 passed")}
     run("tools/test_all.sh static quick", recipes)
     code, last, begun = run("tools/test_all.sh", {})
-    assert (code, last) == (0, "4 passed, 0 failed")
+    assert code == 0
+    assert last == "4 passed, 0 failed"
     assert begun == ["part-static", "part-release"]
     assert run("tools/test_all.sh", {}) == (0, "4 passed, 0 failed", [])
     assert run("tools/test_all.sh quick", {"part-quick": "false"})[0] == 1
@@ -117,5 +121,6 @@ def test_parts_run_singly(run):
 
 def test_unknown_part_is_refused_before_any_runs(run):
     code, last, begun = run("tools/test_all.sh release older", {})
-    assert (code, begun) == (2, [])
+    assert code == 2
+    assert begun == []
     assert last.startswith("there is no part older; the parts are: static quick ")

@@ -70,7 +70,8 @@ def test_skip_passes_for_a_person_and_fails_in_ci(
     by_person: tuple[int, str], in_ci: tuple[int, str], kind: str
 ) -> None:
     code, output = by_person
-    assert (code, outcomes(output, kind)) == (pytest.ExitCode.OK, {"SKIPPED"}), output
+    assert code == pytest.ExitCode.OK, output
+    assert outcomes(output, kind) == {"SKIPPED"}, output
     code, output = in_ci
     assert code == pytest.ExitCode.TESTS_FAILED, output
     assert outcomes(output, kind) in ({"FAILED"}, {"ERROR"}), output

@@ -106,7 +106,8 @@ class Shop:
     def refused(self, script):
         before = self.files()
         done = self.run(script)
-        assert (done.returncode, self.files()) == (1, before), done.stdout + done.stderr
+        assert done.returncode == 1, done.stdout + done.stderr
+        assert self.files() == before, done.stdout + done.stderr
         return done.stderr
 
     def files(self):
@@ -150,7 +151,8 @@ def _assert_nothing_starts_without_the_override(shop):
         for start in ("up -d", "up -d db", "up -d --no-deps web", "run -d --no-deps worker"):
             done = shop.run(f"{compose} -f compose.yaml {start}")
             assert shop.ok("docker ps -aq --filter label=com.docker.compose.project=shop") == ""
-            assert (done.returncode != 0, GUARD in done.stderr) == (True, True), done.stderr
+            assert done.returncode != 0, done.stderr
+            assert GUARD in done.stderr, done.stderr
 
 
 def _change_the_password_as_advised(shop):
@@ -290,4 +292,5 @@ def test_the_guard_stops_a_service_of_a_profile_that_is_started_by_name(compose)
     for start in ("up", "run"):
         command = ["on-host", program, "-p", "rare", "-f", "-", start, "-d", "job"]
         done = subprocess.run(command, input=guarded, capture_output=True, text=True, check=False)
-        assert (done.returncode != 0, GUARD in done.stderr) == (True, True), done.stderr
+        assert done.returncode != 0, done.stderr
+        assert GUARD in done.stderr, done.stderr

@@ -31,7 +31,8 @@ def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() ->
     assert "$ " not in ok(DEMO, directory=LAB), "a second run changes nothing"
     Machine().power_cut()
     again = tutorial.check_last_screen(ok(DEMO, directory=LAB))
-    assert (again["red"], again["blue"]) == (first["red"], first["blue"])
+    assert again["red"] == first["red"]
+    assert again["blue"] == first["blue"]
     ok("docker compose stop; docker compose up -d", directory=LAB)
     assert tutorial.read_advice() == [DEMO]
 
@@ -69,7 +70,8 @@ def test_advice_of_a_locked_lab_unlocks_it_or_starts_over() -> None:
     *unlock, delete, demo = tutorial.read_advice()
     assert unlock == commands_of(f"{tutorial.PAGE}#unlock")
     refused = enter(DEMO, directory=LAB)
-    assert (refused.returncode, tutorial.list_commands(refused.stdout)[-2:]) == (1, [delete, demo])
+    assert refused.returncode == 1
+    assert tutorial.list_commands(refused.stdout)[-2:] == [delete, demo]
     ok("\n".join(unlock), directory=LAB)
     assert "The demo has no unlock key" in ok(DEMO, directory=LAB)
 

@@ -84,16 +84,16 @@ def test_a_deployer_swaps_scales_rolls_back_and_removes(cluster, deployer):
     wait_until(lambda: files(cluster, "web", "key") == [b"new\r\n"] * 2, "the file arrives")
     for target, mode in (("key", 0o400), ("site", 0o440)):
         found = (cluster.agents[0].mount("web") / target).stat()
-        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (24_401, 24_401, mode)
+        assert found.st_uid == 24_401
+        assert found.st_gid == 24_401
+        assert stat.S_IMODE(found.st_mode) == mode
     deployer("service update --rollback -d web")
     wait_until(lambda: files(cluster, "web", "key") == [None, None], "the file goes")
     deployer("service scale web=0")
     wait_until(lambda: files(cluster, "web", "old") == [None, None], "no node has it")
     deployer("service update --replicas 2 --config-rm site web")
-    assert (files(cluster, "web", "old"), files(cluster, "web", "site")) == (
-        [b"old\r\n"] * 2,
-        [None] * 2,
-    )
+    assert files(cluster, "web", "old") == [b"old\r\n"] * 2
+    assert files(cluster, "web", "site") == [None] * 2
     deployer("service rm web")
     wait_until(lambda: files(cluster, "web", "old") == [None, None], "no node has it")
 

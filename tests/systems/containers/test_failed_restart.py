@@ -22,7 +22,8 @@ def test_rotation_exits_with_6_and_the_next_one_succeeds(machine, policy):
     )
     wait_until(lambda: "first" in machine.ok(f"docker logs {name}"), "it has started")
     done = machine.run(f"printf bad | strongroom secret rotate {name} -")
-    assert (done.returncode, f"secret rollback {name} --to 1" in done.stderr) == (6, True)
+    assert done.returncode == 6
+    assert f"secret rollback {name} --to 1" in done.stderr
     machine.ok(f"strongroom secret rotate {name} -", "good")
     assert machine.state(name)["Running"] is (policy == "always")
     assert ("good" in machine.ok(f"docker logs {name}")) is (policy == "always")
@@ -35,9 +36,11 @@ def assert_views_agree_after_an_urgent_rotation(machine, name):
     """The row "urgent crash unchecked" of the table in `harness.clusters.verdicts`."""
     done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
     wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")
-    assert (done.returncode, "rollback" in done.stderr) == (6, False)
+    assert done.returncode == 6
+    assert "rollback" not in done.stderr
     (task,) = json.loads(machine.ok(f"strongroom service ps {name} --format json"))
     assert task["state"] == "restart_failed"
     assert "1/1 (1 failing)" in machine.ok(f"strongroom service ls --filter name={name}")
     status = machine.run("strongroom status --check")
-    assert (status.returncode, f"service {name} does not run" in status.stdout) == (1, True)
+    assert status.returncode == 1
+    assert f"service {name} does not run" in status.stdout

@@ -97,7 +97,8 @@ def test_stopped_cluster_delays_nobody():
     assert STAND_IN not in guest.list_containers()
     for command in ("status", "unlock < /mnt/usb/unlock.key"):
         done = attempt(f"strongroom {command}")
-        assert (done.returncode, done.stdout) == (5, "")
+        assert done.returncode == 5
+        assert done.stdout == ""
         assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
     maintain(typed("compose#after-a-restart")[0])
     guest.wait_for_secret()

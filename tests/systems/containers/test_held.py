@@ -104,7 +104,8 @@ def test_misspelt_service_is_refused_and_shown_until_it_exists(shop):
     shop.ok("strongroom service create cachet --secret pw --constraint node.name==n2 --detach")
     assert "container typo is held" in shop.ok("strongroom service ps cachet")
     (row,) = shop.json("service ps cachet")
-    assert (row["node"], row["held"][0]["container"]) == ("n1", "typo")
+    assert row["node"] == "n1"
+    assert row["held"][0]["container"] == "typo"
     assert starts(shop, "typo") == []
 
     shop.ok("strongroom service rm cachet; strongroom service create cachet --secret pw")

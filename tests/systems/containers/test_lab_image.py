@@ -175,7 +175,8 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
         (container,) = list_containers()
         (found,) = json.loads(run("docker", "inspect", container))
         assert not found["HostConfig"]["Privileged"]
-        assert (found["Mounts"], list(found["NetworkSettings"]["Networks"])) == ([], ["laptop_lab"])
+        assert found["Mounts"] == []
+        assert list(found["NetworkSettings"]["Networks"]) == ["laptop_lab"]
         assert "Seccomp:\t2" in run("docker", "exec", container, "cat", "/proc/1/status")
 
         host, path = find_page(enter(terminal, "strongroom lab task rotate", "task$ "))
@@ -205,7 +206,8 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
         assert "db-password" in listed["body"]
         enter(terminal, "exit", "lab# ")
         terminal.type("exit\n")
-        assert (terminal.process.wait(PATIENCE_S), list_containers()) == (0, [])
+        assert terminal.process.wait(PATIENCE_S) == 0
+        assert list_containers() == []
 
 
 @pytest.mark.control("T-129", without="./docker-compose.yml")
@@ -260,7 +262,8 @@ def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
         forwarder.stdout.readline()
         printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
         (board,) = json.loads(run("docker", "inspect", *list_containers()))
-        assert (board["HostConfig"]["CapDrop"], board["HostConfig"]["CapAdd"]) == (["ALL"], None)
+        assert board["HostConfig"]["CapDrop"] == ["ALL"]
+        assert board["HostConfig"]["CapAdd"] is None
         (line,) = JOIN.findall(printed)
         run(*room, *line.split(), "bob", "--student", "/tmp/bob.key")
         yield f"{line.replace(THIS_MACHINE, OTHER_MACHINE)} alice"

@@ -121,7 +121,8 @@ def wait_for_login() -> None:
 
 def assert_stays_locked() -> None:
     wait_until(lambda: read_state() == "locked", "the manager is back")
-    assert (container("web", "myshop"), read_state()) == ("", "locked")
+    assert container("web", "myshop") == ""
+    assert read_state() == "locked"
 
 
 def test_printed_commands_lead_to_a_project_without_passwords(stick: Stick) -> None:
@@ -157,8 +158,10 @@ def test_file_that_its_owner_cannot_reach_is_not_chosen(stick: Stick) -> None:
     start = "./small-cluster start --key /srv/closed/k --unlock file"
     done = enter(start, as_root=True, directory=CLONE / SMALL_CLUSTER)
     ok("rm -r /srv/closed", as_root=True)
-    assert (done.returncode, "Permission denied" in done.stderr) == (1, True), done.stderr
-    assert (read_state(), container("unlocker", CLUSTER)) == ("serving", "")
+    assert done.returncode == 1, done.stderr
+    assert "Permission denied" in done.stderr, done.stderr
+    assert read_state() == "serving"
+    assert container("unlocker", CLUSTER) == ""
     assert read_method() == "operator"
 
 

@@ -136,7 +136,8 @@ def test_containers_that_lose_nothing_are_left_alone(site):
     assert site.rotate().returncode == 0
     site.assert_starts(owner=1, guest=2, behind=1, on_host=2, via_host=1)
     for pair in (("behind", "guest"), ("via_host", "on_host")):
-        assert (site.reaches(*pair), site.shares_memory(*pair)) == (True, True)
+        assert site.reaches(*pair) is True
+        assert site.shares_memory(*pair) is True
 
 
 def test_sidecars_stay_owed_when_the_agent_is_killed_and_the_engine_is_away(site):
@@ -198,7 +199,8 @@ def test_held_container_and_its_sidecar_return_despite_another_plugins_dead_sock
         wait_until(lambda: "is held" in machine.state("vpn")["Error"], "the hold")
         machine.ok("strongroom service create web --secret key --detach")
         site.assert_starts(vpn=2, client=2)
-        assert (site.reaches("client", "vpn"), site.shares_memory("client", "vpn")) == (True, True)
+        assert site.reaches("client", "vpn") is True
+        assert site.shares_memory("client", "vpn") is True
         assert machine.run("timeout 1 docker volume ls").returncode == 124
     finally:
         machine.ok(f"rm {path}; kill {pid}")

@@ -90,7 +90,8 @@ def test_signed_image_runs_and_no_other_gets_the_volume(site: Machine) -> None:
     site.ok("docker rm other")
     assert_refused(site, "docker run --rm --volumes-from web bad cat /run/secrets/key")
     assert_refused(site, f"docker run --rm {VOLUME} planted cat /run/secrets/key", "planted")
-    assert (starts(site, "web"), read(site, "web")) == (["password=first"], "first")
+    assert starts(site, "web") == ["password=first"]
+    assert read(site, "web") == "first"
 
 
 def test_whoever_may_use_docker_still_reads_the_value(site: Machine) -> None:

@@ -51,12 +51,14 @@ def type_section(machine, section):
             move_tag(machine, "second")
         elif command == CHECK:
             refused = machine.run(command)
-            assert (refused.returncode, "signature of release" in refused.stderr) == (1, True)
+            assert refused.returncode == 1
+            assert "signature of release" in refused.stderr
         elif command == WITHDRAW:
             line = wait_for_preview(machine, command)
             preview = machine.run(command)
             assert line in preview.stderr
-            assert (preview.returncode, has_password(machine)) == (1, True)
+            assert preview.returncode == 1
+            assert has_password(machine) is True
             machine.ok(f"{command} --yes")
         else:
             machine.ok(command.replace("docker compose", "docker-compose"))
@@ -74,7 +76,8 @@ def test_the_page_signs_updates_and_withdraws(machine):
     type_section(machine, "name-the-signers")
     line = wait_for_preview(machine, REQUIRE)
     too_early = machine.run(REQUIRE)
-    assert (too_early.returncode, line in too_early.stderr) == (1, True)
+    assert too_early.returncode == 1
+    assert line in too_early.stderr
     assert "programs outside containers get no files of: db" in too_early.stderr
     type_section(machine, "sign-then-require-it")
     assert has_password(machine)
@@ -108,5 +111,6 @@ def test_the_page_signs_updates_and_withdraws(machine):
     sign = "strongroom --context rita image sign --ssh-key release-key"
     machine.ok(f"{sign} {pushed}; strongroom image check {name} --service db")
     signed = machine.run(f"{sign} {name}")
-    assert (pushed in signed.stdout, "docker push" in signed.stderr) == (True, False)
+    assert pushed in signed.stdout
+    assert "docker push" not in signed.stderr
     assert "docker push" in machine.run(f"docker tag {name} unpushed; {sign} unpushed").stderr

@@ -21,7 +21,8 @@ def test_status_does_not_call_the_etcd_of_the_images_weak(lab: ContainerLab) -> 
 def test_up_does_not_start_the_lab_image(lab: ContainerLab) -> None:
     label = '{{.Label "com.docker.compose.service"}}'
     services = lab.engine.run("docker", "ps", "--all", "--format", label).split()
-    assert ("m1" in services, "lab" in services) == (True, False)
+    assert "m1" in services
+    assert "lab" not in services
 
 
 def test_what_containers_cannot_show_is_known(lab: ContainerLab) -> None:

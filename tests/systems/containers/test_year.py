@@ -206,7 +206,8 @@ def test_reboot(shop: Shop) -> None:
     old = shop.read(PASSWORD)
     Machine().power_cut()
     wait_until(lambda: container("m1", CLUSTER), "the manager is back")
-    assert (container("db", "shop"), container("web", "shop")) == ("", "")
+    assert container("db", "shop") == ""
+    assert container("web", "shop") == ""
     error = f"docker inspect --format '{{{{.State.Error}}}}' {DB}"
     wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
     assert container("db", "shop") == ""
@@ -276,7 +277,8 @@ def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> Non
     shop.maintain("./small-cluster compose down --volumes")
     printed = shop.maintain(typed("small-cluster#restore")[0])
     assert "these containers have lost their files" in printed
-    assert (WEB in printed, DB in printed) == (True, True)
+    assert WEB in printed
+    assert DB in printed
     assert "No such file" in shop.refused(f"docker exec {WEB} cat /run/secrets/{PASSWORD}")
     shop.type(*re.findall(r"(?m)^  (docker[ -].*)$", printed))
     shop.wait_for_logins()

@@ -135,7 +135,8 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
     ok(f"strongroom node trust node1 | docker exec -i {agent} strongroom-agent trust")
     assert inside("web", f"cat {SECRET}") == old != ""
     ok("printf trusted | strongroom secret rotate admin-password")
-    assert (inside("web", "cat /run/secrets/admin-password"), ok(started)) == ("trusted", before)
+    assert inside("web", "cat /run/secrets/admin-password") == "trusted"
+    assert ok(started) == before
 
 
 @pytest.mark.usefixtures("example")
@@ -264,7 +265,8 @@ def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
     done = enter(f"{START} /mnt/usb/unlock.key")
     assert done.returncode == 0, done.stderr
     assert "on the same disk as the store" in done.stderr
-    assert (KEY.read_text(), ok("docker ps -q")) == (key, running)
+    assert KEY.read_text() == key
+    assert ok("docker ps -q") == running
     assert owner_and_mode(KEY) == (READER, 0o600)
     places = [ROOT / "var/lib/docker" / name for name in ("containers", "volumes")]
     search = ["grep", "-rlF", "-D", "skip", "-f", KEY, HERE, LAB / EXAMPLE, *places]
@@ -405,7 +407,8 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
     ok(admit_key)
     wait_until(connected, "the application logs in")
-    assert (inside("web", f"cat {SECRET}"), KEY.read_text()) == (old, key)
+    assert inside("web", f"cat {SECRET}") == old
+    assert KEY.read_text() == key
     assert "cellar" in strongroom("node ls --format json")
     assert "has a cluster already" in refused(typed("small-cluster#restore")[0])
 
@@ -475,7 +478,8 @@ def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> No
     manager, done = container("m1", SHARED), enter(f"{START} ~/first.key")
     assert "if that key was replaced" in done.stderr
     assert "is saved" not in done.stdout
-    assert (done.returncode, container("m1", SHARED)) == (1, manager)
+    assert done.returncode == 1
+    assert container("m1", SHARED) == manager
 
     commands = commands_of("upgrade#upgrade-the-small-cluster")
     ok("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
@@ -499,7 +503,8 @@ def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_t
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
     *as_reader, join = typed("small-cluster#the-agent-on-the-host")
     ok("\n".join(as_reader), directory=LAB / SMALL_CLUSTER)
-    assert (KEY.read_text(), owner_and_mode(KEY)) == (key, (READER, 0o600))
+    assert KEY.read_text() == key
+    assert owner_and_mode(KEY) == (READER, 0o600)
     assert container("agent", SHARED) == ""
     read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"
     on_the_host = f"""

@@ -51,7 +51,8 @@ def check_isolation(admin, agent, archive):
     for command in ((str(archive), "get", "blue-key"), ("cat", "/run/secrets/blue-key")):
         assert run_as("blue", *command) == (0, "new blue")
         code, printed = run_as("red", *command)
-        assert (code != 0, printed) == (True, "")
+        assert code != 0
+        assert printed == ""
     own, blues = "/run/secrets/red-key", str(agent.mount("blue") / "blue-key")
     assert run_as("red", "cat", own, blues) == (1, "new red")
 

@@ -81,7 +81,8 @@ def test_unchanged_start_recreates_nothing(flags):
     before = type_in("docker ps --all --format '{{.Names}} {{.ID}}'")
     printed = type_in(f"{START} {flags}")
     assert type_in("docker ps --all --format '{{.Names}} {{.ID}}'") == before, printed
-    assert ("small-cluster: ready" in printed, "sees all of" in printed) == (True, False)
+    assert "small-cluster: ready" in printed
+    assert "sees all of" not in printed
 
 
 def test_script_signs_checks_and_withdraws():

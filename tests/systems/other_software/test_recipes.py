@@ -154,7 +154,8 @@ def rotate_token(recipe):
     for stops, new in enumerate(("$second 'token'", 'third="token" \\n'), 1):
         recipe.rotate("-", stdin=new.encode())
         recipe.wait_until(lambda new=new: status(new) == 200, "it admits the new token")
-        assert (status(old), count_stops()) == (401, stops)
+        assert status(old) == 401
+        assert count_stops() == stops
         old = new
     recipe.stop()
     assert count_stops() == 3

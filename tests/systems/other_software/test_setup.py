@@ -415,7 +415,8 @@ def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
         keys.add(machine.run("sudo cat /root/unlock.key").stdout)
     machine.ok(SETUP)
     assert len(keys - {b""}) == 1
-    assert (names(machine, "node"), names(machine, "operator")) == (["m1"], ["admin"])
+    assert names(machine, "node") == ["m1"]
+    assert names(machine, "operator") == ["admin"]
     deliver(machine)
     machine.reboot()
     wait_for_file(machine)

@@ -100,7 +100,8 @@ def assert_failed_repair_advises_no_start(shop):
     docker.write_text("#!/bin/sh\nexit 1\n")  # it has no image
     failed = shop.run(NEW.program("strongroom"), "compose", "adopt", "--apply")
     docker.write_text(DOCKER)
-    assert (failed.returncode, "cannot be repaired" in failed.stderr) == (1, True)
+    assert failed.returncode == 1
+    assert "cannot be repaired" in failed.stderr
     assert "up -d" not in failed.stdout
     assert "--remove-originals" not in failed.stdout
 
@@ -121,7 +122,8 @@ def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
 
     before = shop.files()
     plan = shop.adopt(NEW)
-    assert (plan["result"], shop.files()) == ("planned", before)
+    assert plan["result"] == "planned"
+    assert shop.files() == before
     assert [note.partition("change at the application: ")[2] for note in plan["notes"]] == [
         "shop-other-token, shop-wordpress-api-key",
         "shop-authentik-bootstrap-password, shop-authentik-secret-key",
@@ -135,15 +137,19 @@ def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
     assert shop.start("worker") == "first $admin\n"
     assert shop.start("blog") == "key-of-the-blog\ntoken-of-the-blog\n"
     refused = shop.run(*without_override)
-    assert (refused.returncode != 0, "override-file" in refused.stderr) == (True, True)
+    assert refused.returncode != 0
+    assert "override-file" in refused.stderr
     after = shop.files()
     assert "".join(after.values()).count("# mine") == 2
     again = shop.adopt(NEW, "--apply")
-    assert (again["result"], again["notes"], shop.files()) == ("unchanged", [], after)
+    assert again["result"] == "unchanged"
+    assert again["notes"] == []
+    assert shop.files() == after
 
     (shop.directory / "compose.override.yaml").unlink()
     lost = shop.run(NEW.program("strongroom"), "compose", "adopt", "--apply")
-    assert (lost.returncode, "restore the override" in lost.stderr) == (1, True)
+    assert lost.returncode == 1
+    assert "restore the override" in lost.stderr
 
 
 SPLIT = """\
@@ -164,7 +170,8 @@ def test_secrets_that_0_3_0_split_keep_their_names_until_they_are_merged(shop):
     shop.edit("compose.override.yaml", '  "web":\n', '  "web":  # mine\n')
     before = shop.files()
     rerun = shop.adopt(NEW, "--apply")
-    assert ([row["secrets"] for row in rerun["moved"]], shop.files()) == (moved, before)
+    assert [row["secrets"] for row in rerun["moved"]] == moved
+    assert shop.files() == before
     assert b"@db/{{x}}" in shop.agent.read("shop-web", "with-secrets")
 
     merge = [f"--secret-name=web.{name}=shop-postgres-password" for name in ("URL", "DB_PASS")]
@@ -199,7 +206,8 @@ def test_a_script_into_which_0_3_0_pasted_a_value_is_renewed_or_named(shop):
     shop.ok(NEW.program("strongroom"), "secret", "rotate", "shop-token", "new")
     assert shop.start("web") == "--passworda b$x;/@&c"
     (note,) = shop.adopt(NEW)["notes"]
-    assert (note.split()[0], "as shell code" in note) == ("edited", True)
+    assert note.split()[0] == "edited"
+    assert "as shell code" in note
 
 
 COPIED = """\
@@ -236,16 +244,19 @@ def test_text_that_0_4_0_copied_is_found_and_taken_out(shop):
     assert "api: without the override" not in notes
     shop.ok(NEW.program("strongroom"), *notes.partition("`strongroom ")[2].split("`")[0].split())
     moved[2].insert(0, "shop-settings-password")
-    assert ([row["secrets"] for row in applied["moved"]], shop.start("app")) == (moved, settings)
+    assert [row["secrets"] for row in applied["moved"]] == moved
+    assert shop.start("app") == settings
 
     shop.edit("compose.yaml", "swordfish", "${DOOR_PASSWORD}")
     shop.edit(".env", "\n", "\nDOOR_PASSWORD=swordfish\n")
     shop.adopt(NEW, "--apply", "--harmless", "app.SETTINGS")
     copies = shop.files()["compose.override.yaml"].encode()
     copies += shop.agent.read("shop-app", "with-secrets")
-    assert (b"Harbour" in copies, b"swordfish" in copies) == (False, False)
+    assert b"Harbour" not in copies
+    assert b"swordfish" not in copies
     again = shop.adopt(NEW, "--apply")
-    assert (again["result"], shop.start("app")) == ("unchanged", settings)
+    assert again["result"] == "unchanged"
+    assert shop.start("app") == settings
     assert not any(note.startswith("app") for note in again["notes"])
 
 
@@ -301,7 +312,8 @@ def test_password_that_0_5_0_split_stays_split_until_the_named_merge(shop):
     (shop.directory / ".env").write_text(env)
     shop.adopt(V5, "--apply")
     before, again = shop.files(), shop.adopt(NEW, "--apply")
-    assert (again["result"], shop.files()) == ("unchanged", before)
+    assert again["result"] == "unchanged"
+    assert shop.files() == before
 
     (note,) = (note for note in again["notes"] if "locks it out" in note)
     shop.adopt(NEW, *note.partition("merge them with ")[2].split())

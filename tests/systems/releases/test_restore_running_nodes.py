@@ -31,10 +31,8 @@ def test_released_agent_gets_no_assignment_until_all_is_decided(release: Release
         type_on_node(
             admin, agent, "strongroom-agent export late key | strongroom secret create key -"
         )
-        assert (agent.read("web", "db"), agent.read("late", "key")) == (
-            b"leaked",
-            b"\xff only here",
-        )
+        assert agent.read("web", "db") == b"leaked"
+        assert agent.read("late", "key") == b"\xff only here"
 
         admin.ok("backup", "lost", "--discard", row["secret"])
         wait_until(lambda: agent.read("web", "db") == b"fresh", "the store's value is in place")

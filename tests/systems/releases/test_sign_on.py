@@ -38,7 +38,8 @@ def test_a_filter_that_0_4_0_stored_still_decides_who_logs_in(tmp_path):
         admin.ok("upgrade", "finish")
         admin.ok("key", "rotate")  # writes every record again
         assert list(lost(before, admin.json("sign-on", "show"))) == []
-        assert (log_in(site, "dan"), log_in(site, "bob")) == (0, 3)
+        assert log_in(site, "dan") == 0
+        assert log_in(site, "bob") == 3
 
         manager.stop()
         restorer = Shell(cluster.base / "restorer", NEW)

@@ -22,7 +22,8 @@ def test_the_service_fails_alone_and_keeps_its_files() -> None:
         admin.ok("service", "update", "app", "--config-add", "source=dotenv,target=env", "--detach")
         wait_until(lambda: admin.json("service", "ps", "app")[0]["error"], "the service fails")
         assert "upgrade the agent" in admin.json("service", "ps", "app")[0]["error"]
-        assert (node.read("app", "pw"), node.read("app", "env")) == (b"one", b"A='one' # shell")
+        assert node.read("app", "pw") == b"one"
+        assert node.read("app", "env") == b"A='one' # shell"
 
         admin.ok("service", "create", "other", "--secret", "pw")
         assert node.read("other", "pw") == b"one"

@@ -94,12 +94,14 @@ def _fresh_settings() -> Iterator[None]:
 def test_small_cluster_says_first_what_stops_it() -> None:
     before = list_objects()
     refused = enter(SMALL_CLUSTER)
-    assert (refused.returncode, "rootless" in refused.stderr) == (1, True)
+    assert refused.returncode == 1
+    assert "rootless" in refused.stderr
 
     # An engine in an unprivileged container has the same limits, and does not call itself rootless.
     ok(f"mkdir -p ~/bin; echo '{WITHOUT_INFO}' > ~/bin/docker; chmod +x ~/bin/docker")
     refused = enter(f"{ANY_ENGINE}; PATH=~/bin:$PATH {SMALL_CLUSTER}")
-    assert (refused.returncode, list_objects()) == (1, before)
+    assert refused.returncode == 1
+    assert list_objects() == before
     advice = re.findall(r"add the line (\S+) to (\S+)", refused.stderr)
     assert len(advice) == 2, refused.stderr
     ok("\n".join(f"echo {line} >> {file}" for line, file in advice))
@@ -129,7 +131,8 @@ def test_demo_works_after_a_failed_start_and_runs_what_was_pulled(tmp_path: Path
     ok("docker volume rm $(docker volume ls --quiet | grep -E -- '-(run|unlock|secrets)$')")
     assert enter(DEMO.replace(" --build", "")).returncode != 0
     assert enter_at_terminal(tmp_path, f"{ANY_ENGINE} && {DEMO}", "The lab is running") == 0
-    assert (read_digests()["red"], read_digests()["blue"]) == (rotated["red"], rotated["blue"])
+    assert read_digests()["red"] == rotated["red"]
+    assert read_digests()["blue"] == rotated["blue"]
 
     word = pull("cluster/host/system.py", "lab/apps/red.py")
     ok(DEMO)

@@ -117,12 +117,14 @@ def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room)
         assert "type your own name" in room.join(printed, "NAME").stderr
         assert room.join(printed, "Zoë Li").returncode == 0
     away = room.join(printed, "Zoë Li")
-    assert (away.returncode, "cannot be reached" in away.stderr) == (2, True)
+    assert away.returncode == 2
+    assert "cannot be reached" in away.stderr
     done = room.work(task.name, f"solution | bash; check\n{task.solution}")
     assert "the trainer has turned solutions off" in done.stderr
     assert "Not solved yet" in done.stdout
     assert "The trainer does not have it yet" in done.stdout
-    assert (done.returncode, room.group.solved) == (0, {})
+    assert done.returncode == 0
+    assert room.group.solved == {}
 
     with room.board() as again:
         assert again == printed
@@ -130,7 +132,9 @@ def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room)
         assert room.work("never-revoked", "hint").returncode == 1
     assert list(room.group.solved["Zoë Li"]) == [task.name]
     progress = room.group.heard["Zoë Li"].progress
-    assert (progress.task, progress.state, progress.hints) == ("never-revoked", "left", 1)
+    assert progress.task == "never-revoked"
+    assert progress.state == "left"
+    assert progress.hints == 1
     assert progress.missing.startswith("the third party still accepts a stolen key; ")
 
 

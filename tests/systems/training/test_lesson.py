@@ -110,4 +110,5 @@ def test_handout_prints_on_two_pages_of_a4_and_of_letter(tmp_path: Path) -> None
         tab.wait_for("document.readyState === 'complete' && !!document.querySelector('svg')")
         for paper in ((8.27, 11.69), (8.5, 11)):
             assert len(re.findall(rb"/Type /Page\b", tab.print_pdf(*paper))) == 2, paper
-        assert (tab.errors, tab.barriers()) == ([], [])
+        assert tab.errors == []
+        assert tab.barriers() == []

@@ -144,7 +144,8 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
     before, solved, after = done.stdout.partition(f"Solved: {task.title}.")
     assert solved
     for debrief in ("does not solve: It", "/definitions/312.html", "/techniques/T1552/001/"):
-        assert (debrief in before, debrief in after) == (False, True)
+        assert debrief not in before
+        assert debrief in after
     (result,) = [line for line in after.splitlines() if line.endswith(" alice")]
     assert group.accept(result) == ("alice", task.name)
     assert place.left_behind() == []

@@ -49,7 +49,8 @@ async def test_denying_middleware_stops_every_route(listener: str) -> None:
 
 async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
     refused = await lab.ask("HEAD", "/v1/secrets")
-    assert (refused.status, refused.headers.get("allow")) == (405, "GET, POST")
+    assert refused.status == 405
+    assert refused.headers.get("allow") == "GET, POST"
     assert (await lab.ask("HEAD", "/nowhere")).status == 404
     assert (await lab.stranger("HEAD", "/healthz")).status == 200
 
@@ -113,7 +114,8 @@ async def test_parameters_come_as_fastapi_gives_them(
 async def test_what_is_not_plainly_valid_is_refused_by_fastapi(query: str) -> None:
     calls: list[dict[str, Any]] = []
     answer = await ask(telling(calls), "GET", f"/plain/db?{query}")
-    assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+    assert answer.status == 400
+    assert answer.body["code"] == "invalid_request"
     name = query.partition("=")[0]
     assert answer.body["message"] == f"the request is not valid in its query parameter `{name}`"
     assert calls == []
@@ -144,8 +146,10 @@ async def test_unforeseen_failure_is_answered_and_raised() -> None:
         await ask(app, "GET", f"/{CANARY}")
     assert CANARY not in repr(events)
     (event,) = events
-    assert (event["event"], event["error"]) == ("request.failed", "ValueError")
-    assert (event["file"], event["path"]) == ("test_application.py", "/{anything}")
+    assert event["event"] == "request.failed"
+    assert event["error"] == "ValueError"
+    assert event["file"] == "test_application.py"
+    assert event["path"] == "/{anything}"
 
 
 async def test_who_hangs_up_is_no_error() -> None:

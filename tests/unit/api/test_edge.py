@@ -75,11 +75,9 @@ async def test_revision_that_was_never_reached_is_refused_at_once(lab: ApiLab) -
     seen = str(lab.store.revision(lab.store.view.revision + 1_000))
     async with asyncio.timeout(5):
         answer = await lab.ask("GET", "/v1/secrets", headers={"strongroom-revision": seen})
-    assert (answer.status, answer.body["code"], answer.body["retryable"]) == (
-        503,
-        "unavailable",
-        True,
-    )
+    assert answer.status == 503
+    assert answer.body["code"] == "unavailable"
+    assert answer.body["retryable"] is True
 
 
 @pytest.mark.parametrize(
@@ -93,7 +91,8 @@ async def test_revision_of_another_life(lab: ApiLab, counter: int, status: int) 
 @pytest.mark.parametrize("text", ["", "1", "1.x", "1.first.-1", "1.first.2.3", "9" * 400])
 async def test_malformed_revision_is_refused(lab: ApiLab, text: str) -> None:
     answer = await lab.ask("GET", "/v1/secrets", headers={"strongroom-revision": text})
-    assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+    assert answer.status == 400
+    assert answer.body["code"] == "invalid_request"
 
 
 # --- request ids --------------------------------------------------------------------------------
@@ -103,14 +102,16 @@ async def test_resent_write_gets_its_first_answer(lab: ApiLab) -> None:
     headers = {"strongroom-request-id": request_id(lab)}
     first = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
     again = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
-    assert (first.status, again.status) == (201, 201)
+    assert first.status == 201
+    assert again.status == 201
     assert first.body["id"] == again.body["id"]
 
 
 async def test_write_without_a_request_id_is_a_new_one_each_time(lab: ApiLab) -> None:
     first = await lab.ask("POST", "/v1/secrets?name=db", b"value")
     again = await lab.ask("POST", "/v1/secrets?name=db", b"value")
-    assert (first.status, again.status) == (201, 409)
+    assert first.status == 201
+    assert again.status == 409
 
 
 @pytest.mark.parametrize(
@@ -122,14 +123,16 @@ async def test_request_id_binds_what_was_asked(lab: ApiLab, target: str, body: b
     headers = {"strongroom-request-id": request_id(lab)}
     await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
     reused = await lab.ask("POST", target, body, headers=headers)
-    assert (reused.status, reused.body["code"]) == (409, "request_id_reused")
+    assert reused.status == 409
+    assert reused.body["code"] == "request_id_reused"
 
 
 @pytest.mark.parametrize("text", ["", "short", "A" * 26, "a" * 27, "1" * 26])
 async def test_malformed_request_id_is_refused(lab: ApiLab, text: str) -> None:
     headers = {"strongroom-request-id": text}
     answer = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
-    assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+    assert answer.status == 400
+    assert answer.body["code"] == "invalid_request"
     assert (await lab.ask("GET", "/v1/secrets")).body == {"secrets": []}
 
 
@@ -141,17 +144,16 @@ async def test_body_that_grows_past_its_limit_ends_the_connection(lab: ApiLab) -
     answer = await ask(
         lab.api, "POST", "/v1/secrets?name=db", pieces, caller=caller_of(Kind.OPERATOR, "ada")
     )
-    assert (answer.status, answer.body["code"]) == (413, "payload_too_large")
+    assert answer.status == 413
+    assert answer.body["code"] == "payload_too_large"
     assert answer.headers["connection"] == "close"
 
 
 async def test_declared_body_is_refused_in_the_same_words(lab: ApiLab) -> None:
     answer = await lab.ask("POST", "/v1/secrets?name=db", b"x" * (BODY_LIMIT + 1))
-    assert (answer.status, answer.body["code"], answer.body["retryable"]) == (
-        413,
-        "payload_too_large",
-        False,
-    )
+    assert answer.status == 413
+    assert answer.body["code"] == "payload_too_large"
+    assert answer.body["retryable"] is False
     assert f"at most {BODY_LIMIT:,} bytes" in answer.body["message"]
     assert answer.headers["cache-control"] == "no-store"
     assert answer.headers["connection"] == "close"
@@ -172,7 +174,8 @@ async def test_body_in_pieces_within_the_limit_is_whole(lab: ApiLab) -> None:
 @pytest.mark.parametrize("label", ["a", "=b", "a%3Db&label=a%3Dc"])
 async def test_malformed_label_is_refused(lab: ApiLab, label: str) -> None:
     answer = await lab.ask("POST", f"/v1/secrets?name=db&label={label}", b"value")
-    assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+    assert answer.status == 400
+    assert answer.body["code"] == "invalid_request"
 
 
 @pytest.mark.threat("T-74")
@@ -215,4 +218,5 @@ async def test_a_locked_manager_says_so() -> None:
         raise Locked
 
     answer = await ask(with_cluster(application("admin"), locked), "GET", "/v1/nodes")
-    assert (answer.status, answer.body["code"]) == (503, "locked")
+    assert answer.status == 503
+    assert answer.body["code"] == "locked"

@@ -23,13 +23,15 @@ async def test_operator_reads_no_record(lab: ApiLab) -> None:
     for path in ("secrets", "secrets/payroll", "secrets/absent", "nodes", "events?follow=true"):
         for name in ("ada", "added-by-the-majority"):
             response = await lab.ask("GET", f"/v1/{path}", as_=name)
-            assert (response.status, response.body["code"]) == (503, "no_quorum")
+            assert response.status == 503
+            assert response.body["code"] == "no_quorum"
     assert (await lab.ask("DELETE", "/v1/secrets/absent")).status == 503
     vault = application("vault", routes_vault.routes(lab.cases.edge, lab.cases.secrets))
     response = await ask(
         vault, "GET", "/v1/secret/metadata", caller=caller_of(Kind.OPERATOR, "ada")
     )
-    assert (response.status, response.body) == (503, {"errors": [NoQuorum.default_message]})
+    assert response.status == 503
+    assert response.body == {"errors": [NoQuorum.default_message]}
     lab.store.majority.record(is_lost=False)
     assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
 

@@ -60,7 +60,8 @@ async def test_unforeseen_failure_shows_neither_text_nor_trace() -> None:
     assert CANARY not in repr(events)
     (event,) = events
     assert event["event"] == "request.failed"
-    assert (event["error"], event["file"]) == ("ValueError", "test_error_map.py")
+    assert event["error"] == "ValueError"
+    assert event["file"] == "test_error_map.py"
     assert event["path"] == "/{anything}"
 
 

@@ -386,7 +386,8 @@ async def test_a_query_without_end_is_refused_unread(path: str) -> None:
     refused = [await steps_of(app, path, parameters) for parameters in (257, 1_000, 10_000)]
     assert most.status == (404 if path == "/not" else 200)
     for answer, _ in refused:
-        assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+        assert answer.status == 400
+        assert answer.body["code"] == "invalid_request"
         assert answer.body["message"] == "the query has more than 256 parameters; send fewer"
     assert len({steps for _, steps in refused}) == 1, "it was looked into"
     assert refused[0][1] < reading

@@ -59,7 +59,9 @@ async def test_nothing_is_lost_by_closing(answer: OneWrite, wire: Wire) -> None:
     answer.write(b"head")
     answer.close()
     await asyncio.sleep(0)
-    assert (wire.pieces, wire.closed, answer.is_closing()) == ([b"head"], True, True)
+    assert wire.pieces == [b"head"]
+    assert wire.closed is True
+    assert answer.is_closing()
 
 
 async def test_nothing_is_written_to_what_was_cut(answer: OneWrite, wire: Wire) -> None:

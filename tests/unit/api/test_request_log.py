@@ -20,7 +20,9 @@ async def test_write_is_logged_by_its_route(lab: ApiLab) -> None:
         await lab.ask("POST", "/v1/secrets/db/versions", CANARY.encode())
     (event,) = [one for one in events if one["event"] == "request.answered"]
     assert event["route"] == "/v1/secrets/{name}/versions"
-    assert (event["method"], event["status"], event["address"]) == ("POST", 200, "10.0.0.1")
+    assert event["method"] == "POST"
+    assert event["status"] == 200
+    assert event["address"] == "10.0.0.1"
     assert event["caller"] == "spiffe://lab.example/operator/ada"
     assert event["ms"] == 0.0
     assert CANARY not in repr(events)
@@ -49,7 +51,8 @@ async def test_stranger_is_logged_by_address_alone(lab: ApiLab) -> None:
     with structlog.testing.capture_logs() as events:
         await lab.ask("GET", "/v1/secrets", as_="", address="10.9.9.9")
     (event,) = [one for one in events if one["event"] == "request.answered"]
-    assert (event["caller"], event["address"]) == ("", "10.9.9.9")
+    assert event["caller"] == ""
+    assert event["address"] == "10.9.9.9"
 
 
 @pytest.mark.parametrize(

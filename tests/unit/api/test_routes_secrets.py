@@ -35,7 +35,8 @@ async def test_nothing_is_issued_without_an_envelope_key(lab: ApiLab) -> None:
     for more in offers:
         body = json.dumps({"service": "red", "secret": "db", **more}).encode()
         answer = await ask(lab.api, "POST", "/v1/issue", body, caller=caller)
-        assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+        assert answer.status == 400
+        assert answer.body["code"] == "invalid_request"
 
 
 async def test_value_goes_in_and_never_comes_out(lab: ApiLab) -> None:
@@ -60,7 +61,8 @@ async def test_form_is_not_stored_as_a_value(lab: ApiLab, target: str) -> None:
     form = b'--x\r\nContent-Disposition: form-data; name="file"\r\n\r\npw\r\n--x--\r\n'
     headers = {"Content-Type": "multipart/form-data; boundary=x"}
     refused = await lab.ask("POST", target, form, headers=headers)
-    assert (refused.status, refused.body["code"]) == (400, "invalid_request")
+    assert refused.status == 400
+    assert refused.body["code"] == "invalid_request"
     assert "--data-binary @FILE" in refused.body["message"]
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     assert (await lab.ask("POST", target, b"pw", headers=headers)).status in {200, 201}
@@ -103,7 +105,8 @@ async def test_spec_is_taken_as_it_is_shown(lab: ApiLab, how_many: dict[str, obj
     await lab.ask("POST", "/v1/services", {**draft, **how_many})
     shown = (await lab.ask("GET", "/v1/services/red")).body["spec"]
     answer = await lab.ask("PUT", "/v1/services/red?skip_same=true", {"spec": shown})
-    assert (answer.status, answer.body["unchanged"]) == (200, True)
+    assert answer.status == 200
+    assert answer.body["unchanged"] is True
 
 
 @pytest.mark.parametrize(
@@ -146,7 +149,8 @@ async def test_wait_for_a_rollout_is_bounded(lab: ApiLab) -> None:
     )
     rollout = created.body["rollout"]
     pending = await lab.ask("GET", f"/v1/rollouts/{rollout}?wait=0.05")
-    assert (pending.status, pending.body["done"]) == (200, False)
+    assert pending.status == 200
+    assert pending.body["done"] is False
     assert (await lab.ask("GET", f"/v1/rollouts/{rollout}?wait=31")).status == 400
 
 
@@ -173,7 +177,8 @@ async def test_nodes_tokens_and_operators_are_run(lab: ApiLab) -> None:
 async def test_readiness_is_a_status(lab: ApiLab, ready: tuple[bool, str], status: int) -> None:
     lab.ready = ready
     answer = await lab.stranger("GET", "/readyz")
-    assert (answer.status, answer.body) == (status, {"ready": ready[0], "reason": ready[1]})
+    assert answer.status == status
+    assert answer.body == {"ready": ready[0], "reason": ready[1]}
     assert (await lab.stranger("GET", "/healthz")).status == 200
     assert (await lab.stranger("HEAD", "/readyz")).status == status
     assert (await lab.stranger("HEAD", "/healthz")).status == 200
@@ -195,4 +200,5 @@ async def test_manager_is_not_admitted_on_sqlite(lab: ApiLab) -> None:
     fields = ("token", "csr", "hpke_key", "unlock_verifier", "name")
     addresses = ("api_address", "join_address", "peer_address")
     answer = await lab.stranger("POST", "/v1/join-manager", dict.fromkeys(fields + addresses, ""))
-    assert (answer.status, answer.body["code"]) == (409, "wrong_engine")
+    assert answer.status == 409
+    assert answer.body["code"] == "wrong_engine"

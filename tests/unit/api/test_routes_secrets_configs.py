@@ -14,7 +14,8 @@ CONTENT = b"listen 8080;\n\x00\xff"
 
 async def created(lab: ApiLab, name: str = "plain") -> None:
     answer = await lab.ask("POST", f"/v1/configs?name={name}&label=team=red", CONTENT)
-    assert (answer.status, set(answer.body)) == (201, {"id", "name", "revision"})
+    assert answer.status == 201
+    assert set(answer.body) == {"id", "name", "revision"}
 
 
 async def test_content_goes_in_and_comes_out(lab: ApiLab) -> None:
@@ -36,7 +37,8 @@ async def test_a_config_is_labelled_and_removed(lab: ApiLab) -> None:
     assert labelled.body["labels"] == {"tier": "web"}
     assert (await lab.ask("DELETE", "/v1/configs/plain")).status == 200
     gone = await lab.ask("GET", "/v1/configs/plain/content")
-    assert (gone.status, gone.body["code"]) == (404, "config_not_found")
+    assert gone.status == 404
+    assert gone.body["code"] == "config_not_found"
 
 
 @pytest.mark.threat("T-53")
@@ -94,6 +96,8 @@ async def test_a_resent_creation_is_done_once(lab: ApiLab) -> None:
     sent = {"strongroom-request-id": "a" * 26}
     first = await lab.ask("POST", "/v1/configs?name=plain", CONTENT, headers=sent)
     again = await lab.ask("POST", "/v1/configs?name=plain", CONTENT, headers=sent)
-    assert (first.status, first.body) == (again.status, again.body)
+    assert first.status == again.status
+    assert first.body == again.body
     other = await lab.ask("POST", "/v1/configs?name=plain", b"other", headers=sent)
-    assert (other.status, other.body["code"]) == (409, "request_id_reused")
+    assert other.status == 409
+    assert other.body["code"] == "request_id_reused"

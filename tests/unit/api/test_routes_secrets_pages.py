@@ -40,11 +40,14 @@ async def test_pages_go_through_the_list(shared: ApiLab, kind: str) -> None:
     assert names(whole, kind) == sorted((*RED, *BLUE))
     assert "next" not in whole.body
     first = await shared.ask("GET", f"{path}?limit=3")
-    assert (names(first, kind), first.body["next"]) == (["b1", "r1", "r2"], "r2")
+    assert names(first, kind) == ["b1", "r1", "r2"]
+    assert first.body["next"] == "r2"
     second = await shared.ask("GET", f"{path}?limit=3&after=r2&label=team%3Dred")
-    assert (names(second, kind), second.body["next"]) == (["r3", "r5"], None)
+    assert names(second, kind) == ["r3", "r5"]
+    assert second.body["next"] is None
     third = await shared.ask("GET", f"{path}?limit=3&after=b1&prefix=r")
-    assert (names(third, kind), third.body["next"]) == (["r1", "r2", "r3"], "r3")
+    assert names(third, kind) == ["r1", "r2", "r3"]
+    assert third.body["next"] == "r3"
 
 
 async def test_services_and_nodes_come_in_pages_too(lab: ApiLab) -> None:
@@ -56,9 +59,11 @@ async def test_services_and_nodes_come_in_pages_too(lab: ApiLab) -> None:
         assert made.status == 201
     for kind in ("services", "nodes"):
         first = await lab.ask("GET", f"/v1/{kind}?limit=1")
-        assert (names(first, kind), first.body["next"]) == (["n1"], "n1")
+        assert names(first, kind) == ["n1"]
+        assert first.body["next"] == "n1"
         last = await lab.ask("GET", f"/v1/{kind}?limit=1&after=n1")
-        assert (names(last, kind), last.body["next"]) == (["n2"], None)
+        assert names(last, kind) == ["n2"]
+        assert last.body["next"] is None
         assert names(await lab.ask("GET", f"/v1/{kind}"), kind) == ["n1", "n2"]
 
 
@@ -108,7 +113,8 @@ async def test_pages_name_nothing_out_of_reach(shared: ApiLab, kind: str) -> Non
 )
 async def test_what_is_no_page_is_refused(lab: ApiLab, kind: str, query: str, code: str) -> None:
     answer = await lab.ask("GET", f"/v1/{kind}?{query}")
-    assert (answer.status, answer.body["code"]) == (400, code)
+    assert answer.status == 400
+    assert answer.body["code"] == code
     assert "aaa" not in answer.body["message"]
 
 

@@ -19,9 +19,11 @@ async def rotation(lab: ApiLab, wait_s: float = 0.0) -> dict[str, object]:
 async def test_generated_value_never_comes_out(lab: ApiLab) -> None:
     body = {"generator": "hex", "length": 32, "labels": {"team": "red"}, "terms": {"keep": 2}}
     created = await lab.ask("POST", "/v1/secrets/db/generated", body)
-    assert (created.status, created.body["version"]) == (201, 1)
+    assert created.status == 201
+    assert created.body["version"] == 1
     shown = await lab.ask("GET", "/v1/secrets/db")
-    assert (shown.body["labels"], shown.body["keep"]) == ({"team": "red"}, 2)
+    assert shown.body["labels"] == {"team": "red"}
+    assert shown.body["keep"] == 2
     (version,) = shown.body["versions"]
     assert version["size"] == 32
     stored = lab.control.view.secret_by_name("db")
@@ -64,7 +66,8 @@ async def test_no_value_is_made_in_vain(
     await lab.control.secret("taken")
     body = {"generator": "password", "length": LONG, **fields}
     answer = await lab.ask("POST", f"/v1/secrets/{name}/generated", body, as_=as_)
-    assert (answer.status, made) == (status, [])
+    assert answer.status == status
+    assert made == []
 
 
 async def test_resend_learns_the_first_answer_and_makes_no_value(
@@ -76,7 +79,9 @@ async def test_resend_learns_the_first_answer_and_makes_no_value(
     assert set(made) == {LONG}  # a password that begins with `-` is drawn again
     made.clear()
     again = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
-    assert (again.status, again.body, made) == (first.status, first.body, [])
+    assert again.status == first.status
+    assert again.body == first.body
+    assert made == []
 
 
 @pytest.mark.parametrize(
@@ -128,7 +133,8 @@ async def test_waiting_for_a_rotation_ends_with_it(lab: ApiLab) -> None:
     control = lab.control
     await control.secret("db")
     started = await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
-    assert (started.status, started.body["queued"]) == (202, False)
+    assert started.status == 202
+    assert started.body["queued"] is False
     assert (await rotation(lab, 0.05))["settled"] is False
     waiting = asyncio.create_task(rotation(lab, 30))
     duty = RotationLab(control).duty()
@@ -136,14 +142,16 @@ async def test_waiting_for_a_rotation_ends_with_it(lab: ApiLab) -> None:
         await duty.round()
     async with asyncio.timeout(20):
         seen = await waiting
-    assert (seen["operation"], seen["step"]) == (started.body["operation"], "done")
+    assert seen["operation"] == started.body["operation"]
+    assert seen["step"] == "done"
     assert (await lab.ask("GET", "/v1/secrets/db/rotation?wait=31")).status == 400
 
 
 async def test_hooks_of_a_manager_without_any(lab: ApiLab) -> None:
     assert (await lab.ask("GET", "/v1/hooks")).body == {"hooks": []}
     tested = await lab.ask("POST", "/v1/hooks/party/test")
-    assert (tested.status, tested.body["name"]) == (200, "party")
+    assert tested.status == 200
+    assert tested.body["name"] == "party"
     assert "this manager has no hook directory" in str(tested.body["problem"])
     missing = await lab.ask("DELETE", "/v1/secrets/db/rotation")
     assert missing.status == 404

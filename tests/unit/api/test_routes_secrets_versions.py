@@ -25,7 +25,8 @@ async def test_a_version_lives_by_the_terms_it_was_given(lab: ApiLab) -> None:
     answer = await lab.ask("POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE)
     assert answer.status == 200
     first, second = await versions(lab)
-    assert (first["state"], first["retire_at"]) == ("active", AFTER)
+    assert first["state"] == "active"
+    assert first["retire_at"] == AFTER
     assert first["expires_at"] == "2026-02-01T00:00:00.000Z"
     assert second["expires_at"] == "2026-01-01T01:00:00.000Z"
     assert (await lab.ask("GET", "/v1/secrets/db")).body["keep"] == 3
@@ -42,7 +43,8 @@ async def test_versions_go_back_and_values_never_come_out(lab: ApiLab) -> None:
         await lab.ask("GET", "/v1/secrets/db/versions"),
     ]
     assert [answer.status for answer in answers] == [200] * 6
-    assert (answers[1].body["version"], answers[2].body["version"]) == (1, 2)
+    assert answers[1].body["version"] == 1
+    assert answers[2].body["version"] == 2
     assert answers[4].body["destroyed"] == [1]
     assert not any(b"value-canary" in answer.content for answer in answers)
 

@@ -22,10 +22,12 @@ async def shared(lab: ApiLab) -> ApiLab:
 
 async def test_kept_names_are_listed_in_pages_and_given_up(shared: ApiLab) -> None:
     page = (await shared.ask("GET", "/v1/service-names?limit=1")).body
-    assert ([one["name"] for one in page["names"]], page["next"]) == (["api"], "api")
+    assert [one["name"] for one in page["names"]] == ["api"]
+    assert page["next"] == "api"
     assert page["names"][0]["labels"] == {"team": "blue"}
     page = (await shared.ask("GET", "/v1/service-names?limit=1&after=api")).body
-    assert ([one["name"] for one in page["names"]], page["next"]) == (["pay"], None)
+    assert [one["name"] for one in page["names"]] == ["pay"]
+    assert page["next"] is None
     assert (await shared.ask("DELETE", "/v1/service-names/pay")).status == 200
     left = (await shared.ask("GET", "/v1/service-names")).body
     assert [one["name"] for one in left["names"]] == ["api"]

@@ -32,7 +32,8 @@ async def test_only_the_report_shows_what_a_node_has(lab):
     assert preview(lab, "reported") == {"red": False}
     files = held(lab, "same", 1), held(lab, "later", 1), held(lab, "rotated", 2)
     await call_unadmitted(lab, node_id, *files)
-    assert (preview(lab), preview(lab, "reported")) == ({"red": ["card:1"]}, {"red": True})
+    assert preview(lab) == {"red": ["card:1"]}
+    assert preview(lab, "reported") == {"red": True}
     await lab.rotate("same", b"fresh")
     assert preview(lab) == {"red": ["card:1", f"same:{lab.store.cluster.first_version}"]}
     await admit(lab, node_id)

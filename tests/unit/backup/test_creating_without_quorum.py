@@ -23,7 +23,8 @@ async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
     store.majority.record(is_lost=False)
     await cases.refusals.flush(store)
     (entry,) = (await AuditQuery(cases.requests).read(ADA, AuditFilter(action="backup")))["entries"]
-    assert (entry["caller"], entry["allowed"]) == ("local-root", True)
+    assert entry["caller"] == "local-root"
+    assert entry["allowed"] is True
     assert entry["detail"] == "without a quorum"
 
 
@@ -50,7 +51,8 @@ async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
     lab.founded.store.majority.record(is_lost=False)
     await lab.add_secret("later")
     found = verified(base, lab.founded.unlock_key, await lab.create_increment(base, "increment"))
-    assert (found.records["secret"], found.audit_record_count) == (2, 4)
+    assert found.records["secret"] == 2
+    assert found.audit_record_count == 4
 
 
 @pytest.mark.threat("T-138")

@@ -54,7 +54,9 @@ async def test_increment_adds_what_a_manager_that_was_down_has(
     other.on("GET /v1/audit-exports", (503, {}))
     whole = await lab.create("whole")
     head = read_cover(whole).head
-    assert (head.exports, head.exported, head.trimmed) == (0, 0, 2)
+    assert head.exports == 0
+    assert head.exported == 0
+    assert head.trimmed == 2
     offer(other, paths)
     increment = await lab.create_increment(whole, "increment")
     assert read_cover(increment).head.exported == 2
@@ -96,4 +98,5 @@ async def test_backup_before_the_upgrade_is_finished_stays_readable_for_the_last
     with path.open("rb") as file:
         assert PartType.EXPORT not in {part.type for part in read_parts(file.read)}
     head = read_cover(path).head
-    assert (head.exported, head.trimmed) == (0, 1), "so the command warns"
+    assert head.exported == 0, "so the command warns"
+    assert head.trimmed == 1, "so the command warns"

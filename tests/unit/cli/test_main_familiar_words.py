@@ -47,7 +47,8 @@ def test_a_word_of_another_tool_leads_to_the_right_one(
     run: Run, context: Context, typed: str, told: str
 ) -> None:
     done = run(*typed.split(" "))
-    assert (done.code, done.out) == (2, "")
+    assert done.code == 2
+    assert done.out == ""
     assert told in done.err
 
 
@@ -66,13 +67,15 @@ def test_common_flags_stand_before_inside_or_behind_the_command(
 ) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     done = run(*typed.split(" "))
-    assert (done.code, done.out) == (0, "[]\n")
+    assert done.code == 0
+    assert done.out == "[]\n"
     assert ("request" in done.err) is ("-v" in typed)
 
 
 def test_common_flags_before_a_command_leave_its_help(run: Run) -> None:
     done = run("--format", "json", "secret", "--help")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.startswith("usage: strongroom secret")
 
 
@@ -90,7 +93,8 @@ def test_a_flag_in_the_wrong_place_is_named(
     run: Run, context: Context, typed: str, told: str
 ) -> None:
     done = run(*typed.split(" "))
-    assert (done.code, done.out) == (2, "")
+    assert done.code == 2
+    assert done.out == ""
     assert told in done.err
 
 
@@ -111,9 +115,11 @@ def test_inspect_and_rm_take_several_names(
         manager.on(f"GET /v1/{noun}s/{name}", found)
         manager.on(f"DELETE /v1/{noun}s/{name}", found)
     done = run(noun, "inspect", "a", "c", "--format", "{{json .}}")
-    assert (done.code, json.loads(done.out)) == (0, [{"name": "a"}, {"name": "c"}])
+    assert done.code == 0
+    assert json.loads(done.out) == [{"name": "a"}, {"name": "c"}]
     done = run(noun, "rm", "a", "b", "c", "-q")
-    assert (done.code, done.out) == (1, "a\nc\n")
+    assert done.code == 1
+    assert done.out == "a\nc\n"
     assert f"there is no {noun} b" in done.err
 
 
@@ -166,13 +172,12 @@ def test_nothing_to_change_is_said(run: Run, manager: Canned, context: Context) 
     manager.on("GET /v1/rollouts", (200, {"rollouts": []}))
     manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "ended": []}))
     done = run("service", "update", "web")
-    assert (done.code, done.out) == (
-        0,
-        "nothing to change: service web has this spec already\n",
-    )
+    assert done.code == 0
+    assert done.out == "nothing to change: service web has this spec already\n"
     manager.on("GET /v1/rollouts", (500, {"code": IntegrityError.code, "message": "damaged"}))
     done = run("service", "update", "web")
-    assert (done.code, "damaged" in done.err) == (0, True)
+    assert done.code == 0
+    assert "damaged" in done.err
 
 
 class Terminal:

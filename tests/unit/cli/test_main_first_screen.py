@@ -25,7 +25,9 @@ def test_a_terminal_gets_one_screen_with_the_example_and_ten_commands(run, monke
     piped = run(*words)
     use_terminal(monkeypatch)
     done = run(*words)
-    assert (done.code, bool(done.out), bool(done.err)) == (piped.code, bool(words), not words)
+    assert done.code == piped.code
+    assert bool(done.out) == bool(words)
+    assert bool(done.err) == (not words)
     shown = done.out + done.err
     assert len(shown.splitlines()) <= 22, "two rows are for the prompts"
     assert max(map(len, shown.splitlines())) <= 80

@@ -28,7 +28,8 @@ def test_an_empty_name_asks_no_manager(
     run: Run, manager: Canned, context: Context, words: str
 ) -> None:
     done = run(*words.split(), "")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert "is a variable not set?" in done.err
     assert manager.asked == []
 
@@ -36,7 +37,8 @@ def test_an_empty_name_asks_no_manager(
 def test_a_redirect_is_no_success(run: Run, manager: Canned, context: Context) -> None:
     manager.on("DELETE /v1/operators/bob", (307, b""))
     done = run("operator", "rm", "bob")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
 
 
 @pytest.mark.parametrize(
@@ -75,7 +77,8 @@ def test_a_value_is_stored_as_it_is_and_what_an_editor_added_is_named(
 ) -> None:
     manager.on("POST /v1/secrets", CREATED)
     done = run("secret", "create", "db", stdin=value)
-    assert (done.code, manager.only().body) == (0, value)
+    assert done.code == 0
+    assert manager.only().body == value
     assert said in done.err
     assert bool(said) == bool(done.err)
 
@@ -86,14 +89,16 @@ def test_output_dash_is_standard_output(
     monkeypatch.chdir(tmp_path)
     manager.on("POST /v1/tokens", (201, {"id": "t", "token": "SRTKN-1-x"}))
     done = run("token", "create", "--role", "worker", "--output", "-")
-    assert (done.code, done.out) == (0, "SRTKN-1-x\n")
+    assert done.code == 0
+    assert done.out == "SRTKN-1-x\n"
     assert not (tmp_path / "-").exists()
 
 
 def test_a_label_has_one_value(run: Run, context: Context) -> None:
     """Labels are rights: the one that was left out would be missed late."""
     done = run("secret", "create", "db", "-l", "team=red", "-l", "team=blue", "-", stdin=b"x")
-    assert (done.code, "team has two values" in done.err) == (2, True)
+    assert done.code == 2
+    assert "team has two values" in done.err
 
 
 def test_labels_that_are_not_there_are_named(run: Run, manager: Canned, context: Context) -> None:
@@ -170,7 +175,8 @@ def test_a_damaged_context_can_be_removed(run: Run, home: Path, context: Context
     damaged = home / "contexts" / "old.json"
     damaged.touch(mode=0o600)
     listed = run("context", "ls")
-    assert (listed.code, "lab" in listed.out) == (0, True)
+    assert listed.code == 0
+    assert "lab" in listed.out
     assert str(damaged) in listed.err
     assert run("context", "rm", "old").code == 0
     assert not damaged.exists()
@@ -179,7 +185,8 @@ def test_a_damaged_context_can_be_removed(run: Run, home: Path, context: Context
 @pytest.mark.parametrize("closed", ["<&-", "2>&-", "<&- 2>&-"])
 def test_closed_streams_do_not_stop_a_command(home: Path, context: Context, closed: str) -> None:
     done = in_shell(f'exec "$0" -c "$1" context ls -q {closed}')
-    assert (done.returncode, done.stdout) == (0, b"lab\n")
+    assert done.returncode == 0
+    assert done.stdout == b"lab\n"
 
 
 def test_closed_output_is_refused_before_anything_changes(
@@ -198,7 +205,8 @@ def test_a_terminal_in_latin_1_shows_what_it_cannot_write(
         "GET /v1/secrets", (200, {"secrets": [{"name": "gr\u00fc\u00df\u6f22", "versions": []}]})
     )
     done = in_shell('exec "$0" -c "$1" secret ls -q', PYTHONIOENCODING="iso-8859-1")
-    assert (done.returncode, done.stdout) == (0, b"gr\xfc\xdf\\u6f22\n")
+    assert done.returncode == 0
+    assert done.stdout == b"gr\xfc\xdf\\u6f22\n"
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o1777])
@@ -209,7 +217,8 @@ def test_a_manager_leaves_directories_of_others_alone(tmp_path: Path, mode: int)
     shared.chmod(mode)
     for flags in (f"--data-dir {shared}", f"--data-dir {tmp_path}/data --run-dir {shared}"):
         done = in_shell(f'exec "$0" -c "$1" manager run --name m --advertise h {flags}')
-        assert (done.returncode, f"{shared} must belong".encode() in done.stderr) == (1, True)
+        assert done.returncode == 1
+        assert f"{shared} must belong".encode() in done.stderr
         assert stat.S_IMODE(shared.stat().st_mode) == mode
 
 

@@ -54,7 +54,8 @@ def test_public_name_replaces_a_missing_private_one(module, private, name):
 
 def test_a_command_runs(run):
     done = run("cluster", "context", "ls", "--format", "json")
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
 
 
 @pytest.mark.parametrize(
@@ -63,7 +64,8 @@ def test_a_command_runs(run):
 )
 def test_help_lists_the_flags(run, package, words, flag):
     done = run(package, *words.split(), "--help")
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     assert f"\n  {flag}" in done.stdout
 
 

@@ -53,7 +53,8 @@ def launched(program: str) -> list[str]:
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
     done = start(started_by_unit(program), elsewhere)
-    assert (done.returncode, done.stdout) == (0, f"{program} {__version__}\n"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == f"{program} {__version__}\n", done.stderr
 
 
 @pytest.mark.threat("T-76")
@@ -61,7 +62,8 @@ def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_launchers_import_nothing_of_others(program: str, elsewhere: Path) -> None:
     done = start(launched(program), elsewhere)
-    assert (done.returncode, done.stdout) == (0, f"{program} {__version__}\n"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == f"{program} {__version__}\n", done.stderr
     # Without the launcher's way to start Python.
     shadowed = start([sys.executable, str(PACKAGING / "bin" / program)], elsewhere)
     assert "a module of somebody else ran" in shadowed.stderr

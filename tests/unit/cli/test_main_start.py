@@ -64,7 +64,8 @@ def test_ls_loads_only_what_it_needs(home: Path, manager: Canned, context: Conte
 @pytest.mark.parametrize("command", [[], *([name] for name in COMMANDS)], ids=str)
 def test_every_help_is_there(run: Run, command: list[str]) -> None:
     done = run(*command, "--help")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.startswith("usage: strongroom")
 
 
@@ -97,7 +98,8 @@ def test_a_verb_is_the_same_without_the_others(noun: str) -> None:
 def test_wrong_words_exit_2(run: Run) -> None:
     for words in ([], ["bogus"], ["secret"], ["secret", "bogus"], ["secret", "ls", "--nope"]):
         done = run(*words)
-        assert (done.code, done.out) == (2, "")
+        assert done.code == 2
+        assert done.out == ""
 
 
 def test_a_flag_is_never_guessed(run: Run, context: Context) -> None:
@@ -115,7 +117,9 @@ def test_the_unexpected_is_one_line_without_its_text(
     manager.follows_declarations = False
     manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "x", "versions": "canary"}]}))
     done = run("secret", "ls")
-    assert (done.code, done.out, done.err.count("\n")) == (1, "", 1)
+    assert done.code == 1
+    assert done.out == ""
+    assert done.err.count("\n") == 1
     assert "canary" not in done.err
 
 
@@ -147,7 +151,8 @@ def test_a_closed_pipe_is_no_traceback(home: Path, manager: Canned, context: Con
         )
     finally:
         os.close(writer)
-    assert (done.returncode, done.stderr) == (1, "")
+    assert done.returncode == 1
+    assert done.stderr == ""
 
 
 def test_what_a_node_reports_cannot_draw_on_the_screen(

@@ -94,7 +94,8 @@ def test_nobody_answering_exits_5(
 ) -> None:
     files.save(context_for(authority, (dead_endpoint,)))
     done = run("secret", "ls")
-    assert (done.code, done.out) == (5, "")
+    assert done.code == 5
+    assert done.out == ""
     assert done.err.startswith(f"strongroom: error: no manager answers ({dead_endpoint}: ")
     assert "); a manager is locked after every start: run `strongroom unlock` as root" in done.err
 
@@ -118,7 +119,8 @@ def test_a_managers_machine_gets_only_the_advice_that_can_apply(
 def test_an_argument_that_was_taken_for_the_admin_socket_is_pointed_out(run, tmp_path):
     for name, is_mistake in (("t.backup", True), ("admin.sock", False)):
         done = run("backup", "create", "--admin-socket", str(tmp_path / name))
-        assert (done.code, f"no manager answers on {tmp_path / name}; " in done.err) == (5, True)
+        assert done.code == 5
+        assert f"no manager answers on {tmp_path / name}; " in done.err
         assert ("put other arguments before it" in done.err) is is_mistake
 
 
@@ -245,7 +247,8 @@ def test_a_foreign_cluster_gets_no_value(
         canned.on("POST /v1/secrets", CREATED)
         files.save(context_for(authority, (canned.endpoint,)))
         done = run("secret", "create", "db", stdin=b"v")
-    assert (done.code, canned.asked) == (5, [])
+    assert done.code == 5
+    assert canned.asked == []
 
 
 def test_an_expired_certificate_says_the_way_back(
@@ -253,7 +256,8 @@ def test_an_expired_certificate_says_the_way_back(
 ) -> None:
     files.save(context_for(authority, (manager.endpoint,), ends_in_s=-1)._replace(role="member"))
     done = run("secret", "ls")
-    assert (done.code, manager.asked) == (3, [])
+    assert done.code == 3
+    assert manager.asked == []
     assert "`strongroom operator enrol --again --context " in done.err
 
 
@@ -353,10 +357,14 @@ def test_a_certificate_for_another_key_is_not_kept(
 def test_an_answer_that_is_no_json_is_one_line(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, b"<html>canary</html>"))
     done = run("secret", "ls")
-    assert (done.code, "canary" in done.err, done.err.count("\n")) == (1, False, 1)
+    assert done.code == 1
+    assert "canary" not in done.err
+    assert done.err.count("\n") == 1
     manager.on("GET /v1/secrets", (500, b"canary"))
     done = run("secret", "ls")
-    assert (done.code, "canary" in done.err, done.err.count("\n")) == (1, False, 1)
+    assert done.code == 1
+    assert "canary" not in done.err
+    assert done.err.count("\n") == 1
 
 
 @pytest.mark.threat("T-08")
@@ -369,7 +377,8 @@ def test_a_forged_server_of_ours_gets_no_value(
         canned.on("POST /v1/secrets", CREATED)
         files.save(context_for(authority, (canned.endpoint,)))
         done = run("secret", "create", "db", stdin=b"v")
-    assert (done.code, canned.asked) == (3, [])
+    assert done.code == 3
+    assert canned.asked == []
     assert "not a manager" in done.err
 
 

@@ -50,7 +50,8 @@ def test_an_expired_one_is_never_taken(run, files, authority, manager):
     before = save_due(files, authority, manager)
     serve(manager, authority, -40 * 24)
     done = run("secret", "ls")
-    assert (done.code, files.load("lab")) == (0, before)
+    assert done.code == 0
+    assert files.load("lab") == before
     assert "this machine's time is" in done.err
 
 

@@ -52,7 +52,8 @@ def test_even_a_refusal_teaches_the_managers(run, context, files, manager, secon
 
 def test_the_last_good_manager_is_tried_first(run, both, manager, second_manager):
     assert [run("secret", "ls").code for _ in range(3)] == [0, 0, 0]
-    assert (len(manager.asked), len(second_manager.asked)) == (1, 3)
+    assert len(manager.asked) == 1
+    assert len(second_manager.asked) == 3
 
 
 def test_a_given_address_is_tried_first_once_per_connection(run, both, files, manager):
@@ -88,14 +89,17 @@ def test_a_directory_that_cannot_be_written_costs_no_command(run, files, authori
     manager.revision = NEW
     manager.on("POST /v1/secrets", CREATED)
     done = run("secret", "create", "db", stdin=b"v")
-    assert (done.code, "was not renewed" in done.err, manager.only().body) == (0, True, b"v")
+    assert done.code == 0
+    assert "was not renewed" in done.err
+    assert manager.only().body == b"v"
 
 
 def test_a_hung_manager_is_passed_over(run, files, authority, manager, hung):
     files.save(context_for(authority, (address_of(hung), manager.endpoint)))
     manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
-    assert (manager.only().body, files.seen("lab").last_good) == (b"v", manager.endpoint)
+    assert manager.only().body == b"v"
+    assert files.seen("lab").last_good == manager.endpoint
 
 
 def test_a_slow_handshake_goes_on_while_the_next_is_tried(run, files, authority, hung):
@@ -131,7 +135,9 @@ def test_status_reports_that_the_majority_refuses_the_operator(run, both, manage
     manager.on("GET /v1/status", (200, {"manager": "first", "managers": [{"leader": False}]}))
     second_manager.on("GET /v1/status", (401, {"code": "unauthenticated", "message": "removed"}))
     done = run("status", "--format", "json")
-    assert (done.code, "first" in done.out, "removed" in done.out + done.err) == (3, False, True)
+    assert done.code == 3
+    assert "first" not in done.out
+    assert "removed" in done.out + done.err
 
 
 def test_a_stream_begins_at_a_manager_with_a_majority(run, both, manager, second_manager):
@@ -159,7 +165,8 @@ def test_an_operation_that_an_older_manager_lacks_names_the_upgrade(run, context
     lacking = (404, {"code": "not_found", "message": "there is no such path; see /openapi.json"})
     manager.on("POST /v1/secrets/db/confinement/preview", lacking)
     done = run("secret", "update", "db", "--confine", "node.name==n1")
-    assert (done.code, "`strongroom upgrade finish`" in done.err) == (1, True)
+    assert done.code == 1
+    assert "`strongroom upgrade finish`" in done.err
 
 
 def test_a_managers_machine_tries_loopback_and_then_first(

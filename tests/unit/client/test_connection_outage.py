@@ -48,7 +48,8 @@ def test_wait_reports_an_outage_once(run, manager, context, monkeypatch, command
     manager.on(change, (200, started))
     manager.on(poll, *[AWAY] * 4, (200, finished))  # each poll tries twice
     disturbed, calm = (run(*command.split(), stdin=b"value") for _ in range(2))
-    assert (disturbed.code, disturbed.out) == (0, calm.out)
+    assert disturbed.code == 0
+    assert disturbed.out == calm.out
     lost, back, *rest = disturbed.err.splitlines()
     assert "no manager answers" in lost
     assert "answers again" in back

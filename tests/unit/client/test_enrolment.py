@@ -29,7 +29,9 @@ def test_a_renewal_says_once_when_copies_expire(run, authority, manager, expires
     first, second = (run("secret", "ls", "--format", "json") for _ in range(2))
     assert expires in first.err
     assert ("--rotate" in first.err) == imports
-    assert (first.code, first.out, second.err) == (0, second.out, "")
+    assert first.code == 0
+    assert first.out == second.out
+    assert second.err == ""
 
 
 def test_a_renewal_by_root_says_the_same(run, admin, authority, manager, expires):

@@ -99,7 +99,8 @@ async def test_service_certificate_stands_for_nobody(lab: ControlLab) -> None:
 
 async def test_caller_without_certificate_is_known_by_his_address(lab: ControlLab) -> None:
     principal = principal_of(None, lab.view, "192.0.2.7")
-    assert (principal.role, principal.name) == (Role.ANONYMOUS, "anonymous@192.0.2.7")
+    assert principal.role == Role.ANONYMOUS
+    assert principal.name == "anonymous@192.0.2.7"
 
 
 async def test_a_manager_that_lags_cannot_write_for_a_removed_operator(
@@ -152,7 +153,9 @@ def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> 
 
 def test_rights_of_an_operator_who_is_not_calling_name_nobody() -> None:
     principal = operator_rights(view_of(), _operator(OperatorRole.ADMIN))
-    assert (principal.role, principal.identity, principal.name) == (Role.ADMIN, None, "")
+    assert principal.role == Role.ADMIN
+    assert principal.identity is None
+    assert principal.name == ""
 
 
 def test_grant_is_capped_by_the_best_membership_and_the_best_team_counts() -> None:

@@ -62,7 +62,8 @@ def test_going_on_is_for_pages_and_takes_a_name() -> None:
 def test_a_whole_list_is_whole_or_refused() -> None:
     view = nodes(WHOLE_ENTRIES)
     whole = page_of(view.nodes, WHOLE, "", every, named)
-    assert (len(whole.entries), whole.continuation()) == (WHOLE_ENTRIES, {})
+    assert len(whole.entries) == WHOLE_ENTRIES
+    assert whole.continuation() == {}
     view.put(Stored(NodeRecord(id="more", name="more", created_at=0.0), 1, 1))
     with pytest.raises(InvalidRequest, match="pages"):
         page_of(view.nodes, WHOLE, "", every, named)
@@ -102,9 +103,11 @@ async def test_a_removed_node_is_in_no_page(lab: ControlLab) -> None:
     await lab.join("n2")
     await lab.nodes.remove(lab.context(), "n3")
     first = lab.nodes.list(AUDITOR, limit=1)
-    assert ([node["name"] for node in first["nodes"]], first["next"]) == (["n1"], "n1")
+    assert [node["name"] for node in first["nodes"]] == ["n1"]
+    assert first["next"] == "n1"
     last = lab.nodes.list(AUDITOR, limit=1, after="n1")
-    assert ([node["name"] for node in last["nodes"]], last["next"]) == (["n2"], None)
+    assert [node["name"] for node in last["nodes"]] == ["n2"]
+    assert last["next"] is None
 
 
 class Counted(dict[str, str]):

@@ -212,14 +212,13 @@ def test_renewal_is_for_oneself() -> None:
 
 def test_entries_tell_who_asked_for_what() -> None:
     entry = authorize(EVERYONE[Role.ADMIN], Action.NODE_LIST, Resource("node"), NOW)
-    assert (entry.caller, entry.action, entry.resource, entry.allowed) == (
-        "spiffe://lab.example/operator/one",
-        "node.list",
-        "node",
-        True,
-    )
+    assert entry.caller == "spiffe://lab.example/operator/one"
+    assert entry.action == "node.list"
+    assert entry.resource == "node"
+    assert entry.allowed is True
     denied = refusal(EVERYONE[Role.NODE], Action.NODE_LIST, Resource("node", "n1"), NOW)
-    assert (denied.resource, denied.allowed) == ("node/n1", False)
+    assert denied.resource == "node/n1"
+    assert denied.allowed is False
 
 
 @pytest.mark.threat("T-06")
@@ -325,7 +324,8 @@ def test_scopes_cover_what_an_operator_reaches() -> None:
 def test_only_an_admin_chooses_what_a_hook_receives() -> None:
     plain = msgspec.structs.replace(secret("db", 1), labels={"team": "red"})
     hooked = msgspec.structs.replace(plain, schedule=RotationSchedule(0.0, "hex", hook="postgres"))
-    assert (hook_of(plain), hook_of(hooked)) == ("", "postgres")
+    assert hook_of(plain) == ""
+    assert hook_of(hooked) == "postgres"
     check_hook_right(EVERYONE[Role.DEPLOYER], plain, NOW)
     check_hook_right(EVERYONE[Role.ADMIN], hooked, NOW)
     with pytest.raises(PermissionDenied):

@@ -101,7 +101,9 @@ async def test_a_flush_that_is_cancelled_forgets_nothing(lab: ControlLab) -> Non
 async def test_each_write_is_committed_with_its_entry(lab: ControlLab) -> None:
     await lab.secret("db")
     (entry,) = await _audit(lab)
-    assert (entry.action, entry.resource, entry.allowed) == ("secret.create", "secret/db", True)
+    assert entry.action == "secret.create"
+    assert entry.resource == "secret/db"
+    assert entry.allowed is True
     assert len(entry.writes) == 4
 
 

@@ -253,7 +253,9 @@ def test_a_held_task_gets_the_held_spec_but_loses_a_removed_account(secret: Secr
         service_id=SERVICE, before_spec_number=1, held_specs=(held,),
     )  # fmt: skip
     assigned = assigned_with(secret, holding, uid=8, account="postgres")
-    assert (assigned.spec_number, assigned.uid, assigned.account) == (1, 7, "postgres")
+    assert assigned.spec_number == 1
+    assert assigned.uid == 7
+    assert assigned.account == "postgres"
     assert [file.target for file in assigned.files] == ["password"]
     assert assigned_with(secret, holding, account="other").account == ""
 
@@ -288,7 +290,9 @@ def test_a_template_inserts_only_what_its_service_gets_on_the_same_terms(
         wire.Inserted("db", "s", 1, wipes, 5.0, False),
         wire.Inserted("db", "c", 1, False, None, True),
     )
-    assert (password.wipe_on_lease_loss, password.template, other.template) == (wipes, None, None)
+    assert password.wipe_on_lease_loss == wipes
+    assert password.template is None
+    assert other.template is None
     without_secrets = replace(template, template=())
     app, *_ = assigned_with(secret, plain, without_secrets, references=references).files
     assert [one.secret_id for one in app.template] == ["c"]
@@ -298,7 +302,8 @@ def test_a_difference_has_what_is_new_changed_or_removed() -> None:
     same, before, after = (assigned_with(uid=uid) for uid in (1, 2, 3))
     sent = {"same": same, "changed": before, "removed": same}
     found = difference(sent, {"same": same, "changed": after, "new": before})
-    assert (found.changed, found.removed) == ((after, before), ("removed",))
+    assert found.changed == (after, before)
+    assert found.removed == ("removed",)
     assert difference(sent, {})
     assert difference({}, sent)
     assert not difference(sent, sent)

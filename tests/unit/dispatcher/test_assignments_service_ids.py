@@ -73,7 +73,8 @@ async def test_an_agent_that_knows_better_is_sent_everything(
     hello = msgspec.structs.replace(hello_of(envelope_keys=keys), **changes)
     async with lab.talk(node_id, hello=hello) as talk:
         (service,) = (await talk.link.next(Snapshot)).services
-        assert (service.uid, commands(service)) == (1_000, [COMMAND, COMMAND])
+        assert service.uid == 1_000
+        assert commands(service) == [COMMAND, COMMAND]
 
 
 @pytest.mark.threat("T-62")

@@ -52,13 +52,15 @@ async def test_a_released_agent_gets_everything_in_manifests_that_it_accepts(
     held = {wire.VersionKey(f.secret_id, 1) for one in desired.values() for f in one.files}
     sent = rounds.plan(lab.view, desired, None, held).assignments
     wire.decode_from_manager(wire.encode(wire.Snapshot(REVISION, tuple(sent.values()))))
-    assert (sent.keys(), sent["small"]) == (desired.keys(), desired["small"])
+    assert sent.keys() == desired.keys()
+    assert sent["small"] == desired["small"]
     for _ in range(2):
         assert rounds.has_more
         before, sent = sent, rounds.plan(lab.view, desired, sent, held).assignments
         changed = tuple(one for i, one in sent.items() if one != before[i])
         wire.decode_from_manager(wire.encode(wire.Delta(REVISION, REVISION, changed, ())))
-    assert (sent, rounds.has_more) == (desired, False)
+    assert sent == desired
+    assert rounds.has_more is False
 
 
 @pytest.mark.parametrize(
@@ -97,7 +99,8 @@ async def test_values_go_in_rounds_with_receipts_for_those_that_leave(lab: Dispa
     async with lab.talk(node_id, hello=hello(node_id)) as talk:
         snapshot = await talk.link.next(wire.Snapshot)
         (waiting,) = [one for one in snapshot.services if one.fault]
-        assert (waiting.name, waiting.spec_number) == ("heavier", wire.DEFERRED)
+        assert waiting.name == "heavier"
+        assert waiting.spec_number == wire.DEFERRED
         await talk.heard()
         assert lab.receipt(node_id, "s9", service="heavier") is None
         refused = wire.ServiceResult(waiting.service_id, (), waiting.fault, wire.DEFERRED)
@@ -150,7 +153,8 @@ async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
         assert lab.receipt(node_id, "large", service="heavy") is None
         await lab.rotate("large", b"small")
         (changed,) = (await talk.link.next(wire.Delta)).changed
-        assert (changed.fault, changed.files[0].version) == ("", 2)
+        assert changed.fault == ""
+        assert changed.files[0].version == 2
 
 
 async def test_a_released_agent_is_relieved_of_a_service_that_did_not_fit(lab: DispatchLab) -> None:

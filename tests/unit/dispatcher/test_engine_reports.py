@@ -34,7 +34,9 @@ async def test_held_containers_are_named_to_those_who_may_see_their_service(lab)
         await until(lambda: bool(findings(lab)))
 
         (held,) = lab.services.list_tasks(DEPLOYER, "db")["held"]
-        assert (held["node"], held["container"], held["volume"]) == ("n1", "shop-db-1", "shop_db")
+        assert held["node"] == "n1"
+        assert held["container"] == "shop-db-1"
+        assert held["volume"] == "shop_db"
         own, misspelt = findings(lab)
         assert own.startswith("container shop-db-1 on node n1 is held: service db is not placed")
         assert misspelt.startswith("container pay-web-1 on node n1 is held")

@@ -66,7 +66,8 @@ async def test_node_without_an_open_claim_gets_nothing(lab):
         pass
     for liar in (home, await lab.join("stranger")):
         async with reporting(lab, liar, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
-            assert (sent.services, placed(lab)) == ((), {other})
+            assert sent.services == ()
+            assert placed(lab) == {other}
 
 
 @pytest.mark.threat("T-186")
@@ -115,7 +116,8 @@ async def test_older_agent_keeps_all_files_or_none(lab):
     home, _ = await move(lab)
     async with lab.talk(home, lab.key_of("db")) as talk:
         (kept,) = (await talk.link.next(wire.Snapshot)).services
-        assert (kept.spec_number, kept.files) == (wire.FORMER_TASK, ())
+        assert kept.spec_number == wire.FORMER_TASK
+        assert kept.files == ()
         assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
         assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
         await lab.services.update(lab.context(), "web", drafted("web"))

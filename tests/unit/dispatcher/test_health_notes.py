@@ -243,7 +243,8 @@ async def test_task_that_returns_to_a_node_begins_without_results(lab: DispatchL
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     await lab.receipts.ensure(node_id, assignments_of(lab.view, node_id).values())
     await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
-    assert (status(lab).on_change_error, status(lab).healthy) == ("", None)
+    assert status(lab).on_change_error == ""
+    assert status(lab).healthy is None
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
@@ -253,7 +254,8 @@ async def test_result_of_on_change_waits_for_the_upgrade(lab: DispatchLab) -> No
     heard.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
     heard.take(report(service_id, lab.key_of("db")))
     await heard.write()
-    assert (status(lab).on_change_error, status(lab).healthy) == ("", True)
+    assert status(lab).on_change_error == ""
+    assert status(lab).healthy is True
 
 
 async def test_report_waits_for_the_engine_and_the_session_lives_on(

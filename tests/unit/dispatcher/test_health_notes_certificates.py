@@ -15,4 +15,5 @@ async def test_invalid_certificate_is_stored_only_from_format_7(lab, is_stored):
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "timeout", certificate_invalid=True))
     await notes.write()
     (status,) = (stored.record for stored in lab.view.task_statuses.values())
-    assert (status.on_change_error, status.certificate_invalid) == ("timeout", is_stored)
+    assert status.on_change_error == "timeout"
+    assert status.certificate_invalid == is_stored

@@ -66,7 +66,8 @@ async def test_a_node_cannot_send_more_than_was_asked_for() -> None:
     task, number = await asked(calls, link)
     calls.take(chunk(number, *["x" * wire.LOG_BYTES] * 4, error="\x1b[2Jmade up"))
     found = await task
-    assert (len(found.lines), found.error) == (2, "")
+    assert len(found.lines) == 2
+    assert found.error == ""
     for error in ("service_not_found", "too_many_requests", "unavailable"):
         task, number = await asked(calls, link)
         calls.take(chunk(number, error=error))
@@ -109,7 +110,9 @@ async def test_lines_come_over_the_session_of_the_node(lab: DispatchLab) -> None
         assert logs.is_here(node_id)
         task = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, 3.5))
         request = await talk.link.next(wire.LogRequest)
-        assert (request.service_id, request.tail, request.after_s) == (SERVICE, 10, 3.5)
+        assert request.service_id == SERVICE
+        assert request.tail == 10
+        assert request.after_s == 3.5
         talk.link.say(chunk(request.number, "a"))
         assert (await task).lines[0].text == "a"
         waiting = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, None))

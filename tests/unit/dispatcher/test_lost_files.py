@@ -125,7 +125,8 @@ async def test_each_file_is_retained_until_it_is_replaced_or_discarded(
             await lost.discard(lab.context(), Discard(secrets=["again", "same"]))
         await lost.discard(lab.context(), Discard(secrets=["again:1"]))
         (service,) = (await talk.link.next(wire.Delta)).changed
-        assert (len(service.files), service.retained) == (3, ())
+        assert len(service.files) == 3
+        assert service.retained == ()
         assert outcomes(lab) == {}
 
 
@@ -213,7 +214,8 @@ async def test_schedule_waits_for_the_decision_and_a_request_does_not(lab: Dispa
     lost = LostVersions(lab.requests, rotating.scheduled, lab.presence.lost)
     lab.clock.advance(2 * EVERY_S)
     await rotating.carry_out(step_s=40)
-    assert (rotating.secret.primary.number, b"first" in rotating.party.accepted) == (2, True)
+    assert rotating.secret.primary.number == 2
+    assert b"first" in rotating.party.accepted
     (row,) = (await lost.rotate(lab.context()))["lost"]
     assert row["outcome"] == "queued"
     assert "secret rotate db --generate --overlap 0s" in row["detail"]
@@ -227,7 +229,9 @@ async def test_hook_that_is_not_installed_yet_is_named_as_not_checked(lab: Dispa
     hooks = HookDirectory(tmp_path / "missing")
     credentials = LostCredentials(lab.requests, hooks, lab.presence.lost, operations(lab))
     (row,) = (await credentials.list(ADMIN))["credentials"]
-    assert (row["secret"], row["credential"], row["detail"][:12]) == ("db", "", "not checked:")
+    assert row["secret"] == "db"
+    assert row["credential"] == ""
+    assert row["detail"][:12] == "not checked:"
 
 
 async def test_after_a_theft_no_advice_ends_with_a_stolen_value(lab: DispatchLab) -> None:
@@ -253,9 +257,11 @@ async def test_after_a_theft_no_advice_ends_with_a_stolen_value(lab: DispatchLab
 async def test_version_of_an_earlier_report_is_not_listed_as_held(lab, is_restore):
     def check():
         (row,) = operations(lab).list(ADMIN)["lost"]
-        assert ([one["version"] for one in row["held"]], row["versions"]) == ([5], [2, 5])
+        assert [one["version"] for one in row["held"]] == [5]
+        assert row["versions"] == [2, 5]
         has, gone = findings(lab.view, ADMIN, lab.presence.lost)
-        assert ("db 5 on" in has["why"], "db 2 on" in gone["why"]) == (True, True)
+        assert "db 5 on" in has["why"]
+        assert "db 2 on" in gone["why"]
 
     node_id = await lab.running("db")
     await begin_incarnation(lab, is_restore=is_restore)
@@ -270,7 +276,8 @@ async def test_version_of_an_earlier_report_is_not_listed_as_held(lab, is_restor
     async with connected(lab, node_id) as talk:
         await talk.carry_out(await talk.link.next(wire.Snapshot))
         (row,) = operations(lab).list(ADMIN)["lost"]
-        assert (row["outcome"], row["held"]) == ("must be rotated", [])
+        assert row["outcome"] == "must be rotated"
+        assert row["held"] == []
         assert "export" not in row["detail"]
         receipts = lab.exposure.of_node(ADMIN, "node-of-red")["receipts"]
         assert {one["version"]: one["held"] for one in receipts} == {1: True, 2: False, 5: False}

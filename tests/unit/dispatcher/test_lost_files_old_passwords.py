@@ -32,28 +32,36 @@ def levels(lab, principal=ADMIN):
 
 async def test_status_is_unhealthy_without_a_survivor_until_the_rotation(lab, node_id):
     await begin_incarnation(lab)
-    assert (named(lab), levels(lab)) == (["db"], []), "a drill cannot rotate"
+    assert named(lab) == ["db"], "a drill cannot rotate"
+    assert levels(lab) == [], "a drill cannot rotate"
     await spend(lab, await token_for(lab, "node-of-red"), node_id)
-    assert (named(lab), levels(lab), levels(lab, DEPLOYER)) == (["db"], ["unhealthy"], [])
+    assert named(lab) == ["db"]
+    assert levels(lab) == ["unhealthy"]
+    assert levels(lab, DEPLOYER) == []
     await lab.rotate("db", b"fresh")
-    assert (named(lab), levels(lab)) == ([], [])
+    assert named(lab) == []
+    assert levels(lab) == []
 
 
 async def test_survivor_leaves_only_a_risk(lab, node_id):
     """It reports a newer version, unless it has rebooted."""
     await begin_incarnation(lab)
     await admit(lab, node_id)
-    assert (named(lab), levels(lab)) == (["db"], ["weak"])
+    assert named(lab) == ["db"]
+    assert levels(lab) == ["weak"]
 
 
 async def test_reported_version_has_its_own_advice(lab, node_id):
     await begin_incarnation(lab)
     async with connected(lab, node_id, held(lab, "db", 2)):
-        assert (named(lab), levels(lab)) == ([], [])
+        assert named(lab) == []
+        assert levels(lab) == []
 
 
 @pytest.mark.usefixtures("node_id")
 async def test_store_that_lost_no_write_names_nothing(lab):
-    assert (named(lab), levels(lab)) == ([], [])
+    assert named(lab) == []
+    assert levels(lab) == []
     await begin_incarnation(lab, is_restore=False, is_complete=True)
-    assert (named(lab), levels(lab)) == ([], [])
+    assert named(lab) == []
+    assert levels(lab) == []

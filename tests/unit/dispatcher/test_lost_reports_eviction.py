@@ -39,13 +39,15 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
     assert [row["version_state"] for row in preview["receipts"]] == ["lost", "lost", "primary"]
     for manager in (evictions, lab.evictions):
         report = (await manager.evict(lab.context(), NODE, Eviction(rotate=True))).body
-        assert (report["must_rotate"], report["held"]) == (3, 3)
+        assert report["must_rotate"] == 3
+        assert report["held"] == 3
     assert {one.record.name for one in lab.view.secrets_exposed()} == {"newer", "unassigned"}
     for name in ("newer", "unassigned"):
         await lab.rotate(name, b"fresh")
     await lab.receipts.record_wipe(node_id)
     report = (await evictions.evict(lab.context(), NODE, Eviction(rotate=True))).body
-    assert (report["must_rotate"], report["held"]) == (1, 0)
+    assert report["must_rotate"] == 1
+    assert report["held"] == 0
 
 
 @pytest.mark.parametrize("others", [(), ("one more password",)])

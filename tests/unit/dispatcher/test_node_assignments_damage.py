@@ -61,7 +61,8 @@ async def test_other_service_of_the_node_gets_its_new_version(
         await damage(lab, kind, node_id)
         await lab.rotate("blue", b"second")
         delta = await talk.link.next(wire.Delta)
-        assert ([one.name for one in delta.changed], delta.removed) == (["blue"], ())
+        assert [one.name for one in delta.changed] == ["blue"]
+        assert delta.removed == ()
         await talk.carry_out(delta)
     assert lab.receipt(node_id, "blue", 2, "blue").acked_at is not None
 
@@ -141,7 +142,8 @@ async def test_only_tasks_whose_files_can_be_delivered_move(
     duty = lab.duty()
     lab.clock.advance(DOWN_AFTER_S)
     await lab.settle(duty)
-    assert (lab.placed("red"), lab.placed("blue")) == ({red}, {blue})
+    assert lab.placed("red") == {red}
+    assert lab.placed("blue") == {blue}
 
 
 async def wait_for_suspension(lab: DispatchLab) -> None:

@@ -28,8 +28,10 @@ async def test_open_session_makes_a_node_ready(lab: DispatchLab) -> None:
     async with lab.talk(node_id) as talk:
         await talk.link.next(wire.Snapshot)
         found = status(lab, node_id)
-        assert (found.state, found.manager_id) == (NodeState.READY, "m1")
-        assert (found.mounts, found.strength) == ("kernel", "secure")
+        assert found.state == NodeState.READY
+        assert found.manager_id == "m1"
+        assert found.mounts == "kernel"
+        assert found.strength == "secure"
         assert found.session_id == talk.session.session_id
         assert lab.presence.sessions_of(node_id) == (talk.session,)
 

@@ -21,7 +21,9 @@ async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
     node_id, service_id = await issued(lab, "db")
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
-    assert (receipt.acked_at, receipt.dropped_at, receipt.issued_by) == (None, None, "m1")
+    assert receipt.acked_at is None
+    assert receipt.dropped_at is None
+    assert receipt.issued_by == "m1"
     lab.clock.advance(5)
     await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
     receipt = lab.receipt(node_id, "db")
@@ -83,7 +85,8 @@ async def test_dropped_receipt_stays_and_what_comes_back_is_issued_anew(lab: Dis
     await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
     again = lab.receipt(node_id, "db")
     assert again is not None
-    assert (again.dropped_at, again.issued_at) == (None, lab.clock.now_s())
+    assert again.dropped_at is None
+    assert again.issued_at == lab.clock.now_s()
 
 
 async def test_what_a_node_has_after_all_is_shown_as_held(lab: DispatchLab) -> None:
@@ -115,7 +118,9 @@ async def test_refusal_is_kept_with_the_open_receipt(lab: DispatchLab) -> None:
     await lab.receipts.acknowledge(node_id, ack(service_id, error="e" * 1_000), {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
-    assert (receipt.error, receipt.acked_at, receipt.dropped_at) == ("e" * 200, None, None)
+    assert receipt.error == "e" * 200
+    assert receipt.acked_at is None
+    assert receipt.dropped_at is None
     assert status(lab).error == "e" * 200
 
 
@@ -158,7 +163,8 @@ async def test_agent_speaks_for_its_own_node_alone(lab: DispatchLab) -> None:
     await lab.receipts.acknowledge(other, report, {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
-    assert (receipt.acked_at, receipt.dropped_at) == (None, None)
+    assert receipt.acked_at is None
+    assert receipt.dropped_at is None
     assert len(lab.view.task_statuses) == 0
 
 

@@ -118,7 +118,8 @@ async def test_a_version_that_comes_back_is_issued_anew_first(lab: DispatchLab) 
         assert waiting(lab, node_id) == [1]
         again = lab.receipt(node_id, "db")
         assert again is not None
-        assert (again.first_issued_at, again.dropped_at) == (first.issued_at, None)
+        assert again.first_issued_at == first.issued_at
+        assert again.dropped_at is None
         await talk.carry_out(delta)
     assert ended(lab, node_id, 1) == (True, False)
 
@@ -160,7 +161,8 @@ async def test_what_was_issued_in_vain_is_settled_by_a_manifest_without_a_change
         await lab.service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
         await lab.settle(lab.duty())
         delta = await talk.link.next(wire.Delta)
-        assert (delta.changed, delta.removed) == ((), ())
+        assert delta.changed == ()
+        assert delta.removed == ()
         assert waiting(lab, node_id) == [1]
         await talk.carry_out(delta)
         assert waiting(lab, node_id) == []

@@ -47,7 +47,8 @@ async def test_refusal_does_not_end_the_session(lab: DispatchLab) -> None:
         for service_id in (blue.id, "no-such-service"):
             talk.link.say(wire.ServiceSigningRequest(service_id, make_csr(new_key())))
             refused = await talk.link.next(wire.ServiceCertificateRefused)
-            assert (refused.service_id, refused.code) == (service_id, "permission_denied")
+            assert refused.service_id == service_id
+            assert refused.code == "permission_denied"
         await talk.heard()
 
 

@@ -100,14 +100,17 @@ async def test_receipt_of_a_config_outlives_it_and_is_no_trace_of_a_secret(
     (config_id,) = held_versions(lab.view, node_id)
     await lab.settle(lab.duty(), rounds=1)
     (held,) = lab.view.receipts_of_secret(config_id)
-    assert (held.record.config, held.record.orphaned_at) == (True, None)
+    assert held.record.config is True
+    assert held.record.orphaned_at is None
     await lab.services.remove(lab.context(), "red")
     await lab.configs.remove(lab.context(), "plain")
     for name in ("plain", config_id):
         with pytest.raises(SecretNotFound):
             lab.exposure.where(ADMIN, name)
     (row,) = rows(lab.exposure.of_node(ADMIN, "node-of-red"))
-    assert (row["version_state"], row["live"], row["config"]) == ("removed", False, True)
+    assert row["version_state"] == "removed"
+    assert row["live"] is False
+    assert row["config"] is True
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
         lab.clock.advance(RECEIPT_RETENTION_S)

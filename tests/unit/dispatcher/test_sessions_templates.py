@@ -72,7 +72,8 @@ async def test_an_agent_that_cannot_render_gets_nothing_and_service_ps_says_why(
     async with lab.talk(await templated(lab)) as talk:
         snapshot = await talk.link.next(wire.Snapshot)
         (service,) = snapshot.services
-        assert (service.uid, service.files) == (-1, ())
+        assert service.uid == -1
+        assert service.files == ()
         refused = wire.ServiceResult(service.service_id, (), "a uid or gid is out of range", 2)
         talk.link.say(wire.Ack(snapshot.revision, (refused,)))
         await talk.heard()

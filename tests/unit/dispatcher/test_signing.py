@@ -52,7 +52,8 @@ async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signi
         await expect(security)
         await signing.require("secret", "password", remove=("security",))
         await expect()
-    assert (len(lab.view.rollouts), len(lab.view.signing_policies)) == (rollouts, 0)
+    assert len(lab.view.rollouts) == rollouts
+    assert len(lab.view.signing_policies) == 0
 
 
 async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
@@ -90,7 +91,8 @@ async def test_policy_stays_while_the_node_may_have_a_dropped_secret(lab, signin
         await lab.settle(lab.duty())
         delta = await talk.link.next(wire.Delta)
         (service,) = delta.changed
-        assert (service.files, len(service.signing.teams)) == ((), 1)
+        assert service.files == ()
+        assert len(service.signing.teams) == 1
         failed = wire.ServiceResult(service.service_id, (lab.key_of("password"),), "full", 2)
         talk.link.say(wire.Ack(delta.revision, (failed,)))
         await talk.heard()
@@ -127,7 +129,9 @@ async def test_agent_without_the_check_drops_the_old_file_before_it_gets_the_ser
         assert snapshot.services == ()
         await talk.carry_out(snapshot)
         service = await next_change(talk)
-        assert (service.name, service.files, service.signing) == ("db", (), None)
+        assert service.name == "db"
+        assert service.files == ()
+        assert service.signing is None
     assert lab.receipt(signing.node_id, "password", service="db").dropped_at is not None
 
 
@@ -190,7 +194,8 @@ async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
 
     def losers(preview):
         (service,) = preview["services"]
-        assert (service["name"], service["nodes"]) == ("db", ["n1"])
+        assert service["name"] == "db"
+        assert service["nodes"] == ["n1"]
         return {one["container"]: one["loses_files"] for one in service["containers"]}
 
     preview = signing.policies.preview(
@@ -203,11 +208,13 @@ async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
         "old": True, "unknown": None,
     }  # fmt: skip
     hidden = signing.signatures.preview(signing.who("rita"), SignatureSelection(digests=(OLD,)))
-    assert (hidden["services"], hidden["hidden_services"]) == ([], 1)
+    assert hidden["services"] == []
+    assert hidden["hidden_services"] == 1
     await signing.change_team("release", sam="view")
     await signing.sign("sam", OLD)
     covered = signing.signatures.preview(ADMIN, SignatureSelection(signer="rita"))
-    assert (covered["services"], [one["signer"] for one in covered["remaining"]]) == ([], ["sam"])
+    assert covered["services"] == []
+    assert [one["signer"] for one in covered["remaining"]] == ["sam"]
 
 
 async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
@@ -217,7 +224,8 @@ async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
     await signing.damage(Kind.IMAGE_SIGNATURE, old["id"])
     assert (await signing.snapshot())[0]["db"].signing.teams == (TeamSignatures("release", ()),)
     await signing.sign("rita", NEW)
-    assert (signing.missing(OLD), signing.missing(NEW)) == (["release"], [])
+    assert signing.missing(OLD) == ["release"]
+    assert signing.missing(NEW) == []
 
 
 @pytest.mark.parametrize("checks_images", [True, False])
@@ -228,7 +236,9 @@ async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_i
     await lab.service("web", "other", uid=21_001)
     await lab.settle(lab.duty())
     services, values = await signing.snapshot(checks_images=checks_images)
-    assert (services["web"].fault, services["web"].signing, values) == ("", None, 1)
+    assert services["web"].fault == ""
+    assert services["web"].signing is None
+    assert values == 1
     assert services["db"].files == ()
     assert "policy is damaged" in services["db"].signing.fault
     assert lab.services.inspect(ADMIN, "db")["signed_by"] is None
@@ -250,5 +260,6 @@ async def test_policies_with_too_many_teams_together_admit_nothing(lab, signing)
     assert len((await signing.snapshot())[0]["web"].signing.teams) == 16
     await signing.require("secret", "password", teams[16])
     web = (await signing.snapshot())[0]["web"]
-    assert (web.files, web.signing.teams) == ((), ())
+    assert web.files == ()
+    assert web.signing.teams == ()
     assert "more than 16 teams" in web.signing.fault

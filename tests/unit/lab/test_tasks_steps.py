@@ -30,9 +30,13 @@ def test_only_failed_checks_since_the_last_correct_step_make_a_student_stuck() -
     assert why_stuck(memory) == "3 failed checks"
 
     memory.record_check({1: ["a member"], 2: [], 3: ["in use"]})
-    assert (memory.step, memory.failed_checks, why_stuck(memory)) == (1, 3, "")
+    assert memory.step == 1
+    assert memory.failed_checks == 3
+    assert why_stuck(memory) == ""
     memory.record_check({1: [], 2: [], 3: ["in use"]})
-    assert (memory.step, memory.failed_checks, memory.solved) == (3, 3, False)
+    assert memory.step == 3
+    assert memory.failed_checks == 3
+    assert memory.solved is False
     assert memory.describe_progress("working").missing == "step 1 is correct; in use"
 
     for _ in range(3):

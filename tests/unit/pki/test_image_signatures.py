@@ -55,11 +55,10 @@ def test_an_ssh_signature_gives_its_key_and_digests(tmp_path, kind, bits, hash_n
     text = f"{EVIL} localhost:5000/shop/db@{GOOD}\r\n{GOOD}\n"
     document = signer.sign_text(text, "-n", "strongroom-image", "-O", f"hashalg={hash_name}")
     found = verify_with(signer, document)
-    assert (found.format, found.key.fingerprint) == ("ssh", signer.fingerprint)
-    assert (found.digests, found.names) == (
-        tuple(sorted([GOOD, EVIL])),
-        ("localhost:5000/shop/db",),
-    )
+    assert found.format == "ssh"
+    assert found.key.fingerprint == signer.fingerprint
+    assert found.digests == tuple(sorted([GOOD, EVIL]))
+    assert found.names == ("localhost:5000/shop/db",)
     with pytest.raises(ForeignSignature):
         verify_signature(document, KEYS)
     with pytest.raises(MalformedSignature, match="changed after signing"):
@@ -68,7 +67,9 @@ def test_an_ssh_signature_gives_its_key_and_digests(tmp_path, kind, bits, hash_n
 
 def test_a_cosign_bundle_gives_its_key_and_digest():
     found = verify_signature(BUNDLE, KEYS)
-    assert (found.format, found.key, found.digests) == ("cosign", COSIGN_KEY, (GOOD,))
+    assert found.format == "cosign"
+    assert found.key == COSIGN_KEY
+    assert found.digests == (GOOD,)
     with pytest.raises(ForeignSignature):
         verify_signature(BUNDLE, SSH_KEYS)
 

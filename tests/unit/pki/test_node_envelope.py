@@ -84,7 +84,8 @@ def test_value_opens_in_no_other_slot(suite: EnvelopeSuite) -> None:
     keys = keys_of(suite)
     values = staged(sealed(keys), suite, SESSION)
     first, second = values[FIRST], values[SECOND]
-    assert (opened(keys, first), opened(keys, second)) == (CANARY, OTHER)
+    assert opened(keys, first) == CANARY
+    assert opened(keys, second) == OTHER
     for wrong in (
         replace(first, secret_id="second"),
         replace(first, version=2),

@@ -33,7 +33,8 @@ def as_pem(key):
 def test_the_fingerprint_is_that_of_ssh_keygen(tmp_path, kind, bits, algorithm):
     signer = SshSigner(tmp_path / "key", kind, bits=bits)
     key = parse_signing_key(signer.public_key)
-    assert (key.fingerprint, key.algorithm) == (signer.fingerprint, algorithm)
+    assert key.fingerprint == signer.fingerprint
+    assert key.algorithm == algorithm
     assert key.text.split() == signer.public_key.split()[:2]
 
 

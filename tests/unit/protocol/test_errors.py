@@ -38,6 +38,7 @@ def test_an_answer_names_its_error_and_an_unknown_code_none() -> None:
     """Also an error whose constructor takes what only the manager knows."""
     for kind in CLASSES[1:]:
         named = errors.error_of(kind.code, "what to do")
-        assert (type(named), str(named)) == (kind, "what to do")
+        assert type(named) is kind
+        assert str(named) == "what to do"
     assert errors.error_of("no_such_code", "x") is None
     assert errors.error_of(None, None) is None

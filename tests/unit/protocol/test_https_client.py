@@ -98,7 +98,9 @@ def test_body_goes_and_comes_back(cluster: ClusterAuthority, server: Serving, si
         context=tls.client_context(cluster.control_der),
         trust_domain=TRUST_DOMAIN,
     )
-    assert (answer.status, answer.headers["was"], answer.body) == (200, "POST /v1/echo", body)
+    assert answer.status == 200
+    assert answer.headers["was"] == "POST /v1/echo"
+    assert answer.body == body
 
 
 def test_a_manager_is_found_by_its_name(cluster: ClusterAuthority, server: Serving) -> None:
@@ -312,7 +314,8 @@ def test_refusal_by_one_manager_leaves_the_others_to_ask(
         with serving(echo, accepting) as second:
             both = [first.endpoint, second.endpoint]
             response = request(both, method, "/", context=client, on_connect=reached.append)
-        assert (response.status, reached) == (200, both)
+        assert response.status == 200
+        assert reached == both
         with pytest.raises(Unauthenticated, match="expired"):
             request(
                 [first.endpoint, f"127.0.0.1:{down.getsockname()[1]}"], method, "/", context=client

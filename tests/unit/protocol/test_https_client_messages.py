@@ -41,7 +41,9 @@ def test_an_answer_is_read_however_it_is_cut(
     raw: bytes, status: int, body: bytes, step: int
 ) -> None:
     answer, found = taken(raw, step)
-    assert (answer.status, found, answer.done) == (status, body, True)
+    assert answer.status == status
+    assert found == body
+    assert answer.done is True
 
 
 def test_headers_are_by_lower_case_name_without_the_space_around_them() -> None:
@@ -55,7 +57,9 @@ def test_headers_are_by_lower_case_name_without_the_space_around_them() -> None:
 
 def test_the_answer_to_head_has_no_body() -> None:
     answer, body = taken(OK + b"content-length: 5\r\n\r\n", 10_000, "HEAD")
-    assert (answer.status, answer.done, body) == (200, True, b"")
+    assert answer.status == 200
+    assert answer.done is True
+    assert body == b""
 
 
 BROKEN = {

@@ -60,7 +60,8 @@ def test_text_that_is_no_path_is_refused(text: str) -> None:
 
 
 def test_address_has_the_port_of_its_purpose() -> None:
-    assert (api_address("10.0.0.1"), join_address(" m1 ")) == ("10.0.0.1:7443", "m1:7444")
+    assert api_address("10.0.0.1") == "10.0.0.1:7443"
+    assert join_address(" m1 ") == "m1:7444"
     assert join_address("[::1]:1") == "[::1]:1"
 
 

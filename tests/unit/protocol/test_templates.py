@@ -32,7 +32,8 @@ def test_text_is_literal_but_for_references_and_braces() -> None:
 def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
     parts = parse(b'{{ config "ca.pem" | json }} {{secret "x"}} {{ config "x" }}')
     assert parts[1] == Insert("ca.pem", Escape.JSON, config=True)
-    assert (names_in(parts), names_in(parts, config=True)) == (("x",), ("ca.pem", "x"))
+    assert names_in(parts) == ("x",)
+    assert names_in(parts, config=True) == ("ca.pem", "x")
 
 
 @pytest.mark.threat("T-81")

@@ -52,7 +52,9 @@ def test_a_sealed_record_opens_to_what_went_in(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     opened = open_record(keyring, kind=KIND, engine_key=engine_key, sealed=sealed)
-    assert (opened.generation, opened.epoch, opened.plaintext) == (7, 1, PLAINTEXT)
+    assert opened.generation == 7
+    assert opened.epoch == 1
+    assert opened.plaintext == PLAINTEXT
 
 
 def test_a_sealed_record_shows_format_epoch_and_generation_only(sealed: bytes) -> None:
@@ -153,7 +155,8 @@ def test_old_epochs_open_until_they_are_destroyed(
 ) -> None:
     newer = keyring.with_new_epoch(entropy)
     opened = open_record(newer, kind=KIND, engine_key=engine_key, sealed=sealed)
-    assert (opened.epoch, newer.current) == (1, 2)
+    assert opened.epoch == 1
+    assert newer.current == 2
     with pytest.raises(OpenFailed):
         open_record(newer.without_epoch(1), kind=KIND, engine_key=engine_key, sealed=sealed)
 

@@ -83,7 +83,8 @@ def test_a_sequence_out_of_range_is_our_own_bug(keyring: Keyring, sequence: int)
 
 def test_a_new_epoch_keeps_names_and_older_keys(keyring: Keyring, entropy: SeededEntropy) -> None:
     newer = keyring.with_new_epoch(entropy)
-    assert (keyring.current, newer.current) == (1, 2)
+    assert keyring.current == 1
+    assert newer.current == 2
     assert newer.epoch_key(1) == keyring.epoch_key(1)
     assert newer.epoch_key(2) != keyring.epoch_key(1)
     assert newer.engine_key("secret", "one") == keyring.engine_key("secret", "one")

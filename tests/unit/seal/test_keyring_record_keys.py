@@ -90,7 +90,8 @@ def test_a_key_that_is_remembered_opens_nothing_else(
 ) -> None:
     one, two = seal(keyring, entropy, name="one"), seal(keyring, entropy, name="two")
     assert one[SALT] == two[SALT]
-    assert (opens(keyring, one, name="one"), opens(keyring, two, name="two")) == (b"one", b"two")
+    assert opens(keyring, one, name="one") == b"one"
+    assert opens(keyring, two, name="two") == b"two"
     with pytest.raises(OpenFailed):
         opens(keyring, one, name="two")
     with pytest.raises(OpenFailed):

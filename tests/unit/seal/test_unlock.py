@@ -360,7 +360,8 @@ def test_a_file_for_several_keys_opens_with_these_alone(
     rewrite_seal_file(path, first.for_keys([key.half for key in keys], entropy), CONTENTS, entropy)
     for key in (keys[0], keys[-1]):
         contents, seal_key = open_seal_file(path, key)
-        assert (contents, seal_key.key_ids) == (CONTENTS, {key.half.id for key in keys})
+        assert contents == CONTENTS
+        assert seal_key.key_ids == {key.half.id for key in keys}
         assert seal_key.key != first.key
     with pytest.raises(PermissionDenied):
         open_seal_file(path, unlock_key)
@@ -415,4 +416,5 @@ def test_a_secret_beside_the_file_opens_with_its_one_key_and_for_its_purpose(
 def test_the_former_root_key_is_forgotten_once_the_next_opens_the_store() -> None:
     assert CONTENTS.with_root_key(CONTENTS.root_key) == CONTENTS
     after = CONTENTS.with_root_key(CONTENTS.next_root_key)
-    assert (after.root_key, after.next_root_key) == (CONTENTS.next_root_key, SecretBytes(b""))
+    assert after.root_key == CONTENTS.next_root_key
+    assert after.next_root_key == SecretBytes(b"")

@@ -113,7 +113,8 @@ def test_a_held_spec_counts_with_its_uid_and_its_secrets() -> None:
     holds = RolloutHolds([update(references=(reference(SECRET),))])
     found = holds.spec(task(TWO))
     assert found is not None
-    assert (found.number, holds.spec(task(ONE))) == (7, None)
+    assert found.number == 7
+    assert holds.spec(task(ONE)) is None
     assert holds.earlier_uids() == {SERVICE: {1234}}
     assert holds.services_holding(SECRET) == {SERVICE}
     assert holds.services_holding(SecretId("other")) == frozenset()

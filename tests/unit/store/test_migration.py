@@ -88,7 +88,8 @@ async def test_copy_is_the_store(two: Two) -> None:
     copied = await two.lab.open("m1", keyring=keyring, engine=two.target, boot="later")
     stored = copied.view.nodes.get("n0")
     assert stored is not None
-    assert (stored.record.name, stored.generation) == ("three", 4)
+    assert stored.record.name == "three"
+    assert stored.generation == 4
     assert copied.open_value("s", 1).reveal() == CANARY  # type: ignore[arg-type]  # plain ids
     chains = await summarize_chains(copied)
     assert chains.wrong == []

@@ -103,7 +103,8 @@ async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> Non
     await store.commit(Write((Replace(stored, renamed),)))
     now = store.view.nodes.get("n1")
     assert now is not None
-    assert (now.record.name, now.generation) == ("other", stored.generation + 1)
+    assert now.record.name == "other"
+    assert now.generation == stored.generation + 1
 
 
 async def test_a_stale_replacement_is_refused_and_tells_where_to_look(lab: StoreLab) -> None:
@@ -215,7 +216,8 @@ async def test_an_update_outlasts_those_who_come_before_it(lab: StoreLab) -> Non
     await store.update(count)
     final = store.view.nodes.get("n1")
     assert final is not None
-    assert (len(lost), final.record.name) == (20, "21")
+    assert len(lost) == 20
+    assert final.record.name == "21"
 
 
 async def test_update_gives_up_after_its_attempts(store: SealedStore) -> None:
@@ -579,12 +581,14 @@ async def test_a_keyring_is_stored_with_its_write_and_under_the_next_root_key(
     first, second = await lab.open("m1"), await lab.open("m2")
     keyring = first.keyring.with_new_epoch(lab.entropy)
     await first.commit(Write((Create(node("n1")),), keyring=keyring))
-    assert (first.keyring.current, first.view.nodes.get("n1") is not None) == (2, True)
+    assert first.keyring.current == 2
+    assert first.view.nodes.get("n1") is not None
     root_key = SecretBytes(bytes(32))
     for store in (first, second):
         store.expect_root_key(root_key)
     await second.view.wait_for(await first.replace_keyring(keyring, root_key=root_key), WAIT_S)
-    assert (second.root_key, second.view.faults) == (root_key, ())
+    assert second.root_key == root_key
+    assert second.view.faults == ()
     assert Keyring.unwrap(root_key, second.wrap(keyring)) == keyring
 
 

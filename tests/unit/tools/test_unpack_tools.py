@@ -142,7 +142,8 @@ def test_own_package_is_unpacked_once(tmp_path, name):
     system = System(tmp_path, name)
     system.offer_etcd()
     code, messages, version = system.make_tools()
-    assert (code, version) == (0, "3.5.16"), messages
+    assert code == 0, messages
+    assert version == "3.5.16", messages
     assert system.make_tools() == (0, "", "3.5.16")
 
 
@@ -162,7 +163,8 @@ def test_refused_etcd_on_path_is_named_and_passed_over(tmp_path):
     system.offer_etcd()
     write_etcd(system.bin / "etcd", "3.4.16")
     code, messages, version = system.make_tools()
-    assert (code, version) == (0, "3.5.16")
+    assert code == 0
+    assert version == "3.5.16"
     assert "managers refuse etcd 3.4.16" in messages
 
 
@@ -180,7 +182,8 @@ def test_refused_package_is_not_advised(tmp_path):
     system = System(tmp_path, "ubuntu")
     system.offer_etcd("3.3.25")
     code, messages, version = system.make_tools()
-    assert (code, version) == (0, None)
+    assert code == 0
+    assert version is None
     assert "etcd 3.3.25" in messages
     assert "apt-get" not in messages
 
@@ -207,7 +210,8 @@ def test_package_without_a_valid_signature_is_not_unpacked(tmp_path, name):
 def test_without_etcd_a_person_gets_the_command_and_ci_fails(tmp_path, name, advice):
     system = System(tmp_path, name)
     code, messages, version = system.make_tools()
-    assert (code, version) == (0, None)
+    assert code == 0
+    assert version is None
     assert advice in messages
     assert "SQLite" in messages
     assert not {"mirror", "keyring", "sources.list"} & set(messages.split())

@@ -29,6 +29,8 @@ async def test_no_key_is_made_for_a_name_that_is_taken(
         return (await lab.ask("POST", "/v1/secrets/taken/generated", body)).status
 
     monkeypatch.setattr(generators, "rsa_key", rsa_key)
-    assert (await attack(), made) == (409, [])
+    assert await attack() == 409
+    assert made == []
     monkeypatch.setattr(Secrets, "check_new", lambda *_: None)
-    assert (await attack(), made) == (409, [4096])
+    assert await attack() == 409
+    assert made == [4096]

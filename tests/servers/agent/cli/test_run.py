@@ -67,11 +67,13 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
 ) -> None:
     for _ in range(2):
         done = await join(manager, tmp_path / "data", token)
-        assert (done.code, done.stdout) == (0, "node1\n")
+        assert done.code == 0
+        assert done.stdout == "node1\n"
         assert "this machine is node node-one of" in done.stderr
         assert "`strongroom-agent run`" in done.stderr
     other = await join(manager, tmp_path / "data", token, "node-two")
-    assert (other.code, "is already node node-one" in other.stderr) == (1, True)
+    assert other.code == 1
+    assert "is already node node-one" in other.stderr
     assert len(manager.joins) == 1
     assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
 
@@ -83,7 +85,8 @@ async def test_join_at_the_port_of_the_api_names_the_other_port(
     done = await finished(
         await start_agent_command("join", "--name", "n", *arguments), token.encode() + b"\n"
     )
-    assert (done.code, done.stdout) == (1, "")
+    assert done.code == 1
+    assert done.stdout == ""
     assert "give the manager's join address, whose port is 7444 by default" in done.stderr
 
 
@@ -91,7 +94,8 @@ async def test_join_refuses_what_is_no_token_without_showing_it(
     manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     done = await join(manager, tmp_path / "data", token[:-1])
-    assert (done.code, done.stdout) == (1, "")
+    assert done.code == 1
+    assert done.stdout == ""
     assert "SRTKN-1-" in done.stderr
     assert token[-20:-1] not in done.stderr
 
@@ -142,7 +146,8 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
     async with running(tmp_path / "data", run_dir) as ended:
         await until(lambda: bool(manager.acks))
         status = json.loads(await asyncio.to_thread(call.call, run_dir / "control.sock", "status"))
-    assert (status["name"], status["services"]) == ("node-one", ["red"])
+    assert status["name"] == "node-one"
+    assert status["services"] == ["red"]
     assert status["checks"]["core dumps"] == "secure"
     (done,) = ended
     assert done.code == 0

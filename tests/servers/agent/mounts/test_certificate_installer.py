@@ -193,7 +193,8 @@ async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(confi
         clock.jump(clock.now() + timedelta(hours=2))
         await until_status(config, lambda told: b"the present certificate" in told)
         done = await finished(await start_agent_command(*command))
-    assert (done.code, done.stdout) == (0, "runs\n")
+    assert done.code == 0
+    assert done.stdout == "runs\n"
     assert "has expired" in done.stderr
     assert f"{clock.now():%FT%TZ}" in done.stderr
 
@@ -340,4 +341,5 @@ async def test_set_in_a_given_volume_is_the_volumes_groups(
                 clock.advance(0.9 * LIFE_S)
                 await until(lambda: read(config, "tls.key") != first)
                 found = (root / "red" / "tls.key").stat()
-                assert (found.st_gid, stat.S_IMODE(found.st_mode)) == (61002, 0o440)
+                assert found.st_gid == 61002
+                assert stat.S_IMODE(found.st_mode) == 0o440

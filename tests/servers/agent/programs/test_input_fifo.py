@@ -73,7 +73,8 @@ async def test_overlapping_loans_change_nothing_for_others(node, tmp_path, mode,
             opened.append((await process.communicate())[0])
         assert opened == [b"r\n"] * 4
         assert others == [[of_group, b""]] * 2
-        assert (acl.load(fifo), os.fstat(fifo).st_gid) == (acl.from_mode(mode), MEMBER)
+        assert acl.load(fifo) == acl.from_mode(mode)
+        assert os.fstat(fifo).st_gid == MEMBER
         os.write(fifo, b".")
         assert os.read(fifo, 100) == b"unread."
 
@@ -84,7 +85,8 @@ async def test_callers_acl_stays_and_its_mask_holds(node, tmp_path, mask, opened
     with group_fifo(tmp_path / "fifos", 0o660) as fifo:
         acl.store(fifo, entries)
         out, err = await run(node.exec_words("red"), fifo, RIGHTS)
-        assert (out, b"`cat FIFO |`" in err) == (opened, opened == b"\n")
+        assert out == opened
+        assert (b"`cat FIFO |`" in err) == (opened == b"\n")
         assert acl.load(fifo) == entries
 
 

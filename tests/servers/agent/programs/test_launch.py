@@ -45,7 +45,8 @@ async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
     assert found["Groups"] == []
     for capabilities in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"):
         assert int(found[capabilities][0], 16) == 0
-    assert (found["NoNewPrivs"], found["Seccomp"]) == (["1"], ["2"])
+    assert found["NoNewPrivs"] == ["1"]
+    assert found["Seccomp"] == ["2"]
     (limit,) = [li for li in done.stdout.splitlines() if li.startswith("Max core file size")]
     assert limit.split()[4] == "1"
 
@@ -59,7 +60,8 @@ async def test_program_that_cannot_start_in_the_current_directory_is_told_so(
     assert done.stdout == "/\n"
     assert f"cannot enter the current directory, {tmp_path}/of-root" in done.stderr
     done = await finished(await start_agent_command(*words, cwd="/usr"))
-    assert (done.stdout, done.stderr) == ("/usr\n", "")
+    assert done.stdout == "/usr\n"
+    assert done.stderr == ""
 
 
 async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
@@ -155,7 +157,8 @@ async def test_ordinary_programs_run_unchanged_under_the_filter(node: Node) -> N
         "s = socket.create_server(('127.0.0.1', 0)); print('socket')"
     )
     done = await node.run_python("red", script)
-    assert (done.stdout.split(), done.code) == (["thread", "child", "socket"], 0)
+    assert done.stdout.split() == ["thread", "child", "socket"]
+    assert done.code == 0
 
 
 @pytest.mark.parametrize(
@@ -189,7 +192,8 @@ async def test_signals_reach_the_service(node: Node, number: signal.Signals) -> 
     assert await process.stdout.readline() == b"ready\n"
     process.send_signal(number)
     done = await finished(process)
-    assert (done.code, done.stdout) == (0, f"{int(number)}\n")
+    assert done.code == 0
+    assert done.stdout == f"{int(number)}\n"
 
 
 async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node) -> None:
@@ -202,7 +206,8 @@ async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node)
         (directory / "script").write_text("#!/no/such/python\n")
         (directory / "script").chmod(0o755)
         done = await node.run_exec("red", str(directory / "script"))
-    assert (done.code, "its interpreter was not found" in done.stderr) == (127, True)
+    assert done.code == 127
+    assert "its interpreter was not found" in done.stderr
 
 
 async def test_program_in_a_private_home_names_the_directory(node: Node) -> None:
@@ -245,7 +250,8 @@ async def test_closed_directory_gets_only_advice_that_works(node: Node) -> None:
             os.chown(home, uid, -1)
             absolute = await node.run_exec("red", str(home / "app"))
             relative = await finished(await start_agent_command(*words, cwd=home))
-            assert (absolute.code, relative.code) == (126, 127)
+            assert absolute.code == 126
+            assert relative.code == 127
             for done in (absolute, relative):
                 assert f"cannot enter {home} to reach it;" in done.stderr
                 assert done.stderr.endswith(f"{ending}\n")
@@ -280,7 +286,8 @@ async def test_service_outlives_the_agent_and_meets_its_successor(node: Node) ->
     await node.stop()
     await node.workload.open("red", "red", node.uids["red"], node.uids["red"])
     done = await finished(process, stdin=b"\n")
-    assert (done.code, done.stdout) == (0, "red-value\n")
+    assert done.code == 0
+    assert done.stdout == "red-value\n"
 
 
 async def test_orphans_are_reaped_and_do_not_hold_the_exit(node: Node) -> None:
@@ -321,7 +328,9 @@ async def test_streams_can_be_opened_by_name(node: Node) -> None:
         done = await node.run_exec(
             "red", "sh", "-c", "echo a >/dev/stdout; echo b >/proc/self/fd/2"
         )
-        assert (done.code, done.stdout, done.stderr) == (0, "a\n", "b\n")
+        assert done.code == 0
+        assert done.stdout == "a\n"
+        assert done.stderr == "b\n"
 
 
 async def test_program_that_goes_to_the_background_is_told_so(node: Node) -> None:
@@ -376,7 +385,8 @@ async def test_account_gives_its_home_and_groups_but_not_to_the_agents_commands(
     arguments = Namespace(ends_with=0, env=["HOME=/x"])
     monkeypatch.setattr(os, "getgrouplist", lambda *_: [0, 60, 104])
     known, groups = exec_._look_up_account(account.pw_uid, 60, arguments)
-    assert (known, groups) == ({"USER": "games", "LOGNAME": "games"}, (104,))
+    assert known == {"USER": "games", "LOGNAME": "games"}
+    assert groups == (104,)
     assert exec_._look_up_account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
 
 
@@ -464,7 +474,8 @@ async def test_program_does_not_start_when_its_service_was_replaced_meanwhile(no
 
     node.control._describe = replaced  # nothing else comes between the two
     done = await node.run_exec("red", "id", "-u")
-    assert (done.code, done.stdout) == (125, "")
+    assert done.code == 125
+    assert done.stdout == ""
     assert "was replaced a moment ago" in done.stderr
 
 

@@ -97,7 +97,8 @@ async def test_lines_can_be_asked_for_while_it_runs(node: Node) -> None:
     first = await texts(node, until="ready")
     assert sorted(first) == ["err", "out", "ready"]
     by_text = {line["text"]: line for line in await lines(node)}
-    assert (by_text["out"]["stream"], by_text["err"]["stream"]) == ("stdout", "stderr")
+    assert by_text["out"]["stream"] == "stdout"
+    assert by_text["err"]["stream"] == "stderr"
     assert process.stdin is not None
     process.stdin.write(b"\n")
     await texts(node, until="later")
@@ -162,7 +163,8 @@ async def test_no_service_reaches_a_log(node: Node) -> None:
     assert modes == [0o600, 0o700, 0o700]
     for service in ("red", "blue"):
         seen = await node.run_exec(service, "ls", str(path))
-        assert (seen.code, seen.stdout) == (2, "")
+        assert seen.code == 2
+        assert seen.stdout == ""
     await finished(process)
 
 
@@ -182,7 +184,8 @@ async def test_a_later_service_of_the_name_shares_no_keeper(node: Node) -> None:
 async def test_a_program_runs_without_a_log_and_says_so(node: Node) -> None:
     (node.run_directory / "logs").touch()
     done = await node.run_exec("red", "sh", "-c", SAYS + "exit 7")
-    assert (done.code, done.stdout) == (7, "out\n")
+    assert done.code == 7
+    assert done.stdout == "out\n"
     assert "no log is kept: File exists\n" in done.stderr
 
 
@@ -190,7 +193,8 @@ async def test_a_sockets_name_is_no_process_id(node: Node) -> None:
     """That comes again, and a dead keeper's name is removed."""
     process = await started(node, WAITS)
     (path,) = sockets(node)
-    assert (len(path.stem), list(path.parent.iterdir())) == (32, [path])
+    assert len(path.stem) == 32
+    assert list(path.parent.iterdir()) == [path]
     await finished(process)
 
 

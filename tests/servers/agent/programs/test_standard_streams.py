@@ -50,7 +50,9 @@ async def test_a_file_of_root_gets_all_in_order_and_stays_roots(node: Node, tmp_
         file.write(b"after\n")
     assert log.read_text() == f"before\n{WRITTEN}after\n"
     found = log.stat()
-    assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == (0, 0, 0o600)
+    assert found.st_uid == 0
+    assert found.st_gid == 0
+    assert found.st_mode & 0o7777 == 0o600
 
 
 async def test_two_files_end_with_the_program(node: Node, tmp_path: Path) -> None:
@@ -69,9 +71,9 @@ async def test_a_terminal_is_lent_for_writing_and_taken_back(node: Node) -> None
         script = f"test -t 1 && ! test -r {os.ttyname(terminal)} && {BY_NAME}"
         assert await run(node, script, terminal, terminal) == 7
         found = os.fstat(terminal)
-        assert (found.st_uid, found.st_gid, found.st_mode) == (
-            before.st_uid, before.st_gid, before.st_mode,
-        )  # fmt: skip
+        assert found.st_uid == before.st_uid
+        assert found.st_gid == before.st_gid
+        assert found.st_mode == before.st_mode
         assert os.read(reading, 4096).replace(b"\r", b"").decode() == WRITTEN
     finally:
         os.close(reading)
@@ -98,7 +100,8 @@ async def test_a_terminal_that_two_services_borrow_is_given_back(
             running[service].stdin.close()
             assert await running[service].wait() == 0
         found = os.fstat(terminal)
-        assert (found.st_gid, found.st_mode) == (before.st_gid, before.st_mode)
+        assert found.st_gid == before.st_gid
+        assert found.st_mode == before.st_mode
     finally:
         os.close(reading)
         os.close(terminal)

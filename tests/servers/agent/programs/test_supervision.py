@@ -88,4 +88,5 @@ def test_server_below_a_wrapper_stops_in_order(node, user):
     process = user.start(*node.exec_words("red"), "sh", "-c", 'sh -c "$0"; true', server)
     assert process.stdout.readline() == b"started\n"
     process.terminate()
-    assert (process.wait(TIMEOUT_S), process.stdout.read()) == (143, b"stopped\n")
+    assert process.wait(TIMEOUT_S) == 143
+    assert process.stdout.read() == b"stopped\n"

@@ -37,4 +37,6 @@ def test_remaining_processes_get_sigterm_only_after_the_program_got_it(program, 
     require_mounting()  # a pid namespace needs the same capability
     argv = ["unshare", "--pid", "--kill-child", sys.executable, "-c", INIT, program]
     done = subprocess.run(argv, capture_output=True, check=False, timeout=120)
-    assert (done.returncode, done.stdout, done.stderr) == (7, output, b"")
+    assert done.returncode == 7
+    assert done.stdout == output
+    assert done.stderr == b""

@@ -60,7 +60,8 @@ async def test_env_flag_replaces_a_file_and_says_so(node):
 )
 async def test_file_that_cannot_be_a_variable_prevents_the_start(node, values, owner, message):
     done = await finished(await start(node, values, "--", *WAITS, **owner))
-    assert (done.code, done.stdout) == (125, "")
+    assert done.code == 125
+    assert done.stdout == ""
     assert message in done.stderr
     assert "c4nary" not in done.stderr
 
@@ -72,7 +73,8 @@ async def test_files_that_are_too_large_together_prevent_the_start(node):
     resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
     await node.control.start()
     done = await finished(process)
-    assert (done.code, done.stdout) == (125, "")
+    assert done.code == 125
+    assert done.stdout == ""
     assert "add --env B=" in done.stderr
 
 
@@ -110,7 +112,8 @@ async def test_program_that_ignores_sigterm_is_killed_after_its_lease(node):
     await process.stdout.readline()
     node.mounts["red"].publish([], complete=False)
     done = await finished(process)
-    assert (done.code, done.stdout) == (75, "")
+    assert done.code == 75
+    assert done.stdout == ""
 
 
 @pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])

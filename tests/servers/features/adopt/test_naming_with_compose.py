@@ -129,7 +129,8 @@ def test_word_that_may_be_a_name_is_reported_with_a_flag_that_works(tmp_path):
     shop, still_follows = check_health(
         tmp_path / "again", "check -a shop", exclude=(exclude,), harmless=(harmless,)
     )
-    assert (follows_rotation, still_follows) == (True, False)
+    assert follows_rotation is True
+    assert still_follows is False
     assert "-a shop" in shop.remove_originals()["compose.yaml"]
 
 

@@ -75,7 +75,8 @@ def test_wrapped_programs_and_healthchecks_get_the_same_bytes(tmp_path):
     without_file = subprocess.run(
         shop.services["own-entrypoint"]["entrypoint"], capture_output=True, check=False
     )
-    assert (without_file.returncode != 0, without_file.stdout) == (True, b"")
+    assert without_file.returncode != 0
+    assert without_file.stdout == b""
     assert shop.remove_originals()[".env"] == 'HARD=""\n'
 
 
@@ -149,7 +150,8 @@ def test_removal_changes_only_values_and_none_of_an_unmoved_service(tmp_path, st
     )
     (shop.directory / "compose.yaml").write_text(later)
     again = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
-    assert (again.new, again.adoption) == ([], shop.plan.adoption)
+    assert again.new == []
+    assert again.adoption == shop.plan.adoption
     assert [one.service for one in again.left if "no real value" in one.reason] == ["later"]
 
 
@@ -393,12 +395,14 @@ def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monk
 """
     edited = shop.override.replace("    volumes:", f"{own}    volumes:")
     stuck = shop.plan_repair(edited, {}.get)
-    assert (stuck.override, "pull" in stuck.obstacles[0]) == (edited, True)
+    assert stuck.override == edited
+    assert "pull" in stuck.obstacles[0]
     repaired = shop.plan_repair(edited).override
     web = services_of(shop.project.resolve(repaired))["web"]
     assert shop.run("web", *web["entrypoint"]) == "of-the-web\n"
     assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
-    assert (web["healthcheck"]["retries"], "# mine" in repaired) == (7, True)
+    assert web["healthcheck"]["retries"] == 7
+    assert "# mine" in repaired
     assert not any(environment_of(web).values())
     assert renew(shop, repaired, IMAGES["app"]).override == repaired
 
@@ -540,7 +544,9 @@ def test_text_beside_a_value_is_copied_only_if_it_is_known_to_be_harmless(tmp_pa
     whole = Adoption("shop", "n1", "owner", Corrections(include=("unknown.SETTINGS",)))
     corrected = make_plan(shop.resolved, whole, IMAGES.get, ["argument.command"])
     override = render_override(corrected.adoption)
-    assert (corrected.left, "swordfish" in override, "Gate" in override) == ([], False, True)
+    assert corrected.left == []
+    assert "swordfish" not in override
+    assert "Gate" in override
     stored = [originals.Original(one.secret, one.value) for one in corrected.new]
     (note,) = list_notes(shop.resolved, [], stored)
     assert note.startswith("shop-settings contains the value of shop-postgres-password")

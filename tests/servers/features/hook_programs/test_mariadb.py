@@ -162,7 +162,8 @@ async def test_existing_password_is_retained_and_named(server: Path, tmp_path: P
     result = await tell(hooks, HookAction.RETIRE, NEW, GENERATED)
     (other,) = result.other_passwords
     assert "rule 1 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
-    assert (result.checked, result.open_sessions) == (True, 0)
+    assert result.checked is True
+    assert result.open_sessions == 0
     logins = [mariadb_admits(server, "web", one) for one in ("first", GENERATED, NEW)]
     assert logins == [True, False, True]
 

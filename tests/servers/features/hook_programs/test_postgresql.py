@@ -70,7 +70,8 @@ async def test_each_version_has_a_role_until_it_is_retired(
         assert admits(server, NEW)
     for _ in range(2):
         await tell(hooks, HookAction.RETIRE, NEW, OLD)
-        assert (admits(server, OLD), admits(server, NEW)) == (False, True)
+        assert admits(server, OLD) is False
+        assert admits(server, NEW) is True
     login = {"user": f"web_{NEW[:8]}", "password": NEW[8:]}
     assert server.query("SELECT current_user", **login) == "web"
     for _ in range(2):
@@ -94,7 +95,8 @@ async def test_session_of_a_retired_version_goes_on(server: PostgreSQL, tmp_path
     await tell(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
         result = await tell(hooks, HookAction.RETIRE, NEW, OLD)
-        assert (result.checked, result.open_sessions) == (True, 1)
+        assert result.checked is True
+        assert result.open_sessions == 1
         assert not admits(server, OLD)
         assert ask("SELECT session_user") == f"web_{OLD[:8]}"
     await tell(hooks, HookAction.RETIRE, NEW, OLD)
@@ -107,9 +109,11 @@ async def test_one_role_gets_the_new_password_and_the_old_one_back(
     hooks = hook(server, tmp_path, type="postgresql-one-role")
     for action in (*ACCEPTED, HookAction.RETIRE):
         await tell(hooks, action, "second", "first\n")
-        assert (server.admits("web", "first"), server.admits("web", "second")) == (False, True)
+        assert server.admits("web", "first") is False
+        assert server.admits("web", "second") is True
     await tell(hooks, HookAction.ROLLBACK, "second", "first\n")
-    assert (server.admits("web", "first"), server.admits("web", "second")) == (True, False)
+    assert server.admits("web", "first") is True
+    assert server.admits("web", "second") is False
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
@@ -232,11 +236,13 @@ async def test_retire_names_the_other_logins_until_its_commands_are_run(
         await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     server.start()
     result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
-    assert (admits(server, lost), server.admits("web", "first")) == (True, True)
+    assert admits(server, lost) is True
+    assert server.admits("web", "first") is True
     assert "only after every client logs in with a version's role" in result.other_passwords[-1]
     for other in result.other_passwords:
         server.query(other.split("`")[1])
-    assert (admits(server, lost), server.admits("web", "first")) == (False, False)
+    assert admits(server, lost) is False
+    assert server.admits("web", "first") is False
     assert [admits(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
     result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     assert result == HookResult(open_sessions=0)

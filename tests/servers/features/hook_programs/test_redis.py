@@ -157,7 +157,8 @@ async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: P
         restart(base)
         assert await tell(hooks, HookAction.RETIRE, new, old) == HookResult()
         restart(base)
-        assert (redis_admits(base, "web", old), redis_admits(base, "web", new)) == (False, True)
+        assert redis_admits(base, "web", old) is False
+        assert redis_admits(base, "web", new) is True
 
 
 async def test_retire_names_other_passwords_and_sessions(
@@ -175,7 +176,8 @@ async def test_retire_names_other_passwords_and_sessions(
         result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=["pinned"])
     (other,) = result.other_passwords
     assert "number 1 of 3 in `ACL GETUSER web`" in other
-    assert (result.checked, result.open_sessions) == (True, 1)
+    assert result.checked is True
+    assert result.open_sessions == 1
     with pytest.raises(HookFailed, match="has the same value as version 10"):
         await tell(hooks, HookAction.RETIRE, NEW, "pinned", active=["pinned\n"])
     assert all(redis_admits(base, "web", one) for one in ("first", "pinned", NEW))
@@ -253,7 +255,8 @@ async def test_replica_is_refused_and_named(tmp_path: Path) -> None:
         add_users(replica)
         await assert_refused_unchanged(hook(replica, tmp_path), replica, "is a replica")
         await tell(hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD)
-        assert (accepted(primary), accepted(replica)) == ((True, False), (True, True))
+        assert accepted(primary) == (True, False)
+        assert accepted(replica) == (True, True)
         wait_until(lambda: "connected_slaves:1" in redis_says(primary, "INFO"), "it replicates")
         result = await tell(hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
         assert "does not copy passwords to its replicas" in result.not_checked_reason
@@ -294,7 +297,8 @@ async def test_password_crosses_the_network_in_clear_only_with_permission(
 ) -> None:
     """Without the description's decision, every check sends the password."""
     result, logins = await count_logins_in_clear(tmp_path)
-    assert (result.checked, logins) == (False, 0)
+    assert result.checked is False
+    assert logins == 0
     assert 'cleartext_check = "allow"' in result.not_checked_reason
     assert await count_logins_in_clear(tmp_path, cleartext_check="allow") == (HookResult(), 3)
     monkeypatch.setattr(Server, "may_send_password", True)

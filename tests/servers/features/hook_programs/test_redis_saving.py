@@ -93,7 +93,8 @@ async def test_module_from_elsewhere_is_refused_and_allow_is_not_advised(
             await tell(hooks, HookAction.PREPARE, NEW, OLD, old_version=2)
         await tell(hooks, HookAction.ROLLBACK, NEW, OLD, old_version=2)
         restart(base)
-        assert (redis_admits(base, "web", OLD), redis_admits(base, "web", NEW)) == (True, False)
+        assert redis_admits(base, "web", OLD) is True
+        assert redis_admits(base, "web", NEW) is False
 
 
 @pytest.mark.parametrize("source", ["file", "command"])

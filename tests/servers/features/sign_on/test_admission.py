@@ -30,7 +30,8 @@ async def test_an_account_outside_the_required_groups_or_domains_is_no_operator(
     assert (await scene.login("bob", **right))["role"] == "member"
     assert (await scene.login("carol", groups=["root"], email_verified=True))["role"] == "admin"
     loss, warning = await scene.connect(required_groups=("staff",), admin_group="root")
-    assert ("lose access" in loss, loss.endswith(": bob-example.org")) == (True, True)
+    assert "lose access" in loss
+    assert loss.endswith(": bob-example.org") is True
     assert "--require-domain no longer applies" in warning
     monkeypatch.setattr(admission, "check_requirements", lambda *_: None)
     assert (await scene.login("eve"))["role"] == "member"
@@ -48,7 +49,8 @@ async def test_admins_of_a_replaced_group_are_demoted_at_once(scene):
         return {one.id for one in operators if one.role is OperatorRole.ADMIN}
 
     (warning,) = await scene.connect(admin_group="new")
-    assert ("p0-example.org" in warning, admins()) == (True, {"ada", "bob-example.org"})
+    assert "p0-example.org" in warning
+    assert admins() == {"ada", "bob-example.org"}
     await scene.sign_on.remove(scene.context())
     await scene.connect()
     assert admins() == {"ada"}

@@ -46,7 +46,8 @@ async def test_a_change_of_kind_warns_of_unchecked_logins_and_of_groups(scene, d
     for warnings in (await scene.connect(), (await directory.connect())["warnings"]):
         *_, logins, groups = warnings
         assert "earlier logins stay valid" in logins
-        assert ("team update" in groups, groups.endswith(": web")) == (True, True)
+        assert "team update" in groups
+        assert groups.endswith(": web") is True
 
 
 async def test_a_leaver_is_not_handed_over_and_stays_in_status(scene, directory):

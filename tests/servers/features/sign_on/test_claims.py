@@ -29,7 +29,8 @@ def test_a_claim_is_nested_or_has_dots_in_its_name():
 
 def test_userinfo_adds_claims_and_replaces_none():
     who = read({"email": "a@x.org", "groups": None}, {"email": "b@x.org", "groups": ["web"]})
-    assert (who.claim.value, who.groups) == ("a@x.org", ("web",))
+    assert who.claim.value == "a@x.org"
+    assert who.groups == ("web",)
     with pytest.raises(PermissionDenied, match="another person"):
         read({"email": "a@x.org"}, {"sub": "2"})
     with pytest.raises(PermissionDenied, match="did not verify"):
@@ -48,13 +49,15 @@ def test_userinfo_adds_claims_and_replaces_none():
 )
 def test_an_address_is_verified_only_by_the_claim_that_came_with_it(own, userinfo, is_verified):
     who = read(own, userinfo)
-    assert (who.claim.verified, who.domain) == (is_verified, "x.org" if is_verified else "")
+    assert who.claim.verified == is_verified
+    assert who.domain == ("x.org" if is_verified else "")
 
 
 def test_only_an_address_is_verified():
     claims = {"nick": "a@x.org", "email": "b@y.org", "email_verified": True}
     who = read(claims, name_claim="nick")
-    assert (who.claim.verified, who.domain) == (False, "y.org")
+    assert who.claim.verified is False
+    assert who.domain == "y.org"
 
 
 def test_a_private_google_account_proves_no_domain():

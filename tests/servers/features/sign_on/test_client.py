@@ -80,7 +80,8 @@ def browser(**answer: str) -> Callable[[str], None]:
             for strange in (f"{path}?code=x", f"{path}?code=x&state=x", f"/?{right}", "//["):
                 assert get(port, strange)[0] == 404
             status, page = get(port, f"{path}?{right}")
-        assert (status, b"go on in the terminal" in page) == (200, True)
+        assert status == 200
+        assert b"go on in the terminal" in page
 
     return lambda address: Thread(target=come_back, args=(address,)).start()
 
@@ -98,15 +99,14 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
     token = tokens_by_browser(client_of(provider), open_page)
     assert token.id_token == "a.b.c"
     build_parameters = dict(parse_qsl(urlsplit(opened[0]).query))
-    assert (build_parameters["scope"], build_parameters["nonce"]) == ("openid email", "n" * 64)
+    assert build_parameters["scope"] == "openid email"
+    assert build_parameters["nonce"] == "n" * 64
     by_name = {"email": None, "groups": None, "email_verified": None}
     assert json.loads(build_parameters["claims"]) == {"id_token": by_name}
     ((path, sent),) = provider.forms
-    assert (path, sent["code"], sent["redirect_uri"]) == (
-        "/token",
-        "c0de",
-        build_parameters["redirect_uri"],
-    )
+    assert path == "/token"
+    assert sent["code"] == "c0de"
+    assert sent["redirect_uri"] == build_parameters["redirect_uri"]
     assert build_parameters["code_challenge"] == challenge_of(sent["code_verifier"])
     assert sent["code_verifier"] not in opened[0]
 
@@ -188,7 +188,8 @@ def test_a_code_for_another_machine_is_asked_for_until_it_was_entered(
     provider.replies = [code, {"error": "authorization_pending"}, {"id_token": "a.b.c"}]
     shown: list[tuple[str, str]] = []
     token = tokens_by_device(client_of(provider), lambda *words: shown.append(words))
-    assert (token.id_token, shown) == ("a.b.c", [("https://x", "ABCD")])
+    assert token.id_token == "a.b.c"
+    assert shown == [("https://x", "ABCD")]
     assert [path for path, _ in provider.forms] == ["/device", "/token", "/token"]
     (_, started), *_, (_, redeemed) = provider.forms
     assert started["code_challenge"] == challenge_of(redeemed["code_verifier"])

@@ -73,10 +73,8 @@ def test_login_needs_an_address_once(
     assert "--manager ADDRESS" in run(*login).err
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
     done = run(*login, "--manager", address)
-    assert (done.code, done.out.split(" until ")[0]) == (
-        0,
-        "https://x  ABCD\nsigned on as bob (member)",
-    )
+    assert done.code == 0
+    assert done.out.split(" until ")[0] == "https://x  ABCD\nsigned on as bob (member)"
     assert "not in any team yet" in done.err
     lost, repeated = (one.json for one in cluster.asked if one.method == "POST")
     assert lost == repeated
@@ -87,7 +85,8 @@ def test_login_needs_an_address_once(
     assert files.load("default").key_pem != context.key_pem
     cluster.on("POST /v1/login", signed_on(authority, "mallory"))
     refused = run(*login)
-    assert (refused.code, "you signed on as mallory" in refused.err) == (3, True)
+    assert refused.code == 3
+    assert "you signed on as mallory" in refused.err
     assert files.load("default").operator == "bob"
 
 
@@ -98,7 +97,8 @@ def test_a_sign_on_that_ended_is_not_renewed(
     run("operator", "login", "--device", "--context", "work", "--manager", address)
     files.save(files.load("work")._replace(not_after=1.0))
     done = run("status")
-    assert (done.code, "strongroom operator login --context work" in done.err) == (3, True)
+    assert done.code == 3
+    assert "strongroom operator login --context work" in done.err
 
 
 def test_a_context_with_a_certificate_of_its_own_is_kept(
@@ -112,7 +112,8 @@ def test_a_context_with_a_certificate_of_its_own_is_kept(
         (("--manager", address), "a new name"),
     ):
         done = run(*login, *words)
-        assert (done.code, told in done.err) == (1, True), done
+        assert done.code == 1, done
+        assert told in done.err, done
     other = ClusterAuthority(authority.trust_domain).bundle().root_digest()
     strange = f"{cluster.endpoint}@sha256:{other}"
     wrong = (
@@ -122,5 +123,6 @@ def test_a_context_with_a_certificate_of_its_own_is_kept(
     )
     for words, code, told in wrong:
         done = run(*login, *words)
-        assert (done.code, told in done.err) == (code, True), done
+        assert done.code == code, done
+        assert told in done.err, done
     assert files.names() == [files.names()[0]]

@@ -42,7 +42,8 @@ def ada(**more: Any) -> str:
 
 def test_a_person_has_a_subject_a_name_and_groups() -> None:
     who = read(ada(email="Ada.L@Example.org", groups=["web", "web", "", "\x1b[2J", 7]))
-    assert (who.person.subject, who.name) == ("subject-of-ada", "ada.l-example.org")
+    assert who.person.subject == "subject-of-ada"
+    assert who.name == "ada.l-example.org"
     assert who.groups == ("web",)
     assert read(ada(roles="web"), groups_claim="roles").groups == ("web",)
     assert read(ada(groups=None)).groups == ()

@@ -27,7 +27,8 @@ async def test_addresses_that_shorten_alike_get_their_own_operators_and_keep_the
     emails += ["пётр@example.org", f"{long}1@example.org", f"{long}2@example.org", "иван"]
     await scene.connect()
     names = [await name_of(scene, email, email) for email in emails]
-    assert (names[0], len(set(names))) == ("a-b-example.org", len(emails))
+    assert names[0] == "a-b-example.org"
+    assert len(set(names)) == len(emails)
     assert "example.org" not in names
     assert [await name_of(scene, email, email) for email in emails] == names
     assert await scene.move() == []

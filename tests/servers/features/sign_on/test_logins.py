@@ -44,7 +44,8 @@ async def test_userinfo_counts_only_for_the_id_tokens_person_and_access_token(sc
     at_hash = urlsafe_b64encode(sha256(b"own").digest()[:16]).rstrip(b"=").decode()
     assert (await login(scene, at_hash=at_hash))["role"] == "admin"
     reply = await login(scene, "of-another-client", at_hash=at_hash)
-    assert (reply["role"], "does not match" in reply["warning"]) == ("member", True)
+    assert reply["role"] == "member"
+    assert "does not match" in reply["warning"]
     monkeypatch.setattr(
         "strongroom.cluster.features.sign_on.claims.is_issued_with", lambda *_: True
     )
@@ -82,7 +83,8 @@ async def test_a_code_gives_a_certificate_for_its_own_key_and_no_token(scene):
     ] * 2
     stored = scene.founded.store.view.sign_on.rows
     shown = repr((progress, scene.sign_on.offer(), scene.sign_on.show(ADMIN), stored))
-    assert ("c4n4ry" in shown, token in shown) == (False, False)
+    assert "c4n4ry" not in shown
+    assert token not in shown
 
 
 @pytest.mark.threat("T-154")

@@ -43,7 +43,8 @@ async def test_a_person_gets_a_certificate_for_hours(scene: Scene) -> None:
         await scene.login("bob")
     await scene.connect(ttl_s=3_600.0, admin_group="platform")
     reply = await scene.login("bob", groups=["web", "everyone"])
-    assert (reply["name"], reply["role"]) == ("bob-example.org", "member")
+    assert reply["name"] == "bob-example.org"
+    assert reply["role"] == "member"
     bob = scene.operator("bob-example.org")
     assert bob.role is OperatorRole.MEMBER
     assert bob.groups == ("web", "everyone")

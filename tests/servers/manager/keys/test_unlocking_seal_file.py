@@ -83,11 +83,9 @@ async def test_key_of_an_upgraded_cluster_begins_the_list(founded: Founded) -> N
     await change_list(founded.store)
     await follower(founded).sync_keys()
     (found,) = founded.store.cluster.unlock_keys
-    assert (found.name, found.public_key, found.verifier) == (
-        "first",
-        first.public_key,
-        first.verifier,
-    )
+    assert found.name == "first"
+    assert found.public_key == first.public_key
+    assert found.verifier == first.verifier
 
 
 # --- killed between writes ---

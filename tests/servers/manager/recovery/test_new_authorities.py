@@ -294,7 +294,8 @@ async def test_missing_record_is_still_found_by_the_audit(old: OldCluster, confi
         await new.store.engine.transact(Entropy().token(REQUEST_ID_SIZE), [], [Delete(key)])
         await new.store.barrier()
         ((kind, what),) = (await summarize_chains(new.store)).wrong
-        assert (kind, "is missing" in what) == (Kind.SECRET_VALUE, True)
+        assert kind == Kind.SECRET_VALUE
+        assert "is missing" in what
 
 
 @pytest.mark.threat("T-134")
@@ -305,7 +306,8 @@ async def test_old_keys_vouch_only_for_the_old_audit(
         cases = new.cases
         statements = _statements(cases, old.lab)
         verdict = cast("dict[str, Any]", await statements.compare(ADA, old.checkpoint))
-        assert (verdict["whole"], verdict["compared"]["former_authority"]) == (True, True)
+        assert verdict["whole"] is True
+        assert verdict["compared"]["former_authority"] is True
         for forged in await _forge_checkpoints(old, statements):
             with pytest.raises(PermissionDenied, match="newer than the backup"):
                 await statements.compare(ADA, forged)
@@ -359,5 +361,6 @@ async def test_older_store_gets_the_newest_format(config: Config, names: list[st
         secret = _secret(store, "db")
         assert store.open_value(SecretId(secret.id), secret.primary.number).reveal() == b"second"
         assert all(must_rotate(one.record) for one in store.view.secrets.values())
-        assert (list(store.view.join_tokens), list(store.view.recovery_keys)) == ([], [])
+        assert list(store.view.join_tokens) == []
+        assert list(store.view.recovery_keys) == []
         assert (await summarize_chains(store)).wrong == []

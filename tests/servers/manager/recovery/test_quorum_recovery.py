@@ -113,10 +113,8 @@ async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two
             "recovery-key/k",
             "unlock-key/bob",
         ]
-        assert (store.view.sign_on.get(SIGN_ON_ID), store.view.teams_with("", ["dev"])) == (
-            None,
-            (),
-        )
+        assert store.view.sign_on.get(SIGN_ON_ID) is None
+        assert store.view.teams_with("", ["dev"]) == ()
         with pytest.raises(Conflict, match="the quorum is not lost"):
             await life.lost_quorum()
         second = await two.start_lost()

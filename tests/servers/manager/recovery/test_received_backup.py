@@ -127,7 +127,8 @@ async def test_restore_works_with_the_space_that_its_refusal_names(
         async with lifecycle(replace(config, data_dir=disk, etcd=etcd)) as life:
             with pytest.raises(StorageFull, match="and 4 MiB are free") as refusal:
                 await restore_files(life, lab, engine, *paths)
-            assert (life.state, list(disk.iterdir())) == (State.EMPTY, [])
+            assert life.state == State.EMPTY
+            assert list(disk.iterdir()) == []
             resize(disk, int(re.findall(r"needs (\d+) MiB", refusal.value.message)[0]))
             await restore_files(life, lab, engine, *paths)
             assert values_in(life)["db"] == b"in the increment"
@@ -156,6 +157,7 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
                 with pytest.raises(StorageFull, match=r"needs 10 MiB .* nothing was restored"):
                     await restore_until_full(life, step)
                 other.unlink()
-                assert (life.state, list(disk.iterdir())) == (State.EMPTY, [])
+                assert life.state == State.EMPTY
+                assert list(disk.iterdir()) == []
             await restore_files(life, lab, "sqlite", path)
             assert len(values_in(life)["db"]) == 400_000

@@ -121,7 +121,8 @@ async def test_recovery_key_gives_the_cluster_a_new_unlock_key(config: Config) -
         assert values_in(life)["db"] == b"first"
         (left,) = life.serving().store.cluster.unlock_keys
         half = UnlockKey.parse(SecretBytes(unlock_key.encode())).half
-        assert (left.public_key, left.verifier) == (half.public_key, half.verifier)
+        assert left.public_key == half.public_key
+        assert left.verifier == half.verifier
     async with lifecycle(config) as life:
         with pytest.raises(PermissionDenied):
             _ = [step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))]

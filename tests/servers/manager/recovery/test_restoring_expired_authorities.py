@@ -43,7 +43,8 @@ async def test_unlock_and_restore_renew_them_under_the_same_root(lab: BackupLab,
         await restore(life, request_for(lab))
         restored = life.serving().store.view
         assert all(ends > now for _, ends in authority_ends(restored))
-        assert (trust_bundle(restored).roots, values_in(life)) == (roots, {"db": b"one"})
+        assert trust_bundle(restored).roots == roots
+        assert values_in(life) == {"db": b"one"}
 
 
 @pytest.mark.parametrize("days", [7_305])

@@ -63,4 +63,5 @@ async def test_restored_cluster_revokes_what_was_owed(lab: BackupLab, tmp_path: 
             while view.secrets_owing():  # noqa: ASYNC110  # the view has no event for this
                 await asyncio.sleep(0.05)
     told = json.loads(call.read_text())
-    assert (told["action"], base64.b64decode(told["previous"]["value"])) == ("retire", b"leaked")
+    assert told["action"] == "retire"
+    assert base64.b64decode(told["previous"]["value"]) == b"leaked"

@@ -48,7 +48,8 @@ def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     assert uris == [f"spiffe://{TRUST_DOMAIN}/operator/ada"]
     assert operator.serials == (format(leaf.serial_number, "x"),)
-    assert (operator.role.value, cluster.node_ttl_s) == ("admin", 3_600.0)
+    assert operator.role.value == "admin"
+    assert cluster.node_ttl_s == 3_600.0
     bundle = TrustBundle.from_dict(founding.reply["bundle"])
     assert bundle.control == (b64decode(chain[1]),)
 
@@ -119,10 +120,8 @@ def test_workload_authority_has_an_anchor_of_its_own_and_the_others_none(
     (workload,) = (one for one in authorities if one.role == "workload")
     anchor = x509.load_der_x509_certificate(workload.anchor)
     intermediate = x509.load_der_x509_certificate(workload.certificate)
-    assert (anchor.subject, anchor.public_key()) == (
-        intermediate.subject,
-        intermediate.public_key(),
-    )
+    assert anchor.subject == intermediate.subject
+    assert anchor.public_key() == intermediate.public_key()
     assert anchor.issuer == anchor.subject != intermediate.issuer
 
 

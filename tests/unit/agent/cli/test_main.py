@@ -52,7 +52,9 @@ async def run(*arguments: str) -> Done:
 async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> None:
     """As red, from the archive, with the system's Python: the value raw, names in a table."""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "db")
-    assert (done.code, done.stdout, done.stderr) == (0, "red-value", "")
+    assert done.code == 0
+    assert done.stdout == "red-value"
+    assert done.stderr == ""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "-n", "db")
     assert done.stdout == "red-value\n"
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "ls")
@@ -72,7 +74,9 @@ async def test_the_archive_starts_itself_from_bytecode(node: Node, archive: Path
     await asyncio.to_thread(subprocess.run, build, cwd=Path(__file__).parents[4], check=True)
     archive.chmod(0o755)
     done = await node.run_exec("red", str(archive), "get", "db")
-    assert (done.code, done.stdout, done.stderr) == (0, "red-value", "")
+    assert done.code == 0
+    assert done.stdout == "red-value"
+    assert done.stderr == ""
     with ZipFile(archive) as files:
         names = [name for name in files.namelist() if not name.endswith("/")]
         contents = {name: files.read(name) for name in names}
@@ -99,7 +103,8 @@ def test_the_archive_starts_with_the_python_it_is_told(tmp_path: Path) -> None:
 async def test_get_of_what_is_not_ours_exits_3(node: Node, archive: Path) -> None:
     """Not there and not yours read the same, and nothing goes to standard output."""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "other")
-    assert (done.code, done.stdout) == (3, "")
+    assert done.code == 3
+    assert done.stdout == ""
     assert done.stderr.startswith("strongroom-agent: not permitted, or there is no such object")
 
 
@@ -107,7 +112,8 @@ async def test_get_of_another_services_socket_exits_3(node: Node) -> None:
     """Root reaches the socket, but is not the service."""
     socket = str(node.workload.socket_path("red"))
     done = await run("get", "db", "--socket", socket)
-    assert (done.code, done.stdout) == (3, "")
+    assert done.code == 3
+    assert done.stdout == ""
 
 
 @pytest.mark.parametrize(
@@ -126,7 +132,8 @@ async def test_get_without_an_output_is_one_line_and_a_code(
 ) -> None:
     """No traceback, and no value where it was not asked for."""
     done = await in_shell(node, archive, f"get {newline} db {redirected}")
-    assert (done.code, done.stderr.count("\n")) == (code, 1 if told else 0), done
+    assert done.code == code, done
+    assert done.stderr.count("\n") == (1 if told else 0), done
     assert told in done.stderr
     assert "red-value" not in done.stderr
 
@@ -148,7 +155,9 @@ async def test_what_prints_without_an_output_is_one_line_and_a_code(
 ) -> None:
     for words in PRINTS:
         done = await in_shell(node, archive, f"{words} {redirected}")
-        assert (done.code, done.stdout, done.stderr.endswith(told)) == (1, "", True), words
+        assert done.code == 1, words
+        assert done.stdout == "", words
+        assert done.stderr.endswith(told) is True, words
         assert ".py" not in done.stderr, "an unexpected error names source files"
         # Where there is no output, the help itself is on standard error.
         assert done.stderr == told or words == "--help", words
@@ -158,7 +167,9 @@ async def test_what_prints_for_a_reader_that_went_ends_quietly(node: Node, archi
     for words in (*PRINTS, "get db"):
         command = [PYTHON, "-I", "-c", CLOSES, PYTHON, "-IS", str(archive), *words.split()]
         done = await node.run_exec("red", *command)
-        assert (done.code, done.stdout, done.stderr) == (1, "", ""), words
+        assert done.code == 1, words
+        assert done.stdout == "", words
+        assert done.stderr == "", words
 
 
 @pytest.mark.parametrize("redirected", ["2>/dev/full", "2>&-"])
@@ -167,7 +178,9 @@ async def test_a_refusal_that_nobody_hears_has_its_code(
     node: Node, archive: Path, words: str, redirected: str
 ) -> None:
     done = await in_shell(node, archive, f"{words} {redirected}")
-    assert (done.code, done.stdout, done.stderr) == (3, "", "")
+    assert done.code == 3
+    assert done.stdout == ""
+    assert done.stderr == ""
 
 
 async def in_shell(node: Node, archive: Path, words: str) -> Done:

@@ -68,7 +68,8 @@ async def test_sessions_and_renewals_use_the_fallback(manager, data, entropy, se
         ReachedAddresses(data).save_served(manager.address, identity)
     else:
         settings_file.touch()
-    assert ((data.path / "identity.json").read_bytes(), manager.joins) == (before, [])
+    assert (data.path / "identity.json").read_bytes() == before
+    assert manager.joins == []
     assert await connects(data)
     assert not await connects(data, identity.managers), "--manager allows no other address"
     assert (await asyncio.to_thread(renew_expired, identity, data)).chain != identity.chain

@@ -59,9 +59,11 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
             new.incarnation = (highest.counter, highest.unique)
             await request(data, new, new)
             await until(lambda: bool(new.acks))
-            assert (file.stat().st_dev, file.stat().st_ino) == (before.st_dev, before.st_ino)
+            assert file.stat().st_dev == before.st_dev
+            assert file.stat().st_ino == before.st_ino
     stored = data.fetch_identity()
-    assert (stored.bundle, stored.managers) == (new.authority.bundle(), (new.address,))
+    assert stored.bundle == new.authority.bundle()
+    assert stored.managers == (new.address,)
     assert [path.name for path in data.path.rglob("*request*")] == []
 
 

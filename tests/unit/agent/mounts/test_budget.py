@@ -44,10 +44,12 @@ def test_a_service_beyond_the_budget_waits_until_there_is_space_for_it(table: Mo
     outcome = apply(table, service("a"), service("b"), service("c"), c1=bytes(400 * KIB))
     assert list(errors_of(outcome)) == ["c"]
     assert "budget of 1048576" in errors_of(outcome)["c"]
-    assert (outcome.lasting, table.take_relieved()) == ({"c"}, [])
+    assert outcome.lasting == {"c"}
+    assert table.take_relieved() == []
     suspended = ServiceAssignment("c", "c", 1, 1, 1, (), fault="no space")
     apply(table, service("a"), suspended)
-    assert (table.take_relieved(), table.take_relieved()) == (["c"], [])
+    assert table.take_relieved() == ["c"]
+    assert table.take_relieved() == []
     assert not errors_of(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
 
 
@@ -86,14 +88,16 @@ def test_rendering_stops_at_the_size_of_the_mount(config: AgentConfig) -> None:
         table, service("a", file("a"), *copies, invalid), a1=bytes(300 * KIB), c11=text, c21=b"{{"
     )
     assert "is full; raise size_bytes" in errors_of(outcome)["a"]
-    assert (outcome.lasting, table.take_relieved()) == ({"a"}, [])
+    assert outcome.lasting == {"a"}
+    assert table.take_relieved() == []
 
 
 def test_a_template_that_cannot_be_rendered_lasts_and_a_missing_value_does_not(
     table: MountTable,
 ) -> None:
     outcome = apply(table, service("c", template()), service("d"), c11=b"{{")
-    assert (errors_of(outcome).keys(), outcome.lasting) == ({"c", "d"}, {"c"})
+    assert errors_of(outcome).keys() == {"c", "d"}
+    assert outcome.lasting == {"c"}
 
 
 def test_mounts_leave_descriptors_for_the_agent() -> None:

@@ -74,7 +74,9 @@ def refuse(error: int):
 
 def test_empty_directory_has_no_set(generations: Generations) -> None:
     generations.adopt()
-    assert (generations.current(), generations.manifest(), generations.held()) == (None, None, ())
+    assert generations.current() is None
+    assert generations.manifest() is None
+    assert generations.held() == ()
     assert not generations.is_complete()
     assert not generations.list_superseded()
 
@@ -87,7 +89,8 @@ def test_set_has_the_layout_that_programs_know(generations, tmp_path: Path, comp
     assert names(tmp_path / "..1") == {"db", *markers}
     assert {mode(tmp_path / "..1" / name) for name in ("db", *markers)} == {0o440}
     assert mode(tmp_path / "..1") == 0o750
-    assert (generations.held(), generations.manifest()) == (("db",), b"manifest")
+    assert generations.held() == ("db",)
+    assert generations.manifest() == b"manifest"
     assert generations.is_complete() is complete
 
 
@@ -96,7 +99,8 @@ def test_superseded_set_stays_intact_for_a_minute_from_the_first_sweep(generatio
     assert not generations.list_superseded()
     publish(generations, file("db", b"new"))
     assert names(tmp_path) == {"db", "..data", "..1", "..2"}
-    assert ((tmp_path / "..1/db").read_bytes(), mode(tmp_path / "..1/db")) == (b"old", 0o440)
+    assert (tmp_path / "..1/db").read_bytes() == b"old"
+    assert mode(tmp_path / "..1/db") == 0o440
     assert generations.list_superseded()
     assert [generations.sweep(now_s) for now_s in (100.0, 159.9, 160.0)] == [1, 1, 0]
     assert names(tmp_path) == {"db", "..data", "..2"}
@@ -203,7 +207,8 @@ def test_link_in_a_generation_is_neither_read_shared_nor_erased(
     assert mode(outside) == 0o400
     publish(generations, file("db", mode=0o400), link_unchanged=True)
     assert not (tmp_path / "db").samefile(outside)
-    assert (mode(outside), outside.stat().st_ctime_ns) == (0o400, changed_ns)
+    assert mode(outside) == 0o400
+    assert outside.stat().st_ctime_ns == changed_ns
     generations.clear()
     assert outside.read_bytes() == b"value"
 
@@ -349,7 +354,8 @@ def test_agent_that_is_killed_at_any_step_leaves_one_set_and_its_successor_erase
             assert read(tmp_path) == read(tmp_path / "..data")
             assert [path.name for path in tmp_path.iterdir() if path.is_symlink()] == ["..data"]
             generations.clear()
-            assert (reader.read(), names(tmp_path)) == (b"", set())
+            assert reader.read() == b""
+            assert names(tmp_path) == set()
     assert read(tmp_path) == new
 
 

@@ -69,7 +69,8 @@ def given(path):
 def test_volume_as_in_the_manual_has_only_hard_links(path):
     given(path).publish(files())
     assert hard_links(path) == set(MODES)
-    assert (opened_by(SERVICE, path), opened_by(STRANGER, path)) == (set(MODES), set())
+    assert opened_by(SERVICE, path) == set(MODES)
+    assert opened_by(STRANGER, path) == set()
 
 
 @pytest.mark.parametrize("opening", OPENINGS)
@@ -129,7 +130,8 @@ def test_owner_of_a_file_is_admitted_while_it_is_named_and_nobody_else(path, own
     mount = kernel(path)
     mount.publish([*files(), owned_by(**owner)])
     for place in (path, path / "..data"):
-        assert (opened_by(GUEST, place), opened_by(STRANGER, place)) == ({"public"}, set())
+        assert opened_by(GUEST, place) == {"public"}
+        assert opened_by(STRANGER, place) == set()
         assert opened_by(SERVICE, place) == set(MODES)
     assert hard_links(path) == set(MODES)
     mount.publish(files())
@@ -190,7 +192,8 @@ def test_named_owner_opens_the_mount_to_no_stranger(path, monkeypatch):
     """Without the ACL, only a mode can let the owner in."""
     mount = kernel(path)
     mount.publish([*files(), owned_by(GUEST)])
-    assert (opened_by(GUEST, path), opened_by(STRANGER, path)) == ({"public"}, set())
+    assert opened_by(GUEST, path) == {"public"}
+    assert opened_by(STRANGER, path) == set()
     monkeypatch.setattr(access, "admit_owners", lambda fd, _: os.fchmod(fd, access.OPEN_MODE))
     mount.publish([*files(b"2"), owned_by(GUEST)])
     assert opened_by(STRANGER, path) == {"public"}
@@ -284,7 +287,8 @@ def test_new_owner_is_shut_out_again_if_the_switch_fails(path, monkeypatch):
     seen = read_at_every_step(GUEST, path / "public", monkeypatch)
     with pytest.raises(OSError, match="failed"):
         mount.publish([*files(b"2"), owned_by(GUEST)])
-    assert (set(seen), opened_by(GUEST, path)) == ({b""}, set())
+    assert set(seen) == {b""}
+    assert opened_by(GUEST, path) == set()
 
 
 def test_directory_that_was_left_open_is_closed_before_a_hard_link_is_made(path, monkeypatch):

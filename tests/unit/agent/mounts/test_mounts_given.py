@@ -41,7 +41,8 @@ def test_volume_gets_files_of_the_agent_and_the_volumes_group(root: Path) -> Non
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
     mount.publish([file("db", b"v1")])
     found = (root / "red" / "db").stat()
-    assert (found.st_uid, found.st_gid) == (os.geteuid(), GID)
+    assert found.st_uid == os.geteuid()
+    assert found.st_gid == GID
     assert stat.S_IMODE(found.st_mode) == 0o440
     assert mount.proof.strength is Strength.SECURE
 
@@ -200,7 +201,8 @@ def test_an_agent_without_capabilities_serves_a_volume(root: Path) -> None:
     path = mount_filesystem(root / "red", "tmpfs", options)
     subprocess.run([sys.executable, "-c", UNPRIVILEGED_AGENT, str(path)], check=True)
     found = (path / "db").stat()
-    assert (found.st_uid, found.st_gid) == (10_000, GID)
+    assert found.st_uid == 10_000
+    assert found.st_gid == GID
     assert (path / "db").read_bytes() == b"v2"
     assert len(list(path.iterdir())) == 3
 

@@ -71,7 +71,8 @@ def test_detached_secret_leaves_all_generations_and_other_files_stay_in_them(nod
 
 def test_no_program_starts_without_a_rendered_file_that_is_still_assigned(node, path):
     assert node.apply(red(API, template()))
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"
     assert not is_complete(node)
     assert node.apply(red(API, template(secret_id="c3")), c31=b"plain") == ""
     assert is_complete(node)
@@ -95,7 +96,8 @@ def test_lease_covers_a_secret_that_was_swapped_out(node, path, fails, restarts)
     assert not lapse(node, 29.0)
     assert find_value(path, b"hunter2")
     assert lapse(node)
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"
     assert is_complete(node) is not fails
     assert not lapse(node)
 
@@ -106,7 +108,8 @@ def test_new_lease_counts_although_the_update_fails(node, path):
     node.restart()
     assert not lapse(node, 89.0)
     assert lapse(node, 90.0)
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"
 
 
 def test_placeholder_takes_only_what_it_shows_to_be_detached(node, path):
@@ -114,7 +117,8 @@ def test_placeholder_takes_only_what_it_shows_to_be_detached(node, path):
     assert node.apply(placeholder)
     assert node.read("pw") == b"hunter2"
     assert node.apply(replace(placeholder, withheld=(API,)))
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"
 
 
 def test_removal_needs_no_free_inode(node, path):
@@ -128,7 +132,8 @@ def test_removal_needs_no_free_inode(node, path):
     for filler in mount.files.glob("..filler*"):
         filler.unlink()
     node.restart()
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"
     assert node.table.mounted["id-red"].files == (API,)
     assert not is_complete(node)
 
@@ -208,4 +213,5 @@ def test_only_the_rendered_file_with_the_secret_goes_and_its_text_with_it(node, 
 def test_busy_manifest_does_not_stop_a_removal(node, path):
     with file_lease(path / "..data/..manifest"):
         assert node.apply(red(API, BROKEN), **FAILING)
-    assert (find_value(path, b"hunter"), node.read("api")) == (set(), b"api key")
+    assert find_value(path, b"hunter") == set()
+    assert node.read("api") == b"api key"

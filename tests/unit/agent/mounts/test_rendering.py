@@ -55,11 +55,14 @@ def test_a_rotation_renders_again_from_what_the_mount_keeps(node: Node) -> None:
 
 def test_a_rendered_file_is_a_secret_and_the_manifest_has_only_its_template(node: Node) -> None:
     found = (node.config.mount_root / "red" / "app.json").stat()
-    assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (61_001, 61_001, 0o400)
+    assert found.st_uid == 61_001
+    assert found.st_gid == 61_001
+    assert stat.S_IMODE(found.st_mode) == 0o400
     manifest = node.config.mount_root / "red" / "..data" / "..manifest"
     assert TEXT in manifest.read_bytes()
     assert b'o"ne' not in manifest.read_bytes()
-    assert (manifest.stat().st_uid, stat.S_IMODE(manifest.stat().st_mode)) == (0, 0o440)
+    assert manifest.stat().st_uid == 0
+    assert stat.S_IMODE(manifest.stat().st_mode) == 0o440
     patterns = Redactor(node.config.mount_root / "red").patterns()
     assert redacted(node.read(), patterns) == REDACTED, "service logs redact it"
     with (node.config.mount_root / "red" / "app.json").open("rb", buffering=0) as reader:
@@ -75,7 +78,8 @@ def test_a_certificate_is_renewed_beside_it(node: Node) -> None:
     renewed = {target: SecretBytes(b"second") for target in CERTIFICATE_TARGETS}
     node.table.stage_certificate("id-red", renewed)
     assert node.table.renew_certificate("id-red") is not None
-    assert (node.read("tls.key"), node.read()) == (b"second", rb'{"url": "o\"ne", "key": "key"}')
+    assert node.read("tls.key") == b"second"
+    assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
     assert node.apply(red(db(2), API, template(db(2), API)), s12=b"two") == ""
     assert node.read() == b'{"url": "two", "key": "key"}'
 
@@ -110,7 +114,8 @@ def test_a_config_is_inserted_as_text(node: Node) -> None:
 )
 def test_what_cannot_be_rendered_changes_no_file(node: Node, value: bytes, reason: str) -> None:
     assert reason in node.apply(red(db(2), API, template(db(2), API)), s12=value)
-    assert (node.read("pw"), node.read()) == (b'o"ne', rb'{"url": "o\"ne", "key": "key"}')
+    assert node.read("pw") == b'o"ne'
+    assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
 
 
 def test_a_template_that_no_manager_should_have_sent_is_refused(node: Node) -> None:
@@ -202,7 +207,10 @@ def test_a_field_follows_rotations_and_a_missing_one_changes_no_file(node: Node)
 
     assert rotate(2, b'{"a": "dHdv"}', c12=b'{{ secret "db" | field "a" | base64-decode }}') == ""
     assert rotate(3, b"{}") == 'cannot render app.json: secret db has no value for `field "a"`'
-    assert (node.read("pw"), node.read()) == (b'{"a": "dHdv"}', b"two")
-    assert (rotate(4, b'{"a": ""}'), node.read()) == ("", b"")
+    assert node.read("pw") == b'{"a": "dHdv"}'
+    assert node.read() == b"two"
+    assert rotate(4, b'{"a": ""}') == ""
+    assert node.read() == b""
     node.restart()
-    assert (rotate(5, b'{"a": "/w=="}'), node.read()) == ("", b"\xff")
+    assert rotate(5, b'{"a": "/w=="}') == ""
+    assert node.read() == b"\xff"

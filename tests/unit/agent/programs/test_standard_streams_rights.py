@@ -135,7 +135,9 @@ def test_output_is_copied_if_it_can_be_neither_opened_nor_lent(create, outputs, 
         is_shared = os.path.sameopenfile(1, 2)
         if captured:
             captured.finish(was_signalled=False)
-    assert (replaced, bool(captured), is_shared) == (copied, any(copied), len(outputs) == 1)
+    assert replaced == copied
+    assert bool(captured) == any(copied)
+    assert is_shared == (len(outputs) == 1)
 
 
 def test_closed_streams_are_opened_for_the_program_and_nothing_else():

@@ -30,7 +30,8 @@ def test_newcomer_does_not_take_the_name_of_a_mounted_service():
     mounted = service()
     newcomer = replace(mounted, service_id="earlier", uid=20_002)
     made = assignments.plan([newcomer, mounted], {"id": mounted}, share_uid=False)
-    assert (made.actions, list(made.refused)) == ((), ["earlier"])
+    assert made.actions == ()
+    assert list(made.refused) == ["earlier"]
 
 
 def test_rotation_changes_the_description_of_its_file_and_of_templates():

@@ -49,7 +49,8 @@ def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts
         assert state.held() == ()
         assert state.shortest_lease_s() > 0
     apply_without_files(state, service())
-    assert (state.inventory(), state.lapsed()) == ([], {})
+    assert state.inventory() == []
+    assert state.lapsed() == {}
 
 
 def test_list_that_could_not_be_saved_is_saved_the_next_time(tmp_path: Path) -> None:

@@ -95,16 +95,20 @@ async def test_refusal_is_logged_unless_the_service_is_not_there_yet(connect):
 
 async def test_timeout_runs_from_the_start_of_each_request(connect):
     pair = connect()
-    assert (pair.left_s, pair.connection.response_bytes) == (REQUEST_TIMEOUT_S, 0)
+    assert pair.left_s == REQUEST_TIMEOUT_S
+    assert pair.connection.response_bytes == 0
     assert pair.step(get()[:5]) == b""
     assert pair.left_s == REQUEST_TIMEOUT_S - 1
     pair.step(get()[5:])
     pair.step(b"\r\n")
-    assert (pair.left_s, pair.connection.is_idle) == (math.inf, True)
+    assert pair.left_s == math.inf
+    assert pair.connection.is_idle is True
     pair.step(get()[:5])
-    assert (pair.left_s, pair.connection.is_idle) == (REQUEST_TIMEOUT_S, False)
+    assert pair.left_s == REQUEST_TIMEOUT_S
+    assert pair.connection.is_idle is False
     pair.step(get()[5:] + get())
-    assert (pair.left_s, pair.connection.awaited_events) == (REQUEST_TIMEOUT_S, select.EPOLLOUT)
+    assert pair.left_s == REQUEST_TIMEOUT_S
+    assert pair.connection.awaited_events == select.EPOLLOUT
     assert pair.step(may_keep=False).endswith(VALUE)
     assert not pair.connection.is_finished
     pair.client.shutdown(socket.SHUT_WR)
@@ -122,7 +126,8 @@ async def test_large_response_counts_until_it_is_sent(connect):
         part = pair.step()
         assert part
         received += len(part)
-    assert (pair.connection.response_bytes, pair.connection.awaited_events) == (0, select.EPOLLIN)
+    assert pair.connection.response_bytes == 0
+    assert pair.connection.awaited_events == select.EPOLLIN
 
 
 async def test_unread_input_does_not_reset_the_connection(connect):

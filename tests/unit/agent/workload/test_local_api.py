@@ -66,5 +66,6 @@ def test_who_runs_a_service_is_told_which_one_it_is(api: LocalApi) -> None:
     """By its id: another service may have had the name before."""
     found = api.describe("red", "/w")
     assert found is not None
-    assert (found.service, found.service_id) == ("red", "id-red")
+    assert found.service == "red"
+    assert found.service_id == "id-red"
     assert api.describe("blue", "/w") is None

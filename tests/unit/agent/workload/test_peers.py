@@ -20,7 +20,9 @@ def connection():
 def test_peer_leaves_no_descriptor_open(connection) -> None:
     before = set(os.listdir("/proc/self/fd"))  # noqa: PTH208  # names are enough
     with attested(connection, None) as peer:
-        assert (peer.uid, peer.gid, peer.pid) == (os.geteuid(), os.getegid(), os.getpid())
+        assert peer.uid == os.geteuid()
+        assert peer.gid == os.getegid()
+        assert peer.pid == os.getpid()
     assert set(os.listdir("/proc/self/fd")) <= before  # noqa: PTH208
 
 

@@ -78,7 +78,8 @@ async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
     path = await server.open("red", "red", 61_001, 61_002)
     try:
         found = path.stat()
-        assert (found.st_uid, found.st_gid) == (61_001, 61_002)
+        assert found.st_uid == 61_001
+        assert found.st_gid == 61_002
         assert stat.S_IMODE(found.st_mode) == 0o660
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o750
         assert path.parent.stat().st_gid == 61_002
@@ -136,7 +137,8 @@ async def test_an_agent_without_capabilities_serves_a_volumes_socket() -> None:
         assert agent.stdout is not None
         assert await agent.stdout.readline() == b"ready\n"
         try:
-            assert (path.stat().st_uid, path.stat().st_gid) == (10_000, 61_002)
+            assert path.stat().st_uid == 10_000
+            assert path.stat().st_gid == 61_002
             assert "v1" in await asyncio.to_thread(get_as, 61_001, 61_002, path)
             assert "PermissionError" in await asyncio.to_thread(get_as, 61_003, 61_003, path)
         finally:
@@ -178,7 +180,8 @@ async def test_malformed_requests_are_refused(workload: WorkloadServer, raw: byt
     """One answer, and the server lives on."""
     path = workload.socket_path("red")
     answer = await send(path, raw)
-    assert (answer["ok"], answer["code"]) == (False, "malformed_message")
+    assert answer["ok"] is False
+    assert answer["code"] == "malformed_message"
     assert await ask(path, "get", "db") == b"red\x00\xff\n"
 
 
@@ -227,7 +230,8 @@ def test_a_living_peer_is_attested_and_an_ended_one_refused() -> None:
         connection, _ = listening.accept()
         with connection:
             with attested(connection, frozenset({UID})) as peer:
-                assert (peer.uid, peer.pid) == (UID, child.pid)
+                assert peer.uid == UID
+                assert peer.pid == child.pid
                 assert peer.pidfd is not None
             child.kill()
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)

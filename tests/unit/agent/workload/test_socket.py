@@ -39,7 +39,8 @@ async def test_next_agent_listens_in_the_same_directory(config: AgentConfig) -> 
     held = directory.stat().st_ino
     await first.close_all()
     second = await started(config, red=WEB)
-    assert (directory.stat().st_ino, (directory / "workload.sock").exists()) == (held, True)
+    assert directory.stat().st_ino == held
+    assert (directory / "workload.sock").exists()
     await second.close_all()
 
 

@@ -33,7 +33,8 @@ def test_backup_is_written(run: Run, manager: Canned, tmp_path: Path) -> None:
     manager.on("GET /v1/backup", (200, CONTENT))
     path = tmp_path / "today"
     done = run("backup", "create", str(path))
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out == f"{path}: backup of 2025-01-01T00:00:01Z, 44 records, 15 audit links\n"
     assert path.read_bytes() == CONTENT
     assert path.stat().st_mode & 0o777 == 0o600
@@ -49,7 +50,8 @@ def test_directory_gets_a_file_named_after_the_time(
     manager.on("GET /v1/backup", (200, CONTENT))
     directory = tmp_path / "backups"
     missing = run("backup", "create", f"{directory}/")
-    assert (missing.code, "there is no directory" in missing.err) == (1, True)
+    assert missing.code == 1
+    assert "there is no directory" in missing.err
     directory.mkdir()
     assert run("backup", "create", "-q", str(directory)).code == 0
     (path,) = directory.iterdir()
@@ -60,7 +62,8 @@ def test_directory_gets_a_file_named_after_the_time(
 def test_increment_names_its_base(run: Run, manager: Canned, tmp_path: Path) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
     done = run("backup", "create", "--since", str(WHOLE), str(tmp_path / "b"))
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit links" in done.out
     asked = parse_qs(urlsplit(manager.only().path).query)
     base = {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
@@ -174,7 +177,8 @@ def test_key_in_a_git_checkout_is_warned_of(run: Run, manager: Canned, tmp_path:
         (tmp_path / directory).mkdir(parents=True)
     (tmp_path / "link").symlink_to("checkout/keys")
     inside = run("backup", "key", "create", "--output", str(tmp_path / "link/key"))
-    assert (inside.code, f"in the git checkout {tmp_path}/checkout;" in inside.err) == (0, True)
+    assert inside.code == 0
+    assert f"in the git checkout {tmp_path}/checkout;" in inside.err
     assert "checkout;" not in run("backup", "key", "create", "--output", str(tmp_path / "key")).err
 
 
@@ -256,7 +260,8 @@ def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: 
     for other in (b"", b"A=1\n"):
         assert "standard input is not a backup" in run(*words, stdin=other).err
     both = run("backup", "verify", name, "--unlock-key-file", "-", stdin=CONTENT)
-    assert (both.code, "only one backup or key" in both.err) == (1, True)
+    assert both.code == 1
+    assert "only one backup or key" in both.err
 
 
 def test_increment_is_verified_from_a_named_pipe(run: Run) -> None:

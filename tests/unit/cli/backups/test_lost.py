@@ -17,7 +17,8 @@ def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
     ]
     manager.on("POST /v1/lost-versions/discard", (200, {"discarded": rows, "lost": []}))
     done = run("backup", "lost", "--discard-all")
-    assert (done.code, done.out) == (0, "discarded db 2 on n1\ndiscarded key 2 on n1\n")
+    assert done.code == 0
+    assert done.out == "discarded db 2 on n1\ndiscarded key 2 on n1\n"
     assert "go back to the store's value of db;" in done.err
 
 
@@ -51,7 +52,8 @@ def test_list_shows_what_nodes_would_newly_get(run, manager, context):
 def test_older_manager_is_not_taken_to_deliver_nothing_new(run, manager, context):
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
     done = run("backup", "lost", "--new")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert "upgrade it" in done.err
 
 

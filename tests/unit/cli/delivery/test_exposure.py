@@ -70,7 +70,8 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_where_prints_a_row_for_each_node(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets/db/where", (200, WHERE))
     done = run("secret", "where", "db")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     heading, first, second = done.out.splitlines()
     assert heading.split("  ")[0] == "VERSION"
     assert first.split()[:5] == ["2", "primary", "n1", "ready", "web"]
@@ -113,7 +114,8 @@ def test_exposure_of_a_node(run: Run, manager: Canned, context: Context) -> None
     same = {**EXPOSURE, "same_name": ["m" * 26]}
     manager.on("GET /v1/nodes/n1/exposure", (200, same))
     done = run("node", "exposure", "n1")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.splitlines()[:5] == [
         f"node         n1 ({'n' * 26})",
         "state        evicted, 2026-01-02T00:00:00.000Z",
@@ -151,7 +153,8 @@ def test_evict_and_rotate_reports_and_exits_with_0(
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, EXPOSURE))
     done = run("node", "evict", "n1", "--rotate")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.splitlines()[2:] == [
         f"rotating 0, must be rotated 1, nothing to do 0 (operation {'o' * 26})",
         "",
@@ -160,7 +163,8 @@ def test_evict_and_rotate_reports_and_exits_with_0(
     ]
     assert manager.asked[0].json == {"rotate": True}
     shown = json.loads(run("node", "evict", "n1", "--rotate", "--format", "json").out)
-    assert (shown["must_rotate"], shown["exposure"]["held"]) == (1, 0)
+    assert shown["must_rotate"] == 1
+    assert shown["exposure"]["held"] == 0
 
 
 def test_evict_waits_for_what_rotates_by_itself(
@@ -209,7 +213,8 @@ def test_configs_of_a_node_are_told_from_secrets(
     path = f"GET /v1/nodes/{'n' * 26}/exposure"
     manager.on(path, (200, {**EXPOSURE, "receipts": [retired, config]}))
     done = run("node", "evict", "n1", "--rotate", "--timeout", "0s")
-    assert (done.code, "still rotating" in done.err) == (0, False)
+    assert done.code == 0
+    assert "still rotating" not in done.err
 
 
 @pytest.mark.parametrize("flags", [(), ("--detach",)])
@@ -219,7 +224,8 @@ def test_evict_beside_damage_prints_its_report_and_fails(
     manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "damaged": ["rotation"]}))
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, EXPOSURE))
     done = run("node", "evict", "n1", "--rotate", *flags)
-    assert (done.code, "must be rotated  do it" in done.out) == (1, True)
+    assert done.code == 1
+    assert "must be rotated  do it" in done.out
     assert "kind rotation" in done.err
 
 
@@ -231,7 +237,8 @@ def test_evict_prints_its_report_if_damage_hides_the_progress(
     refusal = {"code": "integrity_error", "message": "damaged", "retryable": False}
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (500, refusal))
     done = run("node", "evict", "n1", "--rotate")
-    assert (done.code, "node n1 is evicted" in done.out) == (1, True)
+    assert done.code == 1
+    assert "node n1 is evicted" in done.out
 
 
 @pytest.mark.parametrize(
@@ -277,4 +284,5 @@ def test_evict_prints_its_report_if_an_older_manager_sends_too_much(
     manager.on(f"GET /v1/nodes/{'n' * 26}/exposure", (200, b" " * (RESPONSE_LIMIT + 1)))
     done = run("node", "evict", "n1", "--rotate")
     assert "node n1 is evicted" in done.out
-    assert (done.code, "must be rotated  do it" in done.out) == (1, True)
+    assert done.code == 1
+    assert "must be rotated  do it" in done.out

@@ -57,7 +57,8 @@ def test_each_task_is_told_as_its_state_changes(
         shown("finished", "done", "done", step=4),
     )
     done = run("secret", "rotate", "db", stdin=b"value")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.splitlines() == [
         "n1 (service web): released",
         "n1 (service web): done",
@@ -75,7 +76,8 @@ def test_retained_files_are_given_as_the_cause(
 ) -> None:
     follow(manager, shown(state, "released", waiting="for health", retained="n1 retains a file"))
     done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=b"value")
-    assert (done.code, done.out) == (code, "n1 (service web): released\n")
+    assert done.code == code
+    assert done.out == "n1 (service web): released\n"
     assert "; n1 retains a file; " in done.err
     assert "node ls" not in done.err
 
@@ -145,9 +147,11 @@ def test_what_did_not_reach_every_node_says_so_and_what_to_do(
 ) -> None:
     follow(manager, end)
     done = run("secret", "rotate", "db", "--quiet", stdin=b"value")
-    assert (done.code, done.err) == (code, f"strongroom: error: {said}\n")
+    assert done.code == code
+    assert done.err == f"strongroom: error: {said}\n"
     done = run("secret", "rotate", "db", "--format", "json", stdin=b"value")
-    assert (done.code, json.loads(done.out)["progress"]) == (code, end)
+    assert done.code == code
+    assert json.loads(done.out)["progress"] == end
 
 
 def test_ls_names_what_goes_where(run: Run, manager: Canned, context: Context) -> None:
@@ -172,11 +176,13 @@ def test_pause_resume_and_rollback(run: Run, manager: Canned, context: Context) 
     back = shown("rolled_back", "back", reason="taken back by ada")
     manager.on("GET /v1/rollouts/r1", (200, back))
     done = run("rollout", "rollback", "r1")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.endswith("version 3 is rolled back; taken back by ada\n")
     assert run("rollout", "wait", "r1").code == 6
     done = run("rollout", "rollback", "r1", "--format", "json")
-    assert (done.code, json.loads(done.out)["progress"]["state"]) == (0, "rolled_back")
+    assert done.code == 0
+    assert json.loads(done.out)["progress"]["state"] == "rolled_back"
 
 
 def test_flags_of_one_rotation(run: Run, manager: Canned, context: Context) -> None:
@@ -220,7 +226,8 @@ def test_flags_of_policies_and_health_checks(run: Run, manager: Canned, context:
     ):
         assert run("service", "create", "web", *wrong).code == 2
     alone = run("service", "create", "web", "--health-interval", "1s")
-    assert (alone.code, "need a health check" in alone.err) == (1, True)
+    assert alone.code == 1
+    assert "need a health check" in alone.err
 
 
 def test_update_changes_parts_of_policy_and_check(
@@ -358,7 +365,8 @@ def test_bars_are_drawn_on_a_terminal_and_removed(
     draw_bars(manager)
     assert run("service", "rollback", "web").code == 0
     drawn = terminal.getvalue()
-    assert ("spec 3: 0 of 1 node" in drawn, "n1 (web)  [>" in drawn) == (True, True)
+    assert "spec 3: 0 of 1 node" in drawn
+    assert "n1 (web)  [>" in drawn
     assert terminal.screen() == ["spec 3 on 1 of 1 node in 1.0 s"]
 
 

@@ -71,7 +71,8 @@ def test_an_admin_who_leaves_learns_if_the_rotation_needs_them(
     manager.on(f"POST /v1/authorities/{role}/rotate", (200, started))
     manager.on("GET /v1/authorities", authorities(1))
     said = run("ca", "rotate", role, *flags)
-    assert (said.code, "run this command again" in said.err) == (code, role == "control")
+    assert said.code == code
+    assert ("run this command again" in said.err) == (role == "control")
 
 
 @pytest.mark.usefixtures("context")
@@ -92,7 +93,8 @@ def test_a_repeated_command_only_follows_the_new_root(run: Run, manager: Canned)
     unfinished[1]["authorities"][0]["waits_for_intermediates"] = True
     manager.on("GET /v1/authorities", *[unfinished] * 4, authorities(None))
     said = run("ca", "rotate", "root")
-    assert (said.code, "step 3 of 3" in said.out) == (0, True)
+    assert said.code == 0
+    assert "step 3 of 3" in said.out
     assert {asked.method for asked in manager.asked} == {"GET"}
 
 

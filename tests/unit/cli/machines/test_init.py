@@ -58,7 +58,8 @@ def test_init_saves_the_unlock_key_before_anything_is_founded(
     founding.on("POST /admin/init", found)
     words = ("init", "--engine", "etcd", "--admin-socket", founding.endpoint, "--operator", "root")
     done = run(*words, "--unlock-key-file", str(path))
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert seen == [f"{KEY}\n"]
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert KEY not in done.out
@@ -74,12 +75,14 @@ def test_init_saves_the_unlock_key_before_anything_is_founded(
         "service_ttl_s": 3_600.0,
     }
     context = files.load(files.current())
-    assert (context.operator, context.endpoints) == ("root", ("127.0.0.1:1",))
+    assert context.operator == "root"
+    assert context.endpoints == ("127.0.0.1:1",)
 
 
 def test_init_without_a_terminal_or_a_file_asks_for_nothing(run: Run, founding: Canned) -> None:
     done = run("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
-    assert (done.code, founding.asked) == (1, [])
+    assert done.code == 1
+    assert founding.asked == []
     assert "--unlock-key-file" in done.err
 
 
@@ -89,7 +92,8 @@ def test_init_prints_the_key_where_a_dash_asks_for_it(
     monkeypatch.chdir(tmp_path)
     words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
     done = run(*words, "--unlock-key-file", "-")
-    assert (done.code, done.out.splitlines()[0]) == (0, KEY)
+    assert done.code == 0
+    assert done.out.splitlines()[0] == KEY
     assert not (tmp_path / "-").exists()
 
 
@@ -109,7 +113,8 @@ def test_init_of_a_manager_that_has_a_cluster_makes_no_key(
     founding.on("GET /admin/status", (200, {"name": "m1", "state": state}))
     words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
-    assert (done.code, len(founding.asked)) == (1, 1)
+    assert done.code == 1
+    assert len(founding.asked) == 1
     assert not (tmp_path / "key").exists()
 
 
@@ -146,10 +151,12 @@ def test_init_keeps_a_context_that_is_there(
     files.save(context_for(authority, ("127.0.0.1:1",), name="default"))
     words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
-    assert (done.code, [one.method for one in founding.asked]) == (1, ["GET"])
+    assert done.code == 1
+    assert [one.method for one in founding.asked] == ["GET"]
     assert "--context" in done.err
     unreachable = run(*words[:-1], str(tmp_path / "none.sock"), "--unlock-key-file", "-")
-    assert (unreachable.code, unreachable.err) == (1, done.err)
+    assert unreachable.code == 1
+    assert unreachable.err == done.err
 
 
 def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
@@ -157,7 +164,8 @@ def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
     admin.on("POST /admin/unlock", (200, steps))
     words = ("unlock", "--admin-socket", admin.endpoint)
     done = run(*words, stdin=f" {KEY}\n".encode())
-    assert (done.code, done.out) == (0, "waiting for quorum, 1 of 2\nunlocked\n")
+    assert done.code == 0
+    assert done.out == "waiting for quorum, 1 of 2\nunlocked\n"
     assert admin.only().json == {"unlock_key": KEY}
     assert run(*words, "--detach", stdin=KEY.encode()).out == "waiting for quorum, 1 of 2\n"
     assert done.err == ""
@@ -178,7 +186,8 @@ def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
 def test_unlock_that_fails(run: Run, admin: Canned, answer: tuple[int, Any], code: int) -> None:
     admin.on("POST /admin/unlock", answer)
     done = run("unlock", "--admin-socket", admin.endpoint, stdin=KEY.encode())
-    assert (done.code, done.err.count("\n")) == (code, 1)
+    assert done.code == code
+    assert done.err.count("\n") == 1
     assert "canary" not in done.out + done.err
 
 
@@ -216,7 +225,8 @@ def test_unlock_prompts_without_echo_on_a_terminal(admin: Canned) -> None:
 
 def test_no_manager_on_the_socket_says_what_to_do(run: Run, tmp_path: Path) -> None:
     done = run("unlock", "--admin-socket", str(tmp_path / "none.sock"), stdin=KEY.encode())
-    assert (done.code, done.out) == (5, "")
+    assert done.code == 5
+    assert done.out == ""
     assert "`strongroom manager run`" in done.err
 
 
@@ -235,7 +245,8 @@ def test_join_sends_token_and_key_and_prints_progress(
         "unlock_key": KEY,
     }
     done = run(*words, stdin=b"SRTKN-1-x\n")
-    assert (done.code, len(admin.asked)) == (1, 1)
+    assert done.code == 1
+    assert len(admin.asked) == 1
 
 
 def test_status_of_a_locked_manager(run: Run, admin: Canned) -> None:
@@ -321,7 +332,8 @@ def test_enrol_writes_a_context(
 ) -> None:
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     done = run(*words, "--context", "prod", stdin=f"{token}\n".encode())
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out == "enrolled as bob (admin); context prod is ready\n"
     assert join_listener.asked[1].json["token"] == token
     assert files.load(files.current()).operator == "bob"
@@ -349,7 +361,8 @@ def test_a_further_context_does_not_take_the_place_of_the_one_in_use(
     run(*words, "--unlock-key-file", str(tmp_path / "key"))
     enrol = ("operator", "enrol", "--manager", join_listener.endpoint, "--context", "bob")
     assert run(*enrol, stdin=token.encode()).code == 0
-    assert (files.names(), files.current()) == (["bob", "default"], "default")
+    assert files.names() == ["bob", "default"]
+    assert files.current() == "default"
 
 
 @pytest.mark.threat("T-11")
@@ -409,11 +422,14 @@ def test_an_enrolment_whose_answer_was_lost_is_repeated_with_the_same_key(
 
 def test_a_token_on_the_command_line_is_not_repeated(run: Run, home: Path, token: str) -> None:
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", "--token-file", token)
-    assert (done.code, token in done.err) == (1, False)
+    assert done.code == 1
+    assert token not in done.err
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", token)
-    assert (done.code, token in done.err) == (2, False)
+    assert done.code == 2
+    assert token not in done.err
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", stdin=b"canary")
-    assert (done.code, "canary" in done.err) == (1, False)
+    assert done.code == 1
+    assert "canary" not in done.err
 
 
 @pytest.mark.parametrize("others", [(), ("other",), ("other", "third")])

@@ -22,7 +22,8 @@ def test_lost_responses_start_no_second_epoch_and_a_log_gets_the_progress(
     manager.on("POST /v1/keys/epochs", (200, None), left(9))
     manager.on("POST /v1/keys/reseal", left(5), (200, None), left(0))
     done = run("key", "rotate")
-    assert (done.code, done.out) == (0, "key epoch 2; 9 records sealed again\n")
+    assert done.code == 0
+    assert done.out == "key epoch 2; 9 records sealed again\n"
     assert "key epoch 2: 4 of 9 records sealed again" in done.err
     starts = [one for one in manager.asked if one.path == "/v1/keys/epochs"]
     assert len({one.headers[connection.REQUEST_ID_HEADER] for one in starts}) == 1
@@ -34,7 +35,8 @@ def test_failure_says_that_the_rotation_is_unfinished(
     manager.on("POST /v1/keys/epochs", left(9))
     manager.on("POST /v1/keys/reseal", (409, {"code": "conflict", "message": "no"}))
     done = run("key", "rotate")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert "old keys are in use; run the command again" in done.err
 
 

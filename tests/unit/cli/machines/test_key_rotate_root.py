@@ -38,7 +38,8 @@ def test_steps_and_missing_managers_are_named(run: Run, manager: Canned) -> None
 def test_repeated_command_says_that_it_is_done(run: Run, manager: Canned) -> None:
     manager.on("POST /v1/keys/root/rotate", (200, {**DONE, "started": False}))
     done = run(*COMMAND)
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert "was replaced at" in done.out
     assert "--again" in done.out
     assert run(*COMMAND, "--again", "-q").out == f"{AT}\n"

@@ -21,7 +21,8 @@ def test_removal_returns_once_the_manager_is_out(
     ]
     manager.on("GET /v1/managers", *((200, one) for one in lists))
     done = run("manager", "rm", "m3")
-    assert (done.code, done.out) == (0, "manager m3 removed\n")
+    assert done.code == 0
+    assert done.out == "manager m3 removed\n"
     (warning,) = done.err.splitlines()
     assert DISK in warning
     assert [asked.path for asked in manager.asked].count("/v1/managers") == 2
@@ -43,7 +44,8 @@ def test_removal_that_waits_goes_on(run: Run, manager: Canned, context: Context)
     assert done.code == 4
     assert "the removal continues" in done.err
     detached = run("manager", "rm", "m3", "--detach")
-    assert (detached.code, detached.out) == (0, "manager m3 is being removed\n")
+    assert detached.code == 0
+    assert detached.out == "manager m3 is being removed\n"
     assert DISK in done.err
     assert DISK in detached.err
 

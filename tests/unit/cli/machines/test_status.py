@@ -54,7 +54,8 @@ def look(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
         monkeypatch.setenv("COLUMNS", str(width))
         monkeypatch.setenv("TERM", "dumb")
         done = run("status", *words)
-        assert (done.code, done.err) == (0, "")
+        assert done.code == 0
+        assert done.err == ""
         return done.out
 
     return look

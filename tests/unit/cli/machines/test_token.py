@@ -30,7 +30,9 @@ def test_the_token_stands_alone_on_standard_output(
     run: Run, context: Context, words: tuple[str, ...]
 ) -> None:
     done = run(*words)
-    assert (done.code, done.out, done.err) == (0, f"{TOKEN}\n", "")
+    assert done.code == 0
+    assert done.out == f"{TOKEN}\n"
+    assert done.err == ""
     assert run(*words, "-q").out == f"{TOKEN}\n"
     assert json.loads(run(*words, "--format", "json").out)["token"] == TOKEN
 
@@ -59,7 +61,8 @@ def test_a_place_that_cannot_be_written_shows_before_a_token_is_made(
     (tmp_path / "link").symlink_to(tmp_path / "target")
     path = tmp_path / place if place != "nowhere" else tmp_path / "no" / "where"
     done = run(*words, "--output", str(path))
-    assert (done.code, manager.asked) == (1, [])
+    assert done.code == 1
+    assert manager.asked == []
     assert (tmp_path / "file").read_text() == "kept"
     assert not (tmp_path / "target").exists()
 
@@ -80,7 +83,8 @@ def test_a_lost_token_says_how_to_take_it_back(
     manager.on("POST /v1/tokens", (0, None), (201, {**MADE, "token": None}))
     manager.on("POST /v1/operators", (0, None), (201, {"name": "bob", "token": None}))
     done = run(*words)
-    assert (done.code, done.out) == (5, "")
+    assert done.code == 5
+    assert done.out == ""
     assert f"run `strongroom {words[0]} rm " in done.err
 
 

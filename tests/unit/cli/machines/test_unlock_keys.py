@@ -27,7 +27,8 @@ def test_the_cluster_gets_no_key(run: Run, manager: Canned, tmp_path: Path) -> N
     assert run("key", "unlock", "add", "bob").code == 1
     assert manager.asked == []
     done = run("key", "unlock", "add", "bob", "--output", str(path))
-    assert (done.code, done.out) == (0, "unlock key abc of bob is valid\n")
+    assert done.code == 0
+    assert done.out == "unlock key abc of bob is valid\n"
     assert f"shred -u {path}`" in done.err
     key = UnlockKey.parse(SecretBytes(path.read_bytes().strip()))
     assert manager.asked[0].json == key.for_cluster().to_json()

@@ -46,7 +46,8 @@ def test_a_key_open_to_others_is_refused(
 ) -> None:
     (home / "contexts" / "lab.json").chmod(mode)
     done = run("secret", "ls")
-    assert (done.code, manager.asked) == (3, [])
+    assert done.code == 3
+    assert manager.asked == []
     assert "chmod 600" in done.err
 
 
@@ -112,7 +113,8 @@ def test_a_damaged_context_is_one_line(
     path = home / "contexts" / "lab.json"
     path.write_text(content)
     done = run("secret", "ls")
-    assert (done.code, done.err.count("\n")) == (1, 1)
+    assert done.code == 1
+    assert done.err.count("\n") == 1
 
 
 def test_damaged_contexts_are_named_beside_the_others(
@@ -136,7 +138,8 @@ def test_damaged_contexts_are_named_beside_the_others(
     (directory / "folder.json").mkdir()
     (home / "current").write_bytes(b"\xff")
     listed = run("context", "ls", "-q")
-    assert (listed.code, listed.out) == (0, "lab\n")
+    assert listed.code == 0
+    assert listed.out == "lab\n"
     assert "lab (1).json is not a valid file name for a context" in listed.err
     for name in (*contents, "link", "pipe"):
         assert f"/{name}.json " in listed.err

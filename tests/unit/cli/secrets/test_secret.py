@@ -43,7 +43,9 @@ def test_create_sends_the_value_as_it_is(
     words = {"file": [str(tmp_path / "value")], "-": ["-"], "stdin": []}[source]
     stdin = b"" if source == "file" else VALUE
     done = run("secret", "create", "db", *words, "--label", "team=red", stdin=stdin)
-    assert (done.code, done.out, done.err) == (0, "secret db created, version 1\n", "")
+    assert done.code == 0
+    assert done.out == "secret db created, version 1\n"
+    assert done.err == ""
     asked = manager.only()
     assert asked.body == VALUE
     assert asked.path == "/v1/secrets?name=db&label=team%3Dred"
@@ -67,9 +69,11 @@ def test_a_value_typed_where_a_file_belongs_is_not_repeated(run: Run, context: C
     assert "canary" not in done.out + done.err
     assert "cannot be read" in done.err
     done = run("secret", "create", "db", "file", "canary-4711")
-    assert (done.code, "canary" in done.err) == (2, False)
+    assert done.code == 2
+    assert "canary" not in done.err
     done = run("secret", "create", "db", "--value=canary-4711")
-    assert (done.code, "canary" in done.err) == (2, False)
+    assert done.code == 2
+    assert "canary" not in done.err
 
 
 def test_a_refusal_is_one_line_with_the_managers_words(
@@ -79,7 +83,8 @@ def test_a_refusal_is_one_line_with_the_managers_words(
         "POST /v1/secrets", (409, {"code": "already_exists", "message": "the name db is taken"})
     )
     done = run("secret", "create", "db", stdin=VALUE)
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert done.err.startswith("strongroom: error: the name db is taken (request ")
     assert done.err.count("\n") == 1
 
@@ -89,7 +94,8 @@ def test_ls(run: Run, manager: Canned, context: Context) -> None:
     assert run("secret", "ls", "--filter", "label=team=red", "-q").out == "db-password\n"
     assert manager.only().path == "/v1/secrets?label=team%3Dred&limit=1000"
     done = run("secret", "ls")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.splitlines() == [
         "NAME         VERSION  SIZE  USED BY     LABELS    EXPIRES  UPDATED",
         "db-password  2        17    web,worker  team=red  -        2026-01-01T00:00:00.000Z",
@@ -119,7 +125,9 @@ def test_inspect(run: Run, manager: Canned, context: Context) -> None:
 def test_rotate_waits_and_says_how_far_it_came(run: Run, manager: Canned, context: Context) -> None:
     rotated(manager, {**PROGRESS, "done": False, "reached": 3}, PROGRESS)
     done = run("secret", "rotate", "db", stdin=VALUE)
-    assert (done.code, done.out, done.err) == (0, "version 3 on 12 of 12 nodes in 41 ms\n", "")
+    assert done.code == 0
+    assert done.out == "version 3 on 12 of 12 nodes in 41 ms\n"
+    assert done.err == ""
     assert manager.asked[0].body == VALUE
     assert [one.path.partition("=")[0] for one in manager.asked[1:]] == [
         "/v1/rollouts/r1?wait",
@@ -145,7 +153,8 @@ def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
     ]
     rotated(manager, {"done": False, "reached": 1, "total": 3, "targets": targets})
     done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=VALUE)
-    assert (done.code, done.out) == (4, "")
+    assert done.code == 4
+    assert done.out == ""
     assert done.err == (
         "strongroom: error: version 3 on 1 of 3 nodes after 0.05 s; missing: n2 (service web), "
         "n3 (service web): no space\\x1b[2J; the change stays and continues, "
@@ -156,19 +165,22 @@ def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
 def test_rotate_that_nothing_uses_says_so(run: Run, manager: Canned, context: Context) -> None:
     rotated(manager, {"done": True, "reached": 0, "total": 0, "targets": [], "elapsed_s": 0.0})
     done = run("secret", "rotate", "db", stdin=VALUE)
-    assert (done.code, done.out) == (0, "version 3 is stored; no running task uses it yet\n")
+    assert done.code == 0
+    assert done.out == "version 3 is stored; no running task uses it yet\n"
 
 
 def test_a_superseded_rotation_fails(run: Run, manager: Canned, context: Context) -> None:
     rotated(manager, {**PROGRESS, "reached": 2, "superseded_by": "r2"})
     done = run("secret", "rotate", "db", stdin=VALUE)
-    assert (done.code, "superseded" in done.err) == (1, True)
+    assert done.code == 1
+    assert "superseded" in done.err
 
 
 def test_detach_does_not_wait(run: Run, manager: Canned, context: Context) -> None:
     rotated(manager, PROGRESS)
     done = run("secret", "rotate", "db", "--detach", stdin=VALUE)
-    assert (done.code, done.out) == (0, "version 3 is stored; not waiting for nodes\n")
+    assert done.code == 0
+    assert done.out == "version 3 is stored; not waiting for nodes\n"
     assert len(manager.asked) == 1
 
 
@@ -194,7 +206,8 @@ def test_label_and_rm(run: Run, manager: Canned, context: Context) -> None:
     assert manager.asked.pop().json["keep_services"] is True
     assert manager.asked[0].json == {"add": {"a": "b"}, "remove": ["c"]}
     done = run("secret", "rm", "db", "other")
-    assert (done.code, done.out) == (1, "secret db removed\n")
+    assert done.code == 1
+    assert done.out == "secret db removed\n"
     assert done.err.startswith("strongroom: error: other: web refers to it (request ")
     assert done.err.count("\n") == 1
 

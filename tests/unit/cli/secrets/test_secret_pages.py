@@ -60,7 +60,8 @@ def test_all_is_all(run: Run, manager: Canned, context: Context) -> None:
         answer = {"name": f"n{number:05}", "destroyed": [], "kept": []}
         manager.on(f"POST /v1/secrets/n{number:05}/prune", (200, answer))
     done = run("secret", "prune", "--all", "--format", "json")
-    assert (done.code, len(json.loads(done.out))) == (0, 5)
+    assert done.code == 0
+    assert len(json.loads(done.out)) == 5
 
 
 def test_a_manager_that_knows_no_pages_tells_everything_at_once(
@@ -81,5 +82,7 @@ def test_pages_that_lead_nowhere_are_not_followed_for_ever(
     first = {"nodes": [{"name": "n1"}], "next": "n1"}
     manager.on("GET /v1/nodes", (200, first), (200, {**first, "next": again}))
     done = run("node", "ls")
-    assert (done.code, done.out, len(manager.asked)) == (1, "", 2)
+    assert done.code == 1
+    assert done.out == ""
+    assert len(manager.asked) == 2
     assert done.err.startswith("strongroom: error: the ")

@@ -37,7 +37,9 @@ def test_create_asks_for_a_value_and_sends_none(
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     flags = ("--generate", "hex", "--length", "64", "--label", "team=red", "--keep", "2")
     done = run("secret", "create", "db", *flags)
-    assert (done.code, done.out, done.err) == (0, "secret db created, version 1\n", "")
+    assert done.code == 0
+    assert done.out == "secret db created, version 1\n"
+    assert done.err == ""
     assert manager.only().json == {
         "generator": "hex",
         "length": 64,
@@ -139,7 +141,8 @@ def test_rotate_waits_until_the_new_version_is_in_place(
 ) -> None:
     rotating(manager, seen(step="prepare", settled=False, version=None), seen(step="done"))
     done = run("secret", "rotate", "db", "--generate")
-    assert (done.code, done.out) == (0, "version 2 is primary\n")
+    assert done.code == 0
+    assert done.out == "version 2 is primary\n"
     assert manager.asked[0].json == {}
 
 
@@ -165,7 +168,8 @@ def test_queued_rotation_is_no_success(
     queued = {**STARTED, "step": "retire", "queued": True, "requested_operation": own}
     manager.on("POST /v1/secrets/db/rotation", (202, queued))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert (done.code, done.out) == (4, "")
+    assert done.code == 4
+    assert done.out == ""
     first, last = done.err.splitlines()
     assert "is queued behind the overlap" in first
     assert "--overlap 0s" in first
@@ -177,7 +181,8 @@ def test_later_rotation_is_not_reported_as_the_requested_one(
 ) -> None:
     rotating(manager, seen(operation="o2", version=3, step="done"))
     done = run("secret", "rotate", "db", "--generate")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
 
 
 def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context: Context) -> None:
@@ -256,7 +261,8 @@ def test_detached_rotation_is_not_waited_for(run: Run, manager: Canned, context:
     rotating(manager, seen())
     done = run("secret", "rotate", "db", "--generate", "--detach")
     said = "the rotation of db has started; see `strongroom secret rotation db`\n"
-    assert (done.code, done.out) == (0, said)
+    assert done.code == 0
+    assert done.out == said
     assert len(manager.asked) == 1
 
 
@@ -291,7 +297,8 @@ def test_update_sends_what_was_said(
 ) -> None:
     manager.on(request_line, (200, {"name": "db"}))
     done = run("secret", "update", "db", *flags)
-    assert (done.code, done.out) == (0, "secret db updated\n")
+    assert done.code == 0
+    assert done.out == "secret db updated\n"
     asked = manager.only()
     assert f"{asked.method} {asked.path}" == request_line
     assert body is None or asked.json == body
@@ -330,7 +337,8 @@ def test_a_rollout_that_stopped_tells_why_and_what_to_do(
     why = {"reason": "x on n1: exit status 1", "can_go_back": True, "targets": []}
     manager.on("GET /v1/rollouts/r1", (200, {**stopped, **why}))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert (done.code, told in done.err) == (code, True)
+    assert done.code == code
+    assert told in done.err
 
 
 def test_a_hook_that_fails_after_the_rollout_is_no_success(
@@ -340,7 +348,8 @@ def test_a_hook_that_fails_after_the_rollout_is_no_success(
     rotating(manager, seen(step="failed", rollout="r1", hook="party", error=why))
     manager.on("GET /v1/rollouts/r1", (200, {"state": "finished", "policy": {"canary": 1}}))
     done = run("secret", "rotate", "db", "--generate")
-    assert (done.code, why in done.err) == (1, True)
+    assert done.code == 1
+    assert why in done.err
 
 
 def test_listing_warns_of_a_rotation_that_fails(
@@ -365,7 +374,8 @@ def test_hook_is_named_when_the_timer_ends(run: Run, manager: Canned, context: C
     manager.on("DELETE /v1/secrets/db/schedule", (200, {"name": "db", "schedule": kept}))
     done = run("secret", "update", "db", "--no-rotate-every")
     told = "secret db updated; rotations still call hook party (remove it with --no-hook)\n"
-    assert (done.code, done.out) == (0, told)
+    assert done.code == 0
+    assert done.out == told
 
 
 def test_hook_ends_with_the_timer_if_that_is_said(
@@ -373,7 +383,8 @@ def test_hook_ends_with_the_timer_if_that_is_said(
 ) -> None:
     manager.on("DELETE /v1/secrets/db/schedule", (200, {"name": "db", "schedule": None}))
     done = run("secret", "update", "db", "--no-rotate-every", "--no-hook")
-    assert (done.code, done.out) == (0, "secret db updated\n")
+    assert done.code == 0
+    assert done.out == "secret db updated\n"
     assert manager.only().path == "/v1/secrets/db/schedule?hook=true"
 
 
@@ -392,7 +403,8 @@ def test_removal_names_the_versions_that_were_not_revoked(
 ) -> None:
     manager.on("DELETE /v1/secrets/db", (200, {"name": "db", "not_revoked": [1, 2]}))
     done = run("secret", "rm", "db")
-    assert (done.code, done.out) == (0, "secret db removed\n")
+    assert done.code == 0
+    assert done.out == "secret db removed\n"
     assert "version 1,2 of secret db was not revoked by its hook" in done.err
 
 
@@ -406,7 +418,8 @@ def test_hook_is_tested(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/status", managers("192.0.2.1:1"))
     manager.on("POST /v1/hooks/party/test", (200, {"name": "party", "problem": ""}))
     done = run("hook", "test", "party", "--secret", "db")
-    assert (done.code, done.out) == (0, "hook party works on manager m1; no credential changed\n")
+    assert done.code == 0
+    assert done.out == "hook party works on manager m1; no credential changed\n"
     assert manager.asked[-1].path == "/v1/hooks/party/test?secret=db"
 
 
@@ -416,7 +429,8 @@ def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Con
     answers = [(200, {"problem": ""}), (200, {"problem": "there is no role web"})]
     manager.on("POST /v1/hooks/party/test", *answers)
     done = run("hook", "test", "party")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert "manager m1" not in done.err
     assert "hook party does not work on manager m2: there is no role web" in done.err
     assert "hook party does not work on manager m3: not tested: no manager answers" in done.err
@@ -429,7 +443,8 @@ def test_test_of_a_hook_names_the_right_that_is_missing(
     refused = {"code": "permission_denied", "message": "role deployer may not do hook.use"}
     manager.on("POST /v1/hooks/party/test", (403, refused))
     done = run("hook", "test", "party")
-    assert (done.code, done.out) == (3, "")
+    assert done.code == 3
+    assert done.out == ""
     assert "may not do hook.use" in done.err
 
 
@@ -449,7 +464,8 @@ def test_rotation_that_went_on_past_failed_tasks_is_no_success(
     rollout = {"state": state, "reason": "2 tasks failed", "reached": 2, "total": 2}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--format", output)
-    assert (done.code, "2 tasks failed" in done.err) == (code, bool(code))
+    assert done.code == code
+    assert ("2 tasks failed" in done.err) == bool(code)
     assert ("in place" in done.out) is (output == "table" and not code)
 
 
@@ -486,7 +502,8 @@ def test_rotation_counts_the_nodes_and_names_the_missing(
     }
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert (done.code, "in place" in done.out) == (code, "done" in tasks)
+    assert done.code == code
+    assert ("in place" in done.out) == ("done" in tasks)
     assert said in done.out + done.err
 
 

@@ -17,7 +17,8 @@ from tests.unit.cli.fixtures import Run
 def test_create_sends_only_what_was_said(run: Run, manager: Canned, context: Context) -> None:
     answering(manager)
     done = run("service", "create", "web", "--secret", "db")
-    assert (done.code, done.out) == (0, "service web on 1 of 1 node in 1.2 s\n")
+    assert done.code == 0
+    assert done.out == "service web on 1 of 1 node in 1.2 s\n"
     assert manager.asked[0].json == {"name": "web", "references": [{"source": "db"}]}
 
 
@@ -60,7 +61,8 @@ def test_a_global_service_without_a_node_says_why_and_succeeds(
     manager.on("GET /v1/rollouts/r1", (200, finished))
     manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "waiting": why}))
     done = run("service", "create", "web", "--global")
-    assert (done.code, done.err) == (0, f"strongroom: {why}\n")
+    assert done.code == 0
+    assert done.err == f"strongroom: {why}\n"
 
 
 def test_create_with_everything(run: Run, manager: Canned, context: Context) -> None:
@@ -119,7 +121,9 @@ def test_wrong_usage_exits_2_before_anything_is_sent(
     run: Run, manager: Canned, context: Context, words: list[str]
 ) -> None:
     done = run("service", "create", "web", *words)
-    assert (done.code, done.out, manager.asked) == (2, "", [])
+    assert done.code == 2
+    assert done.out == ""
+    assert manager.asked == []
     assert "see `strongroom service create --help`" in done.err
 
 
@@ -160,7 +164,8 @@ def test_update_keeps_what_no_flag_names(
 ) -> None:
     answering(manager)
     done = run("service", "update", "web", *words)
-    assert (done.code, done.out) == (0, "spec 2 on 1 of 1 node in 1.2 s\n")
+    assert done.code == 0
+    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
     sent = manager.asked[1].json
     assert sent == {"spec": {"name": "web", **SPEC, **changes}, "expected_spec_number": 1}
 
@@ -182,7 +187,9 @@ def test_update_does_not_set_and_remove_the_same(
     """The new setting would be lost without a word."""
     answering(manager)
     done = run("service", "update", "web", *words)
-    assert (done.code, done.out, manager.asked) == (2, "", [])
+    assert done.code == 2
+    assert done.out == ""
+    assert manager.asked == []
     assert all(word in done.err for word in words if word.startswith("--"))
 
 
@@ -203,7 +210,8 @@ def test_update_of_a_global_service_sends_no_number(
     manager.on("GET /v1/services/web", (200, {**SERVICE, "spec": spec}))
     assert run("service", "update", "web", "--uid", "9").code == 0
     sent = manager.asked[1].json["spec"]
-    assert (sent["global"], "replicas" in sent) == (True, False)
+    assert sent["global"] is True
+    assert "replicas" not in sent
 
 
 def test_update_reads_again_when_somebody_was_faster(
@@ -234,7 +242,8 @@ def test_removing_a_reference_that_is_not_there(
 ) -> None:
     answering(manager)
     done = run("service", "update", "web", "--secret-rm", "nope")
-    assert (done.code, "no reference to secret nope; it has " in done.err) == (1, True)
+    assert done.code == 1
+    assert "no reference to secret nope; it has " in done.err
 
 
 def test_rollback(run: Run, manager: Canned, context: Context) -> None:
@@ -245,7 +254,8 @@ def test_rollback(run: Run, manager: Canned, context: Context) -> None:
 def test_update_with_rollback_is_a_rollback(run: Run, manager: Canned, context: Context) -> None:
     answering(manager)
     done = run("service", "update", "web", "--rollback")
-    assert (done.code, done.out) == (0, "spec 2 on 1 of 1 node in 1.2 s\n")
+    assert done.code == 0
+    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
     assert manager.asked[0].path == "/v1/services/web/rollback"
 
 
@@ -269,7 +279,8 @@ def test_rollback_goes_alone(run: Run, manager: Canned, context: Context, words:
     """It brings a whole spec back: a change beside it would be lost without a word."""
     answering(manager)
     done = run("service", "update", "web", "--rollback", *words)
-    assert (done.code, manager.asked) == (1, [])
+    assert done.code == 1
+    assert manager.asked == []
     assert "--rollback takes no other changes" in done.err
 
 
@@ -390,7 +401,8 @@ def test_removal_names_the_files_that_a_restore_left_on_nodes(
     for name in ("web", "api"):
         manager.on(f"DELETE /v1/services/{name}", (200, {"name": name}))
     done = run("service", "rm", "web", "api")
-    assert (done.code, done.out) == (0, "service web removed\nservice api removed\n")
+    assert done.code == 0
+    assert done.out == "service web removed\nservice api removed\n"
     (warning,) = done.err.splitlines()
     assert "files of service web stay on n1" in warning
     assert "restored store: db;" in warning
@@ -435,8 +447,10 @@ def test_a_terminal_gets_every_difference_and_the_undo_in_the_result(
     monkeypatch.setenv("NO_COLOR", "1")
     done = run("service", "update", "web", "--secret", "new")
     first, *detached, result, undo = done.out.splitlines()
-    assert (first, undo) == ("attached secret: new", "to undo: strongroom service rollback web")
-    assert (result, done.err) == ("spec 2 on 1 of 1 node in 1.2 s", "")
+    assert first == "attached secret: new"
+    assert undo == "to undo: strongroom service rollback web"
+    assert result == "spec 2 on 1 of 1 node in 1.2 s"
+    assert done.err == ""
     assert re.findall(r"shop-secret-\d+", " ".join(detached)) == names
     assert max(map(len, detached)) <= 80
 
@@ -457,6 +471,7 @@ def test_a_dry_run_needs_no_preview_of_the_manager(
 ) -> None:
     answering(manager)
     done = run("service", "update", "web", "--secret-rm", "db", "--dry-run")
-    assert (done.code, done.out) == (0, "detached secret: db\nnothing was changed (--dry-run)\n")
+    assert done.code == 0
+    assert done.out == "detached secret: db\nnothing was changed (--dry-run)\n"
     assert "earlier release" in done.err
     assert [one.path for one in manager.asked] == ["/v1/services/web", "/v1/services/web/preview"]

@@ -42,7 +42,8 @@ async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
 
 def assert_settled(rotating: RotationLab) -> None:
     assert rotating.party.accepted == {rotating.value()}
-    assert (rotating.shown()["revocations"], rotating.findings()) == ([], [])
+    assert rotating.shown()["revocations"] == []
+    assert rotating.findings() == []
 
 
 async def run_managers(rotating: RotationLab) -> None:

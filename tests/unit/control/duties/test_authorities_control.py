@@ -149,7 +149,8 @@ async def test_each_step_waits_for_a_node_that_awaits_admission(rotation: Rotati
         for _ in range(2):
             await rotation.duty.round()
             lab.clock.advance(SETTLE_S)
-        assert (rotation.step(), rotation.waits_for()) == (step, ["node"])
+        assert rotation.step() == step
+        assert rotation.waits_for() == ["node"]
         presented = NodeCertificate(node.serials[0], node.public_keys[0], node.not_after)
         restored = Enrolment(lab.requests, lab.entropy, lab.issuer)
         restored.note_waiting(node.id, presented, "192.0.2.1")

@@ -142,7 +142,9 @@ async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_aft
         await rotation.renew_all()
         await rotation.settled_round()
     (only,) = authorities.list_for_role(lab.view, WORKLOAD)
-    assert (only.record.id, only.record.active, rotation.step()) == (new, True, "")
+    assert only.record.id == new
+    assert only.record.active is True
+    assert rotation.step() == ""
     for certificate in rotation.held.values():
         assert not accepts(certificate.anchors, leaf)
         with pytest.raises(PermissionDenied):
@@ -205,7 +207,8 @@ async def test_another_manager_continues_where_the_first_stopped(rotation: Rotat
 async def test_a_second_request_names_the_rotation_that_runs(rotation: Rotation) -> None:
     new = await rotation.start()
     again = await rotation.authorities.rotate(rotation.lab.context(), WORKLOAD)
-    assert (again.body["id"], again.body["started"]) == (new, False)
+    assert again.body["id"] == new
+    assert again.body["started"] is False
     assert len(authorities.list_for_role(rotation.lab.view, WORKLOAD)) == 2
 
 
@@ -253,7 +256,8 @@ async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation)
     (row,) = [
         one for one in (await rotation.authorities.list(AUDITOR))["authorities"] if one["step"]
     ]
-    assert (row["waits_for_admission"], row["step_ends_at"]) == (["n0"], None)
+    assert row["waits_for_admission"] == ["n0"]
+    assert row["step_ends_at"] is None
     await lab.nodes.remove(lab.context(), "n0")
     await rotation.settled_round()
 

@@ -189,7 +189,8 @@ async def test_what_has_had_its_time_is_swept(lab: ControlLab) -> None:
     await lab.settle(duty, rounds=1)
     lab.clock.advance(timedelta(hours=3))
     await lab.settle(duty, rounds=3)
-    assert (len(lab.view.requests), len(lab.view.join_tokens)) == (0, 0)
+    assert len(lab.view.requests) == 0
+    assert len(lab.view.join_tokens) == 0
     assert len(lab.view.rollouts) == MAX_FINISHED_ROLLOUTS
     assert lab.view.nodes.get(node_id) is not None
     lab.clock.advance(timedelta(days=9))

@@ -83,7 +83,8 @@ async def test_task_moves_when_it_was_unhealthy_for_too_long(lab: ControlLab) ->
     await duty.round()
     assert elsewhere(lab) != first
     (row,) = lab.services.list_tasks(AUDITOR, "web")["ended"]
-    assert (row["node"], row["desired_state"]) == (first, "shutdown")
+    assert row["node"] == first
+    assert row["desired_state"] == "shutdown"
     assert row["reason"] == "unhealthy for 30 s: exit status 1"
     (task,) = lab.services.tasks(AUDITOR, "web")
     assert task["reason"] == f"in place of {first}: unhealthy for 30 s: exit status 1"
@@ -161,7 +162,8 @@ async def test_why_a_node_is_avoided_is_forgotten_last(lab: ControlLab) -> None:
             await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         await lab.settle(duty, rounds=1)
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
-    assert (len(rows), rows[-1]["node"]) == (MAX_ENDED_TASKS, first)
+    assert len(rows) == MAX_ENDED_TASKS
+    assert rows[-1]["node"] == first
     (nodes,) = nodes_to_avoid(lab.view, lab.clock.now_s(), lab.view.services).values()
     assert nodes == {left.record.id}
     # In an hour it teaches nothing any more, and goes as the oldest.

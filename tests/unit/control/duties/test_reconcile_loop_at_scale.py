@@ -68,7 +68,9 @@ def test_services_that_stand_as_they_should_cost_no_look_at_every_node(services:
     ]  # fmt: skip
     states = CountedStates([node.id for node in nodes])
     changes = place(records, nodes, states, tasks, 1.0)
-    assert (changes.create, changes.remove, changes.skipped) == ((), (), ())
+    assert changes.create == ()
+    assert changes.remove == ()
+    assert changes.skipped == ()
     assert states.looks <= 2 * len(tasks)
     states.looks = 0
     place([*records, msgspec.structs.replace(records[0], id="new")], nodes, states, tasks, 1.0)

@@ -58,7 +58,8 @@ async def test_rotation_no_longer_names_a_pin_after_the_revocation(rotating: Rot
     await pin(rotating)
     await rotate(rotating)
     await unpin(rotating)
-    assert (rotating.rotation.step, rotating.rotation.error) == (RotationStep.DONE, "")
+    assert rotating.rotation.step == RotationStep.DONE
+    assert rotating.rotation.error == ""
 
 
 async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: RotationLab) -> None:
@@ -97,7 +98,8 @@ async def test_failed_rollback_is_owed(rotating: RotationLab, fails: HookAction)
     rotating.party.refuses.clear()
     await rotating.carry_out(moves=3, step_s=LONGEST_BACK_OFF_S)
     assert rotating.party.accepted == {b"first"}
-    assert (rotating.findings(), rotating.value(2)) == ([], None)
+    assert rotating.findings() == []
+    assert rotating.value(2) is None
 
 
 @pytest.mark.parametrize("by", ["value", "rollback"])
@@ -145,7 +147,8 @@ async def test_removed_hook_is_still_called_for_what_it_is_owed(rotating: Rotati
     await rotate(rotating)
     context = rotating.control.context()
     answer = await rotating.scheduled.remove_schedule(context, "db", hook=True)
-    assert (answer.body["revocations_owed"], answer.body["former_hooks"]) == ([1], ["party"])
+    assert answer.body["revocations_owed"] == [1]
+    assert answer.body["former_hooks"] == ["party"]
     await assert_owed(rotating, 1, "pinned")
     await unpin(rotating)
     assert_settled(rotating)
@@ -237,7 +240,8 @@ async def test_refused_credential_is_never_delivered(rotating: RotationLab) -> N
     rotating.party.locks_out = True
     await rotate(rotating)
     assert rotating.party.actions() == [PREPARE, ROLLBACK]
-    assert (rotating.rotation.step, rotating.value()) == (RotationStep.FAILED, b"first")
+    assert rotating.rotation.step == RotationStep.FAILED
+    assert rotating.value() == b"first"
 
 
 @pytest.mark.parametrize(

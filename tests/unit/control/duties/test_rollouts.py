@@ -60,10 +60,8 @@ async def test_an_error_of_the_canary_takes_the_version_back(fleet: Fleet) -> No
     await fleet.lab.mounted("app", canary, {"db": 1}, error="no space")
     await fleet.settle()
     record = fleet.rollout(rollout)
-    assert (record.state, record.reason) == (
-        RolloutState.ROLLING_BACK,
-        f"app on {_name(fleet, canary)}: no space",
-    )
+    assert record.state == RolloutState.ROLLING_BACK
+    assert record.reason == f"app on {_name(fleet, canary)}: no space"
     assert fleet.held() == [1, 1, 1]
     assert fleet.version_states() == {1: VersionState.PRIMARY, 2: VersionState.RETIRED}
     await fleet.report()
@@ -134,7 +132,8 @@ async def test_a_node_that_is_down_is_left_behind_and_named(fleet: Fleet) -> Non
     for _ in range(4):
         await fleet.report(*here)
     record = fleet.rollout(rollout)
-    assert (record.state, record.reason) == (RolloutState.FINISHED, "left behind: app on n0")
+    assert record.state == RolloutState.FINISHED
+    assert record.reason == "left behind: app on n0"
     assert fleet.held() == [2, 2, 2]
 
 
@@ -176,7 +175,8 @@ async def test_a_node_placed_before_the_canary_passed_gets_what_was_before(fleet
     await fleet.report(*fleet.nodes)
     late = await fleet.lab.join("n4")
     await fleet.settle()
-    assert (fleet.assigned(early), fleet.assigned(late)) == (1, 2)
+    assert fleet.assigned(early) == 1
+    assert fleet.assigned(late) == 2
 
 
 async def test_what_cannot_be_taken_back_is_paused(fleet: Fleet) -> None:
@@ -219,7 +219,8 @@ async def test_a_failure_that_does_not_matter_is_noted(fleet: Fleet) -> None:
     for _ in range(3):
         await fleet.report(*others)
     record = fleet.rollout(rollout)
-    assert (record.state, "no space" in record.reason) == (RolloutState.FAILED, True)
+    assert record.state == RolloutState.FAILED
+    assert "no space" in record.reason
     assert sorted(target.state for target in record.targets) == [
         TargetState.DONE,
         TargetState.DONE,
@@ -237,7 +238,9 @@ async def test_deployers_act_on_rollouts_of_their_own_alone(fleet: Fleet) -> Non
     with pytest.raises(PermissionDenied):
         await fleet.actions.pause(fleet.lab.context(operator("aud", Role.AUDITOR)), rollout)
     (newest, *_) = fleet.status.list(operator("aud", Role.AUDITOR))["rollouts"]
-    assert (newest["id"], newest["state"], newest["before"]) == (rollout, "running", 1)
+    assert newest["id"] == rollout
+    assert newest["state"] == "running"
+    assert newest["before"] == 1
 
 
 async def test_nodes_are_counted_once_whatever_runs_there(lab: ControlLab) -> None:
@@ -253,5 +256,7 @@ async def test_nodes_are_counted_once_whatever_runs_there(lab: ControlLab) -> No
     )  # fmt: skip
     await lab.write(rollout)
     shown = RolloutStatus(lab.requests).inspect(ADMIN, "r1")
-    assert (shown["reached"], shown["total"]) == (2, 3)
-    assert (shown["nodes_reached"], shown["nodes"]) == (1, 2)
+    assert shown["reached"] == 2
+    assert shown["total"] == 3
+    assert shown["nodes_reached"] == 1
+    assert shown["nodes"] == 2

@@ -114,7 +114,8 @@ async def cost_of_a_group(directory, seed, count):
 async def test_a_group_costs_the_same_in_a_larger_fleet(tmp_path, seed):
     small = await cost_of_a_group(tmp_path / "small", seed, COUNT)
     large = await cost_of_a_group(tmp_path / "large", seed, 5 * COUNT)
-    assert (large.transactions, large.operations) == (1, 2), "the step and its audit link"
+    assert large.transactions == 1, "the step and its audit link"
+    assert large.operations == 2, "the step and its audit link"
     assert large.written_bytes <= min(small.written_bytes + 100, 1_000 + 2 * GROUP * 100)
     assert large.opened == small.opened == 1
     assert large.work <= 1.05 * small.work
@@ -129,9 +130,11 @@ async def test_the_reports_of_a_group_share_a_step_unless_one_is_late(large):
     assert large.duty._rollouts.next_look_s() <= COLLECT_S
     large.lab.clock.advance(COLLECT_S)
     await large.duty.round()
-    assert (large.record.steps, large.released()) == (steps + 1, [late])
+    assert large.record.steps == steps + 1
+    assert large.released() == [late]
     await large.next_group()
-    assert (large.record.steps, len(large.released())) == (steps + 2, GROUP)
+    assert large.record.steps == steps + 2
+    assert len(large.released()) == GROUP
 
 
 async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end(large, stores):
@@ -208,7 +211,8 @@ async def test_a_follower_gets_only_the_tasks_that_changed(large, monkeypatch):
     monkeypatch.setattr(rollout_journal, "MAX_STEPS", large.record.steps)
     await large.next_group()
     again = large.status.inspect(ADMIN, large.id, whole["step"])
-    assert (again["step"], len(again["targets"])) == (whole["step"] + 1, COUNT)
+    assert again["step"] == whole["step"] + 1
+    assert len(again["targets"]) == COUNT
     assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
 
 
@@ -218,10 +222,12 @@ async def test_a_rollout_has_steps_only_from_the_end_of_the_upgrade(tmp_path, se
         await lab.initialise()
         fleet = await LargeFleet(lab).begin()
         await fleet.next_group()
-        assert (len(lab.view.rollout_steps), fleet.held().count(2)) == (0, 2 * GROUP)
+        assert len(lab.view.rollout_steps) == 0
+        assert fleet.held().count(2) == 2 * GROUP
         await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=FORMAT_3))
         await fleet.next_group()
-        assert (len(lab.view.rollout_steps), fleet.held().count(2)) == (1, 3 * GROUP)
+        assert len(lab.view.rollout_steps) == 1
+        assert fleet.held().count(2) == 3 * GROUP
         await fleet.finish()
         assert fleet.record.state is RolloutState.FINISHED
 

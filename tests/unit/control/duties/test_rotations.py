@@ -38,7 +38,8 @@ async def test_rotation_changes_the_third_party_before_and_after(rotating: Rotat
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
     assert {told.operation for told in rotating.party.told} == {operation}
     assert rotating.rotation.step is RotationStep.DONE
-    assert (rotating.secret.primary.number, rotating.state(1)) == (2, VersionState.RETIRED)
+    assert rotating.secret.primary.number == 2
+    assert rotating.state(1) == VersionState.RETIRED
     assert rotating.party.accepted == {rotating.value()}
 
 
@@ -48,7 +49,8 @@ async def test_old_version_is_primary_until_the_third_party_is_prepared(
     rotating.party.refuses.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=3)
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
     assert rotating.rotation.error == "prepare: the hook ended with exit status 1"
 
 
@@ -71,7 +73,8 @@ async def test_unconfirmed_version_gives_way_to_the_one_before(rotating: Rotatio
     await rotating.carry_out(moves=60, step_s=10)
     assert rotating.party.actions() == [PREPARE, *[CONFIRM] * ATTEMPTS, ROLLBACK]
     assert rotating.rotation.step is RotationStep.FAILED
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
     assert rotating.state(2) is VersionState.RETIRED
     assert rotating.party.accepted == {b"first"}
 
@@ -84,7 +87,8 @@ async def test_version_before_keeps_its_value_until_the_third_party_confirmed(
     rotating.party.refuses.add(CONFIRM)
     await rotating.start()
     await rotating.carry_out(moves=60, step_s=10)
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
 
 
 async def test_refused_retirement_is_told_and_tried_until_the_next_rotation(
@@ -99,7 +103,8 @@ async def test_refused_retirement_is_told_and_tried_until_the_next_rotation(
     rotating.control.clock.advance(EVERY_S)
     rotating.party.refuses.clear()
     await rotating.carry_out(moves=20, step_s=10)
-    assert (rotating.secret.primary.number, rotating.rotation.step) == (3, RotationStep.DONE)
+    assert rotating.secret.primary.number == 3
+    assert rotating.rotation.step == RotationStep.DONE
 
 
 async def test_confirmation_waits_for_every_node_that_is_up(rotating: RotationLab) -> None:
@@ -173,7 +178,8 @@ async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> No
     assert rotating.rotation.step is RotationStep.CONFIRM
     await rotating.scheduled.give_up(control.context(), "db")
     await rotating.carry_out(moves=20, step_s=2)
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
     assert rotating.party.actions() == [PREPARE, ROLLBACK]
 
 
@@ -193,7 +199,8 @@ async def test_eviction_rotates_what_the_node_held(rotating: RotationLab) -> Non
     evictions = Evictions(control.requests, control.nodes, rotating.scheduled)
     await control.write(_receipt(rotating))
     answer = await evictions.evict(control.context(), "n1", Eviction(rotate=True))
-    assert (answer.body["rotating"], answer.body["must_rotate"]) == (1, 0)
+    assert answer.body["rotating"] == 1
+    assert answer.body["must_rotate"] == 0
     await control.settle(control.duty())
     duty = rotating.duty()
     for _ in range(MOVES):

@@ -22,7 +22,8 @@ async def test_old_password_works_until_a_task_has_the_new_one(
     assert rotating.party.accepted == {b"first", rotating.value(2)}
     await rotating.control.state(rotating.node_id, NodeState.READY)
     await rotating.carry_out(moves=20, step_s=5)
-    assert (rotating.party.accepted, rotating.findings()) == ({rotating.value()}, [])
+    assert rotating.party.accepted == {rotating.value()}
+    assert rotating.findings() == []
 
 
 async def test_one_task_with_the_new_password_is_enough(rotating: RotationLab) -> None:

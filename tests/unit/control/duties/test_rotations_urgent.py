@@ -129,7 +129,8 @@ async def test_urgent_request_during_a_call_repeats_no_call(rotating: RotationLa
 async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLab) -> None:
     await in_overlap(rotating)
     answer = await rotating.request(generator="hex", overlap_s=60.0)
-    assert (answer["queued"], answer["operation"]) == (True, rotating.rotation.id)
+    assert answer["queued"] is True
+    assert answer["operation"] == rotating.rotation.id
     await rotating.carry_out()
     own = answer["requested_operation"]
     assert rotating.shown(own)["rotation"]["step"] == "queued"
@@ -150,7 +151,8 @@ async def test_request_for_another_kind_of_value_joins_no_rotation(rotating: Rot
     await rotating.start()
     assert (await rotating.request(generator="hex"))["queued"] is True
     await rotating.carry_out(moves=20)
-    assert (rotating.secret.primary.number, len(rotating.value())) == (3, 64)
+    assert rotating.secret.primary.number == 3
+    assert len(rotating.value()) == 64
 
 
 async def test_later_request_gives_an_urgent_one_no_overlap(rotating: RotationLab) -> None:
@@ -205,4 +207,5 @@ async def test_overdue_schedule_is_reported_until_it_starts(rotating: RotationLa
     assert "step confirm" in finding
     assert rotating.shown()["overdue"] is True
     await rotating.carry_out(moves=16, step_s=10)
-    assert (rotating.secret.primary.number, rotating.findings()) == (3, [])
+    assert rotating.secret.primary.number == 3
+    assert rotating.findings() == []

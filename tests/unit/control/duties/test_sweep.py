@@ -56,7 +56,8 @@ async def test_replies_to_joins_are_forgotten_and_their_makers_stay(lab: Control
     node, operator = lab.view.nodes.get(node_id), lab.view.operators.get("eve")
     assert node is not None
     assert operator is not None
-    assert (node.record.join, operator.record.enrolment) == (None, None)
+    assert node.record.join is None
+    assert operator.record.enrolment is None
     assert node.record.serials
     assert operator.record.serials
 
@@ -72,7 +73,8 @@ async def test_states_of_what_is_gone_are_forgotten(lab: ControlLab) -> None:
     lab.clock.advance(timedelta(days=30))
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
-    assert (len(lab.view.task_statuses), len(lab.view.node_statuses)) == (0, 0)
+    assert len(lab.view.task_statuses) == 0
+    assert len(lab.view.node_statuses) == 0
     assert len(lab.view.nodes) == 0
 
 
@@ -216,7 +218,8 @@ async def test_what_was_warned_of_is_told_once_whoever_holds_the_duty(
     await part.retirement.round()
     another = Part(lab)
     await another.retirement.round()
-    assert (part.told, another.told) == (["db/1 expiring"], [])
+    assert part.told == ["db/1 expiring"]
+    assert another.told == []
     lab.clock.advance(10)
     await another.retirement.round()
     assert another.told == ["db/1 expired"]

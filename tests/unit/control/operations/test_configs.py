@@ -59,7 +59,9 @@ async def test_content_is_read_back_as_it_was_stored(lab: ControlLab) -> None:
     shown = await lab.configs.read(ADMIN, "plain")
     assert b64decode(str(shown.pop("data"))) == CONTENT
     assert shown == lab.configs.inspect(AUDITOR, "plain")
-    assert (shown["id"], shown["labels"], shown["size"]) == (config_id, {"team": "red"}, 15)
+    assert shown["id"] == config_id
+    assert shown["labels"] == {"team": "red"}
+    assert shown["size"] == 15
     assert shown["index"] == stored(lab, "plain").mod_revision
     assert shown["created_by"] == ADMIN.name
     assert shown["used_by"] == []
@@ -312,7 +314,8 @@ async def test_events_tell_of_configs_without_their_content(lab: ControlLab) -> 
         stream = await events.open(repeat(principal).__next__, wanted, since=since)
         lines = [line async for line in stream if "type" in line]
         assert [line["name"] for line in lines] == names.split()
-        assert (lines[0]["action"], lines[-1]["action"]) == ("create", "remove")
+        assert lines[0]["action"] == "create"
+        assert lines[-1]["action"] == "remove"
         assert CANARY not in msgspec.json.encode(lines)
 
 
@@ -342,7 +345,8 @@ async def test_a_service_has_every_secret_that_its_template_inserts(lab: Control
     """By its target or its name; an update may not take one away."""
     await create_template(lab, b'{{ secret "pw" }} {{ secret "api" | json }} {{ secret "pw" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
-    assert (shown["template"], shown["inserts"]) == (True, ["pw", "api"])
+    assert shown["template"] is True
+    assert shown["inserts"] == ["pw", "api"]
     await lab.secret("db")
     await lab.secret("api")
     conf = reference("app.conf", config=True)
@@ -377,7 +381,8 @@ async def test_a_service_has_every_config_that_its_template_inserts(lab: Control
     """A secret of the name is none, and a template inserts no template."""
     await create_template(lab, b'{{ config "plain" }} {{ config "ca" }} {{ secret "plain" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
-    assert (shown["inserts"], shown["inserts_configs"]) == (["plain"], ["plain", "ca"])
+    assert shown["inserts"] == ["plain"]
+    assert shown["inserts_configs"] == ["plain", "ca"]
     await create(lab, "plain")
     await lab.secret("plain")
     conf, secret = reference("app.conf", config=True), reference("plain", target="pw")

@@ -75,7 +75,8 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
     await lab.secret("db", **RED)
     await detach(lab, "blues", {"team": "blue"})
     shown = lab.secrets.inspect(DEPLOYER, "db")
-    assert (shown["used_by_others"], shown["rollback_only_others"]) == (1, 1)
+    assert shown["used_by_others"] == 1
+    assert shown["rollback_only_others"] == 1
     with pytest.raises(SecretInUse) as in_use:
         await lab.secrets.remove(lab.context(DEPLOYER), "db")
     with pytest.raises(PermissionDenied) as denied:

@@ -403,7 +403,8 @@ async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
             HERE, EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
         )
     principal = lab.principal(Kind.OPERATOR, "eve", _serial(reply["certificate_chain"]))
-    assert (principal.role, principal.labels) == (Role.DEPLOYER, {"team": "red"})
+    assert principal.role == Role.DEPLOYER
+    assert principal.labels == {"team": "red"}
     renewed = await lab.operators.renew(principal, SigningRequest(csr=csr.make_csr(csr.new_key())))
     lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
     await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))

@@ -87,9 +87,11 @@ async def test_the_same_value_keeps_the_mark_and_says_so(lab: DispatchLab, value
     await evict(lab)
     for _ in range(2):
         answer = await rotate(lab, value)
-        assert (answer["exposed_by"], answer["must_rotate"]) == (NODE, MARK)
+        assert answer["exposed_by"] == NODE
+        assert answer["must_rotate"] == MARK
         assert await prune(lab)
-        assert (mark(lab), in_use(lab)) == (MARK, (1, ["db"]))
+        assert mark(lab) == MARK
+        assert in_use(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
 
 
@@ -100,7 +102,8 @@ async def test_another_value_ends_the_mark(lab: DispatchLab, value: bytes) -> No
     await rotate(lab, STOLEN)
     assert "exposed_by" not in await rotate(lab, value)
     await prune(lab)
-    assert (mark(lab), in_use(lab)) == ("", (0, []))
+    assert mark(lab) == ""
+    assert in_use(lab) == (0, [])
 
 
 async def test_a_destroyed_value_is_recognised_by_another_manager_after_a_new_key(
@@ -133,11 +136,13 @@ async def test_an_equal_version_that_the_node_never_got_is_marked_too(lab: Dispa
     await rotate(lab, STOLEN + b"\n")
     await prune(lab, keep=5)
     await evict(lab, rotate=False)
-    assert (mark(lab), in_use(lab)) == ("", (1, ["db"]))
+    assert mark(lab) == ""
+    assert in_use(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
     await rotate(lab, b"fresh")
     answer = await lab.versions.rollback(lab.context(), "db", Rollback(version=2))
-    assert (answer.body["exposed_by"], mark(lab)) == (NODE, MARK)
+    assert answer.body["exposed_by"] == NODE
+    assert mark(lab) == MARK
 
 
 async def test_a_new_secret_with_the_value_is_marked_also_after_the_removal(

@@ -33,20 +33,27 @@ async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None
     issued_at = lab.clock.now()
     await deliver(lab, node_id, ack=False)
     (row,) = rows(lab.exposure.where(AUDITOR, "db"))
-    assert (row["version"], row["version_state"], row["live"]) == (1, "primary", True)
-    assert (row["node"], row["node_state"], row["service"]) == ("node-of-red", "ready", "red")
-    assert (row["acked_at"], row["held"]) == (None, True)
+    assert row["version"] == 1
+    assert row["version_state"] == "primary"
+    assert row["live"] is True
+    assert row["node"] == "node-of-red"
+    assert row["node_state"] == "ready"
+    assert row["service"] == "red"
+    assert row["acked_at"] is None
+    assert row["held"] is True
     lab.clock.advance(60)
     await deliver(lab, node_id)
     await lab.rotate("db", b"second")
     await deliver(lab, node_id)
     answer = lab.exposure.where(AUDITOR, "db")
     second, first = rows(answer)
-    assert (second["version"], first["version"]) == (2, 1)
+    assert second["version"] == 2
+    assert first["version"] == 1
     assert str(first["since"]).startswith(issued_at.isoformat()[:19])
     assert first["acked_at"] is not None
     assert first["dropped_at"] is not None
-    assert (first["held"], second["held"]) == (False, True)
+    assert first["held"] is False
+    assert second["held"] is True
     assert answer["versions"] == [
         {
             "version": 2,
@@ -75,18 +82,23 @@ async def test_matrix_has_a_page_of_secrets_and_of_nodes(
     await deliver(lab, await lab.running("db", "key"))
     await deliver(lab, await lab.running("mail", service="web"))
     whole = Deliveries(lab.requests).matrix(AUDITOR, limit=10)
-    assert (whole["nodes"], whole["nodes_found"]) == (["node-of-red"], 2)
-    assert (whole["next"], whole["nodes_next"]) == (None, "node-of-red")
+    assert whole["nodes"] == ["node-of-red"]
+    assert whole["nodes_found"] == 2
+    assert whole["next"] is None
+    assert whole["nodes_next"] == "node-of-red"
     second = Deliveries(lab.requests).matrix(AUDITOR, limit=10, nodes_after="node-of-red")
-    assert (second["nodes"], second["nodes_next"]) == (["node-of-web"], None)
+    assert second["nodes"] == ["node-of-web"]
+    assert second["nodes_next"] is None
     first = Deliveries(lab.requests).matrix(AUDITOR, limit=1)
-    assert (first["next"], len(matrix_rows(first))) == ("db", 1)
+    assert first["next"] == "db"
+    assert len(matrix_rows(first)) == 1
     searched = Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
     held = {str(one["name"]): [row["node"] for row in rows(one)] for one in matrix_rows(searched)}
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
     (key,) = matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
-    assert (key["name"], key["must_rotate"]) == ("key", "")
+    assert key["name"] == "key"
+    assert key["must_rotate"] == ""
 
 
 async def test_where_has_a_page_of_nodes(lab: DispatchLab) -> None:
@@ -138,16 +150,21 @@ async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: Disp
     await deliver(lab, node_id)
     await lab.evict(node_id)
     answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert (answer["id"], answer["state"]) == (node_id, "evicted")
+    assert answer["id"] == node_id
+    assert answer["state"] == "evicted"
     assert answer["evicted_at"] is not None
-    assert (answer["versions"], answer["live"], answer["held"]) == (2, 2, 2)
+    assert answer["versions"] == 2
+    assert answer["live"] == 2
+    assert answer["held"] == 2
     lab.clock.advance(timedelta(days=30))
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
     assert lab.view.nodes.get(node_id) is None
     for name in ("node-of-red", "NODE-OF-RED", node_id):
         later = lab.exposure.of_node(AUDITOR, name)
-        assert (later["id"], later["name"], later["state"]) == (node_id, "node-of-red", "removed")
+        assert later["id"] == node_id
+        assert later["name"] == "node-of-red"
+        assert later["state"] == "removed"
         assert [row["secret"] for row in rows(later)] == ["db", "key"]
 
 
@@ -157,7 +174,9 @@ async def test_a_name_that_was_given_again_means_the_present_node(lab: DispatchL
     await lab.evict(old)
     new = await lab.join("node-of-red")
     answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert (answer["id"], answer["same_name"], rows(answer)) == (new, [old], [])
+    assert answer["id"] == new
+    assert answer["same_name"] == [old]
+    assert rows(answer) == []
     assert len(rows(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
@@ -169,7 +188,8 @@ async def test_rotated_version_is_no_longer_in_use(lab: DispatchLab) -> None:
         await lab.rotate("db", value)
         await lab.settle(lab.duty())
     answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert (answer["versions"], answer["live"]) == (1, 0)
+    assert answer["versions"] == 1
+    assert answer["live"] == 0
 
 
 async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab) -> None:
@@ -179,9 +199,12 @@ async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab)
     await lab.receipts.record_wipe(node_id)
     await lab.secrets.remove(lab.context(), "db")
     answer = lab.exposure.where(AUDITOR, "db")
-    assert (answer["removed"], answer["name"]) == (True, "db")
+    assert answer["removed"] is True
+    assert answer["name"] == "db"
     (row,) = rows(answer)
-    assert (row["version_state"], row["live"], row["service_gone"]) == ("removed", False, True)
+    assert row["version_state"] == "removed"
+    assert row["live"] is False
+    assert row["service_gone"] is True
     assert rows(lab.exposure.where(AUDITOR, str(answer["id"]))) == [row]
     await lab.settle(lab.duty(), rounds=1)
     lab.clock.advance(RECEIPT_RETENTION_S - 60)
@@ -210,7 +233,8 @@ async def test_a_wipe_that_was_reported_is_recorded(lab: DispatchLab) -> None:
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)
     answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert (answer["held"], answer["versions"]) == (0, 2)
+    assert answer["held"] == 0
+    assert answer["versions"] == 2
     assert answer["live"] == 2, "what a node reports does not make a version safe"
 
 
@@ -286,7 +310,8 @@ async def test_a_long_answer_keeps_the_newest_and_counts_all(lab: DispatchLab) -
     for one in receipts(stored.record.id, ROWS + 10).receipts.values():
         lab.view.put(one)
     answer = lab.exposure.where(operator("ada", ADMIN.role), "db")
-    assert (len(rows(answer)), answer["left_out"]) == (ROWS, 10)
+    assert len(rows(answer)) == ROWS
+    assert answer["left_out"] == 10
     versions = answer["versions"]
     assert isinstance(versions, list)
     assert sum(row["issued"] for row in versions) == ROWS + 10

@@ -87,8 +87,10 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
         with pytest.raises(refusal):
             await signing.signatures.add(signing.context(name), SignatureDraft(document=document))
         (entry,) = lab.refusals.take()
-        assert (entry.caller, entry.action) == (signing.who(name).name, "image.sign")
-        assert (entry.allowed, entry.detail.partition(":")[0]) == (False, refusal.code)
+        assert entry.caller == signing.who(name).name
+        assert entry.action == "image.sign"
+        assert entry.allowed is False
+        assert entry.detail.partition(":")[0] == refusal.code
     assert len(lab.view.image_signatures) == 0
 
 
@@ -187,7 +189,8 @@ async def test_second_team_learns_no_names(signing):
     # A team that signs for the deployer's service is found only by a digest.
     assert signing.signatures.list(DEPLOYER)["signatures"] == []
     (found,) = signing.signatures.list(DEPLOYER, digest=(OLD, NEW))["signatures"]
-    assert (found["names"], found["teams"]) == (["shop/db"], ["release"])
+    assert found["names"] == ["shop/db"]
+    assert found["teams"] == ["release"]
     assert [one["name"] for one in signing.policies.list(DEPLOYER)["policies"]] == ["db"]
 
 
@@ -203,7 +206,8 @@ async def test_status_names_policies_that_admit_nothing(lab, signing):
     assert "rita has left" in left
     assert "team release, which was removed" in removed
     await signing.create_team("release", rita="view")
-    assert (signing.findings(), signing.missing(OLD)) == ([], [])
+    assert signing.findings() == []
+    assert signing.missing(OLD) == []
 
 
 @pytest.mark.parametrize(
@@ -243,7 +247,8 @@ async def test_keys_and_signatures_are_limited(lab, signing, tmp_path):
     for start in range(0, len(steps), 50):
         await lab.store.commit(Write(tuple(steps[start : start + 50])))
     await signing.sign("rita", OLD)
-    assert ("w0" in lab.view.image_signatures, "w1" in lab.view.image_signatures) == (False, True)
+    assert "w0" not in lab.view.image_signatures
+    assert "w1" in lab.view.image_signatures
     with pytest.raises(Conflict, match="image withdraw"):
         await signing.sign("rita", NEW)
     await signing.sign("sam", NEW)

@@ -47,7 +47,8 @@ async def test_keys_are_added_replaced_and_removed(founded: Founded) -> None:
     one, two = first.for_cluster(), second.for_cluster()
     assert names(keys) == ["first"]
     answer = await keys.add(asked(founded), "bob", one)
-    assert (answer.status, answer.body["id"]) == (201, first.half.id)
+    assert answer.status == 201
+    assert answer.body["id"] == first.half.id
     with pytest.raises(AlreadyExists, match="key unlock rotate bob"):
         await keys.add(asked(founded), "bob", two)
     with pytest.raises(AlreadyExists, match="this unlock key already"):

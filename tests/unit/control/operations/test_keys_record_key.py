@@ -57,4 +57,5 @@ async def test_another_manager_continues_in_short_steps(
     while left[-1]:
         left.append((await second.reseal_some(request(stores)))["left"])
     assert left[1] - left[2] == BATCH
-    assert (store.keyring.current, record_epochs(store.view)) == (2, {2})
+    assert store.keyring.current == 2
+    assert record_epochs(store.view) == {2}

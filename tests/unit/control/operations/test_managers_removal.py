@@ -67,7 +67,9 @@ def own() -> Principal:
 async def test_removed_manager_is_nobody_before_its_member_is_out(three: _Three) -> None:
     assert three.lab.principal(Kind.MANAGER, "m2", "a2").role is Role.MANAGER
     answer = await three.begin("manager-2")
-    assert (answer["id"], answer["state"], answer["managers_left"]) == ("m2", "removing", 2)
+    assert answer["id"] == "m2"
+    assert answer["state"] == "removing"
+    assert answer["managers_left"] == 2
     with pytest.raises(Unauthenticated):
         three.lab.principal(Kind.MANAGER, "m2", "a2")
     assert [record.id for record in leaving_managers(three.lab.view)] == ["m2"]

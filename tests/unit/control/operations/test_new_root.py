@@ -112,7 +112,9 @@ async def test_openssl_finds_the_new_root_above_all_four_intermediates(rotation,
     await rotation.start()
     bundle = trust_bundle(rotation.lab.view)
     (tmp_path / "root.pem").write_bytes(pem(bundle.roots))
-    assert (len(bundle.roots), len(bundle.control), len(bundle.workload)) == (1, 2, 2)
+    assert len(bundle.roots) == 1
+    assert len(bundle.control) == 2
+    assert len(bundle.workload) == 2
     for der in (*bundle.control, *bundle.workload):
         verify_with_openssl(der, tmp_path / "root.pem")
 
@@ -126,7 +128,8 @@ async def test_a_repeated_request_starts_nothing_while_either_rotation_runs(rota
     first = await rotation.start()
     for _ in range(7):
         again = await rotation.start()
-        assert (again["id"], again["started"]) == (first["id"], False)
+        assert again["id"] == first["id"]
+        assert again["started"] is False
         await rotation.duty.round()
         rotation.lab.clock.advance(SETTLE_S)
     assert find_rotation(rotation.lab.view, "workload") is None

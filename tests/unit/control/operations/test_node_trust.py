@@ -70,7 +70,8 @@ async def test_token_is_for_its_node_and_for_nothing_else(lab: ControlLab) -> No
     first, second = await lab.join("n1", key=key), await lab.join("n2")
     token = await token_for(lab, "n1")
     (listed,) = lab.tokens.list(ADMIN)["tokens"]
-    assert (listed["role"], listed["name"]) == ("trust", "n1")
+    assert listed["role"] == "trust"
+    assert listed["name"] == "n1"
     with pytest.raises(InvalidRequest):  # so a manager of an earlier release lets nobody join
         check_name(lab.view.join_tokens.get(token.token_id).record.name)
     for name in ("", "n3"):

@@ -16,7 +16,9 @@ async def test_node_shows_its_state_and_strength(lab: ControlLab) -> None:
     assert lab.nodes.inspect(AUDITOR, "n1")["state"] == "unknown"
     await lab.state(node_id, NodeState.READY, strength="weak", mounts="given")
     shown = lab.nodes.inspect(AUDITOR, node_id)
-    assert (shown["name"], shown["state"], shown["strength"]) == ("n1", "ready", "weak")
+    assert shown["name"] == "n1"
+    assert shown["state"] == "ready"
+    assert shown["strength"] == "weak"
     assert [node["name"] for node in lab.nodes.list(AUDITOR)["nodes"]] == ["n1"]
     assert lab.nodes.list(AUDITOR, name="1")["nodes"] != []
     assert lab.nodes.list(AUDITOR, name="2")["nodes"] == []
@@ -27,12 +29,11 @@ async def test_labels_and_availability_change(lab: ControlLab) -> None:
     answer = await lab.nodes.update(
         lab.context(), "n1", NodeChange(add_labels={"zone": "a", "x": "1"}, availability="drain")
     )
-    assert (answer.body["labels"], answer.body["availability"]) == (
-        {"zone": "a", "x": "1"},
-        "drain",
-    )
+    assert answer.body["labels"] == {"zone": "a", "x": "1"}
+    assert answer.body["availability"] == "drain"
     answer = await lab.nodes.update(lab.context(), "n1", NodeChange(remove_labels=["x"]))
-    assert (answer.body["labels"], answer.body["availability"]) == ({"zone": "a"}, "drain")
+    assert answer.body["labels"] == {"zone": "a"}
+    assert answer.body["availability"] == "drain"
     with pytest.raises(InvalidRequest):
         await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"a b": "c"}))
 
@@ -41,7 +42,8 @@ async def test_node_shows_what_it_was_handed_and_did_not_report_written(lab: Con
     node_id = await lab.join("n1")
     now_s = lab.clock.now_s()
     shown = lab.nodes.inspect(AUDITOR, node_id)
-    assert (shown["unacknowledged"], shown["unacknowledged_since"]) == (0, None)
+    assert shown["unacknowledged"] == 0
+    assert shown["unacknowledged_since"] is None
     for service, age_s, acked_at, dropped_at in (
         ("a", 5.0, None, None),
         ("b", 9.0, None, None),
@@ -57,7 +59,8 @@ async def test_node_shows_what_it_was_handed_and_did_not_report_written(lab: Con
             )
         )  # fmt: skip
     shown = lab.nodes.inspect(AUDITOR, "n1")
-    assert (shown["unacknowledged"], shown["unacknowledged_since"]) == (2, iso_time(now_s - 9.0))
+    assert shown["unacknowledged"] == 2
+    assert shown["unacknowledged_since"] == iso_time(now_s - 9.0)
 
 
 async def test_removed_node_is_gone_from_sight_but_not_forgotten(lab: ControlLab) -> None:

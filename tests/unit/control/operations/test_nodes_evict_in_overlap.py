@@ -77,7 +77,8 @@ async def test_nothing_that_the_node_had_is_accepted(rotating: RotationLab, move
 async def test_version_that_is_not_revoked_keeps_the_eviction_open(rotating: RotationLab) -> None:
     rotating.party.refuses.add(HookAction.RETIRE)
     row = await evict(rotating)
-    assert (row["outcome"], row["versions"]) == ("rotating", [1])
+    assert row["outcome"] == "rotating"
+    assert row["versions"] == [1]
     assert rotating.value(1) == b"first"
 
 
@@ -90,7 +91,8 @@ async def test_exposure_is_listed_while_its_revocation_is_owed(rotating: Rotatio
 async def test_failed_rotation_leaves_the_secret_to_an_operator(rotating: RotationLab) -> None:
     rotating.party.locks_out = True
     row = await evict(rotating)
-    assert (row["outcome"], row["is_primary"]) == ("must be rotated", True)
+    assert row["outcome"] == "must be rotated"
+    assert row["is_primary"] is True
 
 
 async def test_overlap_ends_although_the_node_never_had_the_primary(rotating: RotationLab) -> None:
@@ -159,11 +161,13 @@ async def test_password_of_a_hook_that_is_gone_must_be_rotated(
     else:
         await rotating.scheduled.set_schedule(lab.context(), "db", ScheduleDraft(hook=hook))
     row = await evict(rotating)
-    assert (row["outcome"], row["versions"]) == ("must be rotated", [2])
+    assert row["outcome"] == "must be rotated"
+    assert row["versions"] == [2]
     assert "no longer has hook party" in row["detail"]
     assert b"first" not in rotating.party.accepted
     (*_, newest) = sorted(lab.exposure.of_node(ADMIN, "n1")["receipts"], key=itemgetter("version"))
-    assert (newest["version"], newest["revocation_owed"]) == (2, True)
+    assert newest["version"] == 2
+    assert newest["revocation_owed"] is True
 
 
 @both_formats

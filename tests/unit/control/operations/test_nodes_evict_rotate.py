@@ -52,7 +52,8 @@ NODE = "node-of-red"
 async def test_without_rotate_it_is_an_eviction_and_marks_nothing(lab: DispatchLab) -> None:
     node_id = await holder(lab, "db")
     answer = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=False))
-    assert (answer.body["state"], answer.body["secrets"]) == ("evicted", [])
+    assert answer.body["state"] == "evicted"
+    assert answer.body["secrets"] == []
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
     assert stored.record.revoked_at is not None
@@ -65,7 +66,8 @@ async def test_what_the_node_held_is_marked_and_nothing_else(lab: DispatchLab) -
     await lab.secret("other")
     answer = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
     assert outcomes(answer) == {"db": "must be rotated", "key": "must be rotated"}
-    assert (answer.body["must_rotate"], answer.body["rotating"]) == (2, 0)
+    assert answer.body["must_rotate"] == 2
+    assert answer.body["rotating"] == 0
     for name in ("db", "key"):
         assert lab.secrets.inspect(AUDITOR, name)["must_rotate"] == (
             f"must be rotated: node {NODE} was evicted"

@@ -65,7 +65,8 @@ async def test_damaged_secret_is_listed_and_the_other_is_revoked(rotating: Rotat
     await damage(rotating, Kind.SECRET)
     body, lab = await evict(rotating), rotating.control
     assert outcomes(body) == {"db": "rotating", "key": "must be rotated"}
-    assert (body["must_rotate"], body["damaged"]) == (1, ["secret"])
+    assert body["must_rotate"] == 1
+    assert body["damaged"] == ["secret"]
     duty = rotating.duty()
     for _ in range(14):
         await duty.round()
@@ -74,7 +75,9 @@ async def test_damaged_secret_is_listed_and_the_other_is_revoked(rotating: Rotat
     exposure = lab.exposure.of_node(ADMIN, "n1")
     assert outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}
     (row,) = (row for row in exposure["receipts"] if row["secret"] == "key")
-    assert (row["version_state"], row["live"], exposure["live"]) == ("damaged", True, 1)
+    assert row["version_state"] == "damaged"
+    assert row["live"] is True
+    assert exposure["live"] == 1
 
 
 async def test_damaged_rotation_leaves_every_secret_marked(rotating: RotationLab) -> None:

@@ -58,7 +58,8 @@ async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
     await lab.service("pay", labels=BLUE, is_global=True, uid=21_001)
     assert await placed(lab, "shop") == {"prod", "laptop"}
     await reserve(lab, "prod", "team=blue")
-    assert (await placed(lab, "shop"), lab.placed("pay")) == ({"laptop"}, {"prod", "laptop"})
+    assert await placed(lab, "shop") == {"laptop"}
+    assert lab.placed("pay") == {"prod", "laptop"}
     (ended,) = lab.services.list_tasks(DEPLOYER, "shop")["ended"]
     assert ended["reason"] == "node prod is reserved for a label that the service lacks"
 
@@ -76,7 +77,8 @@ async def test_replica_moves_and_waits_with_a_reason_that_names_no_label(lab):
     await reserve(lab, first, "team=blue")
     (second,) = await placed(lab, "shop")
     await reserve(lab, second, "team=blue")
-    assert (second != first, await placed(lab, "shop")) == (True, set())
+    assert second != first
+    assert await placed(lab, "shop") == set()
     reason = lab.services.list_tasks(DEPLOYER, "shop")["waiting"]
     assert "every node is reserved for a label that the service lacks" in reason
     assert "blue" not in reason
@@ -116,7 +118,8 @@ async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_
     change = RestrictionChange(add=[PROD])
     preview = Restrictions(lab.requests).preview_confinement(alice, "db", change)
     assert preview["tasks"] == [{"service": "pay", "node": "laptop", "is_connected": True}]
-    assert (preview["hidden_tasks"], "shop" in str(preview)) == (1, False)
+    assert preview["hidden_tasks"] == 1
+    assert "shop" not in str(preview)
     with pytest.raises(Conflict, match="--yes"):
         await confine(lab, "db", PROD, by=alice, confirmed=False)
     with pytest.raises(Conflict, match="--yes"):

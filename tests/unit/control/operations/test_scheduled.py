@@ -65,7 +65,8 @@ async def test_failed_rotation_is_followed_by_the_next_of_the_schedule(
     # What is overdue begins within SPREAD_S, at a moment that the seed decides.
     await rotating.carry_out(moves=40, step_s=5)
     # Numbers are never used again: 2 was the one that failed.
-    assert (rotating.rotation.step, rotating.secret.primary.number) == (RotationStep.DONE, 3)
+    assert rotating.rotation.step == RotationStep.DONE
+    assert rotating.secret.primary.number == 3
     assert len(rotating.control.view.rotations) == 1
 
 
@@ -101,7 +102,8 @@ async def test_rotation_without_a_hook_ends_with_its_rollout(lab: ControlLab) ->
     await rotating.start()
     await rotating.carry_out()
     assert rotating.party.told == []
-    assert (rotating.rotation.step, rotating.secret.primary.number) == (RotationStep.DONE, 2)
+    assert rotating.rotation.step == RotationStep.DONE
+    assert rotating.secret.primary.number == 2
     value = rotating.value()
     assert value is not None
     assert len(value) == 32
@@ -157,7 +159,8 @@ async def test_rotation_that_is_given_up_leaves_the_old_version(
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await rotating.carry_out(moves=20, step_s=1)
     assert rotating.rotation.step is RotationStep.FAILED
-    assert (rotating.secret.primary.number, rotating.value()) == (1, b"first")
+    assert rotating.secret.primary.number == 1
+    assert rotating.value() == b"first"
     assert rotating.party.accepted == {b"first"}
     assert failing_rotations(rotating.control.view) == 0, "nothing is left to mend"
     with pytest.raises(NotFound):
@@ -233,7 +236,8 @@ async def test_secret_is_not_removed_while_it_rotates(rotating: RotationLab) -> 
     await rotating.duty().round()
     await control.settle(control.duty())
     await control.secrets.remove(control.context(), "db")
-    assert (len(control.view.rotations), len(control.view.secret_values)) == (0, 0)
+    assert len(control.view.rotations) == 0
+    assert len(control.view.secret_values) == 0
 
 
 async def test_morning_after_an_outage_is_no_storm(lab: ControlLab) -> None:

@@ -58,7 +58,8 @@ async def test_a_deployers_format_is_not_given_to_a_later_hook_unsaid(lab: Contr
 async def test_deployer_rotates_through_the_hook(reds: RotationLab) -> None:
     await reds.scheduled.start(reds.control.context(DEPLOYER), "db")
     await reds.carry_out()
-    assert (reds.rotation.step, reds.secret.primary.number) == (RotationStep.DONE, 2)
+    assert reds.rotation.step == RotationStep.DONE
+    assert reds.secret.primary.number == 2
 
 
 async def test_admin_sets_a_value_and_is_told_of_the_hook(reds: RotationLab) -> None:
@@ -126,7 +127,8 @@ async def test_admins_test_a_hook_for_a_secret_that_has_it(reds: RotationLab) ->
     with pytest.raises(PermissionDenied):
         await reds.scheduled.test_hook(reds.control.context(DEPLOYER), "party")
     answer = await reds.scheduled.test_hook(reds.control.context(), "party")
-    assert (answer.body["secret"], answer.body["problem"]) == ("db", "")
+    assert answer.body["secret"] == "db"
+    assert answer.body["problem"] == ""
     assert reds.party.told == []
     reds.party.refuses.add(HookAction.TEST)
     answer = await reds.scheduled.test_hook(reds.control.context(), "party", "other")

@@ -41,7 +41,8 @@ async def test_created_secret_can_be_issued(lab: ControlLab) -> None:
         lab.context(), "db", {"team": "red"}, SecretBytes(b"\x00binary\xff")
     )
     assert answer.status == 201
-    assert (answer.body["name"], answer.body["version"]) == ("db", 1)
+    assert answer.body["name"] == "db"
+    assert answer.body["version"] == 1
     assert answer.body["revision"] == str(lab.store.revision(lab.view.revision))
     assert _value(lab, "db", 1) == b"\x00binary\xff"
 

@@ -159,7 +159,8 @@ async def test_deployer_is_told_his_services_and_how_many_more(shared: ControlLa
         shared.configs.inspect(DEPLOYER, "conf"),
         *shared.configs.list(DEPLOYER).entries,
     ):
-        assert (shown["used_by"], shown["used_by_others"]) == (["reds"], 2)
+        assert shown["used_by"] == ["reds"]
+        assert shown["used_by_others"] == 2
     (version,) = shared.versions.list(DEPLOYER, "db")["versions"]  # type: ignore[misc,union-attr]  # JSON
     assert (version["pinned_by"], version["pinned_by_others"]) == (["reds"], 2)  # type: ignore[index,call-overload]  # JSON
     with pytest.raises(SecretInUse, match="in use by service 'reds' and 2 more;"):
@@ -185,4 +186,5 @@ async def test_refusal_that_is_about_others_alone_only_counts_them(lab: ControlL
 @pytest.mark.parametrize("principal", [ADMIN, AUDITOR])
 async def test_who_sees_all_is_told_all(shared: ControlLab, principal: Principal) -> None:
     shown = shared.secrets.inspect(principal, "db")
-    assert (shown["used_by"], shown["used_by_others"]) == (["blues-1", "blues-2", "reds"], 0)
+    assert shown["used_by"] == ["blues-1", "blues-2", "reds"]
+    assert shown["used_by_others"] == 0

@@ -53,7 +53,8 @@ async def test_a_rollback_brings_the_version_before_back_under_its_number(lab: C
     await rotate(lab, b"2")
     await settle(lab)
     answer = await lab.versions.rollback(lab.context(), "db", Rollback())
-    assert (answer.body["version"], answer.body["from_version"]) == (1, 2)
+    assert answer.body["version"] == 1
+    assert answer.body["from_version"] == 2
     await settle(lab)
     assert states(lab) == {1: "primary", 2: "retired"}
     assert value(lab, 2) == b"2"
@@ -72,7 +73,8 @@ async def test_a_rollback_is_a_rollout(lab: ControlLab) -> None:
     answer = await lab.versions.rollback(lab.context(), "db", Rollback())
     rollout = lab.view.rollouts.get(str(answer.body["rollout"]))
     assert rollout is not None
-    assert (rollout.record.version, len(rollout.record.targets)) == (1, 1)
+    assert rollout.record.version == 1
+    assert len(rollout.record.targets) == 1
     await settle(lab)
     assert states(lab) == {1: "primary", 2: "retired"}, "nobody may have it any more"
 
@@ -232,9 +234,11 @@ async def test_the_list_names_who_pins_a_version_and_where_it_is(lab: ControlLab
     await rotate(lab, b"2", OVERLAP)
     shown: Any = lab.versions.list(AUDITOR, "db")
     first, second = shown["versions"]
-    assert (first["pinned_by"], second["pinned_by"]) == (["web"], [])
+    assert first["pinned_by"] == ["web"]
+    assert second["pinned_by"] == []
     assert first["retire_at"] == "2026-01-01T00:10:00.000Z"
-    assert (first["nodes"], second["nodes"]) == ([], [])
+    assert first["nodes"] == []
+    assert second["nodes"] == []
 
 
 async def test_a_deployer_reaches_versions_of_his_own_secrets_only(lab: ControlLab) -> None:

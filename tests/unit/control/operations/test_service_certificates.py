@@ -103,10 +103,8 @@ async def test_chain_ends_at_the_anchor_that_services_are_given(lab: ControlLab)
     leaf_of(certificate).verify_directly_issued_by(anchor)
     anchor.verify_directly_issued_by(anchor)
     intermediate = x509.load_der_x509_certificate(certificate.chain[1])
-    assert (intermediate.subject, intermediate.public_key()) == (
-        anchor.subject,
-        anchor.public_key(),
-    )
+    assert intermediate.subject == anchor.subject
+    assert intermediate.public_key() == anchor.public_key()
     ssl.create_default_context(cadata=ssl.DER_cert_to_PEM_cert(certificate.anchors[0]))
 
 

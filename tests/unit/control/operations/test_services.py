@@ -32,7 +32,8 @@ async def test_the_same_spec_again_keeps_the_one_to_roll_back_to(lab: ControlLab
     await lab.services.update(lab.context(), "web", drafted("web", replicas=2))
     draft = drafted("web", replicas=2)
     again = await lab.services.update(lab.context(), "web", draft, skip_same=True)
-    assert (again.body["unchanged"], again.body["spec_number"]) == (True, 2)
+    assert again.body["unchanged"] is True
+    assert again.body["spec_number"] == 2
     await lab.services.rollback(lab.context(), "web")
     spec = lab.services.inspect(AUDITOR, "web")["spec"]
     assert isinstance(spec, dict)
@@ -248,7 +249,8 @@ async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
     references = after["references"]
     assert isinstance(references, list)
     (reference,) = references
-    assert (reference["version_desired"], reference["version_mounted"]) == (2, 1)
+    assert reference["version_desired"] == 2
+    assert reference["version_mounted"] == 1
 
 
 async def test_service_without_a_node_says_what_it_waits_for(lab: ControlLab) -> None:

@@ -69,7 +69,8 @@ async def test_no_deployer_takes_an_account_to_other_nodes(lab: ControlLab) -> N
     assert spec(lab).account == "postgres"
     await lab.services.update(lab.context(ADMIN), "web", web(constraints=[others]))
     await lab.services.rollback(lab.context(DEPLOYER), "web")
-    assert (spec(lab).account, spec(lab).constraints) == ("postgres", (others,))
+    assert spec(lab).account == "postgres"
+    assert spec(lab).constraints == (others,)
 
 
 @pytest.mark.threat("T-63")

@@ -90,7 +90,8 @@ async def test_kept_names_are_listed_for_whom_they_are_kept(lab: ControlLab) -> 
     page = lab.services.names.list(AUDITOR, limit=2)
     assert [entry["name"] for entry in page["names"]] == ["api", "pay"]
     page = lab.services.names.list(AUDITOR, limit=2, after=str(page["next"]))
-    assert ([entry["name"] for entry in page["names"]], page["next"]) == (["web"], None)
+    assert [entry["name"] for entry in page["names"]] == ["web"]
+    assert page["next"] is None
 
 
 async def test_name_that_was_given_up_is_everybodys(lab: ControlLab) -> None:

@@ -23,7 +23,8 @@ async def test_older_service_that_takes_a_uid_does_not_throw_its_holder_out(
     lab.clock.advance(60)
     await lab.services.update(lab.context(), "old", drafted("old", uid=21_002, is_global=True))
     await lab.settle(duty)
-    assert (lab.placed("old"), lab.placed("holder")) == (set(), {"n1"})
+    assert lab.placed("old") == set()
+    assert lab.placed("holder") == {"n1"}
     (ended,) = lab.services.list_tasks(AUDITOR, "old")["ended"]
     assert ended["reason"] == "another service has its uid on this node"
     assert "uid" in str(lab.services.inspect(AUDITOR, "old")["waiting"])
@@ -95,7 +96,8 @@ async def test_ids_of_a_removed_service_stay_with_its_name(shared: ControlLab) -
     await shared.services.create(shared.context(), drafted("blue", uid=None, gid=None, **blue))
     stored = shared.view.service_by_name("blue")
     assert stored is not None
-    assert (stored.record.spec.uid, stored.record.spec.gid) == (21_001, 21_002)
+    assert stored.record.spec.uid == 21_001
+    assert stored.record.spec.gid == 21_002
     await shared.services.remove(shared.context(), "blue")
     await shared.services.names.give_up(shared.context(), "blue")
     await shared.services.create(shared.context(DEPLOYER), taking)

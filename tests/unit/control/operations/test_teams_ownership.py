@@ -109,7 +109,9 @@ async def test_a_team_removes_whatever_fills_its_project(lab: ControlLab) -> Non
         await lab.secrets.remove(by(lab, "ann"), "used")
     await lab.secrets.set_labels(by(lab, "ann"), "used", LabelChange(remove=["team"]))
     (project,) = Projects(lab.requests).list(lab.context().principal)["projects"]
-    assert (project["secrets"], project["bytes"], project["services"]) == (0, 0, 0)
+    assert project["secrets"] == 0
+    assert project["bytes"] == 0
+    assert project["services"] == 0
 
 
 async def test_a_team_takes_nothing_of_its_own_out_of_its_project(lab: ControlLab) -> None:

@@ -88,7 +88,8 @@ async def test_two_managers_together_do_not_pass_a_limit(
 
     created = await asyncio.gather(*map(create, range(12)))
     await lab.store.barrier()
-    assert (sum(created), use(projects)[0]) == (5, 5)
+    assert sum(created) == 5
+    assert use(projects)[0] == 5
 
 
 @pytest.mark.parametrize(

@@ -122,7 +122,8 @@ async def test_engine_for_one_manager_gives_tokens_only_to_workers(lab):
 async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
     await lab.token(ttl_s=60, name="n1")
     (listed,) = lab.tokens.list(AUDITOR)["tokens"]
-    assert (listed["role"], listed["name"]) == ("worker", "n1")
+    assert listed["role"] == "worker"
+    assert listed["name"] == "n1"
     with pytest.raises(PermissionDenied):
         lab.tokens.list(DEPLOYER)
     lab.clock.advance(60)
@@ -133,7 +134,8 @@ async def test_reserving_token_is_for_workers_and_names_services_that_have_its_l
     await lab.service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)
-    assert (created.status, created.body["reserved_for"]) == (201, ["zone=pci"])
+    assert created.status == 201
+    assert created.body["reserved_for"] == ["zone=pci"]
     assert created.body["tagged_services"] == ["shop"]
     with pytest.raises(InvalidRequest, match="worker"):
         await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])

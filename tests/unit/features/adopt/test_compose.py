@@ -57,7 +57,8 @@ def test_a_bad_option_is_told_to_the_person(
 
 def test_without_a_context_the_person_reads_how_to_get_one(run: Run) -> None:
     ((kind, message),) = told(run, *UP, "--secret=key", "secrets")
-    assert (kind, "strongroom operator enrol" in message) == ("error", True)
+    assert kind == "error"
+    assert "strongroom operator enrol" in message
     command = "service create db --secret key --constraint node.name==n1 --volume"
     assert command in message
 
@@ -110,7 +111,8 @@ def test_nothing_is_created_for_a_node_that_is_not_there(
     manager.on("GET /v1/services", (200, {"services": []}))
     manager.on("GET /v1/secrets/a", (200, {}))
     ((kind, message),) = told(run, *UP, "--secret=a", "x")
-    assert (kind, "there is no node n1: add `node`" in message) == ("error", True)
+    assert kind == "error"
+    assert "there is no node n1: add `node`" in message
     assert all(one.method == "GET" for one in manager.asked)
 
 
@@ -126,9 +128,11 @@ def test_a_service_of_others_is_left_alone(
 ) -> None:
     manager.on("GET /v1/services", (200, {"services": [{**service(owner), "tasks_running": 1}]}))
     ((kind, message),) = told(run, *UP, "--secret=a", "x")
-    assert (kind, advice in message) == ("error", True)
+    assert kind == "error"
+    assert advice in message
     ((kind, message),) = told(run, "compose", "--project-name=shop", "down", *UP[3:5], "x")
-    assert (kind, "stays as it is" in message) == ("info", True)
+    assert kind == "info"
+    assert "stays as it is" in message
     assert ("`strongroom service rm db` removes it" in message) == (owner == "shop@n2")
     assert all(one.method == "GET" for one in manager.asked)
 
@@ -139,7 +143,8 @@ def test_service_create_for_a_volume_names_what_is_missing_and_what_to_write(
     create = ("service", "create", "db", "--secret", "a", "--secret", "b", "--volume", "--detach")
     manager.on("GET /v1/secrets/a", (200, {}))
     done = run(*create)
-    assert (done.code, "run `strongroom secret create b FILE`" in done.err) == (1, True)
+    assert done.code == 1
+    assert "run `strongroom secret create b FILE`" in done.err
     assert all(one.method == "GET" for one in manager.asked)
     manager.on("GET /v1/secrets/b", (200, {}))
     manager.on("POST /v1/services", (201, {"name": "db", "spec_number": 1, "rollout": "r"}))
@@ -177,7 +182,9 @@ def existing(manager, labels, shown=None, **spec):
 def test_the_providers_label_is_not_ownership(run, manager, context, options, shown) -> None:
     existing(manager, {"team": "red"}, shown)
     ((kind, message),) = told(run, *UP, "--secret=a", *options, "x")
-    assert (kind, "team=red" in message, "another team's" in message) == ("error", True, True)
+    assert kind == "error"
+    assert "team=red" in message
+    assert "another team's" in message
     ((_, message),) = told(run, "compose", "--project-name=shop", "down", *UP[3:5], *options, "x")
     assert "stays as it is" in message
     assert all(one.method == "GET" for one in manager.asked)
@@ -215,4 +222,5 @@ def test_without_the_check_a_command_gets_the_secret(run, manager, context, monk
     )
     told(run, *UP, "--secret=a", "x")
     (spec,) = (one.json["spec"] for one in manager.asked if one.method == "PUT")
-    assert (spec["references"], spec["health"]) == ([{"source": "a"}], {"command": ["/bin/copy"]})
+    assert spec["references"] == [{"source": "a"}]
+    assert spec["health"] == {"command": ["/bin/copy"]}

@@ -35,4 +35,5 @@ def test_commands_replace_their_sentences_on_a_terminal_and_leave_a_pipe_as_it_w
     assert "run it again" not in screen.getvalue()
     print_report(ARGS, report, following)
     out, err = capsys.readouterr()
-    assert (out.splitlines()[-1], err.splitlines()[-1]) == ("  run it again", screen.lines()[-1])
+    assert out.splitlines()[-1] == "  run it again"
+    assert err.splitlines()[-1] == screen.lines()[-1]

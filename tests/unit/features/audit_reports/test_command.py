@@ -56,7 +56,8 @@ def test_query_goes_on_until_the_end(run: Run, manager: Canned, context: Context
     """A page may be empty and not the last."""
     manager.on("GET /v1/audit", page(ENTRY, cursor=7), page(cursor=8), page(REFUSED))
     done = run("audit", "query", "--action", "secret", "--caller", "operator/alice", "--refused")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
     asked = "/v1/audit?caller=operator%2Falice&action=secret&refused=true"
     assert [a.path for a in manager.asked] == [asked, f"{asked}&cursor=7", f"{asked}&cursor=8"]
@@ -118,7 +119,8 @@ def test_verdict_is_printed_and_the_exit_code_says_it(
     broken = {**VERDICT, "whole": False, "wrong": [{"kind": "audit", "what": "a link is gone"}]}
     manager.on("GET /v1/audit/verification", (200, VERDICT), (200, broken))
     whole = run("audit", "verify")
-    assert (whole.code, whole.err) == (0, "")
+    assert whole.code == 0
+    assert whole.err == ""
     assert "verdict      whole, at revision 40" in whole.out
     done = run("audit", "verify")
     assert done.code == 1
@@ -168,10 +170,12 @@ def test_checkpoint_is_written_and_compared(
     manager.on("POST /v1/audit/verification", (200, VERDICT | found), (200, VERDICT | found | lost))
     target = tmp_path / "kept"
     done = run("audit", "checkpoint", "--output", str(target))
-    assert (done.code, done.out) == (0, "")
+    assert done.code == 0
+    assert done.out == ""
     words = ("audit", "verify", "--checkpoint", str(target))
     whole = run(*words)
-    assert (whole.code, whole.err) == (0, "")
+    assert whole.code == 0
+    assert whole.err == ""
     assert "with 1 chains, signed by manager m1 at" in whole.out
     assert "1 of them ended and were deleted since" in whole.out
     asked = manager.asked[-1]
@@ -189,18 +193,21 @@ def test_checkpoint_is_checked_without_a_manager(
     target.write_text(json.dumps(signed(authority)))
     words = ("audit", "verify", "--offline", "--checkpoint", str(target))
     done = run(*words)
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert "signed by    manager m1" in done.out
     assert "chain        audit/m1/b1/0 up to link 3" in done.out
     assert json.loads(run(*words, "--format", "json").out)["cluster_id"] == "c1"
     target.write_text(json.dumps(signed(ClusterAuthority())))
     done = run(*words)
-    assert (done.code, "not of this cluster" in done.err) == (3, True)
+    assert done.code == 3
+    assert "not of this cluster" in done.err
     assert manager.asked == []
     # Online, such a file passes only if the manager knows its authority as a replaced one.
     manager.on("POST /v1/audit/verification", (200, VERDICT | {"compared": {}}))
     done = run("audit", "verify", "--checkpoint", str(target))
-    assert (done.code, "not of this cluster" in done.err) == (3, True)
+    assert done.code == 3
+    assert "not of this cluster" in done.err
     assert run("audit", "verify", "--offline").code == 1
 
 
@@ -244,7 +251,8 @@ def test_archives_name_what_is_broken_and_the_exit_code_says_it(run: Run, admin:
     assert "damaged or missing; see docs/how-to/audit.md#integrity" in done.err
     assert run("audit", "archives", "-q", "--admin-socket", admin.endpoint).out == "1.links\n"
     empty = run("audit", "archives", "--admin-socket", admin.endpoint)
-    assert (empty.code, empty.err) == (0, "strongroom: this manager has no export files\n")
+    assert empty.code == 0
+    assert empty.err == "strongroom: this manager has no export files\n"
 
 
 @pytest.mark.parametrize(
@@ -264,12 +272,14 @@ def test_archive_is_exported_whole_or_not_at_all(
     target = tmp_path / "old.jsonl"
     words = ("audit", "export", str(target), "--archive", "1.links")
     done = run(*words, "--admin-socket", admin.endpoint)
-    assert (done.code, said in done.err) == (code, True)
+    assert done.code == code
+    assert said in done.err
     assert target.exists() == (code == 0)
 
 
 def test_archive_is_not_filtered(run: Run, admin: Canned, tmp_path: Path) -> None:
     words = ("audit", "export", str(tmp_path / "x"), "--archive", "1.links", "--action", "secret")
     done = run(*words, "--admin-socket", admin.endpoint)
-    assert (done.code, "run it again without filters" in done.err) == (1, True)
+    assert done.code == 1
+    assert "run it again without filters" in done.err
     assert admin.asked == []

@@ -79,7 +79,8 @@ async def test_the_fields_of_earlier_releases_are_unchanged(lab: DispatchLab) ->
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
     _, entry = await read(query, action="secret.issue")
-    assert (entry["caller"], entry["detail"]) == (f"node/{node_id}", f"{db}/2")
+    assert entry["caller"] == f"node/{node_id}"
+    assert entry["detail"] == f"{db}/2"
     objects = [{"resource": "secret/db", "id": db, "version": 2}]
     assert entry["delivery"] == {"node": "n1", "objects": objects}
     assert (await query.verify(AUDITOR))["whole"]

@@ -83,7 +83,8 @@ async def test_entries_of_a_file_are_read_and_the_reading_is_on_record(
     assert "CANARY" not in repr(found)
     answer = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(caller="local-root"))
     (entry,) = cast("list[dict[str, Any]]", answer["entries"])
-    assert (entry["action"], entry["detail"]) == ("audit.read", f"export {path.name}")
+    assert entry["action"] == "audit.read"
+    assert entry["detail"] == f"export {path.name}"
 
 
 @pytest.mark.control("T-43", without="cluster/store/audit_export.py::verify_archive")

@@ -120,7 +120,8 @@ async def test_deployer_reads_nothing_and_that_he_tried_is_on_record(
             await ask
     await lab.refusals.flush(lab.store)
     (refused,) = await read(audit, ADMIN, refused=True)
-    assert (refused["action"], refused["count"]) == ("audit.read", 2)
+    assert refused["action"] == "audit.read"
+    assert refused["count"] == 2
 
 
 @pytest.mark.threat("T-42")

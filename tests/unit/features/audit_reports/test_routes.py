@@ -23,12 +23,10 @@ async def test_request_id_of_a_write_finds_its_entry(lab: ApiLab) -> None:
     assert made.status == 201
     found = await lab.ask("GET", f"/v1/audit?request_id={REQUEST_ID}", as_="aud")
     (entry,) = found.body["entries"]
-    assert (entry["caller"], entry["action"], entry["resource"], entry["allowed"]) == (
-        "spiffe://lab.example/operator/ada",
-        "secret.create",
-        "secret/db",
-        True,
-    )
+    assert entry["caller"] == "spiffe://lab.example/operator/ada"
+    assert entry["action"] == "secret.create"
+    assert entry["resource"] == "secret/db"
+    assert entry["allowed"] is True
     assert found.body["next"] is None
     whole = await lab.ask("GET", "/v1/audit?order=newest&limit=2")
     assert len(whole.body["entries"]) == 2
@@ -47,7 +45,8 @@ async def test_times_read_iso_8601(lab: ApiLab) -> None:
 )
 async def test_what_is_no_question_is_refused(lab: ApiLab, query: str) -> None:
     answer = await lab.ask("GET", f"/v1/audit?{query}")
-    assert (answer.status, answer.body["code"]) == (400, "invalid_request")
+    assert answer.status == 400
+    assert answer.body["code"] == "invalid_request"
 
 
 async def test_verdict_is_answered(lab: ApiLab) -> None:
@@ -63,7 +62,8 @@ async def test_export_file_is_streamed_with_its_end(
     file = await archive.export("db")
     app = application("admin", archive_routes(lambda: archive.archives))
     (listed,) = (await ask(app, "GET", "/admin/audit/archives")).body["archives"]
-    assert (listed["name"], listed["verdict"]) == (file.name, "whole")
+    assert listed["name"] == file.name
+    assert listed["verdict"] == "whole"
     response = await ask(app, "GET", f"/admin/audit/archives/{file.name}")
     *entries, end = map(json.loads, response.content.splitlines())
     assert "secret/db" in {entry["resource"] for entry in entries}

@@ -108,10 +108,12 @@ async def test_every_name_and_value_comes_back_exactly(
         key = (await lab.add_recovery_key()).text().reveal()
         export = ("backup", "export", str(await lab.create()), "--recovery-key-file", "-")
     done, stream = piped(*export, stdin=key)
-    assert (done.code, len(stream.splitlines())) == (0, 2)
+    assert done.code == 0
+    assert len(stream.splitlines()) == 2
     _accept_secrets(manager)
     imported = run("secret", "import", "-", "--label", "from=export", stdin=stream)
-    assert (imported.code, imported.err) == (0, "")
+    assert imported.code == 0
+    assert imported.err == ""
     labelled = ["team=red", "from=export"]
     assert _created(manager) == {name: (value, labelled) for name, value in AWKWARD.items()}
 
@@ -141,13 +143,15 @@ def test_more_secrets_than_one_batch_are_imported_together(
     manager.asked.clear()
     for damaged in (lines[:2], [lines[0], lines[2]], [*lines[:2], lines[2][:-9]], lines * 2):
         refused = run("secret", "import", "-", stdin=b"".join(damaged))
-        assert (refused.code, "nothing was imported" in refused.err) == (1, True)
+        assert refused.code == 1
+        assert "nothing was imported" in refused.err
     assert manager.asked == []
 
 
 def test_chosen_value_is_that_of_the_last_increment(piped: Piped) -> None:
     done, value = piped(*EXPORT, "--secret", "DB", "--raw")
-    assert (done.code, value) == (0, b"second")
+    assert done.code == 0
+    assert value == b"second"
     _, stream = piped(*EXPORT, "--secret", "new")
     assert [one["name"] for one in json.loads(stream)["secrets"]] == ["new"]
     assert piped(*EXPORT, "--raw")[0].code == 2
@@ -155,7 +159,9 @@ def test_chosen_value_is_that_of_the_last_increment(piped: Piped) -> None:
 
 def test_failed_export_leaves_nothing(run: Run, piped: Piped, memory: Path) -> None:
     done, stream = piped(*EXPORT, "--secret", "db", "--secret", "absent")
-    assert (done.code, stream, "has no secret absent" in done.err) == (1, b"", True)
+    assert done.code == 1
+    assert stream == b""
+    assert "has no secret absent" in done.err
     cut = memory / "cut"
     cut.write_bytes(Path(FILES[0]).read_bytes()[:-40])
     output = ("--output", str(memory / "out"))

@@ -44,11 +44,9 @@ async def test_backups_are_made_in_time_and_the_oldest_deleted(lab: BackupLab) -
         assert not backups.is_due(schedule)
         clock.advance(DAY_S - 1_000.0)
     first, second, other = files(schedule)
-    assert (first.name, second.name, other.stat().st_size) == (
-        "strongroom-m1-2026-01-03T00-00-00Z.backup",
-        "strongroom-m1-2026-01-04T00-00-00Z.backup",
-        0,
-    )
+    assert first.name == "strongroom-m1-2026-01-03T00-00-00Z.backup"
+    assert second.name == "strongroom-m1-2026-01-04T00-00-00Z.backup"
+    assert other.stat().st_size == 0
     assert verified(second, lab.founded.unlock_key).records["secret"] == 1
     assert second.stat().st_mode & 0o777 == 0o600
     assert recorded(lab) == BackupStatus(DAY_S, clock.now_s() - DAY_S)

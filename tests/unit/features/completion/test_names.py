@@ -68,7 +68,8 @@ def test_a_name_replaces_the_last_word_as_the_shell_has_split_it(
     manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "api"}]}))
     typed = "".join(f"{word}\0" for word in words.split()).encode()
     done = run("completion", "bash", "--names", stdin=typed)
-    assert (done.out, done.err) == (f"{printed}\n", "")
+    assert done.out == f"{printed}\n"
+    assert done.err == ""
 
 
 def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
@@ -87,8 +88,12 @@ def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
 
     before = read_files()
     done = run("completion", "bash", "--names", stdin=b"node\0rm\0--context\0prod\0n\0")
-    assert (done.code, done.out, done.err) == (0, "n1\nn2\n", "")
-    assert (used.asked, named.only().method, read_files()) == ([], "GET", before)
+    assert done.code == 0
+    assert done.out == "n1\nn2\n"
+    assert done.err == ""
+    assert used.asked == []
+    assert named.only().method == "GET"
+    assert read_files() == before
 
 
 @pytest.mark.threat("T-202")

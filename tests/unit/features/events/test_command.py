@@ -45,7 +45,8 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_events_are_told_in_a_line_each(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/events", (200, body(event(7), reached(7))))
     done = run("events")
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out == (
         "2026-01-01T00:00:00.000Z secret update db by operator/alice "
         "(secret.rotate, version.old=1, version.new=2)\n"
@@ -60,7 +61,8 @@ def test_lost_history_is_told_beside_the_events(
     start = {**reached(6), "history_starts": True}
     manager.on("GET /v1/events", (200, body(start, event(7), reached(7))))
     done = run("events", "-q")
-    assert (done.code, done.out) == (0, "db\n")
+    assert done.code == 0
+    assert done.out == "db\n"
     assert "events up to revision 1.first.6 can no longer be read" in done.err
 
 
@@ -111,7 +113,8 @@ def test_an_error_in_the_stream_is_told(run: Run, manager: Canned, context: Cont
 def test_an_answer_that_breaks_off_is_an_error(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/events", (200, body(event(6))))
     done = run("events")
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert "is incomplete" in done.err
 
 

@@ -95,7 +95,9 @@ async def test_a_follower_is_told_as_it_happens(lab: ControlLab, events: Events)
         assert set(await anext(stream)) == {"revision"}
         await lab.secret("after")
         event = await anext(stream)
-        assert (event["type"], event["action"], event["name"]) == ("secret", "create", "after")
+        assert event["type"] == "secret"
+        assert event["action"] == "create"
+        assert event["name"] == "after"
         # Only this line says that the revision is whole.
         assert await anext(stream) == {"revision": event["revision"]}
 

@@ -35,9 +35,12 @@ async def test_events_come_line_by_line_and_end_with_the_revision(lab: ApiLab) -
     assert answer.status == 200
     assert answer.headers["content-type"] == "application/x-ndjson"
     event, whole, end = lines(answer)
-    assert (event["type"], event["action"], event["name"]) == ("secret", "create", "db")
+    assert event["type"] == "secret"
+    assert event["action"] == "create"
+    assert event["name"] == "db"
     assert event["by"].endswith("/operator/ada")
-    assert (set(whole), set(end)) == ({"revision"}, {"revision"})
+    assert set(whole) == {"revision"}
+    assert set(end) == {"revision"}
     assert b"value-canary" not in answer.content
     later = await lab.ask("GET", f"/v1/events?since={end['revision']}")
     assert [set(line) for line in lines(later)] == [{"revision"}]
@@ -108,4 +111,5 @@ async def test_dockers_client_is_let_go_at_the_time_it_named(
     target = f"/events?since={now_s + 0.1}&until={now_s + 0.2}"
     async with asyncio.timeout(60):
         answer = await ask(application("docker", router), "GET", target, caller=ada)
-    assert (answer.status, answer.content) == (200, b"")
+    assert answer.status == 200
+    assert answer.content == b""

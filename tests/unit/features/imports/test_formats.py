@@ -175,7 +175,8 @@ READ = {
 @pytest.mark.parametrize("text", READ)
 def test_value_is_what_compose_gives_a_container(text: str) -> None:
     first = next(read_dotenv(text))
-    assert (first.key, first.value.reveal().decode()) == ("A", READ[text])
+    assert first.key == "A"
+    assert first.value.reveal().decode() == READ[text]
 
 
 REFUSED = {

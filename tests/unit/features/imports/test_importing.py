@@ -72,7 +72,8 @@ def test_each_value_is_stored_under_its_name_and_reported_by_line(
 ) -> None:
     stored = Stored(manager)
     done = run("secret", "import", "-", "--prefix", "app-", "-l", "team=red", stdin=ENV)
-    assert (done.code, done.err) == (0, "")
+    assert done.code == 0
+    assert done.err == ""
     assert done.out == (
         "line 1: app-db-password created\nline 2: app-api-key created\nline 3: empty, left out\n"
     )
@@ -220,7 +221,8 @@ def test_a_thousand_values_take_no_scrypt_and_32_writes(run, manager, context, m
     monkeypatch.delattr(hashlib, "scrypt")
     content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
     done = run("secret", "import", "-", "-q", stdin=content)
-    assert (done.code, done.out.split()) == (0, [f"k{number}" for number in range(1_000)])
+    assert done.code == 0
+    assert done.out.split() == [f"k{number}" for number in range(1_000)]
     assert len(manager.asked) == 2 + 32
 
 
@@ -239,7 +241,8 @@ def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manag
     failed = (500, {"code": "internal", "message": "no", "retryable": False})
     take_marks(manager, failed, created)
     done = run("secret", "import", "-", stdin=ENV)
-    assert (done.code, done.out) == (1, "")
+    assert done.code == 1
+    assert done.out == ""
     assert [one.path for one in manager.asked].count("/v1/imports/secrets") == 1
 
 
@@ -267,7 +270,8 @@ def test_a_secret_with_other_labels_gets_no_value(
         content = b"".join(encode_batches([ExportedSecret("db-password", exported, b"c4n4ry")]))
     done = run("secret", "import", "-", "--rotate", *flags, stdin=content)
     assert stored.writes() == ["POST /v1/secrets/db-password/versions"] * is_rotated
-    assert (done.code, "may be another team's" in done.err) == (1 - is_rotated, not is_rotated)
+    assert done.code == 1 - is_rotated
+    assert ("may be another team's" in done.err) == (not is_rotated)
 
 
 @pytest.mark.parametrize(
@@ -295,6 +299,7 @@ def test_a_doubtful_value_is_stored_with_a_warning_that_shows_nothing_of_it(
     Stored(manager)
     other = run("secret", "import", "-", "--dry-run", stdin=b"A=op://other")
     done = run("secret", "import", "-", stdin=content.encode())
-    assert (done.code, manager.asked[-1].body) == (0, value.encode())
+    assert done.code == 0
+    assert manager.asked[-1].body == value.encode()
     assert "A may not be the secret" in done.err
     assert done.err.replace("field 1", "line 1") == other.err

@@ -116,7 +116,8 @@ async def test_gauges_follow_the_state(lab: MetricsLab) -> None:
     node_id = await lab.control.join("n1")
     gone = await lab.control.join("n2", ready=False)
     found = await lab.read()
-    assert (found["strongroom_secrets"], found["strongroom_sessions"]) == (1, 3)
+    assert found["strongroom_secrets"] == 1
+    assert found["strongroom_sessions"] == 3
     assert found["strongroom_nodes{ready}"] == 1
     assert found["strongroom_nodes{unknown}"] == 1
     await lab.control.state(gone, NodeState.DOWN)
@@ -239,14 +240,17 @@ async def test_engine_is_counted_by_outcome(lab: MetricsLab) -> None:
 async def test_holder_of_the_duties_is_reported_and_counts_audit_links(lab: MetricsLab) -> None:
     engine = lab.control.store.engine
     found = await lab.read()
-    assert (found["strongroom_duty_holder"], found["strongroom_duty_held"]) == (0, 0)
+    assert found["strongroom_duty_holder"] == 0
+    assert found["strongroom_duty_held"] == 0
     assert "strongroom_audit_links" not in found
     assert found["strongroom_managers{down}"] == 1
     await engine.campaign(DUTY, MANAGER, 60.0)
     await engine.campaign(f"{ALIVE_PREFIX}{MANAGER}", MANAGER, 60.0)
     found = await lab.read()
-    assert (found["strongroom_duty_holder"], found["strongroom_audit_links"]) == (1, 7)
-    assert (found["strongroom_managers{ready}"], found["strongroom_managers{down}"]) == (1, 0)
+    assert found["strongroom_duty_holder"] == 1
+    assert found["strongroom_audit_links"] == 7
+    assert found["strongroom_managers{ready}"] == 1
+    assert found["strongroom_managers{down}"] == 0
 
 
 async def test_other_gauges_work_without_the_engine(lab: MetricsLab) -> None:

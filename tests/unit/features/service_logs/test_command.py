@@ -41,7 +41,9 @@ def test_lines_are_shown_with_their_node(run: Run, manager: Canned, context: Con
     shown = answer(line("w1", "up", 1), line("w1", "oops", 2, "stderr"))
     manager.on(PATH, (200, shown))
     done = run("service", "logs", "web", "--tail", "7", "--node", "w1")
-    assert (done.code, done.out, done.err) == (0, "web@w1 | up\n", "web@w1 | oops\n")
+    assert done.code == 0
+    assert done.out == "web@w1 | up\n"
+    assert done.err == "web@w1 | oops\n"
     assert query(manager.only()) == [("tail", "7"), ("node", "w1")]
     done = run("service", "logs", "web", "-t")
     assert done.out == "2026-03-01T09:00:01.000Z web@w1 | up\n"
@@ -97,7 +99,8 @@ def test_a_follower_goes_on_behind_what_it_saw(
         end,
     )
     done = run("service", "logs", "web", "--follow", "-n", "5")
-    assert (done.code, done.out) == (3, "web@w1 | one\nweb@w1 | two\n")
+    assert done.code == 3
+    assert done.out == "web@w1 | one\nweb@w1 | two\n"
     assert done.err.count("no output from w9") == 1
     assert [query(asked) for asked in manager.asked] == [
         [("tail", "5")],
@@ -114,7 +117,8 @@ def test_a_follower_comes_back_to_a_busy_manager(
     end = (403, {"code": "permission_denied", "message": "not yours any more"})
     manager.on(PATH, busy, (200, answer(line("w1", "one", 1))), busy, (200, answer()), end)
     done = run("service", "logs", "web", "--follow")
-    assert (done.code, done.out) == (3, "web@w1 | one\n")
+    assert done.code == 3
+    assert done.out == "web@w1 | one\n"
     assert len(manager.asked) == 5
 
 

@@ -39,7 +39,8 @@ async def test_lines_of_every_node_by_the_calendar(stage: Stage) -> None:
     found = await read(stage)
     assert texts(found) == ["said on n2", "said on n1"]
     assert found["cursors"] == {stage.ids["n1"]: 1.0, stage.ids["n2"]: 2.0}
-    assert (found["elsewhere"], found["silent"]) == ([], [])
+    assert found["elsewhere"] == []
+    assert found["silent"] == []
     assert texts(await read(stage, nodes=["n1"])) == ["said on n1"]
 
 
@@ -69,7 +70,8 @@ async def test_a_service_that_keeps_no_log_is_not_asked_for(stage: Stage) -> Non
         await read(stage, name="mute")
     with pytest.raises(ServiceNotFound):
         await read(stage, name="nothing")
-    assert (stage.nodes.asked, await stage.recorded()) == ([], [])
+    assert stage.nodes.asked == []
+    assert await stage.recorded() == []
 
 
 @pytest.mark.threat("T-54")
@@ -104,7 +106,8 @@ async def test_nodes_that_say_nothing_are_named(stage: Stage) -> None:
     stage.nodes.chunks[stage.ids["n1"]] = LogChunk(1, (), 0.0, "unavailable")
     stage.nodes.chunks[stage.ids["n2"]] = LogChunk(1, (), 0.0, "service_not_found")
     found = await read(stage)
-    assert (found["lines"], found["cursors"]) == ([], {})
+    assert found["lines"] == []
+    assert found["cursors"] == {}
     assert sorted(cast("list[dict[str, str]]", found["silent"]), key=lambda one: one["node"]) == [
         {"node": "n1", "reason": "the node does not answer"},
         {"node": "n2", "reason": "service_not_found"},

@@ -13,7 +13,8 @@ NODE = "a" * 26
 async def test_a_service_that_keeps_no_log_says_how_to_have_one(lab: ApiLab) -> None:
     await lab.control.service("web")
     answer = await lab.ask("GET", "/v1/services/web/logs")
-    assert (answer.status, answer.body["code"]) == (409, "conflict")
+    assert answer.status == 409
+    assert answer.body["code"] == "conflict"
     assert "service update web --logs" in answer.body["message"]
 
 
@@ -24,7 +25,8 @@ async def test_nodes_without_a_session_here_are_named(lab: ApiLab) -> None:
     answer = await lab.ask("GET", f"/v1/services/web/logs?tail=5&after={NODE}:1.5&node=n1")
     assert answer.status == 200
     elsewhere = [{"node": "n1", "manager": "127.0.0.1:7443"}]
-    assert (answer.body["lines"], answer.body["elsewhere"]) == ([], elsewhere)
+    assert answer.body["lines"] == []
+    assert answer.body["elsewhere"] == elsewhere
     assert (await lab.ask("GET", "/v1/services/web/logs", as_="aud")).status == 403
 
 

@@ -11,7 +11,8 @@ from tests.unit.cli.fixtures import Run
 
 def test_wrong_port_is_refused(run: Run) -> None:
     done = run("ui", "--port", "65536")
-    assert (done.code, "takes a port up to 65535" in done.err) == (2, True)
+    assert done.code == 2
+    assert "takes a port up to 65535" in done.err
 
 
 def test_page_leaves_loopback_only_if_the_environment_says_so() -> None:
@@ -23,7 +24,8 @@ def test_page_leaves_loopback_only_if_the_environment_says_so() -> None:
 def test_wrong_port_in_the_environment_is_named(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STRONGROOM_UI_PORT", "http")
     done = run("ui")
-    assert (done.code, "STRONGROOM_UI_PORT takes a whole number" in done.err) == (1, True)
+    assert done.code == 1
+    assert "STRONGROOM_UI_PORT takes a whole number" in done.err
 
 
 def test_advice_for_a_port_in_use_fits_where_the_port_came_from(
@@ -34,7 +36,8 @@ def test_advice_for_a_port_in_use_fits_where_the_port_came_from(
         port = str(other.getsockname()[1])
         monkeypatch.setenv("STRONGROOM_UI_PORT", port)
         by_variable, by_flag = run("ui"), run("ui", "--port", port)
-    assert (by_variable.code, by_flag.code) == (1, 1)
+    assert by_variable.code == 1
+    assert by_flag.code == 1
     assert "STRONGROOM_UI_PORT" in by_variable.err
     assert "leave it out" not in by_variable.err
     assert "choose another one with --port" in by_flag.err
@@ -45,7 +48,8 @@ def test_without_usable_credentials_there_is_no_page(
 ) -> None:
     files.save(context._replace(not_after=1.0, role="auditor"))
     done = run("ui")
-    assert (done.code, done.out) == (3, "")
+    assert done.code == 3
+    assert done.out == ""
     assert "strongroom operator enrol --again" in done.err
     files.remove(context.name)
     assert "there is no context yet" in run("ui").err

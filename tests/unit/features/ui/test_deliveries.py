@@ -178,7 +178,9 @@ def test_the_time_line_says_what_is_not_known(page: Browser, manager: Canned) ->
 def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/secrets/db", (404, {"code": "secret_not_found", "message": "no db"}))
     seen = page.get("/secrets/db")
-    assert (seen.status, "was removed" in seen.text, "/nodes/n1" in seen.text) == (200, True, True)
+    assert seen.status == 200
+    assert "was removed" in seen.text
+    assert "/nodes/n1" in seen.text
 
 
 def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned) -> None:

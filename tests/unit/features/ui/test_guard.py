@@ -46,7 +46,8 @@ def test_the_address_may_lead_to_another_page_first(entropy: SeededEntropy) -> N
 def test_the_address_works_once(guarded: Guard, client: Browser) -> None:
     second = browser(guarded)
     refused = second.get(guarded.address)
-    assert (refused.status, "set-cookie" in refused.headers) == (403, False)
+    assert refused.status == 403
+    assert "set-cookie" not in refused.headers
     assert "it works only once" in refused.text
     assert second.get("/").status == 403
     assert client.get("/").status == 200
@@ -120,7 +121,8 @@ def test_without_the_cookie_any_user_of_the_machine_sees_the_page(
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"])
 def test_there_is_nothing_to_change(client: Browser, method: str) -> None:
     refused = client.send(method, "/edit/rotate", origin=f"http://{HOST}")
-    assert (refused.status, refused.headers["allow"]) == (405, "GET, HEAD")
+    assert refused.status == 405
+    assert refused.headers["allow"] == "GET, HEAD"
 
 
 def test_every_answer_has_the_headers(guarded: Guard, client: Browser) -> None:

@@ -14,7 +14,10 @@ PERIOD = {"since": at(1), "version": 2}
 def test_each_period_has_a_bar_above_an_axis() -> None:
     now = START + timedelta(hours=5, minutes=59, seconds=30)
     (first, second), ticks = timeline([PERIOD, {"since": at(4), "version": 1}], now)
-    assert (first.x, first.width, second.x, second.width) == (0, 50, 50, 50)
+    assert first.x == 0
+    assert first.width == 50
+    assert second.x == 50
+    assert second.width == 50
     assert ticks[::3] == [(0, "01:00"), (50, "04:00")]
     assert timeline([], now) == ([], [])
     many = [{**PERIOD, "version": number} for number in range(30)]

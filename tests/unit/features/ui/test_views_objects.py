@@ -147,7 +147,8 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     lists = ["/configs", "/services", "/teams", "/operators"]
     for path in ("/secrets", *lists, *(f"{one}/x" for one in lists)):
         seen = page.get(path)
-        assert (seen.status, "&lt;script" in seen.text) == (200, True), path
+        assert seen.status == 200, path
+        assert "&lt;script" in seen.text, path
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", seen.text), path
 
 
@@ -159,7 +160,8 @@ def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others
     for path in ("/secrets", "/secrets/db"):
         text = " ".join(re.sub("<.*?>", " ", page.get(path).text).split())
         assert "Only for a rollback of: web" in text
-        assert ("in use" in text, "rollback only" in text) == (bool(others), not others)
+        assert ("in use" in text) == bool(others)
+        assert ("rollback only" in text) == (not others)
 
 
 def test_the_start_page_of_dev_has_no_advice_for_production(

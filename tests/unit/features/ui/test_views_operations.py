@@ -177,7 +177,8 @@ def test_rare_entries_are_searched_for_with_a_limit(page: Browser, manager: Cann
 def test_audit_is_not_for_every_role(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/audit", (403, {"code": "permission_denied", "message": "no"}))
     seen = page.get("/audit")
-    assert (seen.status, "may not see it: the audit" in seen.text) == (200, True)
+    assert seen.status == 200
+    assert "may not see it: the audit" in seen.text
 
 
 def test_the_audit_is_not_read_again_and_again(page: Browser, manager: Canned) -> None:

@@ -24,13 +24,16 @@ class Table(TypedDict):
 def test_unknown_fields_and_values_of_a_newer_manager_stay() -> None:
     sent = {"rows": [{"state": "new", "load": 1, "more": [1]}], "first": None, "more": {}}
     table = checked_response(sent, Table)
-    assert (table["rows"][0]["state"], table["rows"][0]["load"]) == ("new", 1)
+    assert table["rows"][0]["state"] == "new"
+    assert table["rows"][0]["load"] == 1
     assert json.dumps(table) == json.dumps(sent)
 
 
 def test_field_that_an_older_manager_lacks_matters_only_when_it_is_required() -> None:
     table = checked_response({"rows": []}, Table)
-    assert (table["rows"], table.get("labels"), table.get("count", 7)) == ([], None, 7)
+    assert table["rows"] == []
+    assert table.get("labels") is None
+    assert table.get("count", 7) == 7
     with pytest.raises(MalformedMessage, match="no valid field labels; check that the versions"):
         table["labels"]
 

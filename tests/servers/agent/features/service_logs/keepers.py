@@ -75,7 +75,8 @@ class Node:
         self.logs.handle_request(3, LogRequest(5, service_id, tail, after_s))
         async with asyncio.timeout(PATIENCE_S):
             link, chunk = await self.sent.get()
-        assert (link, chunk.number) == (3, 5)
+        assert link == 3
+        assert chunk.number == 5
         return chunk
 
     def now(self) -> float:

@@ -47,7 +47,9 @@ async def test_lines_of_all_its_programs_in_the_order_they_came(node: Node) -> N
         keeper(node.logs_dir / "2.sock", line(now - 2, "b"), line(now + 9, "later")),
     ):
         chunk = await node.ask()
-        assert (said(chunk), chunk.cursor_s, chunk.error) == (["a", "b", "c"], now, "")
+        assert said(chunk) == ["a", "b", "c"]
+        assert chunk.cursor_s == now
+        assert chunk.error == ""
         assert said(await node.ask(tail=2)) == ["b", "c"]
         assert said(await node.ask(tail=0)) == []
         node.clock.advance(10)
@@ -62,7 +64,8 @@ async def test_only_a_service_in_place_that_keeps_a_log_is_answered_for(
     """Whatever lies in the directory: the assignment decides."""
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         chunk = await node.ask(service_id)
-        assert (chunk.lines, chunk.error) == ((), "service_not_found")
+        assert chunk.lines == ()
+        assert chunk.error == "service_not_found"
         assert said(await node.ask()) == ["a"]
 
 
@@ -166,7 +169,9 @@ async def test_keepers_that_were_not_asked_hold_a_follower(node: Node) -> None:
     node.clock.step_s = service_logs.READ_S
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         chunk = await node.ask(after_s=1.0)
-        assert (chunk.lines, chunk.cursor_s, chunk.error) == ((), 1.0, "unavailable")
+        assert chunk.lines == ()
+        assert chunk.cursor_s == 1.0
+        assert chunk.error == "unavailable"
 
 
 async def test_all_keepers_together_have_a_time_too(node: Node) -> None:
@@ -221,7 +226,8 @@ async def test_services_whose_keepers_are_slow_hold_up_no_other(
         node.logs.handle_request(3, LogRequest(6, OTHER, 10))
         async with asyncio.timeout(PATIENCE_S):
             _, chunk = await node.sent.get()
-        assert (chunk.number, chunk.error) == (6, "")
+        assert chunk.number == 6
+        assert chunk.error == ""
 
 
 async def test_a_flood_of_requests_is_told_to_come_back(node: Node) -> None:

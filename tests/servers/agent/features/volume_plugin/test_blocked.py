@@ -185,7 +185,8 @@ async def test_error_from_before_the_agent_ran_is_replaced_by_the_reason(config,
         container = engine.add("db", error=NO_PLUGIN[0])
         await call(config.docker_plugin, "Plugin.Activate")
         await until(lambda: "`strongroom unlock`" in container.error)
-        assert (container.status, container.starts) == ("exited", 1)
+        assert container.status == "exited"
+        assert container.starts == 1
 
 
 async def test_held_container_starts_while_another_plugin_delays_the_list_of_volumes(

@@ -183,7 +183,8 @@ async def test_failed_restart_is_repeated_with_growing_pauses_and_delays_no_othe
         assert node.owes_restart()
         node.on_restart = lambda _: None
         await node.wait(1000)
-        assert (node.get_error(), node.owes_restart()) == ("", False)
+        assert node.get_error() == ""
+        assert node.owes_restart() is False
     assert node.restarted == ["b", "c", "a"]
 
 
@@ -216,7 +217,8 @@ async def test_held_container_has_not_failed_and_is_searched_for(node) -> None:
     node.fail_start_of_a("strongroom: volume shop_red is held: its lease has ended")
     async with node.agent():
         await node.change_files()
-        assert (node.get_notices(), node.attempts_s) == ({UNPROVEN}, [0])
+        assert node.get_notices() == {UNPROVEN}
+        assert node.attempts_s == [0]
 
 
 async def test_sidecars_are_restarted_once_after_what_they_have_joined(node) -> None:
@@ -272,7 +274,8 @@ async def test_next_agent_owes_the_failed_restart_of_a_sidecar_that_still_runs(n
     async with node.agent():
         assert node.owes_restart()
         await node.wait(1)
-        assert (node.get_error(), node.owes_restart()) == ("", False)
+        assert node.get_error() == ""
+        assert node.owes_restart() is False
     assert node.restarted == ["a", "b", "c", "x"]
 
 
@@ -304,7 +307,8 @@ async def test_missed_restart_is_reported_until_the_container_has_started_again(
         assert "--engine-socket" in node.get_error()
         assert node.owes_restart()
         node.pids.update(a=20, b=21, c=22)
-        assert (node.get_error(), node.owes_restart()) == ("", False)
+        assert node.get_error() == ""
+        assert node.owes_restart() is False
 
 
 @pytest.mark.parametrize(

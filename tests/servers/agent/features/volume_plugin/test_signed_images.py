@@ -116,7 +116,8 @@ async def test_withdrawal_wipes_before_it_is_acknowledged_and_signing_refills(no
         await node.assign(team(complete=False))  # a restore lost signature and withdrawal
         assert node.values() == set()
         await node.assign(team(GOOD))
-        assert (node.values(), await node.fault()) == ({A_1}, "")
+        assert node.values() == {A_1}
+        assert await node.fault() == ""
 
 
 async def test_withdrawal_reaches_a_suspended_service_and_a_node_that_was_away(node: Node) -> None:
@@ -152,7 +153,8 @@ async def test_secret_with_a_policy_never_reaches_an_unchecked_container(
         await until(lambda: node.values() == {A_1, B_1})
         # Nor does its superseded copy stay for those that come when the policy has gone with it.
         await node.assign()
-        assert (await node.start("web", BAD), node.values()) == ("", {A_1})
+        assert await node.start("web", BAD) == ""
+        assert node.values() == {A_1}
         monkeypatch.setattr(ImageGate, "decide_access", lambda _gate, _volume: Access.OPEN)
         await node.assign(team(GOOD), files=both)
         assert B_1 in node.values()
@@ -172,7 +174,8 @@ async def test_second_team_is_checked_before_its_secret_arrives(node: Node) -> N
         await node.assign(team(GOOD, OTHER), files=(), fault="it is too large")
         assert "not signed by team security" in await node.start("second", OTHER)
         await node.assign(team(GOOD, OTHER))
-        assert (await node.start("second", OTHER), node.values()) == ("", {A_1})
+        assert await node.start("second", OTHER) == ""
+        assert node.values() == {A_1}
 
 
 async def test_lost_signature_takes_nothing_and_admits_no_start(node: Node) -> None:
@@ -303,13 +306,15 @@ async def test_no_other_path_gives_the_files(node: Node, monkeypatch, tmp_path: 
             await node.assign(team(GOOD))
             assert A_1 not in opened_before.read()
         own, vault, file = await _read_as_service(node)
-        assert (VOLUMES_ONLY in own, VOLUMES_ONLY in vault) == (True, True)
+        assert VOLUMES_ONLY in own
+        assert VOLUMES_ONLY in vault
         assert file == "Permission denied"
         assert VOLUMES_ONLY in (await call(plugin, "SecretProvider.GetSecret", **swarm))["Err"]
         for words in (("exec", "--service", "red", "true"), ("spiffe", "--service", "red")):
             command = await start_agent_command(words[0], "--run-dir", str(run_dir), *words[1:])
             done = await finished(command)
-            assert (done.code != 0, VOLUMES_ONLY in done.stderr) == (True, True), done.stderr
+            assert done.code != 0, done.stderr
+            assert VOLUMES_ONLY in done.stderr, done.stderr
         monkeypatch.setattr(LocalApi, "explain_refusal", lambda _api, _service: "")
         assert (await call(plugin, "SecretProvider.GetSecret", **swarm))["Value"]
 

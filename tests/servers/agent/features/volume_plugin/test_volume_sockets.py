@@ -36,7 +36,9 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
     async with node.agent():
         assert await node.start("app", GOOD, socket="true", uid="999", mode="0440") == ""
         found = (node.path / ".workload.sock").stat()
-        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (999, 0, 0o660)
+        assert found.st_uid == 999
+        assert found.st_gid == 0
+        assert stat.S_IMODE(found.st_mode) == 0o660
         assert await read(node) == (200, A_1)
         assert await read(node, "others") == (404, None)
         await node.assign(files=(("a", 2),))

@@ -41,7 +41,9 @@ async def test_container_reads_what_its_service_has(config: AgentConfig, manager
         path = await mounted(config, uid="999", mode="0400")
         assert (path / "a").read_bytes() == A_1
         found = (path / "a").stat()
-        assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (999, 0, 0o400)
+        assert found.st_uid == 999
+        assert found.st_gid == 0
+        assert stat.S_IMODE(found.st_mode) == 0o400
         assert stat.S_IMODE(path.stat().st_mode) == 0o755
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
@@ -58,11 +60,13 @@ async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
     data = config.data_dir / "100000.200000" / "volumes"
     async with running(config):
         path = await mounted(config, uid="999", gid="5", mode="0400")
-        assert ((path / "a").stat().st_uid, (path / "a").stat().st_gid) == (999, 5)
+        assert (path / "a").stat().st_uid == 999
+        assert (path / "a").stat().st_gid == 5
         data.mkdir(parents=True)
         with (data / "metadata.db").open("w"):
             assert await mounted(config, uid="999", gid="5", mode="0400") == path
-        assert ((path / "a").stat().st_uid, (path / "a").stat().st_gid) == (100_999, 200_005)
+        assert (path / "a").stat().st_uid == 100_999
+        assert (path / "a").stat().st_gid == 200_005
     async with running(config):
         await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: (path / "a").read_bytes() == A_2)
@@ -93,7 +97,8 @@ async def test_nobody_but_root_and_the_container_reads_a_volume(
             "cat", str(path / "a"), user=61_001, group=61_001, stderr=asyncio.subprocess.PIPE
         )
         _, told = await done.communicate()
-        assert (done.returncode, told.endswith(b"Permission denied\n")) == (1, True)
+        assert done.returncode == 1
+        assert told.endswith(b"Permission denied\n") is True
         assert stat.S_IMODE(config.docker_plugin.stat().st_mode) == 0o600
 
 
@@ -336,7 +341,9 @@ async def test_container_is_signalled_after_a_change_and_named_to_the_manager(
             await until(lambda: b"told" in told.read_bytes())
             await until(lambda: any(one.volumes[0].containers for one in manager.volumes))
             (use,) = manager.volumes[-1].volumes
-            assert (use.volume, len(use.containers), use.error) == ("shop_red", 1, "")
+            assert use.volume == "shop_red"
+            assert len(use.containers) == 1
+            assert use.error == ""
         finally:
             first.kill()
             await first.wait()

@@ -160,7 +160,8 @@ async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(
         found = 0
         for program in programs_of(files.stat().st_dev, uid):
             found += 1
-            assert (program.own_namespace, program.handles(signal.SIGHUP)) == (False, True)
+            assert program.own_namespace is False
+            assert program.handles(signal.SIGHUP) is True
             send_pidfd_signal(program.pidfd, signal.SIGHUP)
         assert found == 1
         assert await daemon.stdout.readline() == b"reloaded\n"

@@ -37,7 +37,8 @@ async def test_uid_has_a_name_and_a_writable_home_while_the_variable_stays(node,
     script = "touch ~red/file; echo $(id -un) $(id -gn) $USER $LOGNAME $HOME ~red $(id -un 0)"
     flags = ("--ends-with", str(os.getpid())) if is_health_check else ()
     done = await finished(await start(node, script, *flags, prepare="umask 077"))
-    assert (done.stdout, done.stderr) == (f"red red red red / {HOME} root\n", "")
+    assert done.stdout == f"red red red red / {HOME} root\n"
+    assert done.stderr == ""
 
 
 @pytest.mark.threat("T-19")
@@ -48,7 +49,8 @@ async def test_entry_and_home_are_invisible_outside_and_the_entry_cannot_be_chan
     with pytest.raises(KeyError):
         pwd.getpwuid(node.uids["red"])
     other = await node.run_exec("blue", "sh", "-c", f"ls {HOME} && ! getent passwd red")
-    assert (other.code, other.stdout) == (0, "")
+    assert other.code == 0
+    assert other.stdout == ""
     await finished(process)
 
 
@@ -86,5 +88,6 @@ async def test_program_still_starts_in_a_unit_whose_run_is_read_only(node):
         "mount -nt tmpfs run /run; mkdir /run/secrets /run/strongroom; mount -nro remount /run"
     )
     done = await finished(await start(node, "cat /run/secrets/db", prepare=prepare))
-    assert (done.code, done.stdout) == (0, "red-value")
+    assert done.code == 0
+    assert done.stdout == "red-value"
     assert "/run/strongroom-exec" in done.stderr

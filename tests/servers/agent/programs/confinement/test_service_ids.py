@@ -41,9 +41,12 @@ def test_ids_of_somebody_else_refuse_what_is_new_and_silence_what_is_there() -> 
     assert "account ann" in with_allowed_ids(OWN, False, TAKEN).fault
     for known, there in ((OWN, True), (RED, False), (RED, True)):
         found = with_allowed_ids(known, there, TAKEN)
-        assert (found.fault, found.files, found.on_change_command) == ("", RED.files, ())
+        assert found.fault == ""
+        assert found.files == RED.files
+        assert found.on_change_command == ()
         assert found.health is not None
-        assert (found.health.kind, found.health.command) == (WITHHELD, ())
+        assert found.health.kind == WITHHELD
+        assert found.health.command == ()
 
 
 def test_checks_that_give_no_rights_stay() -> None:
@@ -84,7 +87,9 @@ async def test_a_directory_service_that_hangs_holds_nothing_up(tmp_path: Path) -
         for _ in range(2):
             known, unknown = await ids.check([OWN, OTHER], ())
             assert known == OWN
-            assert (unknown.fault, unknown.files, unknown.on_change_command) == ("", OWN.files, ())
+            assert unknown.fault == ""
+            assert unknown.files == OWN.files
+            assert unknown.on_change_command == ()
             assert unknown.health is None, "no check, no result: a rollout waits"
         assert len(asked) == 2, "one question at a time"
         assert not ids.has_late_result

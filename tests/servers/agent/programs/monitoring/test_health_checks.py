@@ -131,7 +131,8 @@ async def test_checks_that_sleep_keep_no_other_service_from_being_asked(
     asked = msgspec.structs.replace(service("z", ("z", 1), uid=UID), health=shell("exit 0"))
     async with placed(config, *sleepers, asked) as manager:
         report = await told(manager)
-        assert (report.service_id, report.healthy) == ("id-z", True)
+        assert report.service_id == "id-z"
+        assert report.healthy is True
 
 
 async def test_removed_service_takes_its_check_along(config: AgentConfig) -> None:
@@ -325,4 +326,5 @@ async def test_check_that_a_node_cannot_make_fails_and_says_so(
     check: HealthCheck, why: str
 ) -> None:
     healthy, detail = await found_by(check)
-    assert (healthy, why in detail) == (False, True)
+    assert healthy is False
+    assert why in detail

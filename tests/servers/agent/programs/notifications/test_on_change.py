@@ -55,7 +55,8 @@ async def test_signal_reaches_the_program_after_its_files_changed(config: AgentC
         assert await process.stdout.readline() == b"ready\n"
         await rotate(manager, red)
         done = await finished(process)
-    assert (done.code, done.stdout) == (7, "value of a version 2")
+    assert done.code == 7
+    assert done.stdout == "value of a version 2"
 
 
 async def test_signal_ends_nothing_that_runs_beside_the_service(config: AgentConfig) -> None:

@@ -86,7 +86,8 @@ async def test_who_is_enabled_again_signs_on_again_but_old_certificates_stay_ref
     assert (await scene.test("bob"))["refusal"] == "the account is disabled"
     scene.server.change(BOB, "delete", LOCK)
     assert scene.access(await scene.login("bob")) == {"web"}
-    assert (await scene.check(), office()["bob"]) == ([], None)
+    assert await scene.check() == []
+    assert office()["bob"] is None
 
 
 async def test_a_lockout_by_wrong_passwords_and_a_move_end_nothing(scene, office):
@@ -94,7 +95,8 @@ async def test_a_lockout_by_wrong_passwords_and_a_move_end_nothing(scene, office
     unit = scene.server.add_unit("berlin")
     assert scene.server.tool("ldapmodrdn", "-s", unit, f"uid=dan,{PEOPLE}", "uid=d").returncode == 0
     scene.server.change(f"cn=admins,{GROUPS}", "add", "member", f"uid=d,{unit}")
-    assert (await scene.check(), office()) == ([], UNCHANGED)
+    assert await scene.check() == []
+    assert office() == UNCHANGED
     revision = scene.founded.store.view.revision
     await scene.check()
     assert scene.founded.store.view.revision == revision
@@ -113,7 +115,8 @@ async def test_roles_and_teams_follow_the_groups_without_a_login(scene, office):
     assert office() == {"bob": {"web", "ops"}, "carol": {"admin"}, "dan": {"web"}}
     server.delete(ops)
     (finding,) = await scene.check()
-    assert (f"finds no group {ops}" in finding, office()["bob"]) == (True, {"web"})
+    assert f"finds no group {ops}" in finding
+    assert office()["bob"] == {"web"}
 
 
 BLIND = {
@@ -136,7 +139,8 @@ async def test_a_reader_without_rights_removes_nobody(scene, office, hidden):
     assert "bob, carol" in findings[0]
     assert office() == UNCHANGED
     scene.server.restart()
-    assert (await scene.check(), office()) == ([], UNCHANGED)
+    assert await scene.check() == []
+    assert office() == UNCHANGED
 
 
 @pytest.mark.threat("T-162")
@@ -147,7 +151,8 @@ async def test_absence_alone_would_remove_everybody(scene, office, monkeypatch):
     scene.server.restart(access=BLIND["people"])
     reading = ("-D", scene.server.reader, "-w", scene.server.draft().reader_password)
     done = scene.server.tool("ldapsearch", *reading, "-LLL", "-b", SUFFIX, "(uid=bob)")
-    assert (done.returncode, done.stdout) == (0, "")
+    assert done.returncode == 0
+    assert done.stdout == ""
     await scene.check()
     assert office() == UNCHANGED
 

@@ -35,12 +35,16 @@ async def test_nested_groups_become_teams_without_member_of_or_the_chain_rule(sc
     server.change(inner, "add", "member", outer)  # a cycle
     for condition in (f"(memberOf={inner})", f"(member:1.2.840.113556.1.4.1941:={bob})"):
         done = server.tool("ldapsearch", "-LLL", "-b", SUFFIX, condition)
-        assert (done.returncode, done.stdout) == (0, "")
+        assert done.returncode == 0
+        assert done.stdout == ""
     await scene.connect()
     await scene.add_team("web", "CN=Web, OU=Groups, DC=example, DC=org")
     shown = await scene.test("bob")
-    assert (shown["entry"], shown["groups"], shown["teams"]) == (bob, [inner, outer], ["web"])
-    assert (shown["operator"], shown["refusal"]) == ("bob", None)
+    assert shown["entry"] == bob
+    assert shown["groups"] == [inner, outer]
+    assert shown["teams"] == ["web"]
+    assert shown["operator"] == "bob"
+    assert shown["refusal"] is None
     assert scene.access(await scene.login("bob")) == {"web"}
 
 

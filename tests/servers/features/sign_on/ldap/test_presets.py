@@ -43,13 +43,16 @@ async def test_nested_groups_are_those_of_the_chain_rule_and_more_than_member_of
     lines = samba.tool("ldapsearch", "-b", SUFFIX, rule, "1.1").stdout.lower().splitlines()
     await scene.add_team("web", outer)
     login = await scene.login("BOB", password_of("bob"))
-    assert (login["name"], scene.access(login)) == ("bob", {"web"})
+    assert login["name"] == "bob"
+    assert scene.access(login) == {"web"}
     expected = {line.removeprefix("dn: ") for line in lines if line.startswith("dn: ")}
     assert set((await scene.test("bob"))["groups"]) == expected
-    assert (await scene.check(), scene.access(login)) == ([], {"web"})
+    assert await scene.check() == []
+    assert scene.access(login) == {"web"}
     samba.change(outer, "delete", "member")
     (finding,) = await scene.check()
-    assert ("finds no person in the group" in finding, scene.access(login)) == (True, set())
+    assert "finds no person in the group" in finding
+    assert scene.access(login) == set()
 
 
 async def test_the_primary_group_counts_with_the_flag(scene, samba):
@@ -62,7 +65,8 @@ async def test_the_primary_group_counts_with_the_flag(scene, samba):
     with pytest.raises(InvalidRequest, match="--full-schema"):
         await scene.connect(required_groups=[users])
     await scene.connect(required_groups=[users], full_schema=True)
-    assert (await scene.check(), scene.access(login)) == ([], {"all"})
+    assert await scene.check() == []
+    assert scene.access(login) == {"all"}
     await scene.connect()
     await scene.check()
     assert scene.access(login) == set()
@@ -78,7 +82,8 @@ async def test_a_primary_group_does_not_prove_that_a_hidden_person_has_left(scen
     samba.hide_contents(hidden)
     samba.delete(rita)
     await scene.check()
-    assert (scene.access(stays), scene.access(leaves)) == (set(), None)
+    assert scene.access(stays) == set()
+    assert scene.access(leaves) is None
 
 
 async def test_a_group_may_have_any_character_in_its_name(scene, samba):
@@ -91,7 +96,8 @@ async def test_a_group_may_have_any_character_in_its_name(scene, samba):
     assert "t0" not in scene.access(login)
     assert "--full-schema" in (await scene.check())[0]
     await scene.connect(full_schema=True, required_groups=inner)
-    assert (await scene.check(), len(scene.access(login))) == ([], len(names))
+    assert await scene.check() == []
+    assert len(scene.access(login)) == len(names)
 
 
 async def test_names_with_the_domain_are_one_person_with_one_count_of_failures(scene, samba):
@@ -156,7 +162,8 @@ async def test_a_disabled_account_loses_access_and_gets_the_usual_refusal(
         await scene.login(name, "wrong")
     samba.change(dn, "replace", attribute, value)
     bound = samba.tool("ldapsearch", "-D", dn, "-w", password_of(name), "-b", dn)
-    assert (bound.returncode, f"data {code}" in bound.stderr) == (49, True)
+    assert bound.returncode == 49
+    assert f"data {code}" in bound.stderr
     await scene.check()
     assert scene.access(login) is None
     with pytest.raises(PermissionDenied) as disabled:
@@ -172,7 +179,8 @@ async def test_a_deleted_account_loses_access(scene, samba):
     stays, leaves = await scene.login("grace"), await scene.login("henry")
     samba.delete(dn)
     await scene.check()
-    assert (scene.access(stays), scene.access(leaves)) == (set(), None)
+    assert scene.access(stays) == set()
+    assert scene.access(leaves) is None
 
 
 @pytest.mark.threat("T-162")
@@ -186,7 +194,8 @@ async def test_a_hidden_unit_is_told_from_one_whose_last_person_was_deleted(scen
     with pytest.raises(NotFound):
         await scene.test("ivy")
     assert f"for ivy: the reader sees nobody in {hidden}" in (await scene.check())[0]
-    assert (scene.access(stays), scene.access(leaves)) == ({"ops"}, None)
+    assert scene.access(stays) == {"ops"}
+    assert scene.access(leaves) is None
 
 
 async def test_a_computer_is_not_a_person(scene):

@@ -44,9 +44,11 @@ async def test_posix_people_and_groups_count_only_with_the_flag(scene):
     with pytest.raises(InvalidRequest, match="--full-schema"):
         await scene.connect(required_groups=[ops])
     people, group = (await scene.connect())["warnings"]
-    assert ("posixAccount" in people, ops in group) == (True, True)
+    assert "posixAccount" in people
+    assert ops in group
     bob = await scene.login("bob")
-    assert (await scene.check(), scene.access(bob)) == ([people, group], set())
+    assert await scene.check() == [people, group]
+    assert scene.access(bob) == set()
     with pytest.raises(PermissionDenied):
         await scene.login("pat")
     with pytest.raises(NotFound, match="--full-schema"):
@@ -57,12 +59,15 @@ async def test_posix_people_and_groups_count_only_with_the_flag(scene):
     (warning,) = (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"]
     assert warning.endswith("join team ops: bob")
     pat = await scene.login("pat")
-    assert (await scene.check(), scene.access(bob), scene.access(pat)) == ([], {"ops"}, {"ops"})
+    assert await scene.check() == []
+    assert scene.access(bob) == {"ops"}
+    assert scene.access(pat) == {"ops"}
     assert (await scene.connect(full_schema=True, required_groups=[ops]))["warnings"] == []
 
     assert "leave team ops: bob" in " ".join((await scene.connect())["warnings"])
     await scene.check()
-    assert (scene.access(bob), scene.access(pat)) == (set(), None)
+    assert scene.access(bob) == set()
+    assert scene.access(pat) is None
 
 
 async def test_status_advises_the_flag_before_an_upgrade_is_finished(
@@ -144,7 +149,8 @@ async def test_a_group_without_a_person_gets_a_warning(scene):
     for number, group in enumerate(groups):
         await scene.add_team(f"t{number}", group)
     warnings = (await scene.connect())["warnings"]
-    assert (len(warnings), await scene.check()) == (4, warnings)
+    assert len(warnings) == 4
+    assert await scene.check() == warnings
     server.change(empty, "add", "member", bob)
     assert len(await scene.check()) == 2
 
@@ -245,7 +251,9 @@ async def test_an_admin_hands_operators_over_to_another_id_attribute(scene):
         await scene.login("bob")
     await scene.sign_on.admit(scene.context(), "bob", subject=(await scene.test("bob"))["subject"])
     after = await scene.login("bob")
-    assert (after["name"], await scene.check(), scene.access(after)) == ("bob", [], set())
+    assert after["name"] == "bob"
+    assert await scene.check() == []
+    assert scene.access(after) == set()
 
 
 async def test_a_wrong_filter_or_id_attribute_is_refused(scene):
@@ -271,8 +279,6 @@ async def test_reading_groups_stops_at_the_limit(scene, monkeypatch):
         await scene.test("bob")
     server.stop()
     log = server.process.text()
-    assert ("nentries=4" in log, f"(member={first})" in log, f"(member={second})" in log) == (
-        True,
-        True,
-        False,
-    )
+    assert "nentries=4" in log
+    assert f"(member={first})" in log
+    assert f"(member={second})" not in log

@@ -45,7 +45,8 @@ def ask(target, method="GET", service="red"):
 )
 def test_a_value_is_data_in_both_versions_of_the_store(name, data):
     status, found = ask(f"/v1/secret/data/{name}")
-    assert (status, found["data"]["data"]) == (200, data)
+    assert status == 200
+    assert found["data"]["data"] == data
     assert found["data"]["metadata"] == {
         "created_time": "2026-01-02T00:00:00Z",
         "deletion_time": "",
@@ -101,11 +102,9 @@ def test_status_is_asked_in_four_ways():
 )
 def test_every_login_gets_the_placeholder_token(path):
     status, found = ask(f"/v1/auth/{path}", "POST")
-    assert (status, found["auth"]["client_token"], found["auth"]["renewable"]) == (
-        200,
-        "none",
-        False,
-    )
+    assert status == 200
+    assert found["auth"]["client_token"] == "none"
+    assert found["auth"]["renewable"] is False
 
 
 @pytest.mark.parametrize("path", ["auth/token/create", "secret/data/auth/x/login"])
@@ -125,7 +124,9 @@ async def test_head_is_answered_without_a_body(tmp_path):
     try:
         writer.write(b"HEAD /v1/sys/health HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
         head, end, body = (await reader.read()).partition(b"\r\n\r\n")
-        assert (head[:12], end, body) == (b"HTTP/1.1 200", b"\r\n\r\n", b"")
+        assert head[:12] == b"HTTP/1.1 200"
+        assert end == b"\r\n\r\n"
+        assert body == b""
     finally:
         writer.close()
         await server.close_all()
@@ -136,7 +137,8 @@ async def test_a_socket_answers_both_protocols(tmp_path):
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     try:
         status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
-        assert (status, answer["data"]["data"]) == (200, {"value": "hunter2"})
+        assert status == 200
+        assert answer["data"]["data"] == {"value": "hunter2"}
         assert await asyncio.to_thread(call, path, "get", "text") == b"hunter2"
     finally:
         await server.close_all()
@@ -150,7 +152,8 @@ async def test_another_uid_is_refused_over_http(tmp_path):
     path = await server.open("red", "red", 61_001, 61_001)
     try:
         status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
-        assert (status, list(answer)) == (403, ["errors"])
+        assert status == 403
+        assert list(answer) == ["errors"]
     finally:
         await server.close_all()
 

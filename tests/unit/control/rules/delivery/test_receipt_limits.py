@@ -61,7 +61,8 @@ async def test_exposure_keeps_every_secret_and_what_may_work(lab: DispatchLab) -
         *(("db", number) for number in (WIPED, OWED, HELD, 1)),
         ("replaced", 9),
     ]
-    assert (short.pop("left_out"), short.pop("removed_left_out")) == (96, ["removed"])
+    assert short.pop("left_out") == 96
+    assert short.pop("removed_left_out") == ["removed"]
     assert {**short, "receipts": []} == {**whole, "receipts": []}
 
 
@@ -72,4 +73,5 @@ async def test_where_keeps_a_held_file_before_newer_ones(
     short = lab.exposure.where(AUDITOR, "db", max_bytes=4_000)
     assert [row["version"] for row in short["receipts"]] == [99, 98, HELD]
     assert [row["version"] for row in short["versions"]] == [99, 98, HELD, 1]
-    assert (short["left_out"], short["versions_left_out"]) == (96, 95)
+    assert short["left_out"] == 96
+    assert short["versions_left_out"] == 95

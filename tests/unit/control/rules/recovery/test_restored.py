@@ -104,7 +104,8 @@ async def test_overlap_and_schedule_wait_for_the_node(lab: ControlLab, is_restor
     await begin_incarnation(lab, is_restore=is_restore)
     lab.clock.advance(2 * EVERY_S)
     await rotating.carry_out(step_s=40)
-    assert (rotating.secret.primary.number, rotating.state(1)) == (2, VersionState.ACTIVE)
+    assert rotating.secret.primary.number == 2
+    assert rotating.state(1) == VersionState.ACTIVE
     assert b"first" in rotating.party.accepted
     await admit(lab, rotating.node_id)
     await lab.state(rotating.node_id, NodeState.READY)

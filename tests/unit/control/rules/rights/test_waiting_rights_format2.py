@@ -102,7 +102,8 @@ async def test_each_right_waits_until_it_is_decided(lab, admits, is_suspended_ag
         assert not any(in_force(lab)[number:])
         await WaitingRights(lab.requests).decide(lab.context(), right, admits=admits)
     assert in_force(lab) == (lab.before if admits else ({}, {}, [], ()))
-    assert (waiting(lab), list(lab.view.names)) == ([], [])
+    assert waiting(lab) == []
+    assert list(lab.view.names) == []
 
 
 async def test_ordinary_commands_decide_the_rights_that_they_name(lab):

@@ -8,9 +8,12 @@ from strongroom.cluster.control.rules.rollouts.rollouts import LiveRecords
 def test_it_shows_what_is_there_when_it_is_asked() -> None:
     rows = {"a": 1}
     live = LiveRecords(rows.get, lambda: iter(rows))
-    assert (live["a"], live.get("b"), dict(live)) == (1, None, {"a": 1})
+    assert live["a"] == 1
+    assert live.get("b") is None
+    assert dict(live) == {"a": 1}
     rows["b"] = 2
-    assert ("b" in live, len(live)) == (True, 2)
+    assert "b" in live
+    assert len(live) == 2
     del rows["a"]
     assert "a" not in live
     with pytest.raises(KeyError):

@@ -18,7 +18,8 @@ def test_the_strictest_policy_of_the_services_holds() -> None:
     )
     said = policy_for(specs, PolicyChange(canary=0, on_failure=FailureAction.ROLLBACK))
     assert said is not None
-    assert (said.canary, said.on_failure) == (0, FailureAction.ROLLBACK)
+    assert said.canary == 0
+    assert said.on_failure == FailureAction.ROLLBACK
     assert policy_for([ServiceSpec()]) is None
     assert policy_for(specs, PolicyChange(at_once=True)) is None
 

@@ -26,7 +26,8 @@ async def test_a_replica_without_a_node_is_the_reason(lab: ControlLab) -> None:
     await lab.mounted("web", node, {})
     await lab.settle(duty)
     progress = inspect(lab, rollout)
-    assert (progress["waiting"], progress["reason"]) == (shortage, "")
+    assert progress["waiting"] == shortage
+    assert progress["reason"] == ""
     other = await lab.join("n2")
     await lab.settle(duty)
     await lab.mounted("web", other, {})
@@ -43,7 +44,8 @@ async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -
         await fleet.lab.state(node, NodeState.DOWN)
     name = fleet.lab.view.nodes[third].record.name
     progress = inspect(fleet.lab, rollout)
-    assert (progress["waiting"], progress["nodes_down"]) == (f"node {name} is down", [name])
+    assert progress["waiting"] == f"node {name} is down"
+    assert progress["nodes_down"] == [name]
 
 
 async def test_a_rollout_in_steps_names_its_monitoring_and_its_delay(fleet: Fleet) -> None:

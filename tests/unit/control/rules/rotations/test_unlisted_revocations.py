@@ -56,7 +56,9 @@ async def test_pinned_password_is_revoked_with_its_pin(old: RotationLab, rotatio
     await old.carry_out(2)
     assert b"first" in old.party.accepted
     await unpin(old)
-    assert (old.party.accepted, old.findings(), old.rotation.error) == ({old.value()}, [], "")
+    assert old.party.accepted == {old.value()}
+    assert old.findings() == []
+    assert old.rotation.error == ""
 
 
 async def test_password_whose_pin_is_gone_already_is_revoked(old: RotationLab) -> None:

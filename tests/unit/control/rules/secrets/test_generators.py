@@ -53,7 +53,8 @@ def test_rsa_key_is_pkcs8(seed: int) -> None:
     pem = recipe("rsa", 2048).make(SeededEntropy(seed)).reveal()
     key = load_pem_private_key(pem, password=None)
     assert isinstance(key, rsa.RSAPrivateKey)
-    assert (key.key_size, key.public_key().public_numbers().e) == (2048, 65_537)
+    assert key.key_size == 2048
+    assert key.public_key().public_numbers().e == 65_537
     assert pem.startswith(b"-----BEGIN PRIVATE KEY")
 
 
@@ -186,7 +187,8 @@ def test_a_format_takes_no_length() -> None:
 def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> None:
     entropy = SeededEntropy(seed)
     first = {recipe(generator).make(entropy).reveal()[:1] for _ in range(3_000)}
-    assert (len(first), b"-" in first) == (63, False)
+    assert len(first) == 63
+    assert b"-" not in first
 
 
 @pytest.mark.parametrize(("generator", "length"), [("ssh-ed25519", 0), ("rsa", 2048)])

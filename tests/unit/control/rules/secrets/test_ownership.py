@@ -95,13 +95,15 @@ async def test_owner_is_told_that_another_team_undid_the_rotation(shared):
     await shared.set_up()
     await shared.rotate()
     shown = shared.shown()
-    assert (shared.has(), shown["state"]) == ((1, 1), "rolled_back")
+    assert shared.has() == (1, 1)
+    assert shown["state"] == "rolled_back"
     assert "another team's service on n1: unhealthy" in shown["reason"]
     assert "`strongroom secret update db --owner-decides`" in shown["reason"]
     assert "trial" not in str(shown)
     await let_owner_decide(shared.lab)
     await shared.rotate()
-    assert (shared.has(), shared.shown()["state"]) == ((3, 3), "finished")
+    assert shared.has() == (3, 3)
+    assert shared.shown()["state"] == "finished"
 
 
 async def test_other_team_is_not_told_to_overrule_itself(shared):
@@ -121,7 +123,8 @@ async def test_owner_overrules_a_pause(shared):
     await let_owner_decide(shared.lab)
     await RolloutActions(shared.lab.requests).resume(shared.lab.context(shared.ann), shared.rollout)
     await shared.run()
-    assert (shared.has(), shared.shown()["state"]) == ((2, 2), "finished")
+    assert shared.has() == (2, 2)
+    assert shared.shown()["state"] == "finished"
 
 
 @pytest.mark.threat("T-150")
@@ -132,7 +135,8 @@ async def test_foreign_service_neither_pauses_nor_undoes(shared, protect, blue):
     await shared.set_up(slow, **blue)
     await protect(shared.lab)
     await shared.rotate()
-    assert (shared.has(), shared.shown()["state"]) == ((2, 2), "finished")
+    assert shared.has() == (2, 2)
+    assert shared.shown()["state"] == "finished"
 
 
 @pytest.mark.control("T-150", without="cluster/control/rules/secrets/ownership.py::Ownership")
@@ -162,7 +166,8 @@ async def test_foreign_service_without_its_files_is_reported_and_stops_nothing(s
     shared.errors["trial"] = "no space"
     await shared.rotate()
     shown = shared.shown()
-    assert (shared.has(), shown["state"]) == ((2, 2), "failed")
+    assert shared.has() == (2, 2)
+    assert shown["state"] == "failed"
     assert shown["reason"] == "another team's service on n1: its agent reports an error"
 
 
@@ -173,7 +178,8 @@ async def test_owners_own_check_still_counts_and_followers_come_last(shared):
     await shared.rotate(rounds=0)
     assert shared.has() == (2, 1)
     await shared.run()
-    assert (shared.has(), shared.shown()["state"]) == ((1, 1), "rolled_back")
+    assert shared.has() == (1, 1)
+    assert shared.shown()["state"] == "rolled_back"
     assert "--owner-decides" not in shared.shown()["reason"]
 
 
@@ -201,7 +207,9 @@ async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
     await expose(shared.lab)
     await shared.rotate()
     shown = shared.shown()
-    assert (shared.has()[0], shown["state"], shown["before_exposed"]) == (2, "paused", True)
+    assert shared.has()[0] == 2
+    assert shown["state"] == "paused"
+    assert shown["before_exposed"] is True
     assert "a version that an evicted node had" in shown["reason"]
     actions = RolloutActions(shared.lab.requests)
     await actions.rollback(shared.lab.context(shared.ann), shared.rollout)
@@ -256,7 +264,8 @@ async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
     hooked.party.refuses.add(HookAction.CONFIRM)
     await hooked.start()
     await hooked.carry_out(20, step_s=60)
-    assert (hooked.rotation.step, hooked.secret.primary.number) == (RotationStep.FAILED, primary)
+    assert hooked.rotation.step == RotationStep.FAILED
+    assert hooked.secret.primary.number == primary
     assert hooked.value() in hooked.party.accepted
     owed = [one for one in hooked.findings() if "version 1 of secret db must still be" in one]
     assert len(owed) == is_exposed

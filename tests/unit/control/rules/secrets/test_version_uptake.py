@@ -135,7 +135,8 @@ async def test_revocation_is_owed_until_the_failed_program_runs(rotating):
     assert b"first" in rotating.party.accepted
     assert [one["state"] for one in rotating.shown()["revocations"]] == ["needs_program"]
     await report(rotating, "")
-    assert (is_revoked(rotating), rotating.findings()) == (True, [])
+    assert is_revoked(rotating) is True
+    assert rotating.findings() == []
 
 
 @pytest.mark.parametrize("canary", [0, 1])
@@ -143,7 +144,8 @@ async def test_next_rotation_takes_over_from_a_failed_program(rotating, canary):
     await update_service(rotating, update=UpdateDraft(canary=canary))
     await rotate(rotating, RESTART_FAILED)
     await rotate(rotating, RESTART_FAILED)
-    assert (rotating.secret.primary.number, len(rotating.party.accepted)) == (3, 3)
+    assert rotating.secret.primary.number == 3
+    assert len(rotating.party.accepted) == 3
     await report(rotating, "")
     assert is_revoked(rotating)
 
@@ -153,7 +155,8 @@ async def test_rollback_after_a_failed_program_revokes_the_new_password(rotating
     await rotate(rotating, RESTART_FAILED)
     back = await SecretVersions(lab.requests, lab.entropy).rollback(lab.context(), "db", Rollback())
     await report(rotating, "")
-    assert (rotating.party.accepted, back.body["hook_not_called"]) == ({b"first"}, "")
+    assert rotating.party.accepted == {b"first"}
+    assert back.body["hook_not_called"] == ""
 
 
 async def test_failed_program_is_remembered_while_its_node_lacks_the_files(rotating):
@@ -171,13 +174,15 @@ async def test_refused_password_is_taken_back_although_the_program_failed(rotati
     await rotating.start()
     for _ in range(rotation.ATTEMPTS):
         await report(rotating, RESTART_FAILED, after_s=40)
-    assert (rotating.value(), is_revoked(rotating)) == (b"first", True)
+    assert rotating.value() == b"first"
+    assert is_revoked(rotating) is True
 
 
 @pytest.mark.parametrize(("action", "primary"), [("continue", 2), ("rollback", 1)])
 async def test_explicit_failure_action_decides(rotating, action, primary):
     await rotate(rotating, RESTART_FAILED, on_failure=action)
-    assert (rotating.secret.primary.number, is_revoked(rotating)) == (primary, True)
+    assert rotating.secret.primary.number == primary
+    assert is_revoked(rotating) is True
 
 
 async def test_later_failure_is_not_blamed_on_a_rollout_that_awaits_a_node(rotating):

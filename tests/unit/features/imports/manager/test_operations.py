@@ -142,7 +142,8 @@ async def test_two_decisions_that_remove_one_record_are_refused(lab):
 async def test_a_mark_ends_when_its_version_is_no_longer_primary(lab):
     await create(lab, new("db"))
     await rotate(lab, "db")
-    assert (await is_same(lab, b"new"), await is_same(lab, b"hunter2")) == (True, False)
+    assert await is_same(lab, b"new") is True
+    assert await is_same(lab, b"hunter2") is False
     await lab.versions.rollback(lab.context(DEPLOYER), "db", Rollback())
     assert not await is_same(lab, b"new")
     assert [one.mark for one in lab.view.secret_by_name("db").record.versions] == [None, None]
@@ -154,7 +155,8 @@ async def test_a_version_without_a_mark_gives_its_request_id_to_its_author(lab):
     marks = [("db", mark("db", b"hunter2")), ("absent", mark("absent", b"x"))]
     for by, ids in ((DEPLOYER, {"db": context.request_id}), (ADMIN, {})):
         body = (await of(lab).compare(lab.context(by), marks)).body
-        assert (body["same"], body["request_ids"]) == ([], ids)
+        assert body["same"] == []
+        assert body["request_ids"] == ids
 
 
 async def test_a_comparison_is_in_the_audit_and_is_no_event(lab):

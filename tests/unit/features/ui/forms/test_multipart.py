@@ -15,7 +15,8 @@ PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"--", b"\0", b"\xff", BOUNDARY
 def test_a_file_keeps_every_byte(content: bytes) -> None:
     parts = parse_parts(MULTIPART, multipart({"name": "\u00e9", "file": content, "last": ""}))
     assert parts.values["file"].reveal() == content
-    assert (parts.texts, parts.cut_at) == ({"name": "\u00e9", "last": ""}, "")
+    assert parts.texts == {"name": "\u00e9", "last": ""}
+    assert parts.cut_at == ""
 
 
 def test_a_body_that_ends_early_stores_no_part_of_a_value() -> None:
@@ -28,7 +29,8 @@ def test_a_body_that_ends_early_stores_no_part_of_a_value() -> None:
 def test_a_long_body_names_the_field_in_which_it_was_cut() -> None:
     body = multipart({"name": "db", "file": bytes(BODY_LIMIT)})[: BODY_LIMIT + 1]
     parts = parse_parts(MULTIPART, body)
-    assert (parts.texts, parts.cut_at) == ({"name": "db"}, "file")
+    assert parts.texts == {"name": "db"}
+    assert parts.cut_at == "file"
 
 
 def test_the_number_of_fields_is_limited() -> None:

@@ -362,7 +362,8 @@ def test_rotation_warns_of_a_value_that_only_nodes_have(page, manager, secret_id
     row = {"secret": "db", "secret_id": secret_id, "held": held}
     manager.on("GET /v1/lost-versions", (200, {"lost": [row]}))
     form = page.get("/edit/rotate?secret=db")
-    assert (form.status, "strongroom backup lost" in form.text) == (200, warns)
+    assert form.status == 200
+    assert ("strongroom backup lost" in form.text) == warns
 
 
 def report_lost_file(manager, name, service, node):
@@ -386,7 +387,8 @@ def test_files_that_a_restore_lost_are_named_where_they_matter(page, manager, pa
     manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 2, "tasks_running": 2}))
     report_lost_file(manager, "other", "other", "n2")
     unaffected = page.get(path)
-    assert (unaffected.status, "backup lost" in unaffected.text) == (200, False)
+    assert unaffected.status == 200
+    assert "backup lost" not in unaffected.text
     report_lost_file(manager, "db", "web", "n1")
     assert "db on n1" in page.get(path).text
 
@@ -429,7 +431,8 @@ def test_removal_of_a_secret_names_the_nodes_that_still_have_it(page, manager):
     receipts = [{"node": "away", "held": True}, {"node": "clean", "held": False}]
     manager.on("GET /v1/secrets/db/where", (200, {"id": "s1", "receipts": receipts}))
     preview = page.get("/edit/remove-secret?secret=db").text
-    assert ("/nodes/away" in preview, "/nodes/clean" in preview) == (True, False)
+    assert "/nodes/away" in preview
+    assert "/nodes/clean" not in preview
 
 
 @pytest.mark.parametrize("incomplete", [True, False])

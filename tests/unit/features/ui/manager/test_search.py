@@ -63,7 +63,8 @@ async def test_what_is_out_of_reach_is_neither_found_nor_counted(filled: Control
     await filled.service("web")
     await filled.configs.create(filled.context(), "site", {}, SecretBytes(b"text"))
     for kind in ("service", "config"):
-        assert (find(filled, kind)[1], find(filled, kind, DEPLOYER)[1]) == (1, 0)
+        assert find(filled, kind)[1] == 1
+        assert find(filled, kind, DEPLOYER)[1] == 0
     with pytest.raises(PermissionDenied):
         find(filled, "node", DEPLOYER)
 

@@ -16,11 +16,9 @@ __all__ = ["lab"]  # a fixture
 async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> None:
     node_id = await lab.running("db", "key")
     (node,) = shown(lab)["nodes"]
-    assert (node["name"], node["state"], node["since"] is not None) == (
-        "node-of-red",
-        "ready",
-        True,
-    )
+    assert node["name"] == "node-of-red"
+    assert node["state"] == "ready"
+    assert node["since"] is not None
     assert node["services"] == [{"name": "red", "secrets": [], "more": 0}]
     await deliver(lab, node_id)
     await lab.rotate("db", b"second")
@@ -40,7 +38,9 @@ async def test_what_is_too_much_for_a_picture_is_counted(
     await lab.settle(lab.duty())
     (node,) = shown(lab)["nodes"]
     (service,) = node["services"]
-    assert (node["more"], len(service["secrets"]), service["more"]) == (1, 1, 1)
+    assert node["more"] == 1
+    assert len(service["secrets"]) == 1
+    assert service["more"] == 1
 
 
 async def test_nodes_that_are_cut_off_or_evicted_are_said_to_be(lab: DispatchLab) -> None:
@@ -48,12 +48,16 @@ async def test_nodes_that_are_cut_off_or_evicted_are_said_to_be(lab: DispatchLab
     await deliver(lab, node_id)
     await lab.state(node_id, NodeState.DOWN)
     (node,) = shown(lab)["nodes"]
-    assert (node["state"], node["manager"], len(node["services"])) == ("down", None, 1)
+    assert node["state"] == "down"
+    assert node["manager"] is None
+    assert len(node["services"]) == 1
     await lab.evict(node_id)
     (node,) = shown(lab)["nodes"]
-    assert (node["state"], [one["name"] for one in node["services"]]) == ("evicted", ["red"])
+    assert node["state"] == "evicted"
+    assert [one["name"] for one in node["services"]] == ["red"]
     lab.clock.advance(topology.EVICTED_S)
-    assert (shown(lab)["found"], shown(lab)["nodes"]) == (0, [])
+    assert shown(lab)["found"] == 0
+    assert shown(lab)["nodes"] == []
 
 
 async def test_many_nodes_are_shown_in_groups(
@@ -76,8 +80,10 @@ async def test_many_nodes_are_shown_in_groups(
     assert counted() == (2, 1, 1)
     seen = shown(lab)
     assert seen["change"] == {"secret": "db", "version": 2, "wanted": 1, "reached": 1}
-    assert (seen["found"], seen["nodes"]) == (3, [])
-    assert (seen["away"], seen["away_found"]) == (["far"], 1)
+    assert seen["found"] == 3
+    assert seen["nodes"] == []
+    assert seen["away"] == ["far"]
+    assert seen["away_found"] == 1
 
 
 async def test_only_readers_of_nodes_see_it(lab: DispatchLab) -> None:
@@ -99,9 +105,11 @@ async def test_what_fails_and_what_was_chosen_is_never_left_out(
     for name in ("db", "key"):
         seen = shown(lab, services=2, secret=name)
         failing, holder = seen["nodes"][0]["services"]
-        assert (failing["name"], failing["error"]) == ("zoo", "no space")
+        assert failing["name"] == "zoo"
+        assert failing["error"] == "no space"
         assert [one["name"] for one in holder["secrets"]] == [name]
-        assert (seen["chosen"], seen["waiting"]) == ({"nodes": 1, "services": 1}, ["nowhere"])
+        assert seen["chosen"] == {"nodes": 1, "services": 1}
+        assert seen["waiting"] == ["nowhere"]
     assert shown(lab, secret="other")["chosen"] is None
     monkeypatch.setattr(topology, "DETAILED", 0)
     seen = shown(lab, secret="key")

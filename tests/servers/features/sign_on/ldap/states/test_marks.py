@@ -27,7 +27,8 @@ def has_ended(values):
     ],
 )
 def test_a_mark_counts_from_its_exact_value(attribute, ended, usable):
-    assert (has_ended({attribute: ended}), has_ended({attribute: usable})) == (True, False)
+    assert has_ended({attribute: ended}) is True
+    assert has_ended({attribute: usable}) is False
 
 
 @pytest.mark.parametrize(
@@ -36,7 +37,8 @@ def test_a_mark_counts_from_its_exact_value(attribute, ended, usable):
 )
 def test_shadow_inactivity_needs_all_three_values(change):
     values = {"shadowLastChange": 19_900, "shadowMax": 90, "shadowInactive": 9}
-    assert (has_ended(values), has_ended(values | change)) == (True, False)
+    assert has_ended(values) is True
+    assert has_ended(values | change) is False
 
 
 @pytest.mark.parametrize("values", [{"shadowExpire": "soon"}, {"pwdEndTime": "20241304000000Z"}])
