@@ -7,7 +7,7 @@ MAKEFLAGS += --no-print-directory
 # Unless one is named, tools/setup_venv.sh chooses it.
 PYTHON ?=
 PY := .venv/bin/python
-PYTEST := tools/keep_ownership.sh $(PY) -m pytest
+PYTEST := $(PY) -m pytest
 ARGS ?=
 # Without bytecode each of the thousands of commands that the tests start compiles its modules anew.
 unexport PYTHONDONTWRITEBYTECODE
@@ -20,6 +20,9 @@ by_default = -o testpaths="$(1)"
 ifneq ($(shell [[ -f strongroom/cluster || -f tools/setup_venv.sh && ! -x tools/setup_venv.sh ]] && echo damaged),)
 $(error this copy has lost its symbolic links or file modes; on Linux, use `git clone`, or unpack it with unzip or tar)
 endif
+
+# Under sudo, each command gives what it wrote back to the user. This follows the check above, which needs a plain shell.
+SHELL := tools/keep_ownership.sh /bin/bash
 
 MAIN_TARGETS := lab five-ideas venv test format lint type docs test-all clean
 
@@ -35,32 +38,32 @@ help: ## List the targets
 
 .PHONY: venv
 venv: ## Create or repair .venv from the hash-pinned lock
-	@tools/keep_ownership.sh tools/setup_venv.sh all "$(PYTHON)"
+	@tools/setup_venv.sh all "$(PYTHON)"
 
 .PHONY: tools
 tools: ## Unpack this distribution's etcd and libfaketime into .tools; nothing is installed on the host
-	@tools/keep_ownership.sh tools/unpack_tools.sh
+	@tools/unpack_tools.sh
 
 .PHONY: test-tools
 test-tools: venv ## Get all that the other tiers need besides: other etcds, compose, cosign, conda's Python, clients
-	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --compose --prometheus
-	@tools/keep_ownership.sh tools/setup_cosign.sh
-	@tools/keep_ownership.sh tools/setup_conda.sh conda-python \
+	@tools/unpack_tools.sh --other-etcd --compose --prometheus
+	@tools/setup_cosign.sh
+	@tools/setup_conda.sh conda-python \
 		"python=$$($(PY) -c 'import sysconfig; print(sysconfig.get_python_version())')"
-	@tools/keep_ownership.sh tools/setup_peers.sh clients
+	@tools/setup_peers.sh clients
 
 .PHONY: lab
 lab: ## Run `strongroom lab` (ARGS=--list names its scenarios, ARGS=--help the rest)
-	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
-	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
-	@STRONGROOM_LAB_STARTED_BY=make tools/keep_ownership.sh .venv/bin/strongroom lab $(ARGS)
+	@tools/setup_venv.sh lab "$(PYTHON)"
+	@tools/unpack_tools.sh --etcd-only
+	@STRONGROOM_LAB_STARTED_BY=make .venv/bin/strongroom lab $(ARGS)
 
 .PHONY: five-ideas
 five-ideas: ## Run docs/examples/five_ideas.py: the five ideas in one program, on the product's modules
-	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
-	@tools/keep_ownership.sh tools/unpack_tools.sh --etcd-only
+	@tools/setup_venv.sh lab "$(PYTHON)"
+	@tools/unpack_tools.sh --etcd-only
 	@etcd=$$(tools/find_etcd.sh) || { echo "this program needs etcd 3.5.6 or later (or 3.4.22) on PATH" >&2; exit 1; }; \
-		tools/keep_ownership.sh $(PY) -u docs/examples/five_ideas.py "$$etcd"
+		$(PY) -u docs/examples/five_ideas.py "$$etcd"
 
 # The folder decides when a test runs: the quick tier is in pyproject.toml, the gate in .ci/run, the rest in tests/long.mk.
 .PHONY: test
@@ -79,13 +82,13 @@ e2e: test-tools ## Run the end-to-end tests: real managers, agents and counterpa
 
 .PHONY: test-release
 test-release: test-tools ## Run the newest release beside this checkout: its commands, agents and data keep working
-	@tools/keep_ownership.sh tools/setup_release.sh $(PY) --newest
+	@tools/setup_release.sh $(PY) --newest
 	@$(PYTEST) -m "not long" $(call by_default,tests/processes/release) $(ARGS)
 
 .PHONY: test-features
 test-features: venv ## Delete each feature in a copy; run mypy and the main job there (ARGS="all NAME ..."; needs root)
 	@$(PY) -m mypy
-	@tools/keep_ownership.sh $(PY) -m tests.systems.features $(ARGS)
+	@$(PY) -m tests.systems.features $(ARGS)
 
 EXAMPLES ?= 200
 
@@ -98,31 +101,31 @@ SEED ?= 0
 
 .PHONY: faults
 faults: venv tools ## Run a cluster under faults and judge it (MINUTES=60 SEED=7 ARGS="--managers 5 --only kill")
-	@tools/keep_ownership.sh $(PY) -m tests.search.faults --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@$(PY) -m tests.search.faults --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: faults-mutants
 faults-mutants: venv tools ## Plant bugs and show that the fault runs find each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.search.faults.mutants $(ARGS)
+	@$(PY) -m tests.search.faults.mutants $(ARGS)
 
 .PHONY: stories
 stories: venv tools ## Type random operator actions on a real cluster and check each against a model (MINUTES=30 SEED=7)
-	@tools/keep_ownership.sh $(PY) -m tests.search.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@$(PY) -m tests.search.stories --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: stories-planted
 stories-planted: venv tools ## Plant bugs and show that random stories find each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.search.stories.planted $(ARGS)
+	@$(PY) -m tests.search.stories.planted $(ARGS)
 
 .PHONY: simulate
 simulate: venv ## Play random stories with faults on a cluster in one process, in simulated time (MINUTES=20 SEED=7)
-	@tools/keep_ownership.sh $(PY) -m tests.search.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@$(PY) -m tests.search.simulation --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: simulate-planted
 simulate-planted: venv ## Plant bugs and show that the simulation finds each (ARGS="NAME ...")
-	@tools/keep_ownership.sh $(PY) -m tests.search.simulation.planted $(ARGS)
+	@$(PY) -m tests.search.simulation.planted $(ARGS)
 
 .PHONY: mutants
 mutants: venv tools ## Change 100 lines that guard a secret, one by one; their tests must notice (SEED=7; needs root)
-	@tools/keep_ownership.sh $(PY) -m tests.search.mutants --seed $(SEED) $(ARGS)
+	@$(PY) -m tests.search.mutants --seed $(SEED) $(ARGS)
 
 AGENTS ?= 1000
 SECRETS ?= 10000
@@ -130,42 +133,42 @@ SERVICES ?= 200
 
 .PHONY: scale
 scale: venv tools ## Run thousands of agents under churn and judge it (AGENTS=5000 SECRETS=100000 SERVICES=1000 MINUTES=30)
-	@tools/keep_ownership.sh $(PY) -m tests.search.scale --agents $(AGENTS) --secrets $(SECRETS) \
+	@$(PY) -m tests.search.scale --agents $(AGENTS) --secrets $(SECRETS) \
 		--services $(SERVICES) --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 SECONDS_EACH ?= 20
 
 .PHONY: fuzz
 fuzz: venv tools ## Fuzz every decoder, guided by branches taken (SECONDS_EACH=60 ARGS="csr old-leaf")
-	@tools/keep_ownership.sh tools/setup_group_venv.sh fuzz
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.search.fuzz --seconds $(SECONDS_EACH) $(ARGS)
+	@tools/setup_group_venv.sh fuzz
+	@build/fuzz-venv/bin/python -m tests.search.fuzz --seconds $(SECONDS_EACH) $(ARGS)
 
 .PHONY: fuzz-api
 fuzz-api: venv tools ## Fuzz the API of a real manager from its own description (ARGS="--examples 50")
-	@tools/keep_ownership.sh tools/setup_group_venv.sh fuzz
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.search.fuzz.api $(ARGS)
+	@tools/setup_group_venv.sh fuzz
+	@build/fuzz-venv/bin/python -m tests.search.fuzz.api $(ARGS)
 
 .PHONY: test-client
 test-client: venv tools ## Generate a client from the OpenAPI file, and use it at a real manager
-	@tools/keep_ownership.sh tools/setup_group_venv.sh fuzz
-	@tools/keep_ownership.sh build/fuzz-venv/bin/python -m tests.harness.release.generated_client
+	@tools/setup_group_venv.sh fuzz
+	@build/fuzz-venv/bin/python -m tests.harness.release.generated_client
 
 .PHONY: coverage
 coverage: venv tools ## Run the quick tests and show which branches they miss
-	@tools/keep_ownership.sh $(PY) -m coverage run -m pytest -m "not long" $(ARGS)
+	@$(PY) -m coverage run -m pytest -m "not long" $(ARGS)
 	@$(PY) -m coverage report
 
 .PHONY: test-wheel
 test-wheel: venv tools ## Build the wheel and run the unit tests against it, outside the checkout
-	@tools/keep_ownership.sh tools/test_wheel.sh $(PY) $(ARGS)
+	@tools/test_wheel.sh $(PY) $(ARGS)
 
 .PHONY: test-fresh
 test-fresh: ## Run the README's commands in a minimal Debian root (AS=user for an ordinary account; needs root)
-	@tools/keep_ownership.sh tools/test_fresh.sh $(ARGS)
+	@tools/test_fresh.sh $(ARGS)
 
 .PHONY: test-install
 test-install: ## Install from a wheel and a git URL in a minimal Debian root; run `dev` and `lab` as root and as a user
-	@tools/keep_ownership.sh tools/test_fresh.sh tools/test_install.sh
+	@tools/test_fresh.sh tools/test_install.sh
 
 # One decoder of each package is fuzzed: that fails if the fuzzer instruments none of their code.
 .PHONY: test-package
@@ -181,7 +184,7 @@ ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids
 
 .PHONY: test-newest-python
 test-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, the parsers, the installed package
-	@SUITE=forky WITH_PYTHON=3.15 tools/keep_ownership.sh tools/test_fresh.sh \
+	@SUITE=forky WITH_PYTHON=3.15 tools/test_fresh.sh \
 		"make lab && make test ARGS='$(ON_NEWEST_PYTHON)' && tools/test_install.sh"
 
 WITHOUT_ROOT := tests/main_job tests/unit/features/doctor tests/unit/agent/host/test_hardening.py tests/unit/agent/workload
@@ -190,32 +193,32 @@ WITHOUT_ROOT += tests/unit/agent/features
 # Without CI, as on a student's laptop: tests that need root are skipped, and so are the lab's steps.
 .PHONY: test-without-root
 test-without-root: ## In a minimal root, as an ordinary user with long paths: the lab and some quick tests
-	@env -u CI SUITE=forky AS=user tools/keep_ownership.sh tools/test_fresh.sh \
+	@env -u CI SUITE=forky AS=user tools/test_fresh.sh \
 		"make lab && make test ARGS='$(WITHOUT_ROOT)'"
 
 .PHONY: test-containers
 test-containers: venv tools ## Run the demo and the small cluster, or ARGS="PATH ...", in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/unpack_tools.sh --other-etcd --registry --compose
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m pytest \
+	@tools/unpack_tools.sh --other-etcd --registry --compose
+	@tools/container_engine.sh $(PY) -m pytest \
 		$(call by_default,tests/processes/containers) $(ARGS)
 
 .PHONY: bench
 bench: venv tools ## Measure; prints a table, writes build/bench/latest.json (ARGS="--full")
-	@tools/keep_ownership.sh $(PY) -m bench.run $(ARGS)
+	@$(PY) -m bench.run $(ARGS)
 
 .PHONY: bench-compose
 bench-compose: venv tools ## Measure containers that wait for their secrets, and other projects (only those: ARGS=neighbours), in an engine of its own (needs root)
-	@tools/keep_ownership.sh tools/container_engine.sh $(PY) -m bench.compose $(ARGS)
+	@tools/container_engine.sh $(PY) -m bench.compose $(ARGS)
 
 .PHONY: bench-peers
 bench-peers: venv tools ## Measure beside OpenBao and Docker Swarm, turn by turn (ARGS="--full")
-	@tools/keep_ownership.sh tools/setup_peers.sh
-	@tools/keep_ownership.sh $(PY) -m bench.peers.run $(ARGS)
+	@tools/setup_peers.sh
+	@$(PY) -m bench.peers.run $(ARGS)
 
 .PHONY: bench-release
 bench-release: venv tools ## Measure beside release 0.4.0, turn by turn (ARGS="--full")
-	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
-	@tools/keep_ownership.sh $(PY) -m bench.release.run $(ARGS)
+	@tools/setup_release.sh $(PY)
+	@$(PY) -m bench.release.run $(ARGS)
 
 .PHONY: lint
 lint: venv ## Check style, spelling, layers and the generated docs
@@ -227,7 +230,7 @@ lint: venv ## Check style, spelling, layers and the generated docs
 
 .PHONY: lint-workflows
 lint-workflows: ## Check the hosted CI's workflow with actionlint (needs actionlint or micromamba)
-	@tools/keep_ownership.sh tools/lint_workflows.sh
+	@tools/lint_workflows.sh
 
 .PHONY: type
 type: venv ## Check types
@@ -250,9 +253,9 @@ docs-check: venv ## Check that the docs match the code
 
 .PHONY: site
 site: ## Build the manual with search into build/site, and without solutions into build/site-students
-	@tools/keep_ownership.sh tools/setup_venv.sh lab "$(PYTHON)"
-	@tools/keep_ownership.sh tools/setup_group_venv.sh site
-	@tools/keep_ownership.sh build/site-venv/bin/python -m tools.site
+	@tools/setup_venv.sh lab "$(PYTHON)"
+	@tools/setup_group_venv.sh site
+	@build/site-venv/bin/python -m tools.site
 
 .PHONY: test-site
 test-site: venv site ## Check the site's types and links, and search, copy and print in Chromium
@@ -261,15 +264,15 @@ test-site: venv site ## Check the site's types and links, and search, copy and p
 
 .PHONY: screenshots
 screenshots: venv tools ## Take the README's pictures of `strongroom ui` (needs chromium)
-	@tools/keep_ownership.sh $(PY) -m tests.screenshots
+	@$(PY) -m tests.screenshots
 
 .PHONY: recording
 recording: venv tools ## Record the README's animation on a real cluster (needs root)
-	@tools/keep_ownership.sh $(PY) -m tests.recording
+	@$(PY) -m tests.recording
 
 .PHONY: wheel
 wheel: venv ## Build the wheel and the source archive into dist/
-	@tools/keep_ownership.sh $(PY) -m hatchling build --directory dist
+	@$(PY) -m hatchling build --directory dist
 
 .PHONY: lock
 lock: ## Resolve the dependencies again and write both locks (needs uv)

@@ -16,17 +16,17 @@ part-training: test-tools ## Every exercise, scenario and page of the lab, and t
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/training
 
 part-other-software: test-tools ## `setup` on machines with systemd, the recipes for nginx, gunicorn, Java and npm, and encrypted imports
-	@tools/keep_ownership.sh tools/setup_conda.sh sops go-sops=3.13
-	@tools/keep_ownership.sh tools/setup_conda.sh ansible ansible-core=2.20
-	@tools/keep_ownership.sh tools/setup_conda.sh age age=1.3
+	@tools/setup_conda.sh sops go-sops=3.13
+	@tools/setup_conda.sh ansible ansible-core=2.20
+	@tools/setup_conda.sh age age=1.3
 	@$(LONG_TESTS) $(PARALLEL) tests/systems/other_software
 
 part-applications: test-tools ## WordPress, Gitea, Redmine and Prosody through rotations, a killed manager and a restarted agent; file watchers
-	@tools/keep_ownership.sh tools/setup_applications.sh
+	@tools/setup_applications.sh
 	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/applications
 
 part-releases: test-tools ## The programs of the older releases beside today's
-	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
+	@tools/setup_release.sh $(PY)
 	@$(LONG_TESTS) -m long tests/processes/release
 	@$(LONG_TESTS) tests/systems/releases
 
@@ -42,25 +42,25 @@ part-rootless: ## The README's commands on a rootless Docker
 	@ENGINE_SUITE=forky ROOTLESS=yes $(MAKE) test-containers ARGS="tests/systems/rootless $(ARGS)"
 
 part-year: test-tools ## One installation through the events of a year (EVENTS="idle_days a_new_address" for some)
-	@tools/keep_ownership.sh tools/setup_conda.sh other-python python=3.12
+	@tools/setup_conda.sh other-python python=3.12
 	@PYTEST_ADDOPTS="--reruns 0 -s" $(LONG_TESTS) tests/systems/year
 
 part-machine: venv tools ## install.md on Debian 13 and 12 under qemu; the raw disk and swap must have no value or key
 	@PYTEST_ADDOPTS="--reruns 0 -rA" $(LONG_TESTS) -n $(WORKERS) --maxprocesses 3 --maxschedchunk 1 tests/systems/machine
 
 part-new-etcd: test-tools ## Upgrades of etcd; set STRONGROOM_TEST_ETCD_36 and _37 to the paths of 3.6 and 3.7
-	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
+	@tools/setup_release.sh $(PY)
 	@$(LONG_TESTS) tests/systems/new_etcd
 
 part-newest-dependencies: venv tools ## The main job, routes and listeners on the newest dependencies, without lock or caps
-	@tools/keep_ownership.sh tools/test_newest_dependencies.sh $(ARGS) tests/main_job \
+	@tools/test_newest_dependencies.sh $(ARGS) tests/main_job \
 		tests/unit/api/test_{application,listener_bounded_requests,peer}.py
 
 part-features: ## Types and the main job without each feature, and without all of them
 	@$(MAKE) test-features
 
 part-arm64: venv ## Under emulation of arm64: the installation from the lock, a secret to a file, and `exec`
-	@tools/keep_ownership.sh tools/test_arm64.sh
+	@tools/test_arm64.sh
 
 # The root has no servers, so tests are skipped there.
 part-readme: ## `make lab` and `make test` in a minimal root: as root, as a user, and as root that may not mount
@@ -99,8 +99,8 @@ part-node-model: venv ## Random changes on one node, judged by what real process
 
 .PHONY: node-model
 node-model: venv ## Compare what four accounts can read on a node with a model (MINUTES=30 SEED=7; needs root)
-	@tools/keep_ownership.sh $(PY) -m tests.search.node_model --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	@$(PY) -m tests.search.node_model --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 .PHONY: node-model-planted
 node-model-planted: venv ## Plant bugs and show that the node's model finds each (ARGS="NAME ..."; needs root)
-	@tools/keep_ownership.sh $(PY) -m tests.search.node_model.planted $(ARGS)
+	@$(PY) -m tests.search.node_model.planted $(ARGS)
