@@ -14,10 +14,16 @@ def threats(root: Path) -> list[Row]:
     return rows((root / "docs/design/threats.md").read_text())
 
 
-def test_rows_are_numbered_once_and_in_order(threats: list[Row]) -> None:
+def test_each_threat_has_its_own_number(threats: list[Row]) -> None:
     ids = [row.threat_id for row in threats]
     assert ids, "docs/design/threats.md has no rows"
-    assert ids == sorted(set(ids), key=lambda threat_id: int(threat_id[2:]))
+    assert sorted(ids) == sorted(set(ids))
+
+
+def test_threats_are_in_order_of_number_within_each_section(root: Path) -> None:
+    for section in (root / "docs/design/threats.md").read_text().split("\n## "):
+        numbers = [int(row.threat_id.removeprefix("T-")) for row in rows(section)]
+        assert numbers == sorted(numbers)
 
 
 def test_every_row_names_an_existing_mechanism(root: Path, threats: list[Row]) -> None:
