@@ -1,0 +1,1 @@
+"""Runs transcripts: text files that show commands with their whole output."""

@@ -1,0 +1,53 @@
+"""Fixes the host's properties that commands print, so that transcripts need not mask them."""
+
+import contextlib
+import os
+import ssl
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from unittest import mock
+
+from strongroom.cluster.host.system import Entropy
+from tests.harness.fakes.entropy import SeededEntropy
+from tests.harness.network.ports import free_ports
+
+START_S = datetime(2026, 1, 1, 12, tzinfo=UTC).timestamp()
+ENVIRONMENT = {"TZ": "UTC", "COLUMNS": "100", "LINES": "40", "PATH": "/nonexistent"}
+_NO_CHECK_TIME = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME. OpenSSL reads the real date, not the simulated one."""
+
+
+@contextlib.contextmanager
+def fix_host() -> Iterator[None]:
+    """Fix the time zone, host name, swap, free disk space, order of ports and random draws."""
+    flags = ssl.SSLContext.verify_flags
+    ports = iter(sorted(free_ports(21)))
+    replacements = {
+        "socket.gethostname": lambda: "n1",
+        "shutil.disk_usage": lambda _path: SimpleNamespace(total=2**37, used=2**36, free=2**36),
+        "ssl.SSLContext.verify_flags": flags.setter(
+            lambda context, value: flags.fset(context, value | _NO_CHECK_TIME)
+        ),
+        "strongroom.cluster.host.memory.active_swaps": tuple,
+        "strongroom.cluster.host.system.Entropy.token": SeededEntropy().token,
+        "tests.harness.simulation.cluster.free_ports": lambda count: [
+            next(ports) for _ in range(count)
+        ],
+    }
+    with contextlib.ExitStack() as stack:
+        stack.callback(time.tzset)
+        stack.enter_context(mock.patch.dict(os.environ, TZ="UTC"))
+        time.tzset()
+        stack.callback(os.umask, os.umask(0o022))
+        for target, replacement in replacements.items():
+            stack.enter_context(mock.patch(target, replacement))
+        # With seeded jitter, one more draw anywhere in the product would move all recorded times.
+        for kind in (Entropy, SeededEntropy):
+            stack.enter_context(mock.patch.object(kind, "uniform", _return_midpoint))
+        yield
+
+
+def _return_midpoint(_entropy: Entropy, low: float, high: float) -> float:
+    return (low + high) / 2

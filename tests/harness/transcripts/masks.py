@@ -1,0 +1,48 @@
+"""Replaces the parts of a command's output that are random: ids, keys, ports and paths."""
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+
+RANDOM = {
+    "token": r"\bSRTKN-[\w-]{20,}",
+    "digest": r"(?<!@sha256:)\b[0-9a-f]{64}\b",
+    "id": r"\b[a-z0-9]{26}\b",
+}
+SHORTEST_MASKED = 8
+"""A variable with a shorter value is not masked, because other text could contain it by chance."""
+
+
+class Masks:
+    """Gives equal values the same placeholder throughout one transcript, such as `<id-2>`."""
+
+    def __init__(self) -> None:
+        self.patterns = dict(RANDOM)
+        self._numbers: dict[str, dict[str, int]] = defaultdict(dict)
+
+    def apply(self, text: str, variables: Mapping[str, str]) -> str:
+        """Return `text` with `<NAME>` for each variable's value, and other random text numbered."""
+        text = re.sub(rf"(?<=\(request ){RANDOM['id']}", "<id>", text)
+        for name, value in sorted(variables.items(), key=lambda item: -len(item[1])):
+            if len(value) >= SHORTEST_MASKED:
+                text = re.sub(re.escape(value), lambda found, name=name: _pad(name, found), text)
+        for kind, pattern in self.patterns.items():
+            text = re.sub(pattern, lambda found, kind=kind: self._number(kind, found), text)
+        # Padding stays only at the end of a table's cell, where it keeps the columns aligned.
+        text = re.sub(r"\S+(?: \S+)*(?=  )", _move_padding_to_end, text)
+        return text.replace(_PADDING, "")
+
+    def _number(self, kind: str, found: re.Match[str]) -> str:
+        numbers = self._numbers[kind]
+        return _pad(f"{kind}-{numbers.setdefault(found[0], len(numbers) + 1)}", found)
+
+
+_PADDING = "\uffff"
+
+
+def _pad(name: str, found: re.Match[str]) -> str:
+    return f"<{name}>".ljust(len(found[0]), _PADDING)
+
+
+def _move_padding_to_end(cell: re.Match[str]) -> str:
+    return cell[0].replace(_PADDING, "").ljust(len(cell[0]))

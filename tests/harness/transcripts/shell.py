@@ -1,0 +1,230 @@
+"""The small shell that runs a transcript's commands on a simulated cluster.
+
+It knows quotes, `$NAME`, `NAME=$(command)`, `|`, `< file`, `> file` and `2>&1`; operators need
+spaces around them. A pipeline has the exit code of its last failed command. The commands are
+`strongroom` and the methods `do_*` of `Shell`.
+
+The predefined variables are `$HOME`, `$ROOT` (the members' directories), `$UNLOCK_KEY`, and for
+each manager `$M1_SOCKET`, `$M1_API`, `$M1_JOIN` and `$M1_PEER`. Each `strongroom` command starts
+at the next whole second of simulated time.
+"""
+
+import contextlib
+import json
+import math
+import re
+import time
+from collections.abc import Iterator
+from unittest import mock
+
+from strongroom.cluster.hook.contract import HookAction
+from strongroom.cluster.hook.directory import HookDirectory
+from tests.harness.clusters.command_line import Done
+from tests.harness.fakes.hooks import CredentialIssuer
+from tests.harness.simulation.processes import (
+    InProcessCommandLine,
+    SimulatedCluster,
+    blocking_cluster,
+)
+from tests.harness.transcripts.fixed_host import ENVIRONMENT, START_S, fix_host
+from tests.harness.transcripts.masks import Masks
+
+_WORD_PART = r"""'[^']*'|"[^"]*"|[^\s'"]+"""
+
+
+class Shell:
+    """The state of one transcript: its cluster, current user and variables."""
+
+    def __init__(self, cluster: SimulatedCluster, cleanup: contextlib.ExitStack) -> None:
+        self._cluster, self._cleanup = cluster, cleanup
+        self._variables = {"ROOT": str(cluster.base)}
+        self._masks = Masks()
+        self._issuer = CredentialIssuer()
+        self._stdin = ""
+        self.do_su("admin")
+
+    def run(self, line: str) -> Done:
+        """Run one command line, and return its exit code and unmasked output."""
+        if assignment := re.fullmatch(r"(\w+)=\$\((.*)\)", line):
+            done = self.run(assignment[2])
+            self._variables[assignment[1]] = done.stdout.rstrip("\n")
+            return Done(done.code, "", done.stderr)
+        return self._run_pipeline(re.findall(f"(?:{_WORD_PART})+", line), "")
+
+    def mask(self, text: str) -> str:
+        """Return `text` with placeholders for everything that differs between runs."""
+        return self._masks.apply(text, self._variables)
+
+    def _run_pipeline(self, words: list[str], stdin: str) -> Done:
+        if "|" in words:
+            first = self._run_pipeline(words[: words.index("|")], stdin)
+            rest = self._run_pipeline(words[words.index("|") + 1 :], first.stdout)
+            return Done(rest.code or first.code, rest.stdout, first.stderr + rest.stderr)
+        match words:
+            case [*command, "<", file]:
+                return self._run_pipeline(command, self.do_cat(self._expand(file)))
+            case [*command, ">", file]:
+                done = self._run_pipeline(command, stdin)
+                path = self._user.home / self._expand(file)
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.touch(0o600)
+                path.write_bytes(done.stdout.encode())
+                return Done(done.code, "", done.stderr)
+            case [*command, "2>&1"]:
+                done = self._run_pipeline(command, stdin)
+                return Done(done.code, done.stdout + done.stderr, "")
+        program, *arguments = map(self._expand, words)
+        if program == "strongroom":
+            now_s = self._cluster.members.loop.time()
+            time.sleep(math.floor(now_s + 1.001) - now_s)
+            return self._user.run(*arguments, stdin=stdin.encode())
+        self._stdin = stdin
+        return Done(0, getattr(self, f"do_{program}")(*arguments) or "", "")
+
+    def _expand(self, word: str) -> str:
+        return "".join(
+            part[1:-1]
+            if part.startswith("'")
+            else re.sub(r"\$(\w+)", lambda found: self._variables[found[1]], part.strip('"'))
+            for part in re.findall(_WORD_PART, word)
+        )
+
+    # --- the cluster ---
+
+    def do_cluster(self, *settings: str) -> None:
+        """`cluster managers=1 nodes=0` creates a cluster, and the context of its operator `admin`.
+
+        The members are m1, m2... and n1, n2... Any other NAME=JSON goes into the `init` request.
+        """
+        pairs = (setting.split("=", 1) for setting in settings)
+        request = {name: json.loads(value) for name, value in pairs}
+        nodes = request.pop("nodes", 0)
+        self._cluster.found(**request)
+        for _ in range(nodes):
+            self._cluster.add_agent()
+        if nodes:
+            time.sleep(18)  # a new leader places no task until all nodes have had time to connect
+        self._variables["UNLOCK_KEY"] = self._cluster.unlock_key
+        self._define_addresses()
+        self._user.ok("operator", "renew", "admin", "--admin-socket", self._variables["M1_SOCKET"])
+
+    def do_start(self, name: str) -> None:
+        """`start MEMBER` starts a stopped member, or the next manager with an empty directory."""
+        if name == f"m{len(self._cluster.managers) + 1}":
+            self._cluster.add_manager()
+            self._define_addresses()
+        else:
+            self._get_member(name).start()
+
+    def do_stop(self, name: str) -> None:
+        """`stop MEMBER` stops a manager or a node's agent."""
+        self._get_member(name).stop()
+
+    def do_join(self, name: str, token: str) -> None:
+        """`join NODE TOKEN` joins a new node, and starts its agent."""
+        agent = self._cluster._new_agent(name, ())
+        self._cluster.agents.append(agent)
+        agent.join(token, [manager.join for manager in self._cluster.managers])
+        agent.start()
+
+    def do_unlock(self) -> None:
+        """`unlock` unlocks all locked managers at the same time, with `$UNLOCK_KEY`."""
+        self._cluster.unlock_key = self._variables["UNLOCK_KEY"]
+        self._cluster.unlock_all()
+
+    def do_files(self, service: str) -> str:
+        """`files SERVICE` prints the name and content of the service's files on every node."""
+        return "".join(
+            f"{agent.name} {file.name}: {file.read_text().encode('unicode_escape').decode()}\n"
+            for agent in self._cluster.agents
+            for file in sorted(agent.mount(service).glob("[!.]*"))
+        )
+
+    def do_hook(self, outcome: str, *actions: str) -> None:
+        """`hook works` or `hook fails ACTION...` installs the in-memory hook `party`."""
+        assert outcome == ("fails" if actions else "works")
+        self._issuer.refuses = set(map(HookAction, actions))
+        # The simulation does not wait for child processes, so the hook cannot be a program.
+        methods = {
+            name: getattr(self._issuer, name) for name in ("check", "listed", "call", "test")
+        }
+        self._cleanup.enter_context(mock.patch.multiple(HookDirectory, **methods))
+
+    def do_sleep(self, seconds: str) -> None:
+        """`sleep SECONDS` lets the cluster run for that much simulated time."""
+        time.sleep(float(seconds))
+
+    def do_skip(self, seconds: str) -> None:
+        """`skip SECONDS` moves the date without running the cluster, which is cheaper."""
+        self._cluster.members.clock.move_calendar(float(seconds))
+
+    def _get_member(self, name: str):
+        members = (*self._cluster.managers, *self._cluster.agents)
+        return {member.name: member for member in members}[name]
+
+    def _define_addresses(self) -> None:
+        for name, manager in self._cluster.members.managers.items():
+            self._variables |= {
+                f"{name.upper()}_SOCKET": str(manager.config.admin_socket),
+                f"{name.upper()}_API": manager.config.api_address,
+                f"{name.upper()}_JOIN": manager.config.join_address,
+                f"{name.upper()}_PEER": manager.config.peer_address,
+            }
+
+    # --- the user's machine ---
+
+    def do_su(self, user: str) -> None:
+        """`su USER` continues in that user's home directory, which has its own contexts."""
+        self._user = InProcessCommandLine(self._cluster.base / "home" / user, ENVIRONMENT)
+        self._variables["HOME"] = str(self._user.home)
+
+    def do_export(self, setting: str) -> None:
+        """`export NAME=VALUE` sets an environment variable until the next `su`."""
+        self._user.env.update([setting.split("=", 1)])
+
+    def do_printf(self, text: str) -> str:
+        """`printf TEXT` prints ASCII text, in which backslash escapes are interpreted."""
+        return text.encode("ascii").decode("unicode_escape")
+
+    def do_cat(self, file: str) -> str:
+        """`cat FILE` prints a text file."""
+        return (self._user.home / file).read_bytes().decode()
+
+    def do_chmod(self, mode: str, file: str) -> None:
+        """`chmod OCTAL FILE` changes a file's mode. `>` creates files with mode 600."""
+        (self._user.home / file).chmod(int(mode, 8))
+
+    def do_grep(self, *words: str) -> str:
+        """`grep [-o] REGEX` prints the matching lines, or only the matches. One must exist."""
+        *flags, pattern = words
+        assert flags in ([], ["-o"])
+        matches = [
+            found for line in self._stdin.splitlines() if (found := re.search(pattern, line))
+        ]
+        assert matches, f"{pattern!r} is not in {self._stdin!r}"
+        return "".join(f"{found[0] if flags else found.string}\n" for found in matches)
+
+    def do_jq(self, path: str) -> str:
+        """`jq .tokens.0.id` prints one part of a JSON document; a string has no quotes."""
+        value = json.loads(self._stdin)
+        for key in filter(None, path.split(".")):
+            value = value[int(key) if isinstance(value, list) else key]
+        return f"{value if isinstance(value, str) else json.dumps(value)}\n"
+
+    def do_mask(self, kind: str, pattern: str) -> None:
+        """`mask KIND REGEX` shows further random text as `<KIND-1>`, `<KIND-2>` and so on."""
+        self._masks.patterns[kind] = pattern
+
+
+@contextlib.contextmanager
+def open_shell() -> Iterator[Shell]:
+    """Yield a shell whose cluster has no members yet."""
+    with (
+        fix_host(),
+        contextlib.ExitStack() as cleanup,
+        blocking_cluster(1, START_S) as (members, waits),
+        waits.on_plain_sockets(),
+        contextlib.closing(SimulatedCluster(members)) as cluster,
+    ):
+        members.write_log = lambda _line: None  # the log would bury a failed transcript's diff
+        yield Shell(cluster, cleanup)

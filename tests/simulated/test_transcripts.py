@@ -1,0 +1,78 @@
+"""Replays each file of `transcripts/` on a new simulated cluster, and tests the comparison.
+
+`tests/harness/transcripts/files.py` describes the format.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from tests.harness.transcripts.files import check_transcript, format_result
+from tests.harness.transcripts.masks import Masks
+
+TRANSCRIPTS = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
+COMMANDS = "# A claim.\n$ printf 'hello\\n'\n$ strongroom secret inspect\n"
+
+
+@pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
+def test_commands_print_the_recorded_output(path):
+    check_transcript(path)
+
+
+@pytest.fixture
+def recording(tmp_path, monkeypatch):
+    """The path of a newly recorded transcript with standard output, an error and an exit code."""
+    path = tmp_path / "sample.txt"
+    path.write_text(COMMANDS)
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.setenv("REWRITE", "1")
+    check_transcript(path)
+    monkeypatch.delenv("REWRITE")
+    check_transcript(path)
+    return path
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ("hello\n", "bye\n", "\n-bye\n\\+hello\n"),
+        ("hello\n", "", "\n\\+hello\n"),
+        ("\n! ", "\n", "\n\\+! strongroom"),
+        ("[2]", "[1]", r"\n-\[1]\n\+\[2]"),
+        ("[2]\n", "", r"\n\+\[2]"),
+        ("# A claim.\n", "", "must begin with a claim"),
+        ("$ ", "# ", "has no strongroom command"),
+    ],
+)
+def test_wrong_or_incomplete_transcript_fails(recording, old, new, message):
+    recording.write_text(recording.read_text().replace(old, new))
+    with pytest.raises(pytest.fail.Exception, match=message):
+        check_transcript(recording)
+
+
+def test_rewriting_a_transcript_is_refused_in_ci(recording, monkeypatch):
+    monkeypatch.setenv("CI", "true")
+    monkeypatch.setenv("REWRITE", "1")
+    with pytest.raises(pytest.fail.Exception, match="refused where CI is set"):
+        check_transcript(recording)
+
+
+@pytest.mark.parametrize(
+    ("stdout", "lines"),
+    [
+        ("", []),
+        ("\n", ["|"]),
+        ("a", ["a", r"\ no newline"]),
+        ("a \n", ["'a '", r"\ escaped"]),
+        ("a\r\n", [r"'a\r'", r"\ escaped"]),
+        *((f"{line}\n", [f"| {line}"]) for line in ("# a", "$ a", "! a", "[1]", "|", r"\ escaped")),
+    ],
+)
+def test_output_cannot_be_mistaken_for_transcript_markup(stdout, lines):
+    assert format_result(0, stdout, "") == lines
+
+
+def test_masked_ids_stay_distinct_and_keep_columns_aligned():
+    first, second = "a" * 26, "b" * 26
+    masked = Masks().apply(f"{first}  {second} and {first}", {})
+    assert masked == f"{'<id-1>':26}  <id-2> and <id-1>"
