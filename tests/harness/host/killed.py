@@ -1,8 +1,9 @@
-"""Runs work in a process that is killed before one of its writes."""
+"""Simulates a crash by killing a forked process just before a chosen write."""
 
 import asyncio
 import os
 import signal
+import traceback
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
@@ -16,8 +17,10 @@ def killed_before(
     work: Callable[[], Coroutine[Any, Any, object]],
     writes: Iterable[tuple[object, str]] = SMALL_FILES,
 ) -> bool:
-    """Do `work` in another process, which is killed before its write number `write`; return whether
-    it got that far. Transactions of the engine count, and the calls of `writes`."""
+    """Run `work` in a child that is killed before its n-th write; return whether it was killed.
+
+    SQLite transactions and calls of the functions in `writes` count as writes.
+    """
     child = os.fork()
     if child:
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
@@ -40,5 +43,7 @@ def killed_before(
         setattr(owner, name, killing(getattr(owner, name)))
     try:
         asyncio.run(work())
-    finally:
         os._exit(0)
+    finally:  # only reached after an exception
+        os.write(2, traceback.format_exc().encode())
+        os._exit(1)
