@@ -36,7 +36,7 @@ PROMPT: Final = "$ "
 
 
 class Recorder:
-    """Types into shells, and notes what each of their terminals receives."""
+    """Types commands into shells, and records the output of their terminals."""
 
     def __init__(self) -> None:
         self.transcripts: dict[int, Transcript] = {}
@@ -44,7 +44,7 @@ class Recorder:
 
     @property
     def elapsed_s(self) -> float:
-        """The time since the first key."""
+        """The seconds since the first keystroke."""
         return 0.0 if self._started is None else time.monotonic() - self._started
 
     @contextmanager
@@ -96,7 +96,7 @@ class Recorder:
         return "\n".join(transcript.rows[first:-1])
 
 
-def prepare(cluster: RunningCluster) -> tuple[Path, dict[str, str]]:
+def prepare_demo(cluster: RunningCluster) -> tuple[Path, dict[str, str]]:
     """Create the README's secret, service and program; return a directory and an environment."""
     cluster.create_secret("db-password", PASSWORDS[0].encode())
     cluster.create_service("web", 20001, "db-password")
@@ -115,7 +115,7 @@ def prepare(cluster: RunningCluster) -> tuple[Path, dict[str, str]]:
     }
 
 
-def play(recorder: Recorder, cluster: RunningCluster, program: int, operator: int) -> None:
+def play_demo(recorder: Recorder, cluster: RunningCluster, program: int, operator: int) -> None:
     """Rotate, kill the leader, and rotate again, while the program runs."""
 
     def wait_for_login(password: str) -> None:
@@ -124,16 +124,16 @@ def play(recorder: Recorder, cluster: RunningCluster, program: int, operator: in
 
     def rotate(version: int) -> None:
         password = PASSWORDS[version - 1]
-        said = recorder.run(
+        output = recorder.run(
             operator, f"printf %s {password} | strongroom secret rotate db-password"
         )
-        assert re.search(rf"(?m)^version {version} on 1 of 1 node in ", said), said
+        assert re.search(rf"(?m)^version {version} on 1 of 1 node in ", output), output
         wait_for_login(password)
         recorder.watch(READING_S)
 
     def show_leader() -> str:
-        said = recorder.run(operator, "strongroom manager ls")
-        (name,) = re.findall(r"(?m)^(m\d) +ready +yes ", said)
+        output = recorder.run(operator, "strongroom manager ls")
+        (name,) = re.findall(r"(?m)^(m\d) +ready +yes ", output)
         recorder.watch(READING_S)
         return name
 
@@ -167,15 +167,15 @@ def check_program(transcript: Transcript, duration_s: float) -> None:
 
 
 def main() -> None:
-    """Write the picture."""
+    """Record the demo, check its outcome, and write the animated SVG."""
     recorder = Recorder()
     with running_cluster(managers=3, engine="etcd", agents=1) as cluster:
-        place = prepare(cluster)
+        place = prepare_demo(cluster)
         with (
             recorder.open_shell("A program reads its password every 3 s", *place) as program,
             recorder.open_shell("An operator rotates it, and kills the leader", *place) as operator,
         ):
-            play(recorder, cluster, program, operator)
+            play_demo(recorder, cluster, program, operator)
             duration_s = recorder.elapsed_s
     check_program(recorder.transcripts[program], duration_s)
     assert duration_s <= MAX_DURATION_S, f"it took {duration_s:.1f} s; record on an idle machine"

@@ -9,14 +9,14 @@ from tests.harness.clusters.running import RunningCluster, running_cluster
 
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"
 PAGES: Final = (("picture", "/picture", "#picture"), ("secrets", "/deliveries", ".legend"))
-"""Name, path, and the element that a picture ends with."""
+"""For each screenshot: its name, the URL path, and the last element to include."""
 WIDTH: Final = 1280
 HEIGHT: Final = 520
 SECRETS: Final = ("api-key", "db-password", "mail-password", "session-key", "signing-key")
 
 
-def fill(cluster: RunningCluster) -> None:
-    """Give three nodes some secrets, rotate one, and evict a node that has another."""
+def populate_cluster(cluster: RunningCluster) -> None:
+    """Deliver secrets to three nodes, rotate `db-password`, and evict node n3."""
     for name in SECRETS:
         cluster.create_secret(name, b"value")
     here = {"constraints": ["node.name!=n3"], "replicas": 2}
@@ -28,13 +28,13 @@ def fill(cluster: RunningCluster) -> None:
 
 
 def main() -> None:
-    """Write a picture for each of two views."""
+    """Write a screenshot of each page in `PAGES`."""
     PICTURES.mkdir(exist_ok=True)
     with (
         tempfile.TemporaryDirectory() as directory,
         running_cluster(managers=3, engine="etcd", agents=3) as cluster,
     ):
-        fill(cluster)
+        populate_cluster(cluster)
         with opened_page(cluster, Path(directory)) as (tab, origin):
             for name, path, end in PAGES:
                 tab.open(f"{origin}{path}")

@@ -1,1 +1,1 @@
-"""Fakes for the ports (clock, entropy, network) and the real parts that several suites start."""
+"""Shared test support: fakes of the clock, entropy and network, and launchers of real servers."""

@@ -1,4 +1,4 @@
-"""The last line of a run with skipped tests: what they lack, and the command that installs it.
+"""Summarises skipped tests: the missing prerequisites, and the command that installs them.
 
 A reason to skip reads "no THING; advice", or starts with "needs root".
 """
@@ -10,7 +10,7 @@ INSTALL = "sudo tools/install_test_packages.sh && make test-tools"
 
 
 def _advise_rights():
-    """Root lacks the right in most containers, and sudo adds nothing there."""
+    """Return advice on how to get the right to mount. In most containers, sudo does not help."""
     how = "with sudo" if os.geteuid() else "in a container with --privileged, on Linux 6.4 or later"
     return f"tests of mounts and isolation need root's right to mount (run {how})"
 

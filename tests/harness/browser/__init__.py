@@ -1,1 +1,1 @@
-"""The web page, and Chromium to use it."""
+"""Helpers that test the web UI with Chromium."""

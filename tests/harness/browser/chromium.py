@@ -18,7 +18,7 @@ from tests.harness.clusters.running import PATIENCE_S, wait_until
 
 
 class Tab:
-    """A tab: what it shows, every address it asked for, and everything its console said."""
+    """A browser tab that records every requested URL and every console error."""
 
     def __init__(self, connection: ClientConnection) -> None:
         self._connection = connection
@@ -33,7 +33,7 @@ class Tab:
             self._call(f"{domain}.enable")
 
     def open(self, address: str) -> None:
-        """Go to an address."""
+        """Navigate to a URL."""
         self._call("Page.navigate", url=address)
 
     def evaluate(self, expression: str) -> Any:
@@ -57,7 +57,7 @@ class Tab:
         self._call("DOM.setFileInputFiles", files=[str(file)], objectId=found["result"]["objectId"])
 
     def prefer(self, feature: str, value: str) -> None:
-        """Set a preference of the reader, such as `prefers-reduced-motion`."""
+        """Emulate a CSS media feature, such as `prefers-reduced-motion`."""
         self._call("Emulation.setEmulatedMedia", features=[{"name": feature, "value": value}])
 
     def resize(self, width: int, height: int) -> None:
@@ -80,12 +80,12 @@ class Tab:
         return base64.b64decode(printed["data"])
 
     def barriers(self) -> list[str]:
-        """Return what axe-core finds on the page that keeps people from using it."""
+        """Return the accessibility violations that axe-core finds on the page."""
         self.evaluate(Path(axe_core_python.__file__).with_name("axe.min.js").read_text())
         self.evaluate("axe.run().then((found) => { window.barriers = found.violations; })")
         self.wait_for("Array.isArray(window.barriers)")
-        described = "`${one.id}: ${one.nodes.map((node) => node.html).join()}`"
-        return list(self.evaluate(f"window.barriers.map((one) => {described})"))
+        described = "`${rule.id}: ${rule.nodes.map((node) => node.html).join()}`"
+        return list(self.evaluate(f"window.barriers.map((rule) => {described})"))
 
     def wait_for(self, expression: str) -> None:
         """Wait until an expression is true; the page may be replaced meanwhile."""
@@ -106,13 +106,13 @@ class Tab:
             message["sessionId"] = self._session
         self._connection.send(json.dumps(message))
         while True:
-            heard = json.loads(self._connection.recv(PATIENCE_S))
-            if heard.get("id") == self._number:
-                assert "error" not in heard, heard
-                return dict(heard["result"])
-            self._note(heard.get("method"), heard.get("params", {}))
+            reply = json.loads(self._connection.recv(PATIENCE_S))
+            if reply.get("id") == self._number:
+                assert "error" not in reply, reply
+                return dict(reply["result"])
+            self._record_event(reply.get("method"), reply.get("params", {}))
 
-    def _note(self, event: str | None, params: dict[str, Any]) -> None:
+    def _record_event(self, event: str | None, params: dict[str, Any]) -> None:
         if event == "Network.requestWillBeSent":
             self.requested.append(params["request"]["url"])
         elif event == "Runtime.exceptionThrown":
@@ -123,7 +123,7 @@ class Tab:
 
 @contextmanager
 def chromium_tab(profile: Path) -> Iterator[Tab]:
-    """Give a tab of a browser of its own; skip the test where there is no Chromium."""
+    """Start a headless Chromium and yield a tab. Skip the test if Chromium is missing."""
     program = shutil.which("chromium")
     if program is None:
         pytest.skip("no chromium; install Debian's package")

@@ -15,7 +15,7 @@ MAIN = "document.querySelector('main').innerText"
 
 @contextmanager
 def opened_page(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab, str]]:
-    """Give a tab that opened the command's address, and the page's origin."""
+    """Run `strongroom ui`, open it in Chromium, and yield the tab and the page's origin."""
     with served_page(cluster) as (command, address), chromium_tab(directory / "profile") as tab:
         tab.open(address)
         yield tab, address.partition("/enter/")[0]

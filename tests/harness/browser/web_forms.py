@@ -1,4 +1,4 @@
-"""The forms of `strongroom ui --edit`, as a person fills them in and as a browser sends them."""
+"""Helpers that submit the forms of `strongroom ui --edit`, in a browser or by plain HTTP."""
 
 import html
 import re
@@ -14,7 +14,7 @@ MULTIPART = f"multipart/form-data; boundary={BOUNDARY}"
 
 
 def multipart(fields: Mapping[str, str | bytes]) -> bytes:
-    """Return the body of a form."""
+    """Encode form fields as a multipart/form-data body."""
     parts = (
         f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n'.encode()
         + (content.encode() if isinstance(content, str) else content)
@@ -26,19 +26,19 @@ def multipart(fields: Mapping[str, str | bytes]) -> bytes:
 
 @dataclass
 class Person:
-    """Uses the page in a tab."""
+    """A user who clicks through the web UI in a browser tab."""
 
     tab: Tab
     origin: str
 
     def open(self, path: str) -> None:
         """Go to a page, and wait for it."""
-        self._leave(f"location.href = {self.origin + path!r}")
+        self._navigate(f"location.href = {self.origin + path!r}")
 
     def follow(self, text: str) -> None:
         """Click the link or button with this text, and wait for the next page."""
         found = "[...document.querySelectorAll('main a, main button')]"
-        self._leave(f"{found}.find((one) => one.textContent.trim() === {text!r}).click()")
+        self._navigate(f"{found}.find((item) => item.textContent.trim() === {text!r}).click()")
 
     def back(self) -> None:
         """Press the browser's Back button, and wait for the form."""
@@ -46,7 +46,7 @@ class Person:
         self.tab.wait_for("document.readyState === 'complete' && document.forms.length > 0")
 
     def fill(self, **fields: str) -> None:
-        """Enter texts."""
+        """Enter text into the form fields with the given names."""
         for name, text in fields.items():
             self.tab.paste(f"[name={name}]", text)
 
@@ -68,17 +68,17 @@ class Person:
         return self.tab.evaluate(f"document.querySelector({selector!r})?.textContent") or ""
 
     def sees(self, text: str, selector: str = "main") -> None:
-        """Wait until the page has a text."""
+        """Wait until the selected element contains `text`."""
         self.tab.wait_for(f"document.querySelector({selector!r}).textContent.includes({text!r})")
 
-    def _leave(self, action: str) -> None:
+    def _navigate(self, action: str) -> None:
         assert self.tab.evaluate(f"window.left = true; {action}; true"), (action, self.text())
         self.tab.wait_for("!window.left && document.readyState === 'complete'")
 
 
 @dataclass(frozen=True)
 class Reply:
-    """A response of the page."""
+    """An HTTP response of the web UI."""
 
     status: int
     location: str
@@ -86,7 +86,7 @@ class Reply:
 
 
 class Sender:
-    """Sends to the page what a browser would, so that a test can repeat and vary it."""
+    """An HTTP client that sends a browser's requests, so that tests can replay or alter them."""
 
     def __init__(self, address: str) -> None:
         entry = urlsplit(address)
@@ -95,7 +95,7 @@ class Sender:
         self.get(entry.path)
 
     def get(self, path: str) -> Reply:
-        """Open a page."""
+        """Send a GET request to the web UI."""
         return self._send("GET", path, None, self.headers)
 
     def form(self, path: str) -> dict[str, str]:
@@ -105,12 +105,12 @@ class Sender:
         return hidden_fields(reply.text)
 
     def post(self, path: str, fields: Mapping[str, str | bytes]) -> Reply:
-        """Send a form."""
+        """Post a form, without following a redirect."""
         headers = {**self.headers, "content-type": MULTIPART}
         return self._send("POST", path, multipart(fields), headers)
 
     def submit(self, path: str, fields: Mapping[str, str | bytes]) -> str:
-        """Send a form, and return the page that follows."""
+        """Post a form, follow the redirect, and return the resulting page."""
         reply = self.post(path, fields)
         assert reply.status == 303, reply
         return self.get(reply.location).text
@@ -128,11 +128,11 @@ class Sender:
 
 
 def hidden_fields(page: str) -> dict[str, str]:
-    """Return what a form sends besides its entries."""
+    """Return the names and values of the hidden form fields in an HTML page."""
     return dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page))
 
 
 def error_of(page: str, name: str) -> str:
-    """Return the error that stands beside a field; "" if there is none."""
+    """Return the error message shown beside a form field, or "" if there is none."""
     found = re.search(rf'id="{name}-error">(.*?)</p>', page)
     return found[1] if found else ""

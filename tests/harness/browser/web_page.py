@@ -1,4 +1,4 @@
-"""`strongroom ui` as a process, beside a running cluster."""
+"""Runs `strongroom ui` as a process against a running cluster."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,7 +9,7 @@ from tests.harness.clusters.running import Process, RunningCluster, wait_until
 
 @contextmanager
 def served_page(cluster: RunningCluster, *words: str) -> Iterator[tuple[Process, str]]:
-    """Give the running command and its one-time address."""
+    """Start `strongroom ui`, and yield its process and its one-time login URL."""
     shell = admin_shell(cluster)
     (shell.home / "ui.log").unlink(missing_ok=True)  # with the address of an earlier run
     command = shell.start("ui", "--quiet", *words)

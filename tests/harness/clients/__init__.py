@@ -1,1 +1,1 @@
-"""Programs that use the product or its secrets, and judge the result."""
+"""Client programs with which tests use the product and its secrets."""

@@ -32,7 +32,7 @@ class PrintProperties {
 
 
 def compose_program() -> Path:
-    """Return docker compose 2; skip the test where it is not unpacked."""
+    """Return the path of docker compose 2, or skip the test if it is not unpacked."""
     program = TOOLS / "compose" / "usr" / "bin" / "docker-compose"
     if not program.exists():
         pytest.skip("no docker compose 2; run tools/unpack_tools.sh --compose")
@@ -70,7 +70,7 @@ def read_by_systemd(content: bytes, directory: Path) -> dict[str, str]:
             "systemd-run", "--user", "--wait", "--quiet", "-p", f"EnvironmentFile={file}",
             "-p", f"StandardOutput=file:{output}", "env", "-0",
         )  # fmt: skip
-    return dict(one.split("=", 1) for one in output.read_bytes().decode().split("\0")[:-1])
+    return dict(entry.split("=", 1) for entry in output.read_bytes().decode().split("\0")[:-1])
 
 
 def read_by_java(content: bytes, directory: Path) -> dict[str, str]:

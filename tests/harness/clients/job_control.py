@@ -1,4 +1,4 @@
-"""What a user does to a program from bash on a terminal, whatever stands between the two."""
+"""Checks that bash's job control and signals reach a program that runs under a wrapper."""
 
 import os
 import shlex
@@ -31,7 +31,7 @@ def is_stopped(pid):
 
 
 class Job:
-    """`PROGRAM` behind the words `before`, in the foreground of an interactive bash."""
+    """Runs `PROGRAM` under the wrapper command `before`, as a foreground job of bash."""
 
     def __init__(self, user, before, line="{}"):
         environment = user.environment | {"PS1": "outer> ", "PROGRAM": PROGRAM}
@@ -48,7 +48,7 @@ class Job:
         return self.terminal.read_until(expected)
 
     def resume(self):
-        """Bring it to the foreground, and wait until no SIGCONT is on its way."""
+        """Bring the job to the foreground, and wait until no SIGCONT is pending."""
         self.answers("fg\n", "$PROGRAM")
         wait_until(lambda: not is_stopped(self.program), "the program runs")
         self.answers("catch\n", "catching")
@@ -69,7 +69,7 @@ class Job:
             self.resume()
 
     def check_signals(self, leaving_out=()):
-        """Each arrives once, and none that the program handles stops or ends the job."""
+        """Assert that each catchable signal arrives once, and does not stop or end the job."""
         self.answers("catch\n", "catching")
         uncaught = {signal.SIGKILL, signal.SIGSTOP, signal.SIGRTMAX, *leaving_out}
         for number in sorted(signal.valid_signals() - uncaught):

@@ -1,4 +1,4 @@
-"""Judges rotations by an application's logins: real databases, three managers, and two replicas.
+"""Checks that two replicas keep logging in to real databases while their passwords rotate.
 
 Each program has its own account at each database. With a shared one, the wait for the slowest
 program would hide an early revocation from the others. No secret has an overlap.
@@ -25,11 +25,11 @@ ONE_ROLE = "postgresql-one-role"
 CLIENT = Path(login_client.__file__).read_text()
 DRAIN_S = 8
 _HOOKS_PASSWORD = "of-the-hook"
-_PATIENCE_S = 240
+_TIMEOUT_S = 240
 
 
 class Account(NamedTuple):
-    """An account at a database. Its hook and its secret have its name."""
+    """A database account, whose name is also the name of its hook and its secret."""
 
     name: str
     program: str
@@ -49,7 +49,7 @@ class Account(NamedTuple):
 
 
 def _start_server(stack, hook_type, names):
-    """Return the port of a new server with these accounts and the hook's."""
+    """Start a database with the accounts `names` and one for the hook; return its port."""
     if hook_type.startswith("postgresql"):
         server = stack.enter_context(postgresql())
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{_HOOKS_PASSWORD}'")
@@ -81,7 +81,7 @@ def first_value(name):
     return f"before-the-first-rotation-of-{name}"
 
 
-def _describe_hook(directory, account):
+def _write_hook_file(directory, account):
     fields = {
         "type": account.hook_type,
         "address": f"127.0.0.1:{account.port}",
@@ -96,7 +96,7 @@ def _describe_hook(directory, account):
 
 @contextmanager
 def login_trial(programs, hook_types):
-    """Give a trial with servers, hooks and managers, but without nodes and secrets."""
+    """Start databases and managers with hooks, and yield a `LoginTrial` without nodes yet."""
     with ExitStack() as stack:
         accounts = []
         for hook_type in hook_types:
@@ -109,13 +109,13 @@ def login_trial(programs, hook_types):
         (hooks / "password").write_text(_HOOKS_PASSWORD)
         (hooks / "password").chmod(0o600)
         for account in accounts:
-            _describe_hook(hooks, account)
+            _write_hook_file(hooks, account)
         cluster.manager_flags = ("--hook-directory", str(hooks))
         yield Trial(cluster.found(3), accounts, stack)
 
 
 class Trial:
-    """Rotates all accounts side by side, and reads the programs' logs."""
+    """Rotates all accounts' passwords in parallel, and checks the logs for failed logins."""
 
     def __init__(self, cluster, accounts, stack):
         self.cluster, self.accounts, self.stack = cluster, accounts, stack
@@ -127,7 +127,7 @@ class Trial:
         self._announced_gaps = set()
 
     def attach_hooks(self):
-        """Let the hooks set the passwords with which the programs start."""
+        """Attach each secret's hook, and rotate once so that the databases know the passwords."""
         for account in self.accounts:
             name = account.name
             done = self.shell.run("secret", "update", name, "--generate=password", "--hook", name)
@@ -138,9 +138,11 @@ class Trial:
             list(pool.map(self._rotate, self.accounts))
 
     def start_replicas(self, program, flags, arguments):
-        """Run the client under `exec` on each node."""
+        """Create a service, and run the login client under `exec` on each node."""
         accounts = [account for account in self.accounts if account.program == program]
-        files = [f"--secret=source={one.name},target={one.variable}" for one in accounts]
+        files = [
+            f"--secret=source={account.name},target={account.variable}" for account in accounts
+        ]
         self.shell.ok("service", "create", program, "--replicas=2", *files)
         for agent in self.cluster.agents:
             argv = [str(SCRIPTS / "strongroom-agent"), "exec", "--run-dir", str(agent.run_dir)]
@@ -150,12 +152,12 @@ class Trial:
             replica.start()
             self.stack.callback(replica.kill)
             self.logs.setdefault(program, []).append(replica.text)
-            self.files |= {one: agent.mount(program) / one.variable for one in accounts}
+            self.files |= {account: agent.mount(program) / account.variable for account in accounts}
 
     def run(self, by_hand, by_schedule):
-        """Rotate, kill a manager in the middle of each series, and judge the logins."""
+        """Do manual, then scheduled rotations, killing a manager in each series; check logins."""
         for number in range(by_hand):
-            with self._one_rotation(), ThreadPoolExecutor(len(self.accounts)) as pool:
+            with self._expect_rotation(), ThreadPoolExecutor(len(self.accounts)) as pool:
                 before = self._read_passwords()
                 commands = pool.map(self._rotate, self.accounts)
                 if number == by_hand // 2:
@@ -164,14 +166,16 @@ class Trial:
         if by_schedule:
             self._rotate_by_schedule(by_schedule)
         for account in self.accounts:
-            self._judge(account, by_hand + by_schedule)
-        assert self._announced_gaps == {one for one in self.accounts if one.hook_type == ONE_ROLE}
+            self._check_logins(account, by_hand + by_schedule)
+        assert self._announced_gaps == {
+            account for account in self.accounts if account.hook_type == ONE_ROLE
+        }
 
     def _rotate(self, account):
         self.shell.ok("secret", "rotate", account.name, "--generate", "--timeout=100s")
 
     @contextmanager
-    def _one_rotation(self):
+    def _expect_rotation(self):
         self._await_logins()
         before = self._read_passwords()
         yield
@@ -195,7 +199,7 @@ class Trial:
     def _kill_manager_at_delivery(self, before):
         """Kill the manager that calls the hooks, as soon as the last account has a new file."""
         last = self.accounts[-1]
-        wait_until(lambda: self.files[last].read_text() != before[last], "a new file", _PATIENCE_S)
+        wait_until(lambda: self.files[last].read_text() != before[last], "a new file", _TIMEOUT_S)
 
         def took_duties_at(manager):
             lines = re.findall(r'^\{.*"duty\.taken".*$', manager.text(), re.MULTILINE)
@@ -214,7 +218,7 @@ class Trial:
             def is_revoked(account=account, old=old):
                 return self.files[account].read_text() != old and not account.admits(old)
 
-            wait_until(is_revoked, f"{account.name} has lost its old password", _PATIENCE_S)
+            wait_until(is_revoked, f"{account.name} has lost its old password", _TIMEOUT_S)
 
     def _await_logins(self):
         for account, file in self.files.items():
@@ -223,14 +227,14 @@ class Trial:
                 last = [(login_client.digest_of(file.read_text()), "ok")]
                 return [logins[-1:] for logins in self._read_logins(account)] == [last, last]
 
-            wait_until(have_logged_in, f"both replicas log in as {account.name}", _PATIENCE_S)
+            wait_until(have_logged_in, f"both replicas log in as {account.name}", _TIMEOUT_S)
 
     def _read_logins(self, account):
         """Return each replica's logins: the digest of the password, and the result."""
         line = re.compile(rf"login {account.name} (\w+) (.*)\n")
         return [line.findall(read()) for read in self.logs[account.program]]
 
-    def _judge(self, account, rotations):
+    def _check_logins(self, account, rotations):
         for logins in self._read_logins(account):
             failed = [login for login in logins if login[1] != "ok"]
             gaps = [len(list(same)) for login, same in groupby(logins) if login[1] != "ok"]

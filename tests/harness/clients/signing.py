@@ -18,12 +18,12 @@ if shutil.which("ssh-keygen") is None:
 
 
 def digest(text: str) -> str:
-    """Return a digest that stands for an image."""
+    """Return a fake image digest derived from `text`."""
     return "sha256:" + hashlib.sha256(text.encode()).hexdigest()
 
 
 class SshSigner:
-    """A new key pair at `path` and `path.pub`."""
+    """Creates an SSH key pair at `path` and `path.pub`, and signs images with it."""
 
     def __init__(
         self, path: Path, kind: str = "ed25519", *, bits: int | None = None, passphrase: str = ""
@@ -32,31 +32,33 @@ class SshSigner:
         self.public_path = path.with_name(path.name + ".pub")
         size = bits or (2048 if kind == "rsa" else None)
         options = ["-b", str(size)] if size else []
-        _ssh_keygen("-q", "-t", kind, *options, "-N", passphrase, "-C", path.name, "-f", str(path))
+        _run_ssh_keygen(
+            "-q", "-t", kind, *options, "-N", passphrase, "-C", path.name, "-f", str(path)
+        )
         self.public_key = self.public_path.read_text()
 
     @property
     def fingerprint(self) -> str:
-        """What `ssh-keygen -l` prints."""
-        return _ssh_keygen("-l", "-f", str(self.public_path)).split()[1]
+        """The key's fingerprint, as `ssh-keygen -l` prints it."""
+        return _run_ssh_keygen("-l", "-f", str(self.public_path)).split()[1]
 
     def sign(self, *references: str, namespace: str = "strongroom-image") -> str:
-        """Return the document that `strongroom image add` takes."""
+        """Sign image references, and return the document that `strongroom image add` reads."""
         return self.sign_text("".join(f"{line}\n" for line in references), "-n", namespace)
 
     def sign_text(self, text: str, *options: str) -> str:
         """Return any text followed by its signature."""
-        return text + _ssh_keygen("-Y", "sign", "-f", str(self.path), *options, given=text)
+        return text + _run_ssh_keygen("-Y", "sign", "-f", str(self.path), *options, given=text)
 
 
 def need_ssh_keygen() -> str:
-    """Return the program, or skip the test."""
+    """Return the path of `ssh-keygen`, or skip the test if it is missing."""
     return shutil.which("ssh-keygen") or pytest.skip(
         "no ssh-keygen; `make tools` says how to get it"
     )
 
 
-def _ssh_keygen(*arguments: str, given: str = "") -> str:
+def _run_ssh_keygen(*arguments: str, given: str = "") -> str:
     return subprocess.run(
         [need_ssh_keygen(), *arguments],
         input=given.encode(),

@@ -1,4 +1,4 @@
-"""Steady requests to an application, and their results."""
+"""Sends requests to an application continuously, and records their results."""
 
 import threading
 from contextlib import closing
@@ -8,7 +8,7 @@ OK, NOT_LISTENING = "ok", "not listening"
 
 
 def fetch(port, path, body=None):
-    """Return the status and the text of a page; with `body`, after a form was sent."""
+    """GET a page, or POST the form `body` to it; return the response's status and text."""
     headers = {"Content-Type": "application/x-www-form-urlencoded"} if body else {}
     with closing(HTTPConnection("127.0.0.1", port, timeout=120)) as connection:
         connection.request("POST" if body else "GET", path, body, headers)
@@ -17,13 +17,13 @@ def fetch(port, path, body=None):
 
 
 def check_page(port, path, expected):
-    """Return OK if a page has the expected text, and what came instead if not."""
+    """Return OK if a page contains the expected text, or else the response's status and text."""
     status, text = fetch(port, path)
     return OK if status == 200 and expected in text else f"{status} {text[:300]}"
 
 
 class Visitor(threading.Thread):
-    """Repeats a request, which returns OK or a description of the failure, until the block ends."""
+    """A thread that repeats a request during a `with` block, and records OK or each failure."""
 
     def __init__(self, request, pause_s):
         super().__init__()
@@ -43,9 +43,9 @@ class Visitor(threading.Thread):
     def run(self):
         while not self._stopped.wait(self._pause_s):
             with self.between_requests:
-                self.results.append(self._try())
+                self.results.append(self._send_request())
 
-    def _try(self):
+    def _send_request(self):
         try:
             return self._request()
         except ConnectionError:

@@ -1,4 +1,4 @@
-"""Gives a cluster the records of months within a minute: they are written, not caused."""
+"""Makes a cluster look months old by writing receipts and audit records directly to its store."""
 
 import asyncio
 import time
@@ -33,13 +33,13 @@ from tests.harness.servers.etcd_cluster import need_etcd
 
 RECEIPTS_PER_WRITE: Final = 100
 CHAINS: Final = 20
-"""As after ten starts of a manager. They are written at the same time."""
+"""The number of audit chains, as after ten starts of a manager. They are written concurrently."""
 
 
 def dropped_receipt(
     secret: tuple[str, str], version: int, node: tuple[str, str], at: float
 ) -> ReceiptRecord:
-    """Return a receipt of a service that is gone; `secret` and `node` are an id and a name."""
+    """Return a delivery receipt of a removed service; `secret` and `node` are (id, name) pairs."""
     ids = SecretId(secret[0]), VersionNumber(version), NodeId(node[0]), ServiceId("g" * 26)
     return ReceiptRecord(
         id=receipt_id(*ids),
@@ -59,18 +59,20 @@ def dropped_receipt(
 
 
 def age_cluster(cluster: RunningCluster, receipts: Iterable[ReceiptRecord], links: int) -> None:
-    """Stop the only manager, add receipts and about `links` audit links, and start it again.
+    """Stop the only manager, store receipts and about `links` audit records, and restart it.
 
-    A secret's next version follows those of its receipts.
+    Each secret's next version number is raised above the versions in its receipts.
     """
     (manager,) = cluster.managers
     manager.stop()
-    asyncio.run(_write(cluster, list(receipts), links))
+    asyncio.run(_write_history(cluster, list(receipts), links))
     manager.start()
     manager.unlock(cluster.unlock_key)
 
 
-async def _write(cluster: RunningCluster, receipts: list[ReceiptRecord], links: int) -> None:
+async def _write_history(
+    cluster: RunningCluster, receipts: list[ReceiptRecord], links: int
+) -> None:
     (manager,) = cluster.managers
     ports = manager.api_port, manager.join_port, manager.peer_port
     config = Config(
@@ -90,12 +92,14 @@ async def _write(cluster: RunningCluster, receipts: list[ReceiptRecord], links: 
         )  # fmt: skip
         heads = [ChainHead(manager_id, entropy.id(), 0) for _ in range(CHAINS)]
         try:
-            await store.commit(Write(tuple(Create(one.registration(time.time())) for one in heads)))
+            await store.commit(
+                Write(tuple(Create(head.registration(time.time())) for head in heads))
+            )
             await _add_receipts(store, receipts)
         finally:
             await store.close()
         each = (links - len(receipts) // RECEIPTS_PER_WRITE) // CHAINS
-        await asyncio.gather(*(_add_links(store, one, receipts[:each]) for one in heads))
+        await asyncio.gather(*(_add_audit_records(store, head, receipts[:each]) for head in heads))
     finally:
         await started.stop()
 
@@ -105,14 +109,18 @@ async def _add_receipts(store: SealedStore, receipts: list[ReceiptRecord]) -> No
         await store.commit(Write(tuple(map(Create, receipts[start : start + RECEIPTS_PER_WRITE]))))
     for stored in store.view.secrets.values():
         own = store.view.receipts_of_secret(SecretId(stored.record.id))
-        number = max([stored.record.next_number, *(one.record.version + 1 for one in own)])
+        number = max([stored.record.next_number, *(receipt.record.version + 1 for receipt in own)])
         after = msgspec.structs.replace(stored.record, next_number=number)
         await store.commit(Write((Replace(stored, after),)))
 
 
-async def _add_links(store: SealedStore, head: ChainHead, receipts: list[ReceiptRecord]) -> None:
-    """Append a delivery's link for each receipt. Its revision is its position in the audit, so each
-    has a transaction of its own."""
+async def _add_audit_records(
+    store: SealedStore, head: ChainHead, receipts: list[ReceiptRecord]
+) -> None:
+    """Append an audit record of a delivery for each receipt.
+
+    Each record needs its own transaction, because its revision is its position in the audit log.
+    """
     entropy = Entropy()
     for receipt in receipts:
         entry = AuditEntry(

@@ -1,4 +1,4 @@
-"""The commands as a person types them: `strongroom` and `strongroom-agent`, run as processes."""
+"""Runs the commands `strongroom` and `strongroom-agent` as processes, as an operator would."""
 
 import json
 import os
@@ -16,7 +16,7 @@ RUN_TIMEOUT_S = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A finished command."""
+    """The exit code and output of a finished command."""
 
     code: int
     stdout: str
@@ -24,7 +24,7 @@ class Done:
 
 
 class CommandLine:
-    """An operator's shell: a home of its own, and what was typed in it."""
+    """Runs commands as an operator who has a private home directory."""
 
     def __init__(
         self, home: Path, env: Mapping[str, str] | None = None, scripts: Path = SCRIPTS
@@ -36,15 +36,15 @@ class CommandLine:
         self.env.pop("STRONGROOM_CONTEXT", None)
 
     def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
-        """Run a command to its end."""
+        """Run a Strongroom command, and return its exit code and output."""
         argv = [str(self._scripts / program), *words]
         if not can_run(argv, self.env):
             return self.run_program(*argv, stdin=stdin)
-        code, said, errors = run_preloaded(argv, self.env, self.home, stdin, RUN_TIMEOUT_S)
-        return Done(code, said.decode(), errors.decode())
+        code, output, errors = run_preloaded(argv, self.env, self.home, stdin, RUN_TIMEOUT_S)
+        return Done(code, output.decode(), errors.decode())
 
     def run_program(self, *words: str, stdin: bytes = b"") -> Done:
-        """Run another program as this person."""
+        """Run any program in this operator's environment and home directory."""
         done = subprocess.run(
             words,
             input=stdin, capture_output=True, env=self.env, cwd=self.home,
@@ -59,18 +59,18 @@ class CommandLine:
         return done.stdout
 
     def json(self, *words: str, stdin: bytes = b"") -> Any:
-        """Run a command with `--format json` and return its answer."""
+        """Run a command with `--format json`, and return the parsed output."""
         return json.loads(self.ok(*words, "--format", "json", stdin=stdin))
 
     def refused(self, code: int, *words: str, stdin: bytes = b"") -> str:
-        """Run a command that must end with `code` and no result; return its error lines."""
+        """Run a command, assert that it fails with exit code `code`, and return its stderr."""
         done = self.run(*words, stdin=stdin)
         assert done.code == code, (words, done)
         assert done.stderr.startswith("strongroom: "), done
         return done.stderr
 
     def start(self, *words: str, program: str = "strongroom") -> Process:
-        """Start a command and return it running; its log holds all it prints."""
+        """Start a command in the background, with its output in a log file."""
         argv = [str(self._scripts / program), *words]
         process = Process(words[0], argv, self.home / f"{words[0]}.log", self.env)
         process.start()
@@ -78,7 +78,7 @@ class CommandLine:
 
 
 def admin_shell(cluster: RunningCluster, kind: type[CommandLine] = CommandLine) -> CommandLine:
-    """Return the shell of the cluster's first admin."""
+    """Return a command line that is logged in as the cluster's first admin."""
     shell = kind(cluster.base / "shell")
     if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate
         socket = str(cluster.managers[0].admin_socket)

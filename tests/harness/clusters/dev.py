@@ -18,19 +18,20 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.features.dev.directory import unmount_below
-from tests.harness.clusters.running import PATIENCE_S, wait_until
+from tests.harness.clusters import running
+from tests.harness.clusters.running import wait_until
 
 STRONGROOM = str(Path(sys.executable).parent / "strongroom")
 ORDINARY = ("unshare", "--user", "--map-user=1000", "--map-group=1000") if os.geteuid() == 0 else ()
-"""Runs a command without root's rights. It can still read a checkout in root's home."""
+"""A command prefix that drops root's rights. A checkout in root's home stays readable."""
 NO_NAMESPACES = (
     *("unshare", "--user", "--map-root-user", "sh", "-c"),
     'echo 0 >/proc/sys/user/max_user_namespaces && exec setpriv --bounding-set=-all "$@"',
     "sh",
 )
-"""Runs a command as root of a container: without capabilities and without user namespaces."""
-TIMEOUT_S = PATIENCE_S
-"""Only ends a test that hangs. One wait may span a whole script, with its cluster and restarts."""
+"""A command prefix that imitates root in a container: no capabilities, no user namespaces."""
+TIMEOUT_S = running.PATIENCE_S
+"""A generous timeout against hangs: one wait may cover a whole script with its cluster."""
 _CONTROL = re.compile(r"\x1b(\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(\x07|\x1b\\)|[(=>]B?)|\r")
 
 
@@ -42,7 +43,7 @@ class User:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The installation is not on PATH, and a context of the user's own is selected."""
+        """The user's variables: Strongroom is not on PATH, and another context is selected."""
         return {
             "HOME": str(self.home),
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
@@ -53,7 +54,7 @@ class User:
         }
 
     def start(self, *words: str, **how) -> subprocess.Popen:
-        """Start a command in a session of its own; its streams are pipes unless `how` differs."""
+        """Start a command in a new session, with piped streams; `how` overrides Popen options."""
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         how = {**streams, "env": self.environment, "cwd": self.home, **how}
         self.started.append(subprocess.Popen(words, start_new_session=True, **how))
@@ -69,7 +70,7 @@ class User:
         return found
 
     def find_leftovers(self) -> list[object]:
-        """Return the processes, files and mounts that exist now."""
+        """Return this user's remaining processes, runtime files and mounts."""
         mounts = Path("/proc/self/mounts").read_text().splitlines()
         mounted = [line for line in mounts if str(self.runtime) in line]
         return [*self.find_processes(), *self.runtime.iterdir(), *mounted]
@@ -128,7 +129,7 @@ class Terminal:
         return before
 
     def close(self) -> None:
-        """Close the terminal's window."""
+        """Hang up the terminal, as closing its window would."""
         os.close(self._master)
 
 

@@ -1,4 +1,4 @@
-"""A node that asks for single secrets by `POST /v1/issue`, with envelope keys of its own."""
+"""Requests single secrets through `POST /v1/issue` as a node does, and decrypts the responses."""
 
 import base64
 
@@ -14,13 +14,13 @@ from tests.harness.clusters.running import (
 
 
 class IssueCaller:
-    """Asks for secrets and opens what comes."""
+    """Builds requests for `POST /v1/issue`, and decrypts the responses with a node's keys."""
 
     def __init__(self, node_id: str) -> None:
         self.keys = NodeKeys.generate(node_id)
 
     def body(self, service: str, secret: str) -> dict[str, object]:
-        """Return the body of a request."""
+        """Return the JSON body that requests a service's secret."""
         offered = [
             [key.suite, base64.b64encode(key.public_key).decode()]
             for key in self.keys.public_keys()
@@ -28,7 +28,7 @@ class IssueCaller:
         return {"service": service, "secret": secret, "envelope_keys": offered}
 
     def opened(self, content: bytes, suite: str) -> bytes:
-        """Return the value in an answer."""
+        """Decrypt the secret value in a response body."""
         message = wire.decode_from_manager(content)
         assert isinstance(message, wire.Values)
         (sealed,) = staged(message, suite, ISSUE).values()
@@ -43,11 +43,11 @@ def issue(
     credential: Credential,
     managers: list[ManagerProcess] | None = None,
 ) -> Answer:
-    """Ask as the node that a credential names; `value` in the answer's body is the opened one."""
+    """Request a secret with a node's credential; the response's `value` is already decrypted."""
     caller = IssueCaller(node_id_of(credential))
     body = caller.body(service, secret)
-    answer = cluster.call("POST", "/v1/issue", body, credential=credential, managers=managers)
-    if answer.status != 200:
-        return answer
-    value = caller.opened(answer.body["value"], answer.headers["strongroom-envelope"])
-    return Answer(answer.status, {"value": value}, answer.headers)
+    response = cluster.call("POST", "/v1/issue", body, credential=credential, managers=managers)
+    if response.status != 200:
+        return response
+    value = caller.opened(response.body["value"], response.headers["strongroom-envelope"])
+    return Answer(response.status, {"value": value}, response.headers)

@@ -1,4 +1,4 @@
-"""Requests of many callers to one manager, each over a connection that stays open.
+"""Sends API requests to one manager over a persistent connection for each caller.
 
 A handshake takes most of the processor time of a test's request, on both sides.
 """
@@ -16,7 +16,7 @@ ENDED = (ConnectionError, ssl.SSLEOFError, http.client.RemoteDisconnected)
 
 
 class KeptOpen(contextlib.ExitStack):
-    """Open connections, one for each credential that was shown."""
+    """Holds one open HTTPS connection to a manager for each client credential."""
 
     def __init__(self, address: str) -> None:
         """`address`: host:port of a manager's API."""
@@ -35,13 +35,13 @@ class KeptOpen(contextlib.ExitStack):
         body: Body = None,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """Return the answer of the API. A manager ends what was idle: then ask once more."""
+        """Send an API request. Retry once if the manager has closed the idle connection."""
         try:
-            return self._ask(credential, method, path, body, headers or {})
+            return self._send_request(credential, method, path, body, headers or {})
         except ENDED:
-            return self._ask(credential, method, path, body, headers or {})
+            return self._send_request(credential, method, path, body, headers or {})
 
-    def _ask(
+    def _send_request(
         self, credential: Credential, method: str, path: str, body: Body, sent: Mapping[str, str]
     ) -> Answer:
         if credential not in self._connections:

@@ -1,4 +1,4 @@
-"""Valid services that are as large as the limits allow, and what a test reads of them."""
+"""Creates and inspects services that are as large as the limits allow."""
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -17,8 +17,10 @@ def create(cluster: RunningCluster, name: str, references: Iterable[Mapping[str,
 
 
 def create_wide(cluster: RunningCluster, count: int) -> list[str]:
-    """Create services whose assignments have 180 KB each: 32 templates insert the secret `wide`
-    under 32 long targets. Return their names."""
+    """Create `count` services with assignments of 180 KB each, and return their names.
+
+    Each service has 32 templates, which insert the secret `wide` under 32 long target names.
+    """
     cluster.create_secret("wide", b"x")
     text = "".join(f'{{{{ secret "{target}" }}}}' for target in TARGETS)
     cluster.ok("POST", "/v1/configs?name=wide-text&template_driver=golang", text.encode())
@@ -39,7 +41,7 @@ def create_heavy(cluster: RunningCluster, name: str, secrets: int) -> None:
 
 
 def value_of(secret: str) -> bytes:
-    """Return the value of a secret of `create_heavy`."""
+    """Return the value of maximum size that `create_heavy` stores in this secret."""
     return secret.encode().ljust(LARGEST_VALUE, b".")
 
 
@@ -72,11 +74,11 @@ def rotate_bystander(cluster: RunningCluster, agent: AgentProcess, value: bytes)
 
 
 def limit_data(agent: AgentProcess, kibibytes: int) -> None:
-    """Have an agent run under `ulimit -d` from its next start on."""
+    """Limit an agent's memory with `ulimit -d`, beginning with its next start."""
     agent.argv[:0] = ["/bin/sh", "-c", f'ulimit -d {kibibytes} && exec "$@"', "sh"]
 
 
 def peak_memory(agent: AgentProcess) -> str:
-    """Return the most memory that the agent's process has had."""
+    """Return the peak resident memory (VmHWM) of the agent's process."""
     lines = Path(f"/proc/{agent.pid}/status").read_text().splitlines()
     return next(" ".join(line.split()[1:]) for line in lines if line.startswith("VmHWM"))

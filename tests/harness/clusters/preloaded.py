@@ -1,9 +1,8 @@
-"""Starts our programs in processes whose modules are imported already.
+"""Starts Strongroom's programs quickly, by forking a process that has imported their modules.
 
-Imports take 1.0 s of a manager's processor time and half of a command's: most of what a short test
-costs. One process of each run imports them and forks; what it starts has its own pid, environment,
-streams and exit code, and is killed as any other. What a test types in a shell or runs as a service
-starts as it ships.
+Imports cost a manager 1.0 s of processor time, and a command half of its time, which dominates a
+short test. A forked program has its own pid, environment, streams and exit code, and can be killed.
+Programs that a test starts from a shell or as a service start in the normal way.
 """
 
 import multiprocessing
@@ -36,24 +35,24 @@ MODULES = (
     "uvicorn.lifespan.off",
     "uvicorn.protocols.websockets.auto",
 )
-"""What programs import, by name: as statements they are unused imports, which ruff removes."""
+"""The modules to preload. They are strings, because ruff would remove unused imports."""
 _READ_AT_START = ("LANG", "LC_ALL", "LD_PRELOAD", "PYTHONIOENCODING", "PYTHONUTF8", "TZ")
 _context = multiprocessing.get_context("forkserver")
 _PRELOAD = "tests.harness.clusters.preloaded_modules"
 _context.set_forkserver_preload([_PRELOAD])
 _outside_tests = threading.Event()
-_one_at_a_time = threading.Lock()
-"""Two threads that ask for ended processes at the same time would lose an exit code."""
+_process_lock = threading.Lock()
+"""Prevents two threads from polling child processes at once, which could lose an exit code."""
 
 
 def use_outside_tests(*modules):
-    """Preload the programs of a run that is no pytest, with `modules` imported too."""
+    """Enable preloading in a program other than pytest, and preload `modules` too."""
     _context.set_forkserver_preload([_PRELOAD, *modules])
     _outside_tests.set()
 
 
 def can_run(argv, env):
-    """Whether a test starts one of our programs, with no environment that needs an exec.
+    """Return whether a command can be forked from the preloaded process instead of executed.
 
     Benchmarks and fault runs start programs as users do.
     """
@@ -65,7 +64,7 @@ def can_run(argv, env):
 
 
 def can_start(argv, env):
-    """Whether a test starts a manager or an agent that can run so."""
+    """Return whether `argv` is a manager or agent that can be forked from the preloaded process."""
     return can_run(argv, env) and argv[1] in {"manager", "run", "join"}
 
 
@@ -98,7 +97,7 @@ class Preloaded:
         streams = [str(path) for path in (stdin, stdout, stderr)]
         given = (argv, dict(env), str(Path(directory).absolute()), streams)
         self._process = _context.Process(target=_run, args=given, daemon=True)
-        with _one_at_a_time:
+        with _process_lock:
             self._process.start()
         self.pid = self._process.pid
 
@@ -109,7 +108,7 @@ class Preloaded:
 
     def poll(self):
         """Return the exit code, or None while it runs."""
-        with _one_at_a_time:
+        with _process_lock:
             return self._process.exitcode
 
     def wait(self, timeout=None):
@@ -121,12 +120,12 @@ class Preloaded:
         return code
 
     def send_signal(self, number):
-        """Send a signal, unless it has ended."""
+        """Send a signal to the process if it is still running."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
     def kill(self):
-        """Send SIGKILL, unless it has ended."""
+        """Send SIGKILL to the process if it is still running."""
         self.send_signal(signal.SIGKILL)
 
 

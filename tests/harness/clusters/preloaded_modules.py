@@ -1,4 +1,4 @@
-"""What the process of `preloaded` imports before it starts programs; imported by it alone."""
+"""Imports the product's modules into the fork server of `preloaded.py`."""
 
 import gc
 from importlib import import_module

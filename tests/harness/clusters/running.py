@@ -1,9 +1,8 @@
-"""A running cluster for tests: real manager and agent processes on loopback, as they ship.
+"""A test cluster of real manager and agent processes on loopback.
 
-Managers are `strongroom manager run`, agents `strongroom-agent run`; founding, joining and
-unlocking go through the admin socket and the join listener like an operator's. A test kills, stops,
-restarts and locks them; whatever it leaves behind is ended by pid and every mount is detached.
-Directories are short, because a unix socket's path takes 107 bytes.
+The cluster is initialised, joined and unlocked through the admin socket and the join listener, as
+an operator would do it. After a test, all processes are killed and all mounts are detached.
+Directory names are short, because the path of a unix socket is limited to 107 bytes.
 """
 
 import base64
@@ -45,7 +44,7 @@ _DECODING: Final = threading.Lock()
 """msgspec can crash if two threads decode a nested type for the first time."""
 TRUST_DOMAIN: Final = "test.strongroom"
 PATIENCE_S: Final = 90.0
-"""How long a test waits for what must come true; generous, because it is no measurement."""
+"""The default timeout for waits. It is generous, because tests do not measure speed."""
 T = TypeVar("T")
 SCRIPTS: Final = Path(sys.executable).parent
 
@@ -54,7 +53,7 @@ Body = bytes | Mapping[str, Any] | None
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer of the API."""
+    """The status, parsed body and headers of an API response."""
 
     status: int
     body: dict[str, Any]
@@ -62,14 +61,14 @@ class Answer:
 
 
 def as_content(body: Body) -> bytes:
-    """Return what a request's body is sent as."""
+    """Encode a request body: bytes stay unchanged, and a mapping becomes JSON."""
     if body is None:
         return b""
     return body if isinstance(body, bytes) else json.dumps(body).encode()
 
 
 def as_answer(status: int, content: bytes, headers: Mapping[str, str]) -> Answer:
-    """Return an answer of the API from its parts."""
+    """Parse an API response. A binary or plain-text body is stored under the key `value`."""
     if headers.get("content-type", "").startswith(("application/octet-stream", "text/plain")):
         return Answer(status, {"value": content}, headers)
     return Answer(status, json.loads(content or b"{}"), headers)
@@ -77,19 +76,19 @@ def as_answer(status: int, content: bytes, headers: Mapping[str, str]) -> Answer
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """A certificate with its key, and what it trusts: an operator's, a node's, or a thief's."""
+    """A client's certificate chain and private key, with the CA certificates that it trusts."""
 
     chain_pem: bytes
     key_pem: bytes
     control: tuple[bytes, ...]
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS context of a client that shows it."""
+        """Return a TLS client context that presents this certificate."""
         return client_context(self.control, self.chain_pem, self.key_pem)
 
     @classmethod
     def of_node(cls, data_dir: Path) -> Self:
-        """Return what a thief finds in an agent's data directory."""
+        """Load a node's certificate and key from its agent's data directory."""
         from strongroom.agent.membership.identity import DataDirectory
 
         with _DECODING:
@@ -99,13 +98,13 @@ class Credential:
 
 
 @functools.lru_cache(64)
-def _context_of(credential: Credential) -> ssl.SSLContext:
-    """Return one context for all calls of `RunningCluster`: to make it takes as long as a call."""
+def _get_tls_context(credential: Credential) -> ssl.SSLContext:
+    """Return a credential's cached TLS context: creating one takes as long as a request."""
     return credential.context()
 
 
 def node_id_of(credential: Credential) -> str:
-    """Return whom a certificate names; empty where there is none."""
+    """Return the node id in a credential's certificate, or "" if it has no certificate."""
     if not credential.chain_pem:
         return ""
     leaf = x509.load_pem_x509_certificate(credential.chain_pem)
@@ -115,10 +114,10 @@ def node_id_of(credential: Credential) -> str:
 
 
 def wait_until(holds: Callable[[], T], what: str, patience_s: float = PATIENCE_S) -> T:
-    """Return the first truthy result of `holds`; fail the test, naming `what`, if it never comes.
+    """Poll `holds` and return its first truthy result; on timeout, fail with the text `what`.
 
-    It looks less often the longer it waits: most looks are requests, which keep busy whom the test
-    waits for."""
+    The interval grows, because most polls are requests that slow down the cluster.
+    """
     deadline = time.monotonic() + patience_s
     pause_s = 0.02
     while True:
@@ -132,7 +131,7 @@ def wait_until(holds: Callable[[], T], what: str, patience_s: float = PATIENCE_S
 
 
 class Process:
-    """A child process with a log."""
+    """A child process whose output goes to a log file."""
 
     def __init__(self, name: str, argv: Sequence[str], log: Path, env: Mapping[str, str]) -> None:
         self.name = name
@@ -143,17 +142,14 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """The process id; the process must run."""
         assert self.child is not None
         return self.child.pid
 
     @property
     def running(self) -> bool:
-        """Whether it runs."""
         return self.child is not None and self.child.poll() is None
 
     def start(self) -> None:
-        """Start it."""
         if can_start(self.argv, self.env):
             self.child = Preloaded(self.argv, self.env, os.devnull, self.log, self.log)
             return
@@ -165,31 +161,31 @@ class Process:
             )
 
     def kill(self) -> None:
-        """End it as a power cut would."""
-        self._end(signal.SIGKILL)
+        """Kill the process with SIGKILL."""
+        self._signal_and_wait(signal.SIGKILL)
 
     def stop(self) -> int:
-        """Ask it to end and return its exit code."""
-        return self._end(signal.SIGTERM)
+        """Send SIGTERM, wait for the process to exit, and return its exit code."""
+        return self._signal_and_wait(signal.SIGTERM)
 
     def pause(self) -> None:
-        """Stop it where it is."""
+        """Suspend the process with SIGSTOP."""
         freeze_process(self.pid)
 
     def resume(self) -> None:
-        """Let it go on."""
+        """Resume the suspended process with SIGCONT."""
         os.kill(self.pid, signal.SIGCONT)
 
-    def wait(self, patience_s: float = PATIENCE_S) -> int:
-        """Wait until it ends by itself and return its exit code."""
+    def wait(self, timeout_s: float = PATIENCE_S) -> int:
+        """Wait for the process to exit, and return its exit code."""
         assert self.child is not None
-        return self.child.wait(patience_s)
+        return self.child.wait(timeout_s)
 
     def text(self) -> str:
-        """Return what it logged."""
+        """Return the content of the process's log file."""
         return self.log.read_text(errors="replace")
 
-    def _end(self, number: signal.Signals) -> int:
+    def _signal_and_wait(self, number: signal.Signals) -> int:
         if self.child is None:
             return 0
         if self.child.poll() is None:
@@ -203,7 +199,7 @@ class Process:
 
 
 class ManagerProcess(Process):
-    """A manager, `strongroom manager run`."""
+    """A process that runs `strongroom manager run` on free loopback ports."""
 
     def __init__(
         self,
@@ -229,38 +225,37 @@ class ManagerProcess(Process):
 
     @property
     def api(self) -> str:
-        """host:port of the listener that requires a certificate."""
+        """The host:port of the API listener, which requires a client certificate."""
         return f"127.0.0.1:{self.api_port}"
 
     @property
     def join(self) -> str:
-        """host:port of the join listener."""
+        """The host:port of the listener through which new members join."""
         return f"127.0.0.1:{self.join_port}"
 
     @property
     def admin_socket(self) -> Path:
-        """The admin socket."""
         return self.base / "run" / "admin.sock"
 
     def start(self) -> None:
-        """Start it and wait for its admin socket."""
+        """Start the manager, and wait until its admin socket responds."""
         super().start()
-        wait_until(self._answers_root, f"{self.name} answers root")
+        wait_until(self._admin_socket_responds, f"{self.name} responds on its admin socket")
 
-    def _answers_root(self) -> bool:
+    def _admin_socket_responds(self) -> bool:
         if not self.running:
             pytest.fail(f"{self.name} ended at its start: {self.text()[-2000:]}")
         return self.admin("GET", "/admin/status").status == 200
 
     def admin(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Answer:
-        """Call the admin socket."""
+        """Send a request to the manager's admin socket."""
         content = json.dumps(body).encode() if body is not None else b""
         reply = request([f"unix:{self.admin_socket}"], method, path, body=content, timeout_s=60)
         validate_in_tests(method, path, reply.status, reply.body)
         return Answer(reply.status, json.loads(reply.body), reply.headers)
 
     def admin_steps(self, path: str, body: Mapping[str, Any]) -> list[dict[str, Any]]:
-        """Call what answers line by line; return the lines."""
+        """POST to a streaming route of the admin socket, and return its parsed progress lines."""
         content = json.dumps(body).encode()
         with stream_lines(
             [f"unix:{self.admin_socket}"], "POST", path, body=content, timeout_s=90
@@ -270,17 +265,17 @@ class ManagerProcess(Process):
         return [json.loads(line) for line in lines]
 
     def state(self) -> str:
-        """Return where it stands."""
+        """Return the manager's state, such as "locked" or "serving"."""
         return str(self.admin("GET", "/admin/status").body["state"])
 
     def unlock(self, unlock_key: str) -> None:
-        """Unlock it and wait until it serves."""
+        """Unlock the manager, and wait until it serves requests."""
         steps = self.admin_steps("/admin/unlock", {"unlock_key": unlock_key})
         assert steps[-1] == {"done": True}, steps
 
 
 class AgentProcess(Process):
-    """An agent with kernel mounts, `strongroom-agent run`."""
+    """A process that runs `strongroom-agent run` with real tmpfs mounts."""
 
     def __init__(
         self, name: str, base: Path, env: Mapping[str, str], scripts: Path = SCRIPTS
@@ -298,12 +293,12 @@ class AgentProcess(Process):
         super().__init__(name, argv, base / "agent.log", env)
 
     def join(self, token: str, managers: Sequence[str]) -> None:
-        """Join the cluster, as the command does it."""
+        """Run `strongroom-agent join` with a join token."""
         argv = [self._program, "join", "--name", self.name, "--data-dir", str(self.data_dir)]
         argv += [word for address in managers for word in ("--manager", address)]
         if can_start(argv, self.env):
-            code, _, said = run_preloaded(argv, self.env, ".", token.encode(), PATIENCE_S)
-            assert code == 0, said.decode()
+            code, _, errors = run_preloaded(argv, self.env, ".", token.encode(), PATIENCE_S)
+            assert code == 0, errors.decode()
             return
         done = subprocess.run(
             argv, input=token.encode(), capture_output=True, env=self.env, check=False
@@ -311,7 +306,7 @@ class AgentProcess(Process):
         assert done.returncode == 0, done.stderr.decode()
 
     def lose_power(self) -> None:
-        """End it as a power cut would: what was in memory is gone."""
+        """Simulate a power cut: kill the agent, and remove its mounts and its lease file."""
         self.kill()
         for entry in reversed(linux.mount_table()):
             if Path(entry.mount_point).is_relative_to(self.run_dir):
@@ -319,7 +314,7 @@ class AgentProcess(Process):
         (self.run_dir / "lease.json").unlink(missing_ok=True)
 
     def mount(self, service: str) -> Path:
-        """Return where a service's files are."""
+        """Return the directory that holds a service's files."""
         return self.secrets / service
 
     def read(self, service: str, target: str) -> bytes | None:
@@ -331,7 +326,7 @@ class AgentProcess(Process):
 
 
 class UnisolatedAgent(AgentProcess):
-    """The agent of `dev` and the lab without root: services get directories on a shared tmpfs."""
+    """An agent that needs no root: services get plain directories on a shared tmpfs."""
 
     def __init__(self, name: str, base: Path, env: Mapping[str, str]) -> None:
         super().__init__(name, base, env)
@@ -347,7 +342,7 @@ class UnisolatedAgent(AgentProcess):
 
 @dataclass(slots=True)
 class RunningCluster:
-    """Managers, agents and an admin operator."""
+    """A test cluster: manager and agent processes, and an admin's credential for the API."""
 
     base: Path
     engine: str
@@ -358,20 +353,20 @@ class RunningCluster:
     operator: Credential | None = None
     revision: str = ""
     manager_flags: tuple[str, ...] = ()
-    """Further flags of every manager that is added."""
+    """Extra command-line flags for each new manager."""
     scripts: Path = SCRIPTS
-    """Where the programs of the managers and agents are that are added."""
+    """The directory with the executables for new managers and agents."""
     needs_isolation: bool = True
-    """Where nothing can be mounted, the test is skipped; if not, it gets an `UnisolatedAgent`."""
+    """Without the right to mount, True skips the test and False uses an `UnisolatedAgent`."""
 
     # --- building ---
 
     def found(self, managers: int = 1, **more: object) -> Self:
-        """Found the cluster, with `more` in the request, and join further managers."""
+        """Initialise a cluster with this many managers; `more` adds fields to the init request."""
         first = self.add_manager()
         self.unlock_key = str(first.admin("POST", "/admin/unlock-key").body["unlock_key"])
         key = new_key()
-        founding = {
+        init_request = {
             "unlock_key": self.unlock_key,
             "engine": self.engine,
             "trust_domain": TRUST_DOMAIN,
@@ -379,7 +374,7 @@ class RunningCluster:
             "csr": base64.b64encode(make_csr(key)).decode(),
             **more,
         }
-        reply = first.admin("POST", "/admin/init", founding)
+        reply = first.admin("POST", "/admin/init", init_request)
         assert reply.status == 200, reply.body
         self.operator = credential_of(reply.body, key_to_pem(key))
         for _ in range(managers - 1):
@@ -387,16 +382,16 @@ class RunningCluster:
         return self
 
     def add_manager(self) -> ManagerProcess:
-        """Start one more manager process, empty."""
+        """Start a new manager process that belongs to no cluster yet."""
         manager = self._new_manager(f"m{len(self.managers) + 1}")
         self.managers.append(manager)
         manager.start()
         return manager
 
     def join_manager(self, manager: ManagerProcess) -> None:
-        """Let an empty manager join."""
+        """Join a newly started manager to the cluster."""
         token = self.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
-        others = [one.join for one in self.managers if one is not manager]
+        others = [other.join for other in self.managers if other is not manager]
         body = {"unlock_key": self.unlock_key, "token": token, "managers": others}
         steps = manager.admin_steps("/admin/join", body)
         assert steps[-1] == {"done": True}, steps
@@ -404,7 +399,7 @@ class RunningCluster:
     def add_agent(
         self, labels: Mapping[str, str] | None = None, name: str = "", flags: Sequence[str] = ()
     ) -> AgentProcess:
-        """Join and start an agent, and wait until the managers call it ready."""
+        """Join and start an agent, and wait until its node is ready."""
         name = name or f"n{len(self.agents) + 1}"
         agent = self._new_agent(name, flags)
         self.agents.append(agent)
@@ -443,17 +438,21 @@ class RunningCluster:
         managers: Sequence[ManagerProcess] | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """Call the API with the operator's certificate, or another's; read your writes on any
-        manager."""
+        """Send an API request as the admin, or with `credential`.
+
+        The admin's requests see the admin's earlier writes on every manager.
+        """
         shown = credential or self.operator
         assert shown is not None
         sent = dict(headers or {})
         if self.revision and credential is None:
             sent.setdefault("strongroom-revision", self.revision)
-        endpoints = [one.api for one in (managers or self.managers) if managers or one.running]
+        endpoints = [
+            manager.api for manager in (managers or self.managers) if managers or manager.running
+        ]
         reply = request(
             endpoints, method, path, body=as_content(body), headers=sent,
-            context=_context_of(shown), trust_domain=TRUST_DOMAIN, timeout_s=60,
+            context=_get_tls_context(shown), trust_domain=TRUST_DOMAIN, timeout_s=60,
         )  # fmt: skip
         if credential is None:
             self.revision = reply.headers.get("strongroom-revision", self.revision)
@@ -461,43 +460,43 @@ class RunningCluster:
         return as_answer(reply.status, reply.body, reply.headers)
 
     def ok(self, method: str, path: str, body: Body = None) -> dict[str, Any]:
-        """Call the API until a manager answers, under one request id, and expect success."""
+        """Retry an API request until a manager responds; assert success and return the body."""
         headers = {"strongroom-request-id": format_id(os.urandom(16))} if method != "GET" else {}
-        answer = wait_until(
-            lambda: self._settled(method, path, body, headers), f"{method} {path} is answered"
+        response = wait_until(
+            lambda: self._try_each_manager(method, path, body, headers),
+            f"{method} {path} gets a response",
         )
-        assert answer is not None
-        assert answer.status < 300, answer.body
-        return dict(answer.body)
+        assert response is not None
+        assert response.status < 300, response.body
+        return dict(response.body)
 
-    def _settled(
+    def _try_each_manager(
         self, method: str, path: str, body: Body, headers: dict[str, str]
     ) -> Answer | None:
-        for manager in [one for one in self.managers if one.running]:
-            # Whatever keeps one from answering, as a calendar by which no certificate is valid yet,
-            # is no word of the others.
+        for manager in [manager for manager in self.managers if manager.running]:
+            # One manager may fail, for example if its clock makes all certificates invalid,
+            # while the others still work.
             with contextlib.suppress(ClusterError, OSError):
-                answer = self.call(method, path, body, managers=[manager], headers=headers)
-                if answer.status not in {429, 503}:
-                    return answer
+                response = self.call(method, path, body, managers=[manager], headers=headers)
+                if response.status not in {429, 503}:
+                    return response
         return None
 
     def node(self, name: str) -> dict[str, Any]:
-        """Return a node as operators see it."""
+        """Fetch a node's description from the API."""
         return self.ok("GET", f"/v1/nodes/{name}")
 
     def create_secret(self, name: str, value: bytes) -> None:
-        """Create a secret."""
         self.ok("POST", f"/v1/secrets?name={name}", value)
 
     def rotate(self, name: str, value: bytes) -> int:
         """Rotate a secret, wait until every node has it, and return the version."""
-        answer = self.ok("POST", f"/v1/secrets/{name}/versions", value)
-        self.wait_rollout(answer["rollout"])
-        return int(answer["version"])
+        response = self.ok("POST", f"/v1/secrets/{name}/versions", value)
+        self.wait_rollout(response["rollout"])
+        return int(response["version"])
 
     def create_service(self, name: str, uid: int, *secrets: str, **more: object) -> None:
-        """Create a service that refers to `secrets`, and wait until it is in place."""
+        """Create a service that uses `secrets`, and wait for its rollout."""
         draft = {
             "name": name,
             "uid": uid,
@@ -520,19 +519,21 @@ class RunningCluster:
         return found
 
     def leader(self) -> ManagerProcess:
-        """Return the manager whose engine member leads."""
+        """Return the manager that is the storage engine's leader."""
         name = wait_until(lambda: self.ok("GET", "/v1/status")["leader"], "there is a leader")
         return next(manager for manager in self.managers if manager.name == name)
 
     def unlock_all(self) -> None:
-        """Unlock every locked manager; they wait for each other."""
-        locked = [one for one in self.managers if one.running and one.state() == "locked"]
+        """Unlock all locked managers in parallel, because each unlock waits for a quorum."""
+        locked = [
+            manager for manager in self.managers if manager.running and manager.state() == "locked"
+        ]
         waiting = [
             subprocess.Popen(
-                [sys.executable, "-c", _UNLOCK, str(one.admin_socket)],
+                [sys.executable, "-c", _UNLOCK, str(manager.admin_socket)],
                 stdin=subprocess.PIPE,
             )
-            for one in locked
+            for manager in locked
         ]
         for child in waiting:
             assert child.stdin is not None
@@ -541,7 +542,7 @@ class RunningCluster:
         assert [child.wait(90) for child in waiting] == [0] * len(waiting)
 
     def close(self) -> None:
-        """End every process and take every mount away."""
+        """Kill all processes, detach their mounts, and delete the cluster's directory."""
         for process in (*self.agents, *self.managers):
             process.kill()
             if isinstance(process, UnisolatedAgent):
@@ -564,7 +565,7 @@ sys.exit(0 if lines[-1] == {"done": True} else str(lines[-1]))
 
 
 def credential_of(reply: Mapping[str, Any], key_pem: bytes) -> Credential:
-    """Return the credential in a reply to a newcomer."""
+    """Build a credential from the response to an init, join or enrol request."""
     chain = b"".join(
         x509.load_der_x509_certificate(base64.b64decode(der)).public_bytes(Encoding.PEM)
         for der in reply["certificate_chain"]
@@ -583,7 +584,7 @@ def running_cluster(
     *,
     needs_isolation: bool = True,
 ) -> Iterator[RunningCluster]:
-    """Give a cluster that serves; print every log if the test fails."""
+    """Start and yield an initialised cluster. Print its logs if the test fails."""
     if agents and needs_isolation:
         require_mounting()
     with empty_cluster(engine, env) as cluster:
@@ -598,7 +599,7 @@ def running_cluster(
 def empty_cluster(
     engine: str = "sqlite", env: Mapping[str, str] | None = None
 ) -> Iterator[RunningCluster]:
-    """Give a cluster without any process; whatever is added to it is ended."""
+    """Yield a cluster without processes, and afterwards kill those that the test added."""
     base = Path(tempfile.mkdtemp(prefix="sr-"))
     base.chmod(0o711)
     cluster = RunningCluster(base, engine, {**os.environ, **(env or {})})

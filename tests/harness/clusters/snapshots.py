@@ -1,4 +1,4 @@
-"""Snapshots of all managers' disks, as of their virtual machines, and a story around them."""
+"""Reverts all managers' disks to a snapshot, as a hypervisor would, and checks the recovery."""
 
 import copy
 import re
@@ -15,30 +15,32 @@ _STORED = ("history", "committed_at_s", "compacted", "entries", "requests")
 
 
 class Snapshot:
-    """Agents run on while the managers are stopped."""
+    """A copy of all managers' data. Taking or reverting it restarts managers, but no agents."""
 
     def __init__(self, cluster: RunningCluster) -> None:
         self._cluster = cluster
         self._store = cluster.members.store if isinstance(cluster, SimulatedCluster) else None
-        self._while_stopped(self._take)
+        self._while_stopped(self._save_data)
 
     def revert(self) -> None:
-        self._while_stopped(self._put_back)
+        self._while_stopped(self._restore_data)
         self._cluster.revision = ""
 
-    def _take(self) -> None:
+    def _save_data(self) -> None:
         for manager in self._cluster.managers:
             shutil.rmtree(manager.base / "snapshot", ignore_errors=True)
             shutil.copytree(manager.base / "data", manager.base / "snapshot")
         if self._store is not None:
             self._saved = {name: copy.copy(getattr(self._store, name)) for name in _STORED}
 
-    def _put_back(self) -> None:
+    def _restore_data(self) -> None:
         for manager in self._cluster.managers:
             shutil.rmtree(manager.base / "data")
             shutil.copytree(manager.base / "snapshot", manager.base / "data")
         if self._store is not None:
-            vars(self._store).update({name: copy.copy(one) for name, one in self._saved.items()})
+            vars(self._store).update(
+                {name: copy.copy(value) for name, value in self._saved.items()}
+            )
 
     def _while_stopped(self, work: Callable[[], None]) -> None:
         for manager in self._cluster.managers:
@@ -50,7 +52,7 @@ class Snapshot:
 
 
 class Site:
-    """The service `web` on n1, with the secret `db`."""
+    """A cluster for tests of reverted snapshots: service `web` on n1 uses the secret `db`."""
 
     def __init__(self, cluster: RunningCluster, shell: CommandLine) -> None:
         self.cluster, self.shell = cluster, shell
@@ -62,7 +64,7 @@ class Site:
         return self.shell.ok(*shlex.split(line), stdin=stdin)
 
     def type_advice(self, text: str, start: str) -> str:
-        """Run the command in a text that begins with `start`."""
+        """Find the suggested command `strongroom START...` in `text`, and run it."""
         found = re.search(f"`strongroom ({start}[^`]*)`", text)
         assert found, text
         return self.type(found[1])
@@ -78,7 +80,7 @@ class Site:
         return self.node.read("web", "db"), self.node.read("web", "key")
 
     def revert(self, snapshot: Snapshot) -> None:
-        """Revert, and let the admin's context accept that."""
+        """Revert the managers, and make the admin's context accept the older store."""
         self.lost_revision = self.revision()
         snapshot.revert()
         (context,) = self.type("context ls -q").split()
@@ -89,7 +91,7 @@ class Site:
         return int(self.shell.json("context", "show")["revision"].rpartition(".")[2])
 
     def overtake(self) -> None:
-        """Write until the store is past the last lost revision."""
+        """Create secrets until the store's revision exceeds its revision before the revert."""
         while (revision := self.revision()) <= self.lost_revision:
             for number in range(revision, self.lost_revision + 1):
                 self.type(f"secret create other-{revision}-{number} -", b"x")
@@ -98,13 +100,13 @@ class Site:
         return {row["secret"]: row for row in self.shell.json("backup", "lost")}
 
     def findings(self) -> str:
-        return "\n".join(one["why"] for one in self.shell.json("status")["findings"])
+        return "\n".join(finding["why"] for finding in self.shell.json("status")["findings"])
 
     def waits(self, node: str = "n1") -> bool:
         return bool(self.shell.json("node", "inspect", node)["waits_for_admission"])
 
     def wait_for_claim(self, evidence: str) -> str:
-        """Return the findings, once n1 has reported its lost versions."""
+        """Wait until n1 reports versions that the store has lost; return `status`'s findings."""
         wait_until(self.lost, "the node reports its files")
         findings = self.findings()
         assert f"n1 by a {evidence}" in findings
@@ -112,7 +114,7 @@ class Site:
         return findings
 
     def store_again(self) -> None:
-        """Do what the manual says after the admission; then nothing is left to decide."""
+        """Store the lost secrets again as the manual advises, and check that the finding ends."""
         wait_until(lambda: self.lost().keys() == {"db", "key"}, "the admitted node has reported")
         assert self.files() == (b"lost", b"only copy")
         self.type("secret rotate db - --detach", b"newest")

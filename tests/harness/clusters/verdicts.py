@@ -1,9 +1,8 @@
-"""One table of changes and troubles, and what every view must say about each row.
+"""Checks that exit codes, `status`, listings and the web UI agree on whether a change worked.
 
-Each view could be right by its own tests and still contradict the others. So a row makes one
-change, first asks the program itself whether it works, and then compares all views with that.
-
-The program works with the value `OLD`, and has the row's trouble with any other value. The expected
+Each view could pass its own tests and still contradict the others. So each row of a table makes one
+change under one failure ("trouble"), and compares all views with the program's real state. The
+program works with the value `OLD`, and fails as the row says with any other value. The expected
 results are those of docs/how-to/services.md#did-the-change-work.
 """
 
@@ -84,13 +83,13 @@ ROWS = [
 
 class Views(NamedTuple):
     findings: set[str]
-    """Of `status`, as `LEVEL CODE`; without those that a failing check adds to a crash."""
+    """The findings of `status` as `LEVEL CODE`, except a failed health check caused by a crash."""
     tasks: str
-    """The cell of `service ls`."""
+    """The task count that `service ls` shows."""
     states: list[str]
-    """Of `service ps`."""
+    """The task states that `service ps` shows."""
     badges: list[tuple[str, str]]
-    """Of the web page."""
+    """The text and colour class of each task's badge in the web UI."""
 
 
 def expect_views(row):
@@ -107,11 +106,11 @@ def expect_views(row):
         "certificate": ({"weak certificate_invalid"}, "1/1", "certificate_invalid", "warn"),
     }[row.trouble]
     states = [state] if state else []
-    return Views(findings, tasks, states, [(one.replace("_", " "), tone) for one in states])
+    return Views(findings, tasks, states, [(name.replace("_", " "), tone) for name in states])
 
 
 class Trial:
-    """Runs a row with the service `name`. A subclass supplies the program and the third party."""
+    """Tests one change under one failure. Subclasses supply the program and the hook's server."""
 
     def __init__(self, row, shell, agent, name):
         self.row, self.shell, self.agent, self.name = row, shell, agent, name
@@ -124,7 +123,7 @@ class Trial:
         raise NotImplementedError
 
     def ask_program(self):
-        """Return `OLD` or `NEW` for the value that it works with, or else "crashed" or "ill"."""
+        """Return the value that the program uses (`OLD` or `NEW`), or "crashed" or "ill"."""
         raise NotImplementedError
 
     def invalidate_certificate(self):
@@ -145,7 +144,7 @@ class Trial:
         return done.stdout
 
     def prepare(self):
-        """Leave the program working with the old value, ready for the change."""
+        """Create the service, and start its program with the old value."""
         change, kind = self.row.change, "config" if self.row.change == "config" else "secret"
         goes_back = change in {"secret-rollback", "rollout-rollback"}
         if change == "import":
@@ -189,7 +188,7 @@ class Trial:
                 self.invalidate_certificate()
 
     def judge(self):
-        """Make the change, and compare its result and the views with the program's state."""
+        """Make the change; assert that its exit code and all views match the program's state."""
         row = self.row
         line = CHANGES[row.change] + (" --timeout 15s" if row.trouble in UNDELIVERED else "")
         self.done = done = self.run(line)
@@ -201,7 +200,7 @@ class Trial:
             )
             wait_until(lambda: self.ask_program() == truth, f"the program says {truth}")
         assert done.code == row.exit_code, ("exit code", row, done)
-        self._judge_message(done)
+        self._check_message(done)
         self._await_views(expect_views(row))
         if row.change in _REPEATABLE:
             again = self.run(line)
@@ -210,7 +209,7 @@ class Trial:
         if row.change == "hook" and row.exit_code:
             assert not self.is_old_value_revoked(), ("revocation", row)
 
-    def _judge_message(self, done):
+    def _check_message(self, done):
         row = self.row
         assert "not yet proven" not in done.stderr, (row, done)
         if row.trouble == "check-fails" and not done.code:
@@ -259,8 +258,8 @@ def scrape(cluster):
 
 
 def monitoring_agrees(cluster, shell):
-    """Return whether the gauge and `status --check` both say what `status` lists."""
-    listed = Counter((one["code"], one["level"]) for one in shell.json("status")["findings"])
+    """Return whether the metrics and `status --check` match the findings that `status` lists."""
+    listed = Counter((item["code"], item["level"]) for item in shell.json("status")["findings"])
     samples = re.findall(r'strongroom_findings{code="(\w+)",level="(\w+)"} (\d+)', scrape(cluster))
     counted = {(code, level): int(count) for code, level, count in samples}
     is_unhealthy = any(level == "unhealthy" for _, level in listed)

@@ -1,4 +1,4 @@
-"""A manager's applications without a manager behind them: for looking at their routes."""
+"""Builds a manager's FastAPI applications on mocks, so that tests can inspect their routes."""
 
 from dataclasses import fields
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -16,27 +16,27 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.admin import State
 
 
-def _blank(kind: type):
-    """Return an object that has the methods of a class, to which routes bind, and no state."""
+def _create_uninitialised(kind: type):
+    """Return an instance without calling `__init__`, so that routes can bind to its methods."""
     return object.__new__(kind)
 
 
 def applications_of(cases: UseCases, **given) -> Applications:
-    """Return applications in which only the handlers of `cases` and `given` can run."""
+    """Build a manager's HTTP applications, with stubs for all parts but `cases` and `given`."""
     parts = {field.name: Mock() for field in fields(Applications)} | {
         "cases": cases,
         "monitor": FEATURES.monitor(Mock(), lambda: State.SERVING, lambda: (True, "")),
         "status": Mock(requests=cases.requests, managers=AsyncMock(return_value=[])),
         "membership": NoAdmission(),
-        "member_removal": _blank(MemberRemoval),
-        "backups": _blank(Backups),
-        "export_copies": _blank(ExportCopies),
+        "member_removal": _create_uninitialised(MemberRemoval),
+        "backups": _create_uninitialised(Backups),
+        "export_copies": _create_uninitialised(ExportCopies),
     }
     return Applications(**parts | given)
 
 
 def unconnected_applications() -> dict[str, FastAPI]:
-    """Return new applications by their listener; their handlers cannot run."""
+    """Return each listener's FastAPI application, built on mocks for inspecting its routes."""
     cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
     applications = applications_of(cases)
     admin_routers = (routes_admin.routes, *FEATURES.admin_routes)

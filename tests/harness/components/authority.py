@@ -1,4 +1,4 @@
-"""A real cluster's authorities, and certificates from them: proper ones and forgeries."""
+"""A cluster's certificate authorities for tests, which issue valid and malformed certificates."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ CLIENT, SERVER = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUT
 
 @dataclass(frozen=True)
 class Credential:
-    """A leaf with its chain and key."""
+    """A leaf certificate with its chain and private key."""
 
     certificate: x509.Certificate
     chain_pem: bytes
@@ -36,7 +36,7 @@ class Credential:
 
 
 class ClusterAuthority:
-    """Root, control and workload authorities of one trust domain, in real time as TLS needs it."""
+    """The root, control and workload CAs of a trust domain. They default to the real clock."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class ClusterAuthority:
         return [self.control.to_der()[0]]
 
     def bundle(self) -> TrustBundle:
-        """Return what everyone receives."""
+        """Return the trust bundle with the certificates of the three CAs."""
         return TrustBundle(
             roots=(self.root_der,),
             control=tuple(self.control_der),
@@ -82,14 +82,14 @@ class ClusterAuthority:
         clock: Clock | None = None,
         authority: Authority | None = None,
     ) -> Credential:
-        """Return a proper leaf: services from the workload authority, all others from control."""
+        """Issue a valid certificate: by the workload CA for a service, else by the control CA."""
         key = csr.new_key()
         issuer = authority or (self.workload if kind is Kind.SERVICE else self.control)
         identity = SpiffeId(self.trust_domain, kind, subject)
         leaf = issue_leaf(
             issuer, key.public_key(), identity, ttl, clock or self.clock, self.entropy
         )
-        return _credential(leaf, issuer, csr.key_to_pem(key))
+        return _build_credential(leaf, issuer, csr.key_to_pem(key))
 
     def forge(
         self,
@@ -99,7 +99,7 @@ class ClusterAuthority:
         is_authority: bool = False,
         authority: Authority | None = None,
     ) -> Credential:
-        """Return a leaf as no code of ours issues it."""
+        """Issue a certificate with arbitrary URIs and key usages, which the product never would."""
         key = csr.new_key()
         issuer = authority or self.control
         now = self.clock.now()
@@ -125,10 +125,10 @@ class ClusterAuthority:
             names = [x509.UniformResourceIdentifier(uri) for uri in uris]
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=True)
         leaf = builder.sign(issuer.key, hashes.SHA256())
-        return _credential(leaf, issuer, csr.key_to_pem(key))
+        return _build_credential(leaf, issuer, csr.key_to_pem(key))
 
 
-def _credential(leaf: x509.Certificate, issuer: Authority, key_pem: bytes) -> Credential:
+def _build_credential(leaf: x509.Certificate, issuer: Authority, key_pem: bytes) -> Credential:
     chain = [leaf, issuer.certificate]
-    pem = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain)
+    pem = b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in chain)
     return Credential(leaf, pem, key_pem)

@@ -21,43 +21,43 @@ from tests.harness.host.mounts import mounts_taken_away
 from tests.harness.network.ports import WORKER
 
 PYTHON = "/usr/bin/python3"
-"""The system's: a dropped uid may not be able to enter the home of another interpreter."""
+"""The system's Python, because a service's uid may be unable to reach the tests' interpreter."""
 EXEC_TIMEOUT_S = 60.0
 
 
 class Held(LocalApi):
-    """What the node holds, without mounts: service -> target -> value."""
+    """A fake of the agent's local API that serves a mapping: service -> target -> value."""
 
     def __init__(self, values: Mapping[str, Mapping[str, bytes]]) -> None:
         self.values = values
 
     def explain_refusal(self, service):
-        """No service has a signing policy."""
+        """Return no reason for a refusal, because no service here has a signing policy."""
         return ""
 
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:
-        """Return the rows of a service."""
+        """List the names of a service's files."""
         return [{"name": name, "target": name} for name in sorted(self.values[service])]
 
     def find(self, service, name):
-        """Return the description of one value of a service."""
+        """Return the `FileSpec` of a service's file."""
         if name not in self.values[service]:
             raise PermissionDenied
         return FileSpec(name, "s", name, 1, None, None, 0o440, wipe_on_lease_loss=False)
 
     def written_at(self, service, file):
-        """Return a time."""
+        """Return the same fixed time for every file."""
         return datetime(2026, 1, 2, tzinfo=UTC)
 
     def get(self, service: str, name: str) -> SecretBytes:
-        """Return one value of a service."""
+        """Return the content of a service's file."""
         if name not in self.values[service]:
             raise SecretNotFound
         return SecretBytes(self.values[service][name])
 
 
 class Node:
-    """An agent's node side, with services `red` and `blue` of distinct uids."""
+    """An agent's mounts and sockets for the services `red` and `blue`, which have distinct uids."""
 
     def __init__(self, directory: Path) -> None:
         self.mounts_root = directory / "mounts"
@@ -68,13 +68,13 @@ class Node:
         self.held = Held({"red": {"db": b"red-value"}, "blue": {"db": b"blue-value"}})
         self.mounts: dict[str, ServiceMount] = {}
         self.logged: set[str] = set()
-        """Services that keep a log."""
+        """The names of the services whose output is logged."""
         self.ids = {"red": "r" * 26, "blue": "b" * 26}
         self.workload = WorkloadServer(self.run_directory, self.held, kv.handle_request)
         self.control = ControlServer(self.run_directory, self.describe, lambda: {"ok": True})
 
     async def start(self) -> None:
-        """Mount and listen."""
+        """Mount each service's secrets, and open the workload and control sockets."""
         for service, uid in self.uids.items():
             self.mount(service)
             await self.workload.open(service, service, uid, uid)
@@ -94,7 +94,7 @@ class Node:
         self.mounts[service] = mount
 
     def describe(self, service: str) -> ServiceDescription | None:
-        """Answer `exec`."""
+        """Return the description of a service that `exec` requests, or None if it is unknown."""
         if service not in self.uids:
             return None
         uid = self.uids[service]
@@ -106,7 +106,7 @@ class Node:
         )
 
     def exec_words(self, service: str, *flags: str) -> list[str]:
-        """Return the words that come before a service's program."""
+        """Return the `strongroom-agent exec ... --` arguments that precede a service's command."""
         command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", *flags]
         return [*command, "--run-dir", str(self.run_directory), "--service", service, "--"]
 
@@ -116,16 +116,16 @@ class Node:
         return await start_agent_command(*arguments, "--timeout", "5s", "--", *command)
 
     async def run_exec(self, service: str, *command: str) -> Done:
-        """Run a command as a service, to its end."""
+        """Run a command as a service under `exec`, and return its result."""
         return await finished(await self.start_exec(service, *command))
 
     async def run_python(self, service: str, script: str, *arguments: str) -> Done:
-        """Run a script as a service, to its end."""
+        """Run a Python script as a service under `exec`, and return its result."""
         return await self.run_exec(service, PYTHON, "-I", "-c", script, *arguments)
 
 
 async def start_agent_command(*arguments: str, cwd: Path | str = "/") -> asyncio.subprocess.Process:
-    """Start `strongroom-agent` with arguments, by default where every service can enter."""
+    """Start `strongroom-agent`. The default directory is /, which every service may enter."""
     pipe = asyncio.subprocess.PIPE
     command = [sys.executable, "-m", "strongroom.agent.cli.main", *arguments]
     return await asyncio.create_subprocess_exec(
@@ -134,7 +134,7 @@ async def start_agent_command(*arguments: str, cwd: Path | str = "/") -> asyncio
 
 
 async def finished(process: asyncio.subprocess.Process, stdin: bytes = b"") -> Done:
-    """Send the rest of its input, wait for a command's end; kill it if it never comes."""
+    """Send `stdin` to a process and return its result; kill the process on timeout."""
     try:
         async with asyncio.timeout(EXEC_TIMEOUT_S):
             stdout, stderr = await process.communicate(stdin)
@@ -147,7 +147,7 @@ async def finished(process: asyncio.subprocess.Process, stdin: bytes = b"") -> D
 
 @asynccontextmanager
 async def running_node(directory: Path) -> AsyncIterator[Node]:
-    """Yield a started node; everything it mounted goes away."""
+    """Yield a started node, and detach its mounts afterwards."""
     with mounts_taken_away(directory / "mounts"):
         node = Node(directory)
         await node.start()
@@ -159,7 +159,7 @@ async def running_node(directory: Path) -> AsyncIterator[Node]:
 
 @contextmanager
 def node_in_thread(directory: Path) -> Iterator[Node]:
-    """Yield a started node to a test that blocks."""
+    """Yield a node that runs in a background thread, for synchronous tests."""
     with (
         mounts_taken_away(directory / "mounts"),
         start_blocking_portal() as portal,

@@ -1,4 +1,4 @@
-"""A whole agent in the test's own loop."""
+"""Runs a complete agent in the test's event loop."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -23,22 +23,26 @@ def enrol(config: AgentConfig, manager: TlsPeer) -> None:
 async def running(
     config: AgentConfig, clock: Clock | None = None, features: Features | None = None
 ) -> AsyncIterator[list[str]]:
-    """Run an agent; yield the list of what it tells its operator beside the log."""
-    told: list[str] = []
+    """Run an agent, and yield the list that collects its messages for the operator."""
+    messages: list[str] = []
     stop = asyncio.Event()
     agent = Agent(
-        config, clock or Clock(), Entropy(), tell=told.append, features=features or load_features()
+        config,
+        clock or Clock(),
+        Entropy(),
+        tell=messages.append,
+        features=features or load_features(),
     )
     task = asyncio.create_task(agent.run(stop))
     try:
-        yield told
+        yield messages
         assert not task.done() or task.exception() is None
     finally:
         stop.set()
         await asyncio.wait_for(task, 30)
 
 
-async def until(true: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(30):
-        while not true():  # noqa: ASYNC110  # nothing signals it
+        while not condition():  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.02)

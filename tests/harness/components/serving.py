@@ -26,7 +26,7 @@ LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
 
 class Serving:
-    """A running listener: its address, its register, and a way onto its loop."""
+    """A listener that runs in another thread, with its address and its connection registry."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class Serving:
     ) -> None:
         self.port = port
         self.refused = refused
-        """How often the listener turned somebody away, by reason."""
+        """The number of the listener's refusals, by reason."""
         self.endpoint = f"127.0.0.1:{port}"
         self.registry = registry
         self._loop = loop
@@ -47,19 +47,19 @@ class Serving:
         return self.registry.total() + len(self.registry._anonymous)
 
     def call(self, function: Callable[[], T]) -> T:
-        """Return what `function` returns on the listener's loop."""
+        """Call `function` on the listener's event loop, and return its result."""
 
         async def run() -> T:
             return function()
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(30)
 
-    def wait_until(self, true: Callable[[], bool]) -> None:
-        """Return when `true` holds on the listener's loop."""
+    def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Poll `condition` on the listener's event loop until it is true."""
 
         async def run() -> None:
             async with asyncio.timeout(30):
-                while not true():  # noqa: ASYNC110  # nothing signals it
+                while not condition():  # noqa: ASYNC110  # nothing signals it
                     await asyncio.sleep(0.01)
 
         asyncio.run_coroutine_threadsafe(run(), self._loop).result(40)
@@ -73,7 +73,7 @@ def serving(
     loop_factory: LoopFactory = asyncio.new_event_loop,
     registry: ConnectionRegistry | None = None,
 ) -> Iterator[Serving]:
-    """Serve `application` with peer certificates in its scope while the block lasts."""
+    """Serve an ASGI application on loopback, with the client's certificate in its scope."""
     bound = socket.create_server(("127.0.0.1", 0))
     port = bound.getsockname()[1]
     refused: Counter[Refused] = Counter()
@@ -99,13 +99,13 @@ def serving(
     )
     listener = Listener(config, count)
     loop = loop_factory()
-    ended = threading.Thread(
+    thread = threading.Thread(
         target=lambda: loop.run_until_complete(listener.serve(sockets=[bound]))
     )
-    ended.start()
+    thread.start()
     try:
         yield Serving(port, registry, loop, refused)
     finally:
         loop.call_soon_threadsafe(listener.stop)
-        ended.join(30)
+        thread.join(30)
         loop.close()

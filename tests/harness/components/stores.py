@@ -1,4 +1,4 @@
-"""Stores over one real engine: as many managers as wanted, and a raw hand beneath them."""
+"""Opens several managers' stores on one real storage engine, and gives raw access to the engine."""
 
 import asyncio
 import contextlib
@@ -77,28 +77,28 @@ class StoreLab:
         await self.engine.close()
 
     def key(self, kind: Kind, record_id: str) -> bytes:
-        """Return the blinded key of a record."""
+        """Return the hashed key under which the engine stores a record."""
         return self.keyring.engine_key(kind.value, record_id)
 
     async def entry(self, key: bytes) -> Entry:
-        """Return what lies under a key."""
+        """Read the raw engine entry under `key`, which must exist."""
         entry = await self.engine.read(key)
         assert entry is not None
         return entry
 
     async def write_raw(self, *operations: Operation) -> int:
-        """Write to the engine as somebody who has it but no key."""
+        """Write directly to the engine, as an attacker without encryption keys could."""
         outcome = await self.engine.transact(self.entropy.token(16), (), operations)
         assert isinstance(outcome, Committed)
         return outcome.revision
 
     async def put_raw(self, key: bytes, value: bytes) -> int:
-        """Put one value, as `write_raw` does."""
+        """Write one value directly to the engine, and return the new revision."""
         return await self.write_raw(Put(key, value))
 
 
 async def initialised(engine: Engine, seed: int, store_format: int = NEWEST_FORMAT) -> StoreLab:
-    """Return a lab over an engine that was just initialised."""
+    """Initialise a store in an empty engine, and return its `StoreFixture`."""
     entropy = SeededEntropy(seed)
     root_key = SecretBytes(entropy.token(32))
     keyring = new_keyring(entropy, store_format)
@@ -109,7 +109,7 @@ async def initialised(engine: Engine, seed: int, store_format: int = NEWEST_FORM
     return lab
 
 
-class _Inline(Executor):
+class _InlineExecutor(Executor):
     def submit(self, work, /, *arguments):
         done = Future()
         try:
@@ -120,8 +120,8 @@ class _Inline(Executor):
 
 
 def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
-    """For tests above the store, which would spend half of their time on threads and fsync."""
-    lab.engine._write_thread = lab.engine._read_thread = _Inline()
+    """Turn off SQLite's worker threads and fsync, which take half of a higher-level test's time."""
+    lab.engine._write_thread = lab.engine._read_thread = _InlineExecutor()
     lab.engine._file._writer.execute("PRAGMA synchronous = OFF")
     return lab
 
@@ -130,7 +130,7 @@ def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
 async def sqlite_lab(
     directory: Path, seed: int, store_format: int = NEWEST_FORMAT
 ) -> AsyncIterator[StoreLab]:
-    """Run a lab over a fresh SQLite file."""
+    """Yield a `StoreFixture` on a new SQLite file."""
     engine = await SqliteEngine.open(directory / "store.db", ManualClock())
     lab = await initialised(engine, seed, store_format)
     try:
@@ -153,7 +153,7 @@ def cluster_record() -> ClusterRecord:
 
 
 def view_of(*records: Record) -> View:
-    """Return a view of these records, without a store."""
+    """Return an in-memory `View` that contains these records."""
     view = View(str.encode)
     for record in records:
         view.put(Stored(record, 1, 1))
@@ -161,12 +161,11 @@ def view_of(*records: Record) -> View:
 
 
 def node(node_id: str, **fields: object) -> NodeRecord:
-    """Return a node."""
     return NodeRecord(id=node_id, name=str(fields.get("name", node_id)), created_at=0.0)
 
 
 def secret(secret_id: str, *numbers: int) -> SecretRecord:
-    """Return a secret whose last version is primary."""
+    """Return a secret's record with these version numbers; the last version is primary."""
     states = [VersionState.ACTIVE] * (len(numbers) - 1) + [VersionState.PRIMARY]
     versions = tuple(
         SecretVersion(VersionNumber(number), state, 1, 0.0, "test")
@@ -183,24 +182,24 @@ def secret(secret_id: str, *numbers: int) -> SecretRecord:
 
 
 def value(secret_id: str, number: int, content: bytes) -> SecretValueRecord:
-    """Return a version's value."""
+    """Return the record that holds the value of one version of a secret."""
     record_id = value_id(SecretId(secret_id), VersionNumber(number))
     return SecretValueRecord(id=record_id, value=SecretBytes(content))
 
 
 class UnreliableEngine:
-    """A port to a real engine: a test can lose its answers and hold up its cancelling."""
+    """Wraps a real engine, so that a test can lose transactions, responses and cancellations."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.lose_next = 0
-        """Transactions whose answer is lost after they were applied."""
+        """How many of the next transactions are applied but lose their response."""
         self.drop_next = 0
-        """Transactions that are lost before they are applied."""
+        """How many of the next transactions are lost before they are applied."""
         self.unsettled = 0
-        """Cancellations that are answered with OutcomeUnknown."""
+        """How many of the next cancellations return OutcomeUnknown."""
         self.settled = asyncio.Event()
-        """Set once a cancellation was passed on."""
+        """An event that is set when a cancellation is forwarded to the real engine."""
         self.sent: list[tuple[Compare, ...]] = []
 
     def __getattr__(self, name: str) -> object:
@@ -209,7 +208,7 @@ class UnreliableEngine:
     async def transact(
         self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Pass on, or lose."""
+        """Forward a transaction, or lose it or its response if the test has arranged that."""
         self.sent.append(tuple(compares))
         if self.drop_next:
             self.drop_next -= 1
@@ -221,7 +220,7 @@ class UnreliableEngine:
         return outcome
 
     async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
-        """Pass on, or do not settle."""
+        """Forward a cancellation, or return OutcomeUnknown if the test has arranged that."""
         if self.unsettled:
             self.unsettled -= 1
             return OutcomeUnknown("held up by the test")

@@ -1,4 +1,4 @@
-"""The trial of `clients/logins.py` for an adopted container. It runs on the engine's machine.
+"""Checks an adopted container's database logins during rotations. Runs on the Docker host.
 
 python -m tests.harness.containers.adopted_logins IMAGE BY_HAND BY_SCHEDULE
 """
@@ -51,7 +51,7 @@ def main(image, by_hand, by_schedule):
         run(next(note for note in notes if "docker volume rm" in note).split("`")[-2])
         assert run("docker volume ls -q") == "shop_web-strongroom-restart\n"
         containers = run("docker-compose ps -q").split()
-        trial.logs["adopted"] = [partial(run, f"docker logs {one}") for one in containers]
+        trial.logs["adopted"] = [partial(run, f"docker logs {name}") for name in containers]
         trial.files = {account: agent.mount("shop-web") / account.name for account in accounts}
         trial.run(int(by_hand), int(by_schedule))
 

@@ -14,7 +14,7 @@ from tests.harness.containers.machine import ROOT
 from tests.harness.host.booted import USER, BootedMachine, bootable_site
 
 CONTAINER: Final = "--network none --stop-timeout 0 -v /usr:/usr:ro links"
-"""Flags and image for `docker run`. The image has only the links into /usr."""
+"""The flags and image for `docker run`. The image contains only symlinks into /usr."""
 _UNIT: Final = """
 [Service]
 Type=notify
@@ -40,7 +40,7 @@ exec "$libraries"/ld-linux-*.so.? --library-path "$libraries" /engine/bin/docker
 
 
 def _merge_usr() -> Path:
-    """Return a copy of the engine's /usr, with what an older Debian unpacks beside it."""
+    """Return a copy of Docker's /usr, merged with an older Debian's /bin, /sbin and /lib."""
     merged = ROOT.parent / "usr"
     if not merged.exists():
         beside = [ROOT / name for name in ("bin", "sbin", "lib", "lib64")]
@@ -52,7 +52,7 @@ def _merge_usr() -> Path:
 
 @contextlib.contextmanager
 def booted_engine(venv: Path) -> Iterator[BootedMachine]:
-    """Boot a machine whose user may use its Docker; `venv` is one of `install_wheel`."""
+    """Boot and yield a machine that runs Docker; `venv` comes from `install_wheel`."""
     # The script removes the cgroups that are named after its engine.
     cgroup = f"strongroom-{ROOT.parent.suffix.lstrip('.')}-booted"
     with bootable_site() as site:

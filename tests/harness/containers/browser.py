@@ -1,4 +1,4 @@
-"""What stands in for a browser that opens the web page."""
+"""A script that requests the web UI's login URL in place of a browser, and prints the status."""
 
 ADDRESS = r"http://([\w.]+):(\d+)(/enter/\w+)"
 OPEN = """

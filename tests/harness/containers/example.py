@@ -1,7 +1,7 @@
-"""The pages on compose and the small cluster, typed as they stand on a machine with Docker.
+"""Runs the commands of the manual's pages on compose and the small cluster, on a Docker host.
 
-The reader is not root, and may use Docker. The application's two images are replaced by one of
-Debian's packages that takes its passwords as they do.
+They run as "the reader": a user who is not root but may use Docker. The example application's two
+images are replaced by an image of Debian packages that reads its passwords in the same way.
 """
 
 import os
@@ -17,7 +17,7 @@ from tests.harness.documentation.how_to_pages import PAGES, commands_of
 from tests.harness.servers.etcd_cluster import TOOLS
 
 EXAMPLE = "docs/examples/compose"
-"""The application, the reader's settings, and the small cluster's released paths."""
+"""The directory of the example application, its settings, and older paths of the small cluster."""
 SMALL_CLUSTER = "packaging/small-cluster"
 ROOT = Path(os.environ.get("STRONGROOM_ENGINE_ROOT", ""))
 LAB = Path(os.environ.get("STRONGROOM_LAB", ""))
@@ -28,11 +28,11 @@ SECRET = "/run/secrets/db-password"
 PATIENCE_S = 180
 READER = 1234
 HOME = "/srv/reader"
-"""The reader's home, as programs on the machine see it. /mnt of the page is `mnt` in it."""
+"""The test user's home on the Docker host. Its folder `mnt` replaces the manual's /mnt."""
 HERE = ROOT / HOME.lstrip("/")
 KEY = HERE / "mnt/usb/unlock.key"
-# The engine's clients enter its root directory, which takes root: the reader's way to them stands
-# for the group `docker`.
+# Docker's clients must enter the engine's root directory, which needs root. This wrapper stands
+# in for membership of the group `docker`.
 CLIENT = """#!/bin/sh
 exec setpriv --reuid 0 --regid 0 --clear-groups /srv/bin/{name} "$@"
 """
@@ -70,7 +70,10 @@ def adapt_to_compose_1(script: str) -> str:
 def command_line(
     script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
 ) -> list[str]:
-    """Return what runs lines in a shell. No project is renamed: that would hide a shared name."""
+    """Return the arguments that run a script in bash on the Docker host.
+
+    Compose projects keep their names, because renaming them would hide a name collision.
+    """
     script = adapt_to_compose_1(script)
     for typed_as, here in (
         ("docker compose", "docker-compose"),
@@ -91,7 +94,7 @@ def command_line(
 def enter(
     script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
 ) -> subprocess.CompletedProcess[str]:
-    """Type lines. Root has this checkout's programs installed; the reader has only Docker."""
+    """Run a script on the Docker host. Only root has Strongroom's programs installed there."""
     return subprocess.run(
         command_line(script, as_root=as_root, directory=directory),
         stdin=subprocess.DEVNULL,
@@ -109,19 +112,19 @@ def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -
 
 
 def strongroom(command: str) -> str:
-    """Type a command of the operator."""
+    """Run `strongroom COMMAND` on the Docker host, assert success, and return its output."""
     return ok(f"strongroom {command}\n")
 
 
 def container(service: str, project: str = PROJECT) -> str:
-    """Return a container's id without compose, which asks the plugin for its volumes first."""
+    """Return the id of a service's container. Avoids compose, which calls the volume plugin."""
     labels = (f"project={project}", f"service={service}")
     filters = " ".join(f"--filter label=com.docker.compose.{label}" for label in labels)
     return enter(f"docker ps --quiet --no-trunc {filters}\n").stdout.strip()
 
 
 def inside(service: str, command: str) -> str:
-    """Return what a command prints in a container; nothing if it fails."""
+    """Run a command in a compose service's container and return its stdout, even on failure."""
     return enter(f"docker exec {container(service) or 'none'} {command}\n").stdout
 
 
@@ -137,7 +140,7 @@ def wait_until(check: Callable[[], object], what: str) -> None:
 
 
 def typed(place: str) -> list[str]:
-    """Return the commands of a section, such as `small-cluster#backup`; FILE is the one backup."""
+    """Return the commands of a manual section, with `backups/FILE` replaced by `backups/*`."""
     commands = commands_of(place)
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
@@ -148,7 +151,7 @@ def first_start() -> list[str]:
 
 
 def follow(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
-    """Type a section; return what it prints."""
+    """Run the commands of a section of the manual, and return their output."""
     return ok("\n".join(typed(place)), directory=directory)
 
 
@@ -164,7 +167,7 @@ def connected() -> bool:
 
 
 def prepare() -> None:
-    """Give the reader a home, a checkout, and settings for this engine."""
+    """Create the test user's home directory, Docker wrappers and `.env` file."""
     for directory in ("bin", "mnt/usb", "mnt/backups", "app"):
         (HERE / directory).mkdir(parents=True, exist_ok=True)
     for name in ("docker", "docker-compose"):
@@ -177,7 +180,7 @@ def prepare() -> None:
 
 
 def begin() -> None:
-    """Do what the page says: a small cluster, and the application with its secrets."""
+    """Start the small cluster and the example application with the manual's commands."""
     prepare()
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/harness/containers/database"
@@ -187,14 +190,14 @@ def begin() -> None:
 
 
 def remove_cluster() -> None:
-    """Leave a machine without containers and volumes, whose engine has forgotten the plugin."""
+    """Remove all containers and volumes, and restart Docker so that it forgets the plugin."""
     ok("rm -rf ~/.config")
     Machine().remove()
     (LAB / EXAMPLE / "strongroom.unlock").unlink(missing_ok=True)
 
 
 def end() -> None:
-    """Take everything away."""
+    """Remove the cluster, the volume plugin's registration and the test user's home."""
     remove_cluster()
     (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
     shutil.rmtree(HERE)

@@ -1,6 +1,6 @@
-"""The fixtures of the tests in containers: `make test-containers` starts an engine for them.
+"""Fixtures for container tests, which need the Docker engine that `make test-containers` starts.
 
-Without it none of them is collected: an engine is not a thing that a test starts by the way.
+Without that engine, these tests are not collected.
 """
 
 import os
@@ -16,7 +16,7 @@ from tests.harness.containers.machine import Machine
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 ONE_OF_EACH = ("m1", "bootstrap", "node1", "red")
-"""The services that build the images."""
+"""One compose service for each image that must be built."""
 ENGINE_ROOT = os.environ.get("STRONGROOM_ENGINE_ROOT", "")
 
 collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
@@ -24,7 +24,7 @@ collect_ignore_glob = [] if ENGINE_ROOT else ["test_*.py"]
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Keep a test away from this machine's own Docker: pytest collects a file that is named."""
+    """Abort if there is no test engine, so that a test run by path never uses the host's Docker."""
     if not ENGINE_ROOT:
         path = item.path.relative_to(REPOSITORY)
         pytest.exit(f"this test needs its own engine; run `sudo make test-containers ARGS={path}`")
@@ -38,7 +38,7 @@ def images() -> None:
 
 @pytest.fixture(scope="session")
 def lab(images: None) -> ContainerLab:
-    """Return the lab after its story: every part runs, three secrets are in place."""
+    """The container lab after its demo: all containers run, and three secrets are delivered."""
     disk = Path(ENGINE_ROOT) / "var" / "lib" / "docker"
     made = make_lab(REPOSITORY, disk, Path(os.environ["STRONGROOM_MEMORY"]), Narrator())
     play(made)
@@ -49,22 +49,24 @@ def lab(images: None) -> ContainerLab:
 
 @pytest.fixture(scope="module")
 def without_lab() -> None:
-    """Free the name of the lab's project. The files that use `lab` have run by now."""
+    """Remove the lab's compose project to free its name. Tests that use `lab` run earlier."""
     words = ("down", "--volumes", "--remove-orphans", "--timeout", "0")
     Engine(os.environ, REPOSITORY).run("docker-compose", *words)
 
 
 @pytest.fixture(scope="module")
 def machine() -> Machine:
-    """Return the engine's machine with a new cluster on it, and no container."""
+    """The Docker host with a newly installed cluster and no containers."""
     made = Machine()
     made.install()
     return made
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Order the files: those that use the lab, the one that ends it by a restart of the engine, the
-    others, and last those that use `machine`, which removes every container.
+    """Order the test files so that none destroys a fixture that a later file needs.
+
+    Files that use `lab` run first, ending with the file that restarts Docker. Files that use
+    `machine`, which removes every container, run last.
     """
     if not ENGINE_ROOT:
         return

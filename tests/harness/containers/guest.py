@@ -20,7 +20,7 @@ RUN = "docker run --network none --volume app:/run/secrets"
 
 
 def maintain(*commands: str) -> str:
-    """Return all that commands print in the small cluster's directory; they must succeed."""
+    """Run commands in the small cluster's directory, assert success, and return all output."""
     return ok("\n".join(["exec 2>&1", *commands]), directory=LAB / SMALL_CLUSTER)
 
 

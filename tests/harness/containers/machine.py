@@ -1,7 +1,7 @@
-"""The engine's machine with a manager and an agent installed on it, not in containers.
+"""A Docker host on which a manager and an agent run directly, outside containers.
 
-Both are this checkout's programs, started at each boot before the engine, the agent with a socket
-as its unit passes it. After a power cut the manager is locked.
+Both start at each boot, before Docker. The agent inherits its plugin socket as it would from
+systemd. After a power cut, the manager is locked.
 """
 
 import json
@@ -22,14 +22,14 @@ NODE = "n1"
 ENGINE_SOCKET = ("--engine-socket", "/run/docker.sock")
 PLUGIN_SOCKET = "/run/docker/plugins/strongroom.sock"
 HOME = "/srv/machine"
-"""Where commands are typed, as programs on the machine see it."""
+"""The working directory of commands, as a path on the Docker host."""
 TIMEOUT_S = 300
 _WIPE = """#!/bin/bash
 shopt -s dotglob
 cd /var/lib || exit
 rm -rf --one-file-system docker/{containers,volumes,network} host/{strongroom*,home/*}
 """
-"""Runs in the engine's root."""
+"""A boot script that deletes Docker's containers and volumes, and the cluster's data."""
 Done = subprocess.CompletedProcess[str]
 
 
@@ -39,15 +39,15 @@ def engine_version() -> int:
 
 
 class Machine:
-    """Type on it with `run` or `ok`: `strongroom`, `docker` and `docker-compose` are there."""
+    """The machine of the test's Docker engine, with `strongroom`, `docker` and `docker-compose`."""
 
     def __init__(self, agent_flags: Sequence[str] = ENGINE_SOCKET) -> None:
         self.agent_flags = tuple(agent_flags)
         self.directory = ROOT / HOME.lstrip("/")
-        """The directory in which commands are typed, as the tests see it."""
+        """The working directory of commands, as a path in the test process."""
         self.unlock_key = Path(os.environ["STRONGROOM_MEMORY"]) / "machine.key"
 
-    # --- typing ---
+    # --- commands ---
 
     def run(self, script: str, stdin: str = "") -> Done:
         """Run lines of bash as root, until one fails."""
@@ -58,7 +58,7 @@ class Machine:
         )
 
     def ok(self, script: str, stdin: str = "") -> str:
-        """Return what lines that must succeed print."""
+        """Run a bash script, assert that it succeeds, and return its stdout."""
         done = self.run(script, stdin)
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
@@ -70,17 +70,17 @@ class Machine:
         return json.loads(done.stdout)
 
     def state(self, container: str) -> dict[str, Any]:
-        """Return the engine's word on a container: Running, Error, StartedAt and more."""
+        """Return a container's `State` from `docker inspect`."""
         return json.loads(self.ok(f"docker inspect --format '{{{{json .State}}}}' {container}"))
 
     def log(self, program: str) -> str:
         """Return what `manager` or `agent` logged."""
         return (self.directory / f".{program}.log").read_text(errors="replace")
 
-    # --- what happens to it ---
+    # --- lifecycle and faults ---
 
     def install(self) -> None:
-        """Found a cluster of one manager and one node, beside an engine without containers."""
+        """Wipe the machine, then create a cluster of one manager and one node."""
         self.remove()
         self.create_cluster()
 
@@ -96,9 +96,9 @@ class Machine:
         self.start_agent()
 
     def remove(self) -> None:
-        """Take away every container and volume of the engine, the cluster and its files.
+        """Remove all containers and volumes, the cluster and its files.
 
-        By a boot: an engine waits 15 s at each request for a plugin that has gone.
+        This reboots the machine, because Docker would wait 15 s per request for the missing plugin.
         """
         boot = ROOT / "etc/on-boot"
         boot.write_text(_WIPE)
@@ -110,7 +110,7 @@ class Machine:
 
     def start_manager(self) -> None:
         """Start the manager; it is locked if it has a store."""
-        self.ok(self._manager())
+        self.ok(self._build_manager_command())
         wait_until(
             lambda: "listen" in self.ok("ss -Hxl src /run/strongroom/admin.sock").lower(),
             "a manager",
@@ -125,22 +125,22 @@ class Machine:
         )
 
     def start_agent(self, flags: Sequence[str] | None = None) -> None:
-        """Start the agent; other flags hold for later boots too."""
+        """Start the agent. If `flags` are given, they also apply after later boots."""
         if flags is not None:
             self.agent_flags = tuple(flags)
         boot = ROOT / "etc/on-boot"
-        lines = shlex.quote(f"{self._manager()}\n{self._agent()}")
+        lines = shlex.quote(f"{self._build_manager_command()}\n{self._build_agent_command()}")
         boot.write_text(
             f"#!/bin/bash\nexec /usr/local/bin/on-host env -C {HOME} bash -ec {lines}\n"
         )
         boot.chmod(0o755)
-        self.ok(self._agent())
+        self.ok(self._build_agent_command())
 
     def stop_agent(self, signal: str = "TERM") -> None:
         self._stop("agent", signal)
 
     def power_cut(self) -> None:
-        """End everything at once and empty the memory; return when the engine responds again."""
+        """Kill all processes, clear the tmpfs mounts, and wait until Docker responds again."""
         before = self.ok("cat /run/docker.pid")
         subprocess.run(["power-cut"], check=False, capture_output=True)
         wait_until(lambda: self.run("cat /run/docker.pid").stdout not in {"", before}, "a boot")
@@ -148,7 +148,7 @@ class Machine:
 
     @contextmanager
     def docker_stopped(self) -> Iterator[None]:
-        """Stop the engine as systemd does, and start it after the block. The memory stays."""
+        """Stop Docker with SIGTERM, and start it after the block. Files on tmpfs survive."""
         self.ok("touch /run/stop-docker; kill -TERM $(</run/docker.pid)")
         wait_until(lambda: self.run("ls /run/docker-stopped").stdout, "no engine", TIMEOUT_S)
         try:
@@ -161,14 +161,14 @@ class Machine:
         with self.docker_stopped():
             pass
 
-    def _manager(self) -> str:
+    def _build_manager_command(self) -> str:
         program = "strongroom manager run --name m1 --advertise 127.0.0.1"
-        return f"setsid -f {_daemon('manager', program)}"
+        return f"setsid -f {_build_daemon_command('manager', program)}"
 
-    def _agent(self) -> str:
+    def _build_agent_command(self) -> str:
         unit = Path(__file__).with_name("socket_unit.py")
         program = f"strongroom-agent run {shlex.join(self.agent_flags)}"
-        return f"python {unit} {PLUGIN_SOCKET} {_daemon('agent', program)}"
+        return f"python {unit} {PLUGIN_SOCKET} {_build_daemon_command('agent', program)}"
 
     def _stop(self, program: str, signal: str) -> None:
         self.ok(
@@ -178,7 +178,7 @@ class Machine:
         )
 
 
-def _daemon(name: str, program: str) -> str:
-    """Return a command that notes its process id and keeps its output."""
+def _build_daemon_command(name: str, program: str) -> str:
+    """Return a shell command that runs `program` with a pid file and a log file."""
     script = shlex.quote(f"echo $$ >/run/{name}.pid; exec {program}")
     return f"sh -c {script} </dev/null >>.{name}.log 2>&1"

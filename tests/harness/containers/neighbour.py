@@ -1,4 +1,4 @@
-"""The judge of "Strongroom is a guest": a compose project that has never used it, and Docker's log.
+"""Checks that Strongroom's volume plugin never delays a compose project that does not use it.
 
 Docker logs a line whenever it must retry a plugin, so the tests need no stopwatch. The benchmark
 times the same commands.
@@ -41,7 +41,7 @@ def expect_no_retry() -> Iterator[None]:
 
 
 def time_command(command: str) -> float:
-    """Run a command in the project's directory, and return its seconds."""
+    """Run a command in the compose project's directory, and return its duration in seconds."""
     DIRECTORY.mkdir(exist_ok=True)
     (DIRECTORY / "compose.yaml").write_text(COMPOSE.replace("BASE_IMAGE", os.environ["BASE_IMAGE"]))
     began = time.monotonic()
@@ -64,7 +64,7 @@ def restart_docker() -> float:
 
 
 def assert_undisturbed() -> None:
-    """Check that the project waits for nothing before, during and after a restart of Docker."""
+    """Assert that Docker never waits for the volume plugin before, during or after a restart."""
     with expect_no_retry():
         use_docker()
         restart_docker()

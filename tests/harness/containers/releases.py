@@ -1,4 +1,4 @@
-"""Checkouts of the releases beside today's, ready to build without a network."""
+"""Unpacks checkouts of earlier releases whose images can be built without a network."""
 
 import functools
 import platform
@@ -18,7 +18,7 @@ RELEASES = dict(
         re.MULTILINE,
     )
 )
-"""Commits by version, the oldest first."""
+"""The git commit of each released version, oldest first."""
 *OLDER, NEWEST = RELEASES
 WITH_ETCD_3_4 = ("0.1.0", "0.2.0")
 DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
@@ -26,7 +26,10 @@ DEPENDENCY_FILES = ("requirements.lock", "lab/compose/install_pinned.sh")
 
 @functools.cache
 def unpack_release(release: str) -> Path:
-    """Return a release's checkout. It has the name of today's, and so has its compose project."""
+    """Unpack a release's source under the current checkout's directory name; return its path.
+
+    The equal directory name gives both the same compose project name.
+    """
     tree = LAB.with_name(f"release-{release}") / LAB.name
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)

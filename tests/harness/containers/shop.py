@@ -1,6 +1,6 @@
-"""The judge of the small cluster's year: a compose project whose client logs in at PostgreSQL.
+"""A compose project, "the shop", whose client logs in to PostgreSQL every second.
 
-Its owner is the reader of `example`.
+Its log shows whether maintenance of the small cluster disturbs an application.
 """
 
 import os
@@ -67,13 +67,13 @@ def _read_logins() -> list[Login]:
 
 
 class Shop:
-    """The project before its adoption, with its passwords in `.env` and in the compose file."""
+    """A sample compose project that starts with plain passwords in `.env` and its compose file."""
 
     def __init__(self, checkout: Path) -> None:
         self.checkout = checkout
-        """Where the owner has the small cluster's scripts."""
+        """The checkout that provides the small cluster's scripts."""
         self.database = "shop"
-        """Where the client must log in."""
+        """The name of the database to which the client is expected to log in."""
         base = os.environ["DATABASE_IMAGE"]
         context = "../../../tests/harness/containers/database"
         ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t postgres:year {context}")
@@ -86,24 +86,24 @@ class Shop:
         self.type(f"printf %s {shlex.quote(text)} >{name}")
 
     def type(self, *commands: str, directory: Path = DIRECTORY) -> str:
-        """Return all that commands print; they must succeed."""
-        return ok(self._script(commands), directory=directory)
+        """Run shell commands, assert that they succeed, and return stdout and stderr together."""
+        return ok(self._build_script(commands), directory=directory)
 
     def maintain(self, *commands: str) -> str:
-        """Type in the small cluster's directory."""
+        """Run commands in the small cluster's directory, and return their output."""
         return self.type(*commands, directory=self.checkout / SMALL_CLUSTER)
 
     def refused(self, command: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
-        done = enter(self._script((command,)), directory=directory)
+        done = enter(self._build_script((command,)), directory=directory)
         assert done.returncode != 0, f"{command}\n{done.stdout}"
         return done.stdout
 
     def read(self, secret: str) -> str:
-        """Return the content of one of the client's files."""
+        """Return a secret's value as the client's container reads it."""
         return self.type(f"docker exec {WEB} cat /run/secrets/{secret}")
 
     def wait_for_logins(self) -> None:
-        """Wait until a new login succeeds in each way."""
+        """Wait for new successful logins with both the variable's and the file's password."""
         begun = len(_read_logins()) + 1
 
         def has_logged_in() -> bool:
@@ -138,6 +138,6 @@ class Shop:
         assert not failures, (len(failures), failures[:3])
         assert len({login.run for login in logins}) == 1, "the client was restarted"
 
-    def _script(self, commands: tuple[str, ...]) -> str:
+    def _build_script(self, commands: tuple[str, ...]) -> str:
         scripts = (self.checkout / SMALL_CLUSTER).relative_to(ROOT)
         return "\n".join([f"PATH=/{scripts}:$PATH; exec 2>&1", *commands])

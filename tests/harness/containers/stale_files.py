@@ -1,4 +1,4 @@
-"""What a container reads in its volume, and what the product reports about that."""
+"""Helpers that check how commands report a container whose secret files are out of date."""
 
 import os
 
@@ -20,11 +20,11 @@ def short_id(machine, container):
 def volumes(machine, service):
     """Return the containers and the error of each volume, by `service ps`."""
     (task,) = machine.json(f"service ps {service}")
-    return {one["name"]: (one["containers"], one["error"]) for one in task["volumes"]}
+    return {row["name"]: (row["containers"], row["error"]) for row in task["volumes"]}
 
 
 def assert_reported(machine, service, secret, volume, container, *words):
-    """Each of the three commands names the container, the file and the next step."""
+    """Assert that `service ps`, `secret where` and `status` name the container and all `words`."""
     wait_until(lambda: words[0] in volumes(machine, service).get(volume, ((), ""))[1], "a report")
     assert volumes(machine, service)[volume][0] == []
     for command in (f"service ps {service}", f"secret where {secret}", "status"):

@@ -1,4 +1,4 @@
-"""docs/tutorial/compose.md and the demo's advice, typed by the small cluster's reader."""
+"""Runs the commands of docs/tutorial/compose.md and those that the demo suggests."""
 
 import json
 import re
@@ -20,7 +20,7 @@ SCREEN_LINES = 24
 
 
 def follow_section(section: str) -> str:
-    """Type a section; return what it prints."""
+    """Run the commands of a section of the tutorial, and return their output."""
     return ok("\n".join(commands_of(f"{PAGE}#{section}")), directory=LAB)
 
 
@@ -45,16 +45,16 @@ def count_ready_managers() -> int:
     return [manager["state"] for manager in status["managers"]].count("ready")
 
 
-def check_last_screen(said: str) -> dict[str, str]:
-    """Compare the demo's claims with the containers; return the digest of each service's file."""
-    screen = said[said.index("The lab is running") :]
+def check_last_screen(output: str) -> dict[str, str]:
+    """Check the demo's final summary against the containers; return each secret file's digest."""
+    screen = output[output.index("The lab is running") :]
     assert len(screen.splitlines()) < SCREEN_LINES
     rows = re.findall(r"(?m)^  (\w+) +(\w+) +holds (\S+) +version (\d+) +(\S+)", screen)
     assert {service: (node, secret) for node, service, secret, _, _ in rows} == HELD
     digests = {}
     for _, service, _, _, file in rows:
         value = inside(service, f"cat {file}")
-        is_printed = value in said
+        is_printed = value in output
         assert not is_printed
         digests[service] = inside(service, f"sha256sum {file}")
     assert "The third party accepted twitter's last" in screen
@@ -62,12 +62,12 @@ def check_last_screen(said: str) -> dict[str, str]:
     assert count_ready_managers() == 3
     assert "The unlock key is saved in the volume lab-operator" in screen
     assert list_keys_on_disk() == ["strongroom_lab-operator"]
-    assert not re.search("SRUNLK-|SRTKN-", said)
+    assert not re.search("SRUNLK-|SRTKN-", output)
     return digests
 
 
 def open_page(command: str) -> None:
-    """Start the web page in the background, open its address, and end it."""
+    """Start the web UI in a container, check that its login URL works, and remove the container."""
     ok(command.replace(" run ", " run -d --name page "), directory=LAB)
     wait_until(lambda: "/enter/" in ok("docker logs page 2>&1"), "the page has an address")
     ((name, port, path),) = re.findall(ADDRESS, ok("docker logs page 2>&1"))
@@ -75,9 +75,9 @@ def open_page(command: str) -> None:
     assert ok(f"{visit}; docker rm -f page >&2") == "200\n"
 
 
-def try_suggestions(said: str) -> None:
-    """Open the web page, and type the three things to try."""
-    page, attack, rotate, *without_manager = list_commands(said)
+def try_suggestions(output: str) -> None:
+    """Run the commands that the demo suggests: web UI, attack, rotation, and killing a manager."""
+    page, attack, rotate, *without_manager = list_commands(output)
     assert [page] == commands_of("clients#the-page-in-containers")
     open_page(page)
     assert enter(attack, directory=LAB).stdout.startswith("kept out")
@@ -90,19 +90,19 @@ def try_suggestions(said: str) -> None:
 
 
 def follow_page() -> None:
-    """Type every command from the demo to the clean-up, and check what the page says of it."""
+    """Run the whole tutorial, and check the results that it promises."""
     demo, *look_at_files = commands_of(f"{PAGE}#start")
-    said = ok(demo, directory=LAB)
+    output = ok(demo, directory=LAB)
     assert ok("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
     for command in ("init", "join", "secret create red-password", "service create twitter"):
-        assert f"$ strongroom {command} " in said
-    first = check_last_screen(said)
+        assert f"$ strongroom {command} " in output
+    first = check_last_screen(output)
     for command in commands_of(f"{PAGE}#attack"):
         done = enter(command, directory=LAB)
         assert done.returncode == 1, command
         assert done.stdout[:8] == "kept out", command
     assert json.loads(follow_section("rotate").splitlines()[-1])["refused"] == 0
-    try_suggestions(said)
+    try_suggestions(output)
     red = inside("red", "sha256sum /run/secrets/red-password")
     again = check_last_screen(follow_section("stop-everything"))
     assert again["red"] == red
@@ -120,7 +120,7 @@ def read_advice() -> list[str]:
 
 
 def start_without_demo() -> None:
-    """Start with `up`, which creates no secret, writes no key, and advises what the page does."""
+    """Start the lab with `up`; check its advice, and that it stores no secret or unlock key."""
     follow_section("start-without-the-demo")
     assert read_advice()[0] == commands_of(f"{PAGE}#start-without-the-demo")[-1]
     assert LAB_KEY.stat().st_mode & 0o777 == 0o600

@@ -1,4 +1,4 @@
-"""Types the commands that a finding of `status` offers; see docs/design/advice.md."""
+"""Runs the commands that a finding of `status` suggests; see docs/design/advice.md."""
 
 import re
 import shlex
@@ -18,29 +18,29 @@ def list_findings(shell, code):
 
 
 class Advice:
-    """The commands of the first finding with a code, in the order that a terminal shows them.
+    """Waits until `status` reports a finding with `code`, and collects its suggested commands.
 
-    Waits for that finding. `on`: the manager on whose machine the user is.
+    `on` is the manager whose admin socket the commands use.
     """
 
     def __init__(self, shell, code, on=None):
         self._shell, self._code, self._manager = shell, code, on
         self.finding = wait_until(self._poll, f"status reports {code}")[0]
         self.commands = [
-            *_quoted(self.finding["problem"]),
+            *_find_backquoted(self.finding["problem"]),
             *filter(None, [self.finding.get("see")]),
             *(fix["command"] for fix in self.finding.get("fixes", [])),
-            *_quoted(self.finding.get("step", "")),
+            *_find_backquoted(self.finding.get("step", "")),
         ]
         self.repairs = [line for line in self.commands if not _ONLY_SHOWS.match(line)]
 
     def look(self, **placeholders):
-        """Type the commands before the first one that changes something; return their output."""
+        """Run the read-only commands that precede the first repair, and return their output."""
         end = self.commands.index(self.repairs[0]) if self.repairs else None
         return "".join(self.type(line, **placeholders) for line in self.commands[:end])
 
     def follow(self, stdin=b"", **placeholders):
-        """Type the commands up to the first one that changes something; return its output."""
+        """Run the suggested commands through the first repair, and return the repair's output."""
         self.look(**placeholders)
         return self.type(self.repairs[0], stdin, **placeholders)
 
@@ -61,5 +61,5 @@ class Advice:
         return list_findings(self._shell, self._code)
 
 
-def _quoted(text):
+def _find_backquoted(text):
     return re.findall("`([^`]+)`", text)

@@ -46,7 +46,7 @@ class Line(NamedTuple):
 
 @dataclass
 class Transcript:
-    """What a terminal received, with the seconds since the start of the recording."""
+    """A terminal's recorded output, as chunks with their time since the recording began."""
 
     heading: str
     received: list[tuple[float, str]] = field(default_factory=list)
@@ -69,7 +69,7 @@ class Transcript:
 
 
 def screen_of(stream: str) -> list[str]:
-    """Return the rows of a terminal that follows the moves of `output.show_progress`."""
+    """Return the rows that a terminal shows after `stream`, with its cursor movements applied."""
     rows, cursor = [""], 0
     for part in _MOVES.split(stream):
         if part == "\r\n":
@@ -84,7 +84,7 @@ def screen_of(stream: str) -> list[str]:
     return rows
 
 
-def _spans_of(row: str) -> Iterator[str]:
+def _render_spans(row: str) -> Iterator[str]:
     visible = re.sub(r"\x1b\[[\d;]*m", "", row)
     assert visible.isprintable(), f"a control sequence that is not emulated: {row!r}"
     assert len(visible) <= COLUMNS, f"a line that would wrap: {visible}"
@@ -120,7 +120,7 @@ def draw(title: str, transcripts: Sequence[Transcript], duration_s: float) -> st
         top += HEADING_HEIGHT + 4
         lines = transcript.list_lines(duration_s)
         for line in lines:
-            spans = "".join(_spans_of(line.text))
+            spans = "".join(_render_spans(line.text))
             name = f"l{len(animations)}"
             is_past = line.end_s < duration_s
             classes = "line past" if is_past else "line"

@@ -21,14 +21,14 @@ _TYPES = {
 }  # fmt: skip
 _DOCKER_VERSION = re.compile(r"^/v1\.\d+(?=/)")
 _WITH_RELEASES = ("tests/processes/release/", "tests/systems/releases/", "tests/systems/new_etcd/")
-_LONGEST = 1_000_000
-"""Bytes of the longest response that is validated; tests of limits get longer ones."""
+_MAX_RESPONSE_BYTES = 1_000_000
+"""Responses above this size, which tests of limits produce, are not validated."""
 
 
 def validate_response(method: str, target: str, status: int, content: bytes) -> None:
     """Raise AssertionError if a response contradicts the declaration of its operation."""
     operation = _find_operation(method.lower(), _DOCKER_VERSION.sub("", target.partition("?")[0]))
-    if operation is None or len(content) > _LONGEST or 300 <= status < 400:
+    if operation is None or len(content) > _MAX_RESPONSE_BYTES or 300 <= status < 400:
         return
     name, responses = operation["operationId"], operation["responses"]
     assert status >= 400 or str(status) in responses, f"{name}: undeclared status {status}"
@@ -63,9 +63,9 @@ def canned_errors(method: str, target: str, content: object) -> list[str]:
 
 
 def validate_in_tests(method: str, target: str, status: int, content: bytes) -> None:
-    """Validate a response under pytest; benchmarks, which share the helpers, do without.
+    """Validate a response against the OpenAPI schema, but only when running under pytest.
 
-    So do the tests of earlier releases, whose managers lack newer fields.
+    Tests of earlier releases are exempt, because their managers lack newer fields.
     """
     test = os.environ.get("PYTEST_CURRENT_TEST", "")
     if test and not test.startswith(_WITH_RELEASES):
@@ -75,7 +75,7 @@ def validate_in_tests(method: str, target: str, status: int, content: bytes) -> 
 def schema_errors(
     value: Any, schema: dict[str, Any], at: str, partial: bool = False
 ) -> Iterator[str]:
-    """Yield each difference between a JSON value and a schema; `at` is the value's place."""
+    """Yield each difference between a JSON value and a schema; `at` is the value's JSON path."""
     if "$ref" in schema:
         schema = openapi_document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "anyOf" in schema:
@@ -90,10 +90,10 @@ def schema_errors(
         for item in value:
             yield from schema_errors(item, schema["items"], f"{at}[]", partial)
     elif schema.get("type") == "object":
-        yield from _field_errors(value, schema, at, partial)
+        yield from _find_field_errors(value, schema, at, partial)
 
 
-def _field_errors(
+def _find_field_errors(
     value: dict[str, Any], schema: dict[str, Any], at: str, partial: bool
 ) -> Iterator[str]:
     required = () if partial else schema.get("required", ())
@@ -107,12 +107,14 @@ def _field_errors(
 
 
 def _find_operation(method: str, path: str) -> dict[str, Any] | None:
-    return next((found for pattern, found in _operations(method) if pattern.fullmatch(path)), None)
+    return next(
+        (found for pattern, found in _list_operations(method) if pattern.fullmatch(path)), None
+    )
 
 
 @cache
-def _operations(method: str) -> list[tuple[re.Pattern[str], dict[str, Any]]]:
-    """Return the operations of a method by their path; a literal path precedes a parameter."""
+def _list_operations(method: str) -> list[tuple[re.Pattern[str], dict[str, Any]]]:
+    """Return (path pattern, operation) pairs for an HTTP method, with literal paths first."""
     paths = sorted(openapi_document()["paths"].items())
     return [
         (re.compile(re.sub(r"{\w+}", "[^/]+", path)), methods[method])

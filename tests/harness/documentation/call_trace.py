@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[3]
 _TRACED = ("agent/", "cluster/", "docs/")
 
 
-def _name_of(code):
+def _format_call(code):
     """Return a function's line in the trace, or nothing if it is not the product's."""
     path = Path(code.co_filename).resolve()
     relative = path.relative_to(ROOT).as_posix() if path.is_relative_to(ROOT) else ""
@@ -26,14 +26,14 @@ def _name_of(code):
 
 
 def record_calls(trace):
-    """Append each later call of this process to a file, at once: the process may be killed."""
+    """Log each later function call to the file `trace`, unbuffered in case of a kill."""
     descriptor = os.open(trace, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     lines = {}
 
     def on_call(frame, _event, _argument):
         code = frame.f_code
         if (line := lines.get(code)) is None:
-            line = lines[code] = _name_of(code)
+            line = lines[code] = _format_call(code)
         if line:
             os.write(descriptor, line)
 
@@ -47,7 +47,7 @@ def command(trace, program):
 
 
 def list_reading_path(heading):
-    """Return the functions that a section of the reading path names, in their order."""
+    """Return the functions that a section of docs/design/reading-path.md names, in order."""
     from tests.harness.documentation.pages import section
 
     named = re.findall(r"`(\S+\.py::\S+)`", section(ROOT, f"docs/design/reading-path.md#{heading}"))

@@ -27,7 +27,7 @@ def _walk(info: inspect.Type, prefix: str) -> Iterator[DeclaredField]:
                 yield DeclaredField(path, field, info)
                 yield from _walk(field.type, path)
         case inspect.UnionType(types=inner) | inspect.TupleType(item_types=inner):
-            for one in inner:
-                yield from _walk(one, prefix)
-        case inspect.CollectionType(item_type=one) | inspect.DictType(value_type=one):
-            yield from _walk(one, prefix)
+            for member in inner:
+                yield from _walk(member, prefix)
+        case inspect.CollectionType(item_type=member) | inspect.DictType(value_type=member):
+            yield from _walk(member, prefix)

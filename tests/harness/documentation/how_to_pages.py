@@ -1,4 +1,4 @@
-"""The commands that the pages of docs/how-to have their readers type."""
+"""Extracts the shell commands from docs/how-to, and lists which tests run them."""
 
 import re
 from pathlib import Path
@@ -23,7 +23,7 @@ GUIDE_IN_DEV: Final = (
     "rotate#use-two-versions-at-once",
     "rotate#rotate-by-schedule",
 )
-"""What a reader of the guide can type into one `strongroom dev` without root, in this order."""
+"""The sections whose commands work, in this order, in one `strongroom dev` without root."""
 
 MACHINE_ONLY: Final = {
     "python3 -m venv": "tools/test_wheel.sh",
@@ -34,7 +34,7 @@ MACHINE_ONLY: Final = {
     "systemd-creds": "tests/processes/e2e/test_systemd.py",
     "install -": "tests/processes/e2e/test_systemd.py",
 }
-"""Commands that set up the machine itself, and what does the same where it may be changed."""
+"""Maps the prefix of each command that changes the host to the test or script that covers it."""
 ELSEWHERE: Final = {
     (
         "disasters#the-majority-is-lost-for-good",
@@ -116,12 +116,11 @@ ELSEWHERE: Final = {
     ("upgrade#upgrade-the-small-cluster", ""): "tests/systems/containers/test_year.py",
     ("upgrade#upgrade-the-lab-in-containers", ""): "tests/systems/containers/test_upgrade.py",
 }
-"""Commands (page or section, how they begin) that need a state of their own, and the test that
-types them."""
+"""Maps (page or section, command prefix) to a test, for commands that need a special setup."""
 
 
 def commands_of(place: str) -> list[str]:
-    """Return the commands that a page or a section has its reader type, continued lines joined."""
+    """Return the shell commands of a how-to page or section, with continuation lines joined."""
     text = section(PAGES, place)
     found = []
     for kind, block in re.findall(r"^```(console|sh)\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
@@ -132,7 +131,7 @@ def commands_of(place: str) -> list[str]:
 
 
 def typed_elsewhere(place: str, command: str) -> str:
-    """Return what runs a command in another place, or ""."""
+    """Return the path of the separate test or script that runs a documented command, or ""."""
     for start, test in MACHINE_ONLY.items():
         if command.startswith(start):
             return test

@@ -1,6 +1,6 @@
 """Finds the commands that the product names in its messages, and checks them with the real parsers.
 
-A command is found as text, or as a list of words. What a message fills in when it is printed
+A command is found as text, or as a list of words. A part that is only known at run time
 becomes a hole, which stands for a value, for a command's name, or for nothing.
 """
 
@@ -41,7 +41,7 @@ _ORDER = re.compile(r"\b(?:run|type|use)\s+$", re.IGNORECASE)
 
 
 class Named(NamedTuple):
-    """A command in a file. `is_to_type`: it must be complete; otherwise it is only referred to."""
+    """A command that a file mentions. If `is_to_type`, it must have all required arguments."""
 
     place: str
     words: tuple[str, ...]
@@ -66,12 +66,12 @@ def split_command(text: str) -> tuple[str, ...]:
 
 
 class Commands:
-    """The parsers of both programs. They accept a placeholder for any value."""
+    """Finds commands in files, and checks them with the real parsers, allowing placeholders."""
 
     def __init__(self) -> None:
         parsers = [parser for parser, _ in (*operator_parsers(), *agent_parsers())]
         self._parsers = {tuple(parser.prog.split()): parser for parser in parsers}
-        verbs = [verb for parser in parsers for verb in (*_walk(parser), parser)]
+        verbs = [verb for parser in parsers for verb in (*_walk_subparsers(parser), parser)]
         self._names = {tuple(verb.prog.split()): [*verb._option_string_actions] for verb in verbs}
         actions = [action for verb in verbs for action in verb._actions]
         groups = [group for verb in verbs for group in verb._mutually_exclusive_groups]
@@ -80,10 +80,10 @@ class Commands:
             if not isinstance(action, argparse._SubParsersAction) and (
                 action.type or action.choices
             ):
-                action.type = _lenient(action.type or str, action.choices)
+                action.type = _allow_placeholders(action.type or str, action.choices)
 
     def find(self, file: Path) -> Iterator[Named]:
-        """Yield the commands that a file names."""
+        """Yield the Strongroom commands that a file mentions."""
         source = file.read_text(errors="replace")
         if file.suffix == ".py":
             yield from self._find_in_code(file, source)
@@ -128,7 +128,7 @@ class Commands:
                 yield Named(place, words, is_to_type=True)
 
     def _find_in_words(self, words: Sequence[str]) -> tuple[str, ...]:
-        """Return the command in a list that has a program and a noun, or a noun and its verb."""
+        """Return `words` from the first known Strongroom command on, or () if there is none."""
         for at in range(len(words) - 1):
             if tuple(words[at : at + 2]) in self._names:
                 return tuple(words[at:])
@@ -137,19 +137,19 @@ class Commands:
         return ()
 
     def check(self, command: Named) -> str:
-        """Return why the parser refuses the command however its holes are filled, or ""."""
+        """Return the parser's error for a command, or "" if some placeholder values are valid."""
         # A command without values, as in "use `strongroom secret update --overlap`", is no line.
         is_line = command.words not in self._names and not command.words[-1].startswith("--")
         for part in self._required:
             part.required = is_line and command.is_to_type
         reasons = []
-        for words in self._fill(command.words if is_line else (*command.words, HOLE)):
+        for words in self._fill_holes(command.words if is_line else (*command.words, HOLE)):
             if not (reason := self._parse(words)):
                 return ""
             reasons.append(reason)
         return reasons[0] if reasons else "unknown command"
 
-    def _fill(self, words: Sequence[str]) -> Iterator[list[str]]:
+    def _fill_holes(self, words: Sequence[str]) -> Iterator[list[str]]:
         # `unlock{flags}` ends with more words, or with none.
         words = [re.sub(rf"^([a-z-]*[a-z]|{HOLE}){HOLE}+$", r"\1", word) for word in words]
         for name, flags in self._names.items():
@@ -164,14 +164,14 @@ class Commands:
             yield ["strongroom", "status", "--help"]
 
     def _parse(self, words: Sequence[str]) -> str:
-        parser, said = self._parsers[words[0], words[1]], io.StringIO()
-        for one in (parser, *_walk(parser)):
-            one._again = False
+        parser, errors = self._parsers[words[0], words[1]], io.StringIO()
+        for subparser in (parser, *_walk_subparsers(parser)):
+            subparser._again = False
         try:
-            with redirect_stderr(said), redirect_stdout(io.StringIO()):
+            with redirect_stderr(errors), redirect_stdout(io.StringIO()):
                 _, extra = parser.parse_known_args(words[2:])
         except SystemExit as ending:
-            return said.getvalue().strip().splitlines()[-1] if ending.code else ""
+            return errors.getvalue().strip().splitlines()[-1] if ending.code else ""
         return f"does not take {extra[0]}" if extra else ""
 
 
@@ -181,15 +181,15 @@ def _list_fillings(word: str, flags: Sequence[str]) -> list[str]:
     return [word, ""] if word == HOLE else [word]
 
 
-def _walk(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
+def _walk_subparsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for verb in action.choices.values():
                 yield verb
-                yield from _walk(verb)
+                yield from _walk_subparsers(verb)
 
 
-def _lenient(read: Callable[[str], object], choices) -> Callable[[str], object]:
+def _allow_placeholders(read: Callable[[str], object], choices) -> Callable[[str], object]:
     def read_unless_placeholder(text: str) -> object:
         if not _PLACEHOLDER.search(text):
             return read(text)
@@ -199,7 +199,7 @@ def _lenient(read: Callable[[str], object], choices) -> Callable[[str], object]:
 
 
 def _render(node: ast.AST) -> str:
-    """Return the text of a string, an f-string or a sum of them; anything else is a hole."""
+    """Return the text of a string expression, with `HOLE` for each part that is not a literal."""
     match node:
         case ast.Constant(value=str(text)):
             return text
@@ -211,7 +211,7 @@ def _render(node: ast.AST) -> str:
 
 
 def _list_insertions(node: ast.AST) -> list[ast.AST]:
-    """Return the expressions that `_render` turns into holes: they may name commands too."""
+    """Return the non-literal parts of a string expression, which may mention commands too."""
     if isinstance(node, ast.JoinedStr) or isinstance(getattr(node, "op", None), ast.Add):
         return [inner for part in ast.iter_child_nodes(node) for inner in _list_insertions(part)]
     return [] if isinstance(node, ast.Constant) else [node]

@@ -1,4 +1,4 @@
-"""The pages and sections of the manual that the files of a source tree name."""
+"""Finds references to pages and sections of the manual in a source tree."""
 
 import ast
 import re
@@ -20,12 +20,12 @@ def shipped_files(root: Path) -> Iterator[Path]:
 
 
 def named_places(file: Path) -> set[str]:
-    """Return every place, such as `docs/how-to/nodes.md#leases`, that a file names."""
+    """Return a file's references to the manual, such as `docs/how-to/nodes.md#leases`."""
     return set(_PLACE.findall(file.read_text().replace(r"\-", "-")))  # man pages escape hyphens
 
 
 def printed_places(file: Path) -> set[str]:
-    """Return the places that a file names, without those in Python's docstrings and comments."""
+    """Return a file's references to the manual, except in Python docstrings and comments."""
     if file.suffix != ".py":
         return named_places(file)
     if "docs/" not in (source := file.read_text()):
@@ -38,7 +38,7 @@ def printed_places(file: Path) -> set[str]:
 
 
 def place_exists(root: Path, place: str) -> bool:
-    """Return whether the page exists, and has the section if the place names one."""
+    """Return whether the target of a reference such as `docs/page.md#section` exists."""
     name, _, anchor = place.partition("#")
     page = root / name
     if not page.is_file():

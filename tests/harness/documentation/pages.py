@@ -1,4 +1,4 @@
-"""Sections of a page, by the anchors that a forge gives its headings."""
+"""Finds the sections of a Markdown page by their GitHub-style anchors."""
 
 import re
 from pathlib import Path
@@ -8,12 +8,12 @@ _HEADING = re.compile(r"^(#+) +(.*)$", re.MULTILINE)
 
 
 def anchor(title: str) -> str:
-    """Return the name of a heading's place."""
+    """Return the URL anchor of a Markdown heading."""
     return re.sub(r"[^\w\- ]", "", title.lower()).strip().replace(" ", "-")
 
 
 def headings(text: str) -> list[tuple[int, str, int]]:
-    """Return level, anchor and place of each heading; what stands in blocks of code is none."""
+    """Return the level, anchor and offset of each Markdown heading outside code blocks."""
     hidden = [match.span() for match in _FENCE.finditer(text)]
     return [
         (len(match[1]), anchor(match[2]), match.start())
@@ -23,7 +23,7 @@ def headings(text: str) -> list[tuple[int, str, int]]:
 
 
 def section(directory: Path, place: str) -> str:
-    """Return a page (`nodes`) or one section of it with all below it (`nodes#compromised`)."""
+    """Return the text of a page (`nodes`), or of a section and its subsections (`nodes#leases`)."""
     name, _, wanted = place.partition("#")
     text = (directory / f"{name.removesuffix('.md')}.md").read_text()
     if not wanted:

@@ -19,5 +19,5 @@ def run_commands(shell: CommandLine, output: str, *, without: Iterable[str] = ()
     """
     commands = find_commands(output)
     assert commands, output
-    chosen = (words for words in commands if not any(one in " ".join(words) for one in without))
+    chosen = (words for words in commands if not any(text in " ".join(words) for text in without))
     return "".join(shell.ok(*words) for words in chosen)

@@ -8,7 +8,7 @@ START = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 class ManualClock(Clock):
-    """A clock whose three counts a test moves together or apart."""
+    """A fake clock whose wall, monotonic and boot times only move when a test moves them."""
 
     def __init__(self, start: datetime = START) -> None:
         self._now = start
@@ -17,7 +17,7 @@ class ManualClock(Clock):
 
     @classmethod
     def from_here(cls) -> "ManualClock":
-        """Return a clock that goes on from this machine's counts, for what real clocks wrote."""
+        """Return a manual clock that starts at the real clock's current readings."""
         real = Clock()
         made = cls(real.now())
         made._monotonic_s, made._boottime_s = real.monotonic_s(), real.boottime_s()
@@ -32,15 +32,15 @@ class ManualClock(Clock):
         return self._now.timestamp()
 
     def monotonic_s(self) -> float:
-        """Return the count that stops while the machine sleeps."""
+        """Return the monotonic time, which stops while the machine is suspended."""
         return self._monotonic_s
 
     def boottime_s(self) -> float:
-        """Return the count that includes sleep."""
+        """Return the time since boot, including time spent suspended."""
         return self._boottime_s
 
     def advance(self, by: float | timedelta, *, asleep: bool = False) -> None:
-        """Let `by` (seconds, or a timedelta) pass; `asleep` leaves the monotonic count standing."""
+        """Advance by seconds or a timedelta. With `asleep`, the monotonic time does not move."""
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
             raise ValueError("time does not go back; use jump() to set the calendar")
@@ -50,5 +50,5 @@ class ManualClock(Clock):
             self._monotonic_s += step.total_seconds()
 
     def jump(self, to: datetime) -> None:
-        """Set the calendar alone, as an administrator or NTP does; it may go back."""
+        """Set only the wall clock, forwards or backwards, as an administrator or NTP does."""
         self._now = to

@@ -1,4 +1,4 @@
-"""`DrivenLoop`: an event loop on which a test ends the pauses of background tasks."""
+"""An event loop on which a test can wake sleeping background tasks early."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,12 +7,12 @@ from typing import Any
 
 PATIENCE_S = 90.0
 _WAKING_ITERATIONS = 8
-"""More iterations of the loop than an expired timeout needs to reach its task."""
+"""Enough iterations of the event loop for an expired timeout to wake its task."""
 _PAUSES = {asyncio.sleep.__code__, asyncio.wait_for.__code__, asyncio.Event.wait.__code__}
 
 
 class DrivenLoop(asyncio.SelectorEventLoop):
-    """Remembers the last timer of each task, so that a test need not wait for it."""
+    """An event loop that tracks each task's last timer, so that a test can fire it early."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,7 +26,7 @@ class DrivenLoop(asyncio.SelectorEventLoop):
         return handle
 
     async def run_passes(self, passes: int) -> set[str]:
-        """End the pause of every named task `passes` times, and wait until it pauses again.
+        """Wake each sleeping named task `passes` times, and wait until it sleeps again.
 
         Returns the names of the tasks that did so.
         """

@@ -1,4 +1,4 @@
-"""A third party behind a hook, in memory: which credentials it accepts, and what it was told."""
+"""An in-memory fake of a rotation hook and of the server whose credentials it changes."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.errors import HookFailed
 
 @dataclass(frozen=True)
 class Told:
-    """One call, without its value."""
+    """A recorded call of the hook, without the secret values."""
 
     operation: str
     action: HookAction
@@ -27,35 +27,35 @@ class Told:
 
 @dataclass
 class CredentialIssuer(HookDirectory):
-    """A hook directory with one hook, which calls this object instead of a program."""
+    """A fake hook directory whose single hook records calls and tracks the valid credentials."""
 
     accepted: set[bytes] = field(default_factory=set)
     told: list[Told] = field(default_factory=list)
     seen: set[bytes] = field(default_factory=set)
-    """Every value it was given."""
+    """Every secret value that the hook has received."""
     refuses: set[HookAction] = field(default_factory=set)
     """Actions that fail from now on."""
     lost: set[HookAction] = field(default_factory=set)
-    """Actions that are carried out, and whose answer is lost."""
+    """The hook actions that take effect but then report a timeout."""
     unknown: set[str] = field(default_factory=set)
     hangs: asyncio.Event | None = None
-    """No call goes on until it is set."""
+    """If this event is given, every call of the hook blocks until it is set."""
     kind: str = "program"
     result: HookResult = field(default_factory=HookResult)
     locks_out: bool = False
     """Whether `prepare` finds that the new credential cannot log in."""
 
     def check(self, name: str, secret: str = "") -> None:
-        """Refuse the names in `unknown`."""
+        """Raise HookFailed if the hook's name is in `unknown`."""
         if name in self.unknown:
             raise HookFailed(f"there is no hook {name!r} in this manager's hook directory")
 
     def listed(self) -> list[tuple[str, str, str]]:
-        """Return one hook."""
+        """List the only hook, which is named `party`."""
         return [("party", self.kind, "")]
 
     async def call(self, name: str, call: HookCall) -> HookResult:
-        """Carry a call out, as often as it comes."""
+        """Record and apply a hook call, with the failures that the test has configured."""
         self.check(name)
         versions = call.new.version, call.previous.version, tuple(c.version for c in call.active)
         self.told.append(Told(call.operation, call.action, *versions))
@@ -63,7 +63,7 @@ class CredentialIssuer(HookDirectory):
             await self.hangs.wait()
         if call.action in self.refuses:
             raise HookFailed("the hook ended with exit status 1")
-        self._carry_out(call)
+        self._apply_call(call)
         if call.action in self.lost:
             raise HookFailed("the hook did not end within 30 s; it was killed")
         if self.locks_out and call.action is HookAction.PREPARE:
@@ -73,20 +73,20 @@ class CredentialIssuer(HookDirectory):
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Take the test for what the secret's name says; tell nobody."""
+        """Simulate `hook test` without recording a call; fail if TEST is in `refuses`."""
         self.check(name)
         if HookAction.TEST in self.refuses:
             raise HookFailed(f"no right for {secret}")
         return self.result
 
     def actions(self) -> list[HookAction]:
-        """Return what it was told to do, in order."""
-        return [told.action for told in self.told]
+        """Return the actions of the recorded hook calls, in order."""
+        return [call.action for call in self.told]
 
-    def _carry_out(self, call: HookCall) -> None:
+    def _apply_call(self, call: HookCall) -> None:
         new = call.new.value.reveal() if call.new.value is not None else b""
         old = call.previous.value.reveal() if call.previous.value is not None else b""
-        self.seen |= {new, old, *(one.value.reveal() for one in call.active if one.value)}
+        self.seen |= {new, old, *(active.value.reveal() for active in call.active if active.value)}
         match call.action:
             case HookAction.PREPARE:
                 self.accepted.add(new)

@@ -1,4 +1,4 @@
-"""The other end of an agent's session, for unit tests: it sends the assignments that a test wrote.
+"""A fake manager for unit tests of the agent, which sends the assignments that a test supplies.
 
 They may be ones that no manager would send. The peer has no store and no rules, and it records what
 the agent sends. Tests of an agent together with managers use `tests/harness/simulation`.
@@ -20,13 +20,13 @@ NODE_ID = "node1"
 
 
 def value_of(key: VersionKey) -> bytes:
-    """The value of a version: made up, but different for each."""
+    """Return a fake secret value that is unique to this secret and version."""
     return f"value of {key.secret_id} version {key.version}".encode()
 
 
 @dataclass
-class _Sent:
-    """What the agent has on one connection. A value is left out if the agent says it has it."""
+class _ConnectionState:
+    """The services and secret versions that the agent on one connection is known to have."""
 
     recipient: Recipient
     revision: RevisionPair
@@ -35,7 +35,7 @@ class _Sent:
 
 
 class ScriptedPeer:
-    """Takes and returns messages; the caller carries them."""
+    """A fake manager without a network: the caller passes messages in and delivers the replies."""
 
     address, join_address = "m:1", "m:2"
 
@@ -46,25 +46,28 @@ class ScriptedPeer:
         self.acks: list[wire.Ack] = []
         self.health: list[wire.HealthReport] = []
         self.notified: list[wire.OnChangeResult] | None = None
-        """None: as release 0.1.0, which knows no such message."""
+        """The received on-change results; None imitates release 0.1.0, which rejects them."""
         self.logs: list[wire.LogChunk] | None = None
-        """None: no log is expected."""
+        """The received log chunks; None makes any log chunk fail the test."""
         self.volumes: list[wire.VolumeReport] = []
-        self._sent: dict[int, _Sent] = {}
+        self._sent: dict[int, _ConnectionState] = {}
         self.assign(*services)
 
     def assign(self, *services: ServiceAssignment) -> None:
-        """Set what the next manifest says."""
-        self.services = {one.service_id: one for one in services}
+        """Replace the services that are assigned to the node, and increment the revision."""
+        self.services = {assignment.service_id: assignment for assignment in services}
         self.revision = replace(self.revision, number=self.revision.number + 1)
 
-    def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
+    def receive(self, connection_id: int, message: wire.FromAgent) -> list[wire.FromManager]:
         """Return the responses to a message."""
         match message:
             case wire.Hello():
-                return [self._welcome(link, message), *self._snapshot(link, message.held)]
+                return [
+                    self._build_welcome(connection_id, message),
+                    *self._build_snapshot(connection_id, message.held),
+                ]
             case wire.Resync():
-                return self._snapshot(link, message.held)
+                return self._build_snapshot(connection_id, message.held)
             case wire.LeaseRequest() if self.grants_leases:
                 return [wire.Lease(message.number, self.lease_s)]
             case wire.SigningRequest():
@@ -72,32 +75,41 @@ class ScriptedPeer:
         self._record(message)
         return []
 
-    def changes(self, link: int) -> list[wire.FromManager]:
-        """Return the last `assign` as a delta, unless the connection has it."""
-        sent = self._sent.get(link)
+    def changes(self, connection_id: int) -> list[wire.FromManager]:
+        """Return the messages that bring a connection up to date with the latest assignment."""
+        sent = self._sent.get(connection_id)
         if sent is None or sent.revision == self.revision:
             return []
         plan = difference(sent.services, self.services)
         delta = wire.Delta(sent.revision, self.revision, plan.changed, plan.removed)
         sent.revision, sent.services = self.revision, self.services
-        return [self._values(link, plan.changed), delta]
+        return [self._values(connection_id, plan.changed), delta]
 
-    def _welcome(self, link: int, hello: wire.Hello) -> wire.Welcome:
-        recipient = Recipient.choose(hello.envelope_keys, NODE_ID, f"s{link}")
-        self._sent[link] = _Sent(recipient, self.revision)
+    def _build_welcome(self, connection_id: int, hello: wire.Hello) -> wire.Welcome:
+        recipient = Recipient.choose(hello.envelope_keys, NODE_ID, f"s{connection_id}")
+        self._sent[connection_id] = _ConnectionState(recipient, self.revision)
         return wire.Welcome(
-            1, f"s{link}", "m1", self.lease_s, (self.address,), (self.join_address,),
+            1, f"s{connection_id}", "m1", self.lease_s, (self.address,), (self.join_address,),
             recipient.suite, on_change_results=self.notified is not None,
         )  # fmt: skip
 
-    def _snapshot(self, link: int, held: Sequence[VersionKey]) -> list[wire.FromManager]:
-        self._sent[link] = _Sent(self._sent[link].recipient, self.revision, self.services, {*held})
+    def _build_snapshot(
+        self, connection_id: int, held: Sequence[VersionKey]
+    ) -> list[wire.FromManager]:
+        self._sent[connection_id] = _ConnectionState(
+            self._sent[connection_id].recipient, self.revision, self.services, {*held}
+        )
         services = tuple(self.services.values())
-        return [self._values(link, services), wire.Snapshot(self.revision, services)]
+        return [
+            self._values(connection_id, services),
+            wire.Snapshot(self.revision, services),
+        ]
 
-    def _values(self, link: int, services: tuple[ServiceAssignment, ...]) -> wire.Values:
-        sent = self._sent[link]
-        missing = {key for one in services for key in versions_of(one)} - sent.versions
+    def _values(self, connection_id: int, services: tuple[ServiceAssignment, ...]) -> wire.Values:
+        sent = self._sent[connection_id]
+        missing = {
+            key for assignment in services for key in versions_of(assignment)
+        } - sent.versions
         sent.versions |= missing
         values = [(key, SecretBytes(value_of(key))) for key in sorted(missing, key=str)]
         return sent.recipient.seal(values, Entropy())
@@ -129,9 +141,9 @@ def service(
     wipe: bool = False,
     leases: Mapping[str, float | None] | None = None,
 ) -> ServiceAssignment:
-    """Return an assignment whose files are (secret, version) pairs, targets named by the secret.
+    """Return a service's assignment with one file for each (secret name, version) pair.
 
-    Those in `leases` are wiped at the end of a lease of their own.
+    A secret in `leases` has its own lease, and its file is wiped when that lease expires.
     """
     own = leases or {}
     specs = tuple(

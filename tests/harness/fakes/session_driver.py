@@ -1,7 +1,6 @@
-"""One session core and its scripted peers: the test delivers, repeats or drops each message.
+"""Connects the agent's `Session` to fake managers; a test delivers, repeats or drops messages.
 
-The agent's mounts are dictionaries; everything the core asks for is carried out in order, as
-`agent.main` does it.
+Mounts are dictionaries. The session's effects are executed in order, as in `agent.main`.
 """
 
 import math
@@ -29,7 +28,7 @@ FACTS = HelloFacts("test", "boot", "kernel", "secure", KEYS.public_keys())
 
 
 class SessionDriver:
-    """Time moves by `tick` only."""
+    """Runs an agent's `Session` against fake managers, on a clock that only `tick` advances."""
 
     def __init__(self, *managers: ScriptedPeer) -> None:
         self.managers = list(managers)
@@ -43,14 +42,14 @@ class SessionDriver:
         self.wires: dict[int, deque[wire.FromManager]] = {}
         self.peers: dict[int, ScriptedPeer] = {}
         self.broken_services: set[str] = set()
-        self._asked: dict[tuple[int, int], float] = {}
+        self._lease_requested_at: dict[tuple[int, int], float] = {}
         self._granted = (-math.inf, 0.0)
-        self._links = 0
+        self._connection_count = 0
         self._dial_at: list[float] = []
         self._next = 0
         self.session = self._new_session()
 
-    # --- what a driver may do ------------------------------------------------------------------
+    # --- actions of a test -- ------------------------------------------------------------------
 
     def start(self) -> None:
         self.run(self.session.on_tick(self.now_s))
@@ -60,31 +59,31 @@ class SessionDriver:
         """Connect to the next manager in turn."""
         manager = self.managers[self._next % len(self.managers)]
         self._next += 1
-        self._links += 1
-        link = self._links
-        self.wires[link], self.peers[link] = deque(), manager
-        self.run(self.session.on_connected(link, self.now_s))
+        self._connection_count += 1
+        connection_id = self._connection_count
+        self.wires[connection_id], self.peers[connection_id] = deque(), manager
+        self.run(self.session.on_connected(connection_id, self.now_s))
 
-    def deliver(self, link: int, index: int = 0, *, keep: bool = False) -> None:
-        """Hand the agent a message that is under way."""
-        queue = self.wires[link]
+    def deliver(self, connection_id: int, index: int = 0, *, keep: bool = False) -> None:
+        """Deliver a queued message to the agent; with `keep`, it also stays in the queue."""
+        queue = self.wires[connection_id]
         message = queue[index]
         if not keep:
             del queue[index]
         if isinstance(message, wire.Lease):
-            sent_s = self._asked[link, message.number]
+            sent_s = self._lease_requested_at[connection_id, message.number]
             self._granted = max(self._granted, (sent_s, message.lease_s))
-        self.run(self.session.on_message(link, message, self.now_s))
+        self.run(self.session.on_message(connection_id, message, self.now_s))
 
-    def drop(self, link: int, index: int = 0) -> None:
-        del self.wires[link][index]
+    def drop(self, connection_id: int, index: int = 0) -> None:
+        del self.wires[connection_id][index]
 
-    def cut(self, link: int) -> None:
-        self._hang_up(link)
-        self.run(self.session.on_closed(link, self.now_s))
+    def cut(self, connection_id: int) -> None:
+        self._hang_up(connection_id)
+        self.run(self.session.on_closed(connection_id, self.now_s))
 
     def tick(self, seconds: float) -> None:
-        """Let time pass, then do what is due."""
+        """Advance the clock, and run the timers and reconnections that are due."""
         self.now_s += seconds
         self.run(self.session.on_tick(self.now_s))
         for due in [at for at in self._dial_at if at <= self.now_s]:
@@ -92,30 +91,32 @@ class SessionDriver:
             self.dial()
 
     def publish(self) -> None:
-        """Let every manager push what it knows."""
-        for link, manager in list(self.peers.items()):
-            self.wires[link].extend(manager.changes(link))
+        """Queue each manager's pending assignment changes for the agent."""
+        for connection_id, manager in list(self.peers.items()):
+            self.wires[connection_id].extend(manager.changes(connection_id))
 
     def restart(self) -> None:
         """Kill the agent and start it again: mounts and saved state stay."""
-        for link in list(self.wires):
-            self._hang_up(link)
+        for connection_id in list(self.wires):
+            self._hang_up(connection_id)
         self._dial_at.clear()
         self.session = self._new_session()
         self.start()
 
     def settle(self, seconds: float = 120.0) -> None:
-        """Let a healthy network and time do their work."""
+        """Simulate `seconds` of time in which every message is delivered."""
         for _ in range(int(seconds)):
             self.publish()
             while any(self.wires.values()):
-                for link in [link for link, queue in self.wires.items() if queue]:
-                    if self.wires.get(link):
-                        self.deliver(link)
+                for connection_id in [
+                    connection_id for connection_id, queue in self.wires.items() if queue
+                ]:
+                    if self.wires.get(connection_id):
+                        self.deliver(connection_id)
             self.tick(1.0)
 
     def overdue(self) -> list[str]:
-        """Return the mounted files that have outlived their lease, by the driver's own count."""
+        """Return the files that are still mounted although their lease has expired."""
         sent_s, node_s = self._granted
         return [
             file.target
@@ -125,19 +126,21 @@ class SessionDriver:
             and self.now_s >= sent_s + (node_s if file.lease_s is None else file.lease_s)
         ]
 
-    # --- carrying out ---------------------------------------------------------------------------
+    # --- effects ---- ---------------------------------------------------------------------------
 
     def run(self, todo: list[effects.Effect]) -> None:
         for effect in todo:
-            self._run_one(effect)
+            self._run_effect(effect)
 
-    def _run_one(self, effect: effects.Effect) -> None:  # noqa: C901, PLR0912  # one case each
+    def _run_effect(self, effect: effects.Effect) -> None:  # noqa: C901, PLR0912  # one case each
         match effect:
-            case effects.Send(link, message):
+            case effects.Send(connection_id, message):
                 if isinstance(message, wire.LeaseRequest):
-                    self._asked[link, message.number] = self.now_s
-                if link in self.wires:
-                    self.wires[link].extend(self.peers[link].receive(link, message))
+                    self._lease_requested_at[connection_id, message.number] = self.now_s
+                if connection_id in self.wires:
+                    self.wires[connection_id].extend(
+                        self.peers[connection_id].receive(connection_id, message)
+                    )
             case effects.Apply():
                 self._apply(effect)
             case effects.WipeLapsed(services):
@@ -151,8 +154,8 @@ class SessionDriver:
                 self.saved_lease = granted
             case effects.OpenSuccessor():
                 self.dial()
-            case effects.Close(link):
-                self._hang_up(link)
+            case effects.Close(connection_id):
+                self._hang_up(connection_id)
             case effects.Reconnect(delay_s):
                 self._dial_at.append(self.now_s + delay_s)
             case effects.Report(error):
@@ -168,31 +171,31 @@ class SessionDriver:
     def _apply(self, work: effects.Apply) -> None:
         assert self.saved_highest == work.revision, "applied before it was durable"
         self.applied.append(work.revision)
-        old = self._readable()
+        old = self._read_mounted_values()
         dropped = tuple(self.mounted.keys() - {s.service_id for s in work.services})
         for service_id in dropped:
             del self.mounts[service_id], self.mounted[service_id]
         results = []
         for service in work.services:
             if service.name in self.broken_services:
-                results.append(self._result(service.service_id, "broken"))
+                results.append(self._build_result(service.service_id, "broken"))
                 continue
             with KEYS.opening() as open_value:
                 values = {k: open_value(v).reveal() for k, v in work.values.items()} | old
             files = {f.target: values[version_key(f)] for f in service.files}
             self.mounts[service.service_id] = files
             self.mounted[service.service_id] = service
-            results.append(self._result(service.service_id, ""))
+            results.append(self._build_result(service.service_id, ""))
         self.run(self.session.on_applied(work.revision, tuple(results), dropped, self.now_s))
 
-    def _readable(self) -> dict[VersionKey, bytes]:
+    def _read_mounted_values(self) -> dict[VersionKey, bytes]:
         return {
             version_key(f): self.mounts[i][f.target]
             for i, service in self.mounted.items()
             for f in service.files
         }
 
-    def _result(self, service_id: str, error: str) -> ServiceResult:
+    def _build_result(self, service_id: str, error: str) -> ServiceResult:
         mounted = self.mounted.get(service_id)
         files = mounted.files if mounted is not None else ()
         return ServiceResult(service_id, tuple(version_key(f) for f in files), error)
@@ -208,9 +211,9 @@ class SessionDriver:
             self.mounted[service.service_id], files=kept
         )
 
-    def _hang_up(self, link: int) -> None:
-        self.wires.pop(link, None)
-        self.peers.pop(link, None)
+    def _hang_up(self, connection_id: int) -> None:
+        self.wires.pop(connection_id, None)
+        self.peers.pop(connection_id, None)
 
     def _new_session(self) -> Session:
         return Session(
@@ -219,7 +222,7 @@ class SessionDriver:
 
 
 def expected(peer: ScriptedPeer) -> dict[str, dict[str, bytes]]:
-    """Return what a node holds that has followed a peer."""
+    """Return the files, by service, that a node must have after applying `peer`'s assignment."""
     return {
         i: {f.target: value_of(version_key(f)) for f in service.files}
         for i, service in peer.services.items()

@@ -1,4 +1,4 @@
-"""The scripted peer on real mutual TLS: sessions on one port, joining by HTTP on another."""
+"""A fake manager over real mutual TLS, with one port for sessions and another for joining."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,7 @@ from tests.harness.fakes.scripted_peer import ScriptedPeer
 
 
 class TlsPeer(ScriptedPeer):
-    """Has a certificate authority, and listens while it is `served`."""
+    """A fake manager with its own certificate authority. `serve_peer` makes it listen."""
 
     def __init__(
         self, *services: wire.ServiceAssignment, authority: ClusterAuthority | None = None
@@ -43,7 +43,7 @@ class TlsPeer(ScriptedPeer):
         self.renewals = 0
         self.joins: list[dict[str, str]] = []
         self.has_removed = False
-        """Whether a node whose certificate has expired is told that it was removed."""
+        """Whether to respond with "evicted" to a node that returns with an expired certificate."""
         self.port = 0
         self.join_port = 0
         self._count = 0
@@ -59,10 +59,10 @@ class TlsPeer(ScriptedPeer):
     async def push(self, *services: wire.ServiceAssignment) -> None:
         """Assign these services, and send the change over every session."""
         self.assign(*services)
-        for link, connection in list(self.sessions.items()):
+        for connection_id, connection in list(self.sessions.items()):
             # An agent that renewed its certificate ends the old session, and asks in the new one.
             with contextlib.suppress(ConnectionClosed):
-                for message in self.changes(link):
+                for message in self.changes(connection_id):
                     await connection.send(wire.encode(message))
 
     async def tell(self, message: wire.FromManager) -> None:
@@ -71,12 +71,12 @@ class TlsPeer(ScriptedPeer):
             await connection.send(wire.encode(message))
 
     async def cut(self) -> None:
-        """Drop every session without a word."""
+        """Abort every session's connection without a closing handshake."""
         for connection in list(self.sessions.values()):
             connection.transport.abort()
 
     def issue(self, request: bytes) -> tuple[bytes, ...]:
-        """Return a chain for the key of a request."""
+        """Sign a node's CSR, and return the certificate chain."""
         leaf = issue_leaf(
             self.authority.control,
             csr.check_csr(request),
@@ -85,25 +85,27 @@ class TlsPeer(ScriptedPeer):
             self.issues_at,
             self.authority.entropy,
         )
-        return tuple(_der(one) for one in (leaf, self.authority.control.certificate))
+        return tuple(
+            _encode_der(certificate) for certificate in (leaf, self.authority.control.certificate)
+        )
 
     async def session(self, connection: ServerConnection) -> None:
-        """Serve one agent."""
+        """Respond to an agent's messages until its WebSocket closes."""
         self._count += 1
-        link = self._count
+        connection_id = self._count
         peer = connection.transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
         self.peers.append(hashlib.sha256(peer).hexdigest())
-        self.sessions[link] = connection
+        self.sessions[connection_id] = connection
         try:
             async for frame in connection:
                 assert isinstance(frame, bytes)
-                for answer in self.receive(link, wire.decode_from_agent(frame)):
-                    self.sent.append(answer)
-                    await connection.send(wire.encode(answer))
+                for reply in self.receive(connection_id, wire.decode_from_agent(frame)):
+                    self.sent.append(reply)
+                    await connection.send(wire.encode(reply))
         except ConnectionClosed:
             pass
         finally:
-            del self.sessions[link]
+            del self.sessions[connection_id]
 
     def _certificate(self, request: bytes) -> wire.Certificate:
         self.renewals += 1
@@ -135,14 +137,14 @@ class TlsPeer(ScriptedPeer):
     def _http(self, method: str, path: str, body: bytes) -> bytes:
         if (method, path) == ("GET", "/v1/ca"):
             return msgspec.json.encode(msgspec.to_builtins(self.authority.bundle()))
-        asked = msgspec.json.decode(body, type=dict[str, str])
-        self.joins.append(asked)
-        request = b64decode(asked["csr"])
+        fields = msgspec.json.decode(body, type=dict[str, str])
+        self.joins.append(fields)
+        request = b64decode(fields["csr"])
         if path == "/v1/return":
-            old = x509.load_der_x509_certificate(b64decode(asked["certificate"]))
+            old = x509.load_der_x509_certificate(b64decode(fields["certificate"]))
             old_key = old.public_key()
             assert isinstance(old_key, ec.EllipticCurvePublicKey)
-            csr.verify_return_request(old_key, request, b64decode(asked["signature"]))
+            csr.verify_return_request(old_key, request, b64decode(fields["signature"]))
         reply = {
             "node_id": "node1",
             "trust_domain": self.authority.trust_domain,
@@ -169,7 +171,7 @@ class TlsPeer(ScriptedPeer):
 
 @asynccontextmanager
 async def served(manager: TlsPeer, credential: Credential | None = None) -> AsyncIterator[TlsPeer]:
-    """Let `manager` listen on loopback, with a manager's certificate unless told otherwise."""
+    """Serve a fake manager on loopback, with `credential` or else a valid manager's certificate."""
     shown = credential or manager.authority.issue(Kind.MANAGER, "m1")
     sessions = await _serve_sessions(manager, shown)
     context = server_context(shown.chain_pem, shown.key_pem, None)
@@ -191,5 +193,5 @@ async def _serve_sessions(manager: TlsPeer, shown: Credential) -> Server:
     return await serve(manager.session, "127.0.0.1", 0, ssl=context, compression=None)
 
 
-def _der(certificate: x509.Certificate) -> bytes:
+def _encode_der(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.DER)

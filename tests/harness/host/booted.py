@@ -1,7 +1,7 @@
 """Machines that boot: systemd is process 1 of a container, and an ordinary user has sudo.
 
 A machine has this machine's /usr, read-only, and a disk of its own for everything else. Its network
-is that of a `Site`, which reaches nothing outside. Given a venv, the user has it in
+is that of a `MachineNetwork`, which reaches nothing outside. Given a venv, the user has it in
 `~/strongroom-venv`, as after the README's installation. Needs root, systemd-nspawn and sudo.
 """
 
@@ -51,7 +51,7 @@ exec setpriv --pdeathsig TERM systemd-nspawn --quiet --register=no --keep-unit -
     "$@" --boot systemd.unit=multi-user.target systemd.mask=console-getty.service \
     systemd.show_status=no
 """
-"""A real machine denies neither locked memory nor Landlock, as systemd-nspawn 252 would."""
+"""The boot script. It allows locked memory and Landlock, which systemd-nspawn 252 would deny."""
 _WITH_CALENDAR: Final = """
 import os, select, sys, time
 if os.environ.pop("LD_PRELOAD", None):
@@ -63,12 +63,15 @@ elif any(word.endswith(("bin/strongroom", "bin/strongroom-agent")) for word in s
         FAKETIME_FORCE_MONOTONIC_FIX="0", NO_FAKE_STAT="1",
     ))
 """
-"""Debian's Python runs this at its start, whatever the environment, so the units and sudo stay as
-they are. libfaketime fails Python's own `sleep`."""
+"""A `sitecustomize.py` that restarts Strongroom's programs under libfaketime.
+
+It needs no environment variable, so the units and sudo stay unchanged. It also replaces
+`time.sleep`, which fails under libfaketime.
+"""
 
 
 class BootedMachine:
-    """One machine; `disk` is its root directory, as the tests see it."""
+    """A systemd-nspawn container that acts as a machine; `disk` is its root directory."""
 
     def __init__(self, network: Machine, venv: Path | None = None) -> None:
         self.name = network.name
@@ -79,11 +82,11 @@ class BootedMachine:
         self._init = 0
         self.home = self.disk / HOME.lstrip("/")
         self.usr_changes = self.disk / "usr-changes"
-        """If it exists, it lies over /usr from the next boot on."""
+        """A directory that, if it exists, is overlaid on /usr at the next boot."""
         self.nspawn_flags: list[str] = []
-        """Further flags for the next boot."""
+        """Extra flags for systemd-nspawn at the next boot."""
         self.moved_s = 0.0, 0.0
-        """When `lease` last began and ended. It breaks the connections of that moment."""
+        """The start and end time of the last address change, which breaks open connections."""
         self._write_system()
         self._create_home(venv)
 
@@ -92,7 +95,7 @@ class BootedMachine:
         return self._network.address
 
     def lease(self, address: str) -> None:
-        """Replace the address by one with a lifetime, as a DHCP client does."""
+        """Give the machine a new IP address with a limited lifetime, as a DHCP client does."""
         lifetime = "valid_lft 86400 preferred_lft 86400"
         start_s = time.time()
         self._network.ok(f"ip address flush eth0; ip address add {address}/24 dev eth0 {lifetime}")
@@ -100,7 +103,7 @@ class BootedMachine:
         self._network.address = address
 
     def set_calendar(self, days: int) -> None:
-        """Give Strongroom's programs the real date plus `days`. Call it first before they start."""
+        """Shift the date of Strongroom's programs by `days`. Call it once before they start."""
         (self.disk / "etc/calendar.new").write_text(f"{days:+}d\n")
         (self.disk / "etc/calendar.new").replace(self.disk / "etc/calendar")
         settings = self.disk / "etc" / Path("/usr/bin/python3").resolve().name
@@ -155,14 +158,14 @@ class BootedMachine:
         ]  # fmt: skip
 
     def run(self, command: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        """Type a command as the user, and wait for its end."""
+        """Run a shell command as the machine's ordinary user, and return its result."""
         return subprocess.run(
             self.words(command), input=stdin, capture_output=True, check=False,
             timeout=RUN_TIMEOUT_S,
         )  # fmt: skip
 
     def ok(self, command: str, stdin: bytes = b"") -> str:
-        """Type a command that must succeed; return what it printed."""
+        """Run a shell command, assert that it succeeds, and return its stdout."""
         done = self.run(command, stdin)
         assert done.returncode == 0, (self.name, command, done.stdout, done.stderr)
         return done.stdout.decode()
@@ -195,7 +198,7 @@ class BootedMachine:
 
 @contextlib.contextmanager
 def bootable_site() -> Iterator[Site]:
-    """Give an empty site for machines that boot, or skip the test."""
+    """Yield an empty network for booted machines; skip the test without systemd-nspawn or sudo."""
     if not (shutil.which("systemd-nspawn") and shutil.which("sudo")):
         pytest.skip("no systemd-nspawn or no sudo; run tools/install_test_packages.sh")
     with contextlib.ExitStack() as stack:
@@ -207,7 +210,7 @@ def bootable_site() -> Iterator[Site]:
 
 @contextlib.contextmanager
 def booted_machines(venv: Path, **addresses: str) -> Iterator[list[BootedMachine]]:
-    """Boot a machine for each name; `venv` is one of `install_wheel`."""
+    """Boot and yield a machine for each name=address; `venv` comes from `install_wheel`."""
     with bootable_site() as site, contextlib.ExitStack() as stack:
         machines = [BootedMachine(site.add(*entry), venv) for entry in addresses.items()]
         for machine in machines:

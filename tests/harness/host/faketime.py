@@ -1,4 +1,4 @@
-"""libfaketime, with which a process sees another date: unpacked by `make tools`, or installed."""
+"""Finds and configures libfaketime, which shows a process a different date."""
 
 from pathlib import Path
 from typing import Final
@@ -7,11 +7,11 @@ import pytest
 
 _PREFIXES: Final = (Path(__file__).resolve().parents[3] / ".tools/faketime/usr", Path("/usr"))
 _DIRECTORIES: Final = ("lib/*-linux-*/faketime", "lib*/*faketime")
-"""Debian's and Ubuntu's; then Fedora's, openSUSE's and Arch's."""
+"""Glob patterns for libfaketime's directory: on Debian and Ubuntu, then on other distributions."""
 
 
 def need_faketime() -> Path:
-    """Return the library for programs with threads, or skip the test."""
+    """Return the path of the thread-safe libfaketime, or skip the test if it is missing."""
     for prefix in _PREFIXES:
         for directory in _DIRECTORIES:
             for library in prefix.glob(f"{directory}/libfaketimeMT.so.1"):
@@ -20,7 +20,7 @@ def need_faketime() -> Path:
 
 
 def clock_environment(clock: Path) -> dict[str, str]:
-    """Return what makes a process read its calendar time with the offset in `clock`."""
+    """Return environment variables that shift a process's date by the offset in file `clock`."""
     clock.write_text("+0")
     return {
         "LD_PRELOAD": str(need_faketime()),

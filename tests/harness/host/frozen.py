@@ -1,4 +1,4 @@
-"""Stops a process where it is, and says so only once it stands still."""
+"""Suspends a process, and waits until all its threads have stopped."""
 
 import os
 import signal
@@ -7,25 +7,24 @@ from pathlib import Path
 
 POLL_S = 0.001
 STOPPED = frozenset("TtDZX")
-"""The states of a thread that runs no more: stopped, traced, dead; one in the kernel's hands (D)
-stops before it comes back."""
+"""The thread states in /proc that count as stopped. A thread in D stops when its call returns."""
 
 
 def freeze_process(pid: int) -> None:
-    """Stop a process and wait until each of its threads has.
+    """Send SIGSTOP to a process, and wait until all its threads have stopped.
 
     SIGSTOP returns at once, while threads on other cores still run: a member that was only just
-    told to stop may answer one more read.
+    signalled may serve one more read.
 
     Raises:
         ProcessLookupError: there is no such process.
     """
     os.kill(pid, signal.SIGSTOP)
-    while not all(state in STOPPED for state in _thread_states(pid)):
+    while not all(state in STOPPED for state in _read_thread_states(pid)):
         time.sleep(POLL_S)
 
 
-def _thread_states(pid: int) -> list[str]:
+def _read_thread_states(pid: int) -> list[str]:
     states: list[str] = []
     for task in Path(f"/proc/{pid}/task").glob("*/stat"):
         try:

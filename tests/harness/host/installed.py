@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 
 def install_wheel(place: Path, extra: tuple[str, ...] = ()) -> Path:
-    """Create the venv in `place`, readable by every account; return its directory of programs."""
+    """Install the wheel into a new world-readable venv in `place`; return its `bin` directory."""
     umask = os.umask(0o022)
     try:
         wheel = next(WheelBuilder(str(ROOT)).build(directory=str(place), versions=["standard"]))

@@ -1,8 +1,8 @@
-"""Machines to type commands on: each has a network and a view of files of its own.
+"""Simulated machines, each with its own network and mount namespace.
 
-Commands see the default places (/var/lib, /run, port 7443) and touch nothing of this machine's.
-Namespaces hang on a process that ends with its standard input, so none outlives the test, however
-that ends. Needs root and iproute2.
+Commands can use the default paths and ports (/var/lib, /run, 7443) without affecting the host. The
+process that holds the namespaces exits when its stdin closes, so they never outlive the test. Needs
+root and iproute2.
 """
 
 import os
@@ -31,41 +31,43 @@ exec cat
 
 @dataclass
 class Machine:
-    """One machine; `home` is its user's, where files are that a page names without a path."""
+    """A machine simulated by namespaces; `home` is its user's home and working directory."""
 
     name: str
     address: str
     home: Path
     holder: "subprocess.Popen[bytes]"
     started: dict[str, Process] = field(default_factory=dict)
-    """What was left running, by the command typed."""
+    """The background processes, by the command that started each."""
 
     def run(
         self, command: str, stdin: bytes = b"", more: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[bytes]:
-        """Type a command and wait for its end."""
+        """Run a shell command on the machine; `more` adds environment variables."""
         return subprocess.run(
-            self._words(command), input=stdin, capture_output=True, check=False,
-            timeout=RUN_TIMEOUT_S, env={**self._environment(), **(more or {})},
+            self._build_argv(command), input=stdin, capture_output=True, check=False,
+            timeout=RUN_TIMEOUT_S, env={**self._build_environment(), **(more or {})},
         )  # fmt: skip
 
     def ok(self, command: str, stdin: bytes = b"") -> str:
-        """Type a command that must succeed; return what it printed."""
+        """Run a shell command, assert that it succeeds, and return its stdout."""
         done = self.run(command, stdin)
         assert done.returncode == 0, (self.name, command, done.stdout, done.stderr)
         return done.stdout.decode()
 
     def start(self, command: str) -> Process:
-        """Type a command that runs on."""
+        """Start a shell command in the background."""
         log = self.home / f"{self.name}-{len(list(self.home.glob('*.log')))}.log"
-        process = Process(command, self._words(f"exec {command}"), log, self._environment())
+        process = Process(
+            command, self._build_argv(f"exec {command}"), log, self._build_environment()
+        )
         process.start()
         self.started[command] = process
         return process
 
     def end(self, prefix: str) -> None:
-        """End what was started by a command that begins so."""
-        for command in [one for one in self.started if one.startswith(prefix)]:
+        """Stop the background processes whose command starts with `prefix`."""
+        for command in [line for line in self.started if line.startswith(prefix)]:
             process = self.started.pop(command)
             if process.running:
                 process.stop()
@@ -75,7 +77,7 @@ class Machine:
         self.ok(f"cat > /usr/local/bin/{name} && chmod 755 /usr/local/bin/{name}", text.encode())
 
     def close(self) -> None:
-        """End everything that runs here."""
+        """Stop the machine's processes, and release its namespaces."""
         self.end("")
         assert self.holder.stdin is not None
         self.holder.stdin.close()
@@ -83,11 +85,11 @@ class Machine:
         assert self.holder.stdout is not None
         self.holder.stdout.close()
 
-    def _words(self, command: str) -> list[str]:
+    def _build_argv(self, command: str) -> list[str]:
         spaces = [f"--{kind}=/proc/{self.holder.pid}/ns/{short}" for kind, short in _SPACES]
         return ["nsenter", *spaces, "--", "sh", "-c", f"cd {self.home} && {command}"]
 
-    def _environment(self) -> dict[str, str]:
+    def _build_environment(self) -> dict[str, str]:
         path = f"{SCRIPTS}:{need_etcd().parent}:{os.environ['PATH']}"
         kept = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
         return {**kept, "PATH": path, "HOME": str(self.home)}
@@ -98,13 +100,13 @@ _SPACES: Final = (("net", "net"), ("mount", "mnt"))
 
 @dataclass
 class Site:
-    """Machines on one wire."""
+    """A group of simulated machines that are connected by one network bridge."""
 
     home: Path
     machines: dict[str, Machine] = field(default_factory=dict)
 
     def add(self, name: str, address: str) -> Machine:
-        """Add a machine."""
+        """Create a machine with this IP address, and connect it to the others."""
         holder = subprocess.Popen(
             ["unshare", "--net", "--mount", "--propagation", "private", "sh", "-c", _HOLD],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
@@ -120,12 +122,12 @@ class Site:
         return self.machines[name]
 
     def close(self) -> None:
-        """End all machines."""
+        """Shut down all machines."""
         for machine in self.machines.values():
             machine.close()
 
     def _connect(self, machine: Machine, number: int) -> None:
-        """Plug a machine into the first one's bridge, which is the first one's own device."""
+        """Connect a machine to the network bridge, which is on the first machine."""
         first = next(iter(self.machines.values()))
         device = "br0"
         if machine is first:

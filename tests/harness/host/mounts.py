@@ -1,4 +1,4 @@
-"""Real mounts for tests: made under a test's own directory and always taken away again."""
+"""Creates real mounts below a test's directory, and detaches them afterwards."""
 
 import fcntl
 import functools
@@ -16,14 +16,16 @@ import pytest
 from strongroom.agent.host import linux
 
 MEMORY_ONLY = "size=256k,nr_inodes=64,noswap,nosuid,nodev,noexec"
-"""Options of a tmpfs that is accepted, less its owner and mode."""
+"""Mount options of a tmpfs that the agent accepts, without the owner and mode."""
 NEEDS_ROOT = "needs root, with the right to mount a tmpfs that is never swapped"
 
 
 @functools.cache
 def can_mount() -> bool:
-    """Return whether this process can mount as an agent does. It tries, because a uid does not
-    tell: root in a container may not mount, and some kernels and namespaces refuse `noswap`."""
+    """Return whether this process can mount a `noswap` tmpfs, by trying it.
+
+    Being root is not enough: containers may forbid mounts, and some kernels refuse `noswap`.
+    """
     mount = ["mount", "-t", "tmpfs", "-o", MEMORY_ONLY, "test", tempfile.gettempdir()]
     tried = subprocess.run(["unshare", "--mount", *mount], capture_output=True, check=False)
     return tried.returncode == 0
@@ -82,7 +84,7 @@ def file_lease(path: Path) -> Iterator[BinaryIO]:
 
 
 def release_lease(file: BinaryIO) -> None:
-    """End a file lease. Fails if the kernel has ended it, because somebody waited that long."""
+    """Release a file lease. Raises if the kernel already broke it for a blocked `open`."""
     fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
 
 

@@ -1,4 +1,4 @@
-"""A supervisor's notification socket, and what arrived at it."""
+"""A fake of systemd's notification socket, which records the messages that it receives."""
 
 import contextlib
 import socket
@@ -9,14 +9,14 @@ from pathlib import Path
 
 @dataclass
 class Notified:
-    """The lines that arrived, in order."""
+    """A socket for sd_notify messages, with the lines received so far."""
 
     address: str
     listener: socket.socket
     lines: list[str] = field(default_factory=list)
 
     def heard(self) -> list[str]:
-        """Take in what is there and return all lines so far."""
+        """Read the pending messages, and return all lines received so far."""
         with contextlib.suppress(BlockingIOError):
             while True:
                 self.lines += self.listener.recv(4_096).decode().split("\n")

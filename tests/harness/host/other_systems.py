@@ -27,24 +27,24 @@ _WITHOUT_SUBREAPER = """
 import errno, os, struct, sys
 from strongroom.agent.host import linux
 
-load, equal, answer = 0x20, 0x15, 0x06
+load, equal, ret = 0x20, 0x15, 0x06
 program = [
     (load, 0, 0, 0), (equal, 0, 3, int(sys.argv[1])),
     (load, 0, 0, 16), (equal, 0, 1, linux.PR_SET_CHILD_SUBREAPER),
-    (answer, 0, 0, 0x00050000 | errno.EINVAL), (answer, 0, 0, 0x7FFF0000),
+    (ret, 0, 0, 0x00050000 | errno.EINVAL), (ret, 0, 0, 0x7FFF0000),
 ]
 linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
-linux.set_seccomp_filter(b"".join(struct.pack("=HBBI", *one) for one in program))
+linux.set_seccomp_filter(b"".join(struct.pack("=HBBI", *step) for step in program))
 os.execvp(sys.argv[2], sys.argv[2:])
 """
 _PRCTL = {"x86_64": "157", "aarch64": "167"}[os.uname().machine]
 
 OLD_QEMU = (sys.executable, "-c", _WITHOUT_SUBREAPER, _PRCTL)
-"""Refuses to let a process adopt orphans, as qemu-user 7.2 does."""
+"""A command prefix under which PR_SET_CHILD_SUBREAPER fails, as in qemu-user 7.2."""
 
 
 def without_noswap(directory: Path, *, has_swap: bool) -> tuple[str, ...]:
-    """Return a prefix for root of a user namespace, to whom the kernel refuses `noswap`.
+    """Return a command prefix that enters a user namespace, where `noswap` mounts are refused.
 
     /proc/swaps is a file in `directory`.
     """

@@ -1,10 +1,10 @@
-"""What the kernel tells of processes."""
+"""Reads information about processes from /proc."""
 
 from pathlib import Path
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the processes that a process started, by whichever thread."""
+    """Return the pids of a process's children, from all its threads."""
     tasks = Path(f"/proc/{pid}/task")
     return [
         int(word) for task in tasks.iterdir() for word in (task / "children").read_text().split()

@@ -1,4 +1,4 @@
-"""Another kernel's answers: system calls that return an error, or success, without being made."""
+"""Imitates other kernels with a seccomp filter that fakes the results of system calls."""
 
 import os
 import struct
@@ -12,14 +12,14 @@ _LOAD, _EQUAL, _RETURN = 0x20, 0x15, 0x06
 _ALLOW, _ERRNO = 0x7FFF0000, 0x00050000
 
 
-def answer(answers: Mapping[int, int]) -> None:
-    """Answer system calls by number with an errno, or with 0 for success, from now on.
+def answer(results: Mapping[int, int]) -> None:
+    """Make each system call in `results` return its errno, or 0 for success, without running.
 
     It holds for this process and its children, and cannot be undone.
     """
     program = [(_LOAD, 0, 0, 0)]
-    for number, error in answers.items():
+    for number, error in results.items():
         program += [(_EQUAL, 0, 1, number), (_RETURN, 0, 0, _ERRNO | error)]
     program.append((_RETURN, 0, 0, _ALLOW))
     linux.prctl(linux.PR_SET_NO_NEW_PRIVS, 1)
-    linux.set_seccomp_filter(b"".join(struct.pack("=HBBI", *one) for one in program))
+    linux.set_seccomp_filter(b"".join(struct.pack("=HBBI", *step) for step in program))

@@ -1,9 +1,8 @@
-"""A real systemd for units under test: a user's instance, in a mount namespace of its own.
+"""Runs a real systemd user instance in a private mount namespace, to test unit files.
 
-Started by root it applies a unit's walls as the system's does. What a user's instance cannot have
-is taken out of the copy of the unit, and named here: its own user and the directories that systemd
-makes for it; two settings that some containers refuse, which are tried first; and ProtectHome
-and PrivateTmp where the tests' own interpreter lies in such a place.
+When root starts it, it applies a unit's sandbox as the system instance does. These settings are
+removed from the tested copy of a unit: its user and managed directories; two settings that some
+containers refuse, if a probe fails; and ProtectHome and PrivateTmp, if they would hide Python.
 """
 
 import contextlib
@@ -23,7 +22,7 @@ from tests.harness.clusters.running import SCRIPTS, wait_until
 
 PROGRAM: Final = Path("/usr/lib/systemd/systemd")
 TRIED_FIRST: Final = ("ProtectKernelLogs=yes", "ProtectKernelTunables=yes")
-_TAKEN_OUT: Final = ("User=", "StateDirectory", "RuntimeDirectory", "Condition")
+_REMOVED_SETTINGS: Final = ("User=", "StateDirectory", "RuntimeDirectory", "Condition")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _ENTER: Final = """
 for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
@@ -49,29 +48,33 @@ mkdir -p /run/systemd && mount -t tmpfs tmpfs /run/systemd && mkdir -p /run/syst
 ln -s "$XDG_RUNTIME_DIR/systemd/inaccessible" /run/systemd/inaccessible
 exec "$0" --user --log-target=console
 """
-"""In a part of the cgroups of its own: a systemd takes all that it sees for its own, and would take
-the processes of a container engine out of theirs. Mounts below its runtime directory propagate, as
-below a machine's /run: a child of systemd mounts the credentials there. Root's instance looks for
-what hides a path below /run/systemd, but makes it in its runtime directory."""
+"""The script that starts systemd in a private cgroup subtree.
+
+Otherwise systemd would move a container engine's processes out of their cgroups. The runtime
+directory is a shared mount, like /run, because a child of systemd mounts credentials there. The
+symlink is needed because systemd creates `inaccessible` there but looks for it in /run/systemd.
+"""
 
 
 @dataclass
 class UserSystemd:
-    """The instance; its units see the mounts of `pid`'s namespace."""
+    """A running systemd user instance, whose units see the mount namespace of `pid`."""
 
     base: Path
     pid: int
     variables: dict[str, str] = field(default_factory=dict)
-    """Variables that it and its commands have besides the usual ones."""
+    """Extra environment variables for systemd and for the commands that tests run."""
 
     def install(self, unit: Path, replacing: Mapping[str, str], writable: Path) -> None:
-        """Install a copy of a unit, with its programs' places replaced."""
-        lines = [one for one in unit.read_text().splitlines() if not one.startswith(_TAKEN_OUT)]
-        lines = [one for one in lines if one not in TRIED_FIRST or self._allows(one)]
-        if _lies_under("/root", "/home", "/run/user"):
-            lines = [one for one in lines if not one.startswith("ProtectHome=")]
-        if _lies_under("/tmp", "/var/tmp"):
-            lines = [one for one in lines if not one.startswith("PrivateTmp=")]
+        """Install a copy of a unit file, with its paths and sandbox adapted to the test."""
+        lines = [
+            line for line in unit.read_text().splitlines() if not line.startswith(_REMOVED_SETTINGS)
+        ]
+        lines = [line for line in lines if line not in TRIED_FIRST or self._allows(line)]
+        if _is_python_under("/root", "/home", "/run/user"):
+            lines = [line for line in lines if not line.startswith("ProtectHome=")]
+        if _is_python_under("/tmp", "/var/tmp"):
+            lines = [line for line in lines if not line.startswith("PrivateTmp=")]
         text = "\n".join(lines).replace("/opt/strongroom/bin/", f"{SCRIPTS}/")
         for old, new in replacing.items():
             text = text.replace(old, new)
@@ -103,8 +106,8 @@ class UserSystemd:
         return self.run(*words).returncode == 0
 
 
-def _lies_under(*places: str) -> bool:
-    """Return whether the tests' own interpreter or scripts would be hidden with `places`."""
+def _is_python_under(*places: str) -> bool:
+    """Return whether the tests' interpreter or scripts are below one of these directories."""
     programs = (Path(sys.executable).resolve(), SCRIPTS)
     return any(program.is_relative_to(place) for program in programs for place in places)
 
@@ -120,7 +123,7 @@ def environment(base: Path) -> dict[str, str]:
 
 @contextlib.contextmanager
 def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterator[UserSystemd]:
-    """Run an instance over `base`, or skip with the reason."""
+    """Run a systemd user instance with its files in `base`; skip the test if it cannot run."""
     if not PROGRAM.exists() or shutil.which("systemd-run") is None:
         pytest.skip("no systemd")
     variables = variables or {}
@@ -156,7 +159,7 @@ def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterato
 
 
 def remove_cgroups(group: str) -> None:
-    """Remove what an instance leaves; a cgroup with a process stays."""
+    """Remove the cgroup `group` and its children, except those that still have processes."""
     for tree in (_CGROUPS, _CGROUPS / "systemd", _CGROUPS / "unified"):
         found = [path for path in (tree / group).rglob("*") if path.is_dir()]
         for path in (*sorted(found, reverse=True), tree / group):

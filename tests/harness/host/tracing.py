@@ -1,9 +1,8 @@
-"""Whether a process's memory is open to another of its own user: what PR_SET_DUMPABLE decides.
+"""Checks whether other processes of the same user can read a process's memory (PR_SET_DUMPABLE).
 
-Root reads everything by CAP_SYS_PTRACE. So the question is put by a process of the same user with
-the same rights, but for that one: it keeps it permitted, which is compared with the other's rights,
-and not effective, which is asked for where a process is not dumpable (`__ptrace_may_access` in the
-kernel, with `PTRACE_MODE_READ_REALCREDS`).
+Root can read any process through CAP_SYS_PTRACE. The probe therefore drops that capability from its
+effective set, which the kernel checks for a non-dumpable target. It stays in the permitted set,
+which the kernel compares with the target's (`__ptrace_may_access`, `PTRACE_MODE_READ_REALCREDS`).
 """
 
 import platform
@@ -12,7 +11,7 @@ import sys
 from typing import Final
 
 _GET_ROBUST_LIST: Final = {"x86_64": 274, "aarch64": 100}
-_ASKING: Final = """
+_PROBE: Final = """
 import ctypes, errno, sys
 libc = ctypes.CDLL(None, use_errno=True)
 CAP_SYS_PTRACE, VERSION_3 = 19, 0x20080522
@@ -32,11 +31,11 @@ else:
 
 
 def is_open_to_its_user(pid: int) -> bool:
-    """Return whether another process of the same user, without CAP_SYS_PTRACE, may look into it."""
+    """Return whether a process of the same user can inspect `pid` without CAP_SYS_PTRACE."""
     number = str(_GET_ROBUST_LIST[platform.machine()])
-    command = [sys.executable, "-I", "-c", _ASKING, number, str(pid)]
-    answer = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-    return answer == "open"
+    command = [sys.executable, "-I", "-c", _PROBE, number, str(pid)]
+    result = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    return result == "open"
 
 
 def locked_kb(pid: int) -> int:

@@ -1,9 +1,8 @@
-"""Hosts in network namespaces of their own, joined by a switch whose every link can be cut, slowed
-and made lossy.
+"""Hosts in separate network namespaces, connected by a switch that can drop and delay packets.
 
-Namespaces and devices hang on open files of this process, so nothing of them outlives it, however
-it ends. `enter_own_network` moves the calling process itself out of the machine's network first:
-what a run sends can reach nothing but its own hosts. Needs root and iproute2.
+Only this process's file descriptors hold the namespaces and devices, so they never outlive it.
+`enter_own_network` first detaches the process from the machine's network, so that a test can reach
+only its own hosts. Needs root and iproute2.
 """
 
 import ctypes
@@ -32,22 +31,22 @@ OWN: Final = f"{SUBNET}.254"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 Link = tuple[float, float, float]
-"""Loss (0 to 1), delay in ms, jitter in ms."""
+"""The quality of a network link: packet loss (0 to 1), delay in ms, and jitter in ms."""
 CUT: Final[Link] = (1.0, 0.0, 0.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A namespace with one address."""
+    """A simulated host: a network namespace with one IP address."""
 
     name: str
     address: str
     namespace: int
-    """An open file of this process."""
+    """The file descriptor that keeps the network namespace alive."""
     tun: int
 
     def command(self, argv: Sequence[str]) -> list[str]:
-        """Return a command line that runs `argv` on this host; the program's pid is the child's."""
+        """Return a command line that executes `argv` in this host's namespace, without forking."""
         return ["nsenter", f"--net=/proc/{os.getpid()}/fd/{self.namespace}", "--", *argv]
 
 
@@ -69,7 +68,7 @@ def own_loopback() -> Iterator[None]:
 
 @contextmanager
 def network_of(pid: int | str) -> Iterator[None]:
-    """Move this thread, and the processes that it starts, into a process's network, and back."""
+    """Run the block, and the processes that it starts, in the network namespace of `pid`."""
     with (
         Path("/proc/thread-self/ns/net").open("rb") as before,
         Path(f"/proc/{pid}/ns/net").open("rb") as network,
@@ -91,12 +90,12 @@ class Network:
 
     @classmethod
     def of(cls, names: Iterable[str]) -> Self:
-        """Return a network of this process and a host per name."""
+        """Create a network that connects this process and one new host for each name."""
         network = cls()
         own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        network.hosts["own"] = Host("own", OWN, own, _tun(OWN))
+        network.hosts["own"] = Host("own", OWN, own, _create_tun_device(OWN))
         for number, name in enumerate(names, 1):
-            network.hosts[name] = _new_host(name, f"{SUBNET}.{number}")
+            network.hosts[name] = _create_host(name, f"{SUBNET}.{number}")
         network._start()
         return network
 
@@ -105,19 +104,19 @@ class Network:
         return self.hosts[name].address
 
     def set_links(self, links: dict[tuple[str, str], Link]) -> None:
-        """Make `links`, (source, target) by name, the only ones that are not perfect."""
+        """Set the loss and delay for these (source, target) pairs, and clear all other faults."""
         self.rules = dict(links)
-        told = {
+        rules = {
             f"{self.address(source)}>{self.address(target)}": link
             for (source, target), link in links.items()
         }
         assert self._switch is not None
         assert self._switch.stdin is not None
-        self._switch.stdin.write(json.dumps(told).encode() + b"\n")
+        self._switch.stdin.write(json.dumps(rules).encode() + b"\n")
         self._switch.stdin.flush()
 
     def close(self) -> None:
-        """End the switch and let go of the namespaces."""
+        """Stop the switch, and release the namespaces."""
         if self._switch is not None:
             assert self._switch.stdin is not None
             self._switch.stdin.close()
@@ -136,15 +135,15 @@ class Network:
         )
 
 
-def _new_host(name: str, address: str) -> Host:
-    """Make a namespace in a thread of its own, because a thread cannot come back from one."""
+def _create_host(name: str, address: str) -> Host:
+    """Create a host's namespace in a temporary thread, so that the caller keeps its network."""
     made: list[Host] = []
 
     def make() -> None:
         _unshare()
         _run(["ip", "link", "set", "lo", "up"])
         namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        made.append(Host(name, address, namespace, _tun(address)))
+        made.append(Host(name, address, namespace, _create_tun_device(address)))
 
     thread = threading.Thread(target=make)
     thread.start()
@@ -152,7 +151,7 @@ def _new_host(name: str, address: str) -> Host:
     return made[0]
 
 
-def _tun(address: str) -> int:
+def _create_tun_device(address: str) -> int:
     fd = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(fd, TUNSETIFF, struct.pack("16sH22x", b"net0", IFF_TUN | IFF_NO_PI))
     _run(["ip", "address", "add", f"{address}/24", "dev", "net0"])

@@ -15,7 +15,7 @@ from collections import deque
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 BLOCK = 50
 HELD_BLOCKS = 10
-"""A process releases older blocks: their servers have ended, or hold their ports themselves."""
+"""How many blocks of ports stay reserved. Ports of older blocks are bound or unused by then."""
 
 
 class _Blocks:
@@ -58,7 +58,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def lab_ports() -> int:
-    """Return the first of 40 free ports in a row, as a lab takes them."""
+    """Reserve the 40 consecutive ports that a lab needs, and return the first."""
     with _lock:
         return _of_labs.reserve().start
 

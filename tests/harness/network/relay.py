@@ -1,5 +1,4 @@
-"""A way between an agent and its manager on loopback that can be cut: what is under way is lost in
-silence, as behind a cable that was pulled, and nothing new comes through."""
+"""A TCP relay between an agent and its manager that a test can cut silently, like a cable."""
 
 import contextlib
 import select
@@ -12,7 +11,7 @@ _SIZE: Final = 65_536
 
 
 class Relay:
-    """Passes connections on to one address, `127.0.0.1:port`, until it is cut."""
+    """Forwards TCP connections to a loopback address, except while it is cut."""
 
     def __init__(self, target: str) -> None:
         host, _, port = target.rpartition(":")
@@ -25,15 +24,15 @@ class Relay:
 
     @property
     def address(self) -> str:
-        """Where it listens."""
+        """The host:port on which the relay listens."""
         return f"127.0.0.1:{self._listener.getsockname()[1]}"
 
     def cut(self) -> None:
-        """Let nothing through from now on; nobody is told."""
+        """Stop forwarding data, without closing any connection."""
         self._passing.clear()
 
     def heal(self) -> None:
-        """Let through what is sent from now on."""
+        """Resume forwarding data."""
         self._passing.set()
 
     def __enter__(self) -> Self:
@@ -53,29 +52,31 @@ class Relay:
                 if not self._passing.is_set():
                     self._ended.wait(_POLL_S)
                     continue
-                for one in readable:
-                    if one is self._listener:
+                for connection in readable:
+                    if connection is self._listener:
                         self._accept(peers, stack)
-                    elif one in peers:
-                        self._pass_on(one, peers)
+                    elif connection in peers:
+                        self._forward_data(connection, peers)
 
     def _accept(
         self, peers: dict[socket.socket, socket.socket], stack: contextlib.ExitStack
     ) -> None:
         near, _ = self._listener.accept()
         far = socket.create_connection(self._target)
-        for one, other in ((near, far), (far, near)):
-            stack.enter_context(one)
-            peers[one] = other
+        for connection, other in ((near, far), (far, near)):
+            stack.enter_context(connection)
+            peers[connection] = other
 
-    def _pass_on(self, one: socket.socket, peers: dict[socket.socket, socket.socket]) -> None:
+    def _forward_data(
+        self, connection: socket.socket, peers: dict[socket.socket, socket.socket]
+    ) -> None:
         try:
-            chunk = one.recv(_SIZE)
+            chunk = connection.recv(_SIZE)
             if chunk:
-                peers[one].sendall(chunk)
+                peers[connection].sendall(chunk)
                 return
         except OSError:
             pass
-        for end in (peers.pop(one), one):
+        for end in (peers.pop(connection), connection):
             peers.pop(end, None)
             end.close()

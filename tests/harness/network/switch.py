@@ -1,5 +1,4 @@
-"""A switch in user space: moves packets between the hosts of `netns`, and loses, delays or drops
-them as it is told.
+"""A user-space switch that forwards, delays or drops packets between the hosts of `netns`.
 
 One process, standard library only. Argument: `ADDRESS=FD ...`, a TUN device per host. Standard
 input takes one JSON object a line: `{"SOURCE>TARGET": [loss, delay_ms, jitter_ms], ...}` replaces
@@ -18,13 +17,13 @@ import time
 
 BUFFER = 65_536
 READS = 64
-"""Packets taken from one host before another one's turn."""
+"""The maximum number of packets to read from one host before serving the next."""
 
 Rule = tuple[float, float, float]
 
 
 class Switch:
-    """The hosts, the rules between them, and the packets under way."""
+    """Forwards packets between TUN devices, with a loss and delay for each pair of hosts."""
 
     def __init__(self, hosts: dict[bytes, int]) -> None:
         self._hosts = hosts
@@ -44,24 +43,24 @@ class Switch:
         while True:
             for key, _ in selector.select(self._wait_s()):
                 if key.fd == 0:
-                    if not self._take_orders():
+                    if not self._read_rules():
                         return
                 else:
-                    self._take(key.fd)
+                    self._read_packets(key.fd)
             self._deliver_due()
 
     def _wait_s(self) -> float | None:
         return max(0.0, self._under_way[0][0] - time.monotonic()) if self._under_way else None
 
-    def _take_orders(self) -> bool:
+    def _read_rules(self) -> bool:
         data = os.read(0, BUFFER)
         *lines, self._orders = (self._orders + data).split(b"\n")
         for line in lines:
-            told = json.loads(line)
-            self._rules = {_pair(name): tuple(rule) for name, rule in told.items()}
+            rules = json.loads(line)
+            self._rules = {_parse_pair(name): tuple(rule) for name, rule in rules.items()}
         return bool(data)
 
-    def _take(self, fd: int) -> None:
+    def _read_packets(self, fd: int) -> None:
         for _ in range(READS):
             try:
                 packet = os.read(fd, BUFFER)
@@ -69,9 +68,9 @@ class Switch:
                 return
             target = self._hosts.get(packet[16:20])
             if packet[0] >> 4 == 4 and target is not None:
-                self._pass(packet, target)
+                self._forward_packet(packet, target)
 
-    def _pass(self, packet: bytes, target: int) -> None:
+    def _forward_packet(self, packet: bytes, target: int) -> None:
         rule = self._rules.get((packet[12:16], packet[16:20]))
         if rule is None:
             _write(target, packet)
@@ -96,14 +95,16 @@ def _write(fd: int, packet: bytes) -> None:
         return  # a full queue or a host that is down loses packets, as in life
 
 
-def _address(text: str) -> bytes:
+def _parse_address(text: str) -> bytes:
     return bytes(map(int, text.split(".")))
 
 
-def _pair(name: str) -> tuple[bytes, bytes]:
+def _parse_pair(name: str) -> tuple[bytes, bytes]:
     source, _, target = name.partition(">")
-    return _address(source), _address(target)
+    return _parse_address(source), _parse_address(target)
 
 
 if __name__ == "__main__":
-    Switch({_address(a): int(fd) for a, fd in (word.split("=") for word in sys.argv[1:])}).run()
+    Switch(
+        {_parse_address(a): int(fd) for a, fd in (word.split("=") for word in sys.argv[1:])}
+    ).run()

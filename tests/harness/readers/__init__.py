@@ -1,4 +1,4 @@
-"""Programs that follow a service's files, and the changes that they must follow.
+"""File-watching programs ("readers"), with which tests check that changed secrets are noticed.
 
 A reader knows nothing of the agent. It gets its style and then one argument for each mount: the
 paths of its files, joined by commas. Whenever it has read them, it prints that argument and their

@@ -1,4 +1,4 @@
-"""Changes the files of real mounts under running readers, and records who has an old value.
+"""Changes files in real mounts, and records which file-watching programs miss the change.
 
 A reader needs real seconds to follow a change, so each round changes many mounts side by side.
 This process plays the agent: it publishes, and sweeps at each tick. Its clock counts ticks, and
@@ -27,7 +27,7 @@ FOLLOW_S = 3.0
 """How long after a change every reader must have the new value, by the agent's clock."""
 
 OPTIONAL = "optional"
-"""A file that is added and removed in turn."""
+"""The name of a file that changes alternately add and remove."""
 CHANGES = {
     "one": [("db",)],
     "several": [("db", "url")],
@@ -37,11 +37,11 @@ CHANGES = {
     "mixed": [("db",), ("db", "url"), ("db", OPTIONAL), ("db", "tls.crt", "tls.key")],
     "erased early": [("db", "url")],
 }
-"""For each kind of service: the sets of files from which each of its changes is drawn."""
+"""For each kind of service, the sets of files from which a random change picks one."""
 
 
 class Miss(NamedTuple):
-    """A reader that lacked the current value, before or after the old files were erased."""
+    """A file watcher's failure to load the current value, before or after old files were erased."""
 
     style: str
     kind: str
@@ -50,7 +50,7 @@ class Miss(NamedTuple):
 
 
 class Service:
-    """A mount, and the versions that its files must have."""
+    """A service's mount, with the current version number of each file."""
 
     def __init__(self, root: Path, name: str, kind: str) -> None:
         self.kind = kind
@@ -76,7 +76,7 @@ class Service:
             self.mount.drop_superseded()
 
     def serve(self) -> None:
-        """Read the files as for the socket. chokidar compares the access time, which this sets."""
+        """Read the files as the agent's socket does. This sets the atime, which chokidar checks."""
         for target in self._watched:
             self.mount.read(target)
 
@@ -85,7 +85,7 @@ class Service:
 
 
 class Node:
-    """The services, their readers, and the agent's clock."""
+    """Plays the agent: changes the services' files, and checks the programs that watch them."""
 
     def __init__(self, services: list[Service], readers: list[programs.Reader], seed: int) -> None:
         self._services = services
@@ -101,7 +101,7 @@ class Node:
         self._tick()
 
     def change_all(self, schedule: str) -> list[Miss]:
-        """Change each service once, and return who lacks the new value some seconds later."""
+        """Change each service once; return the readers that lack the new value seconds later."""
         with scheduled(schedule, self._draws):
             for service in self._services:
                 service.change(self._draws.choice(CHANGES[service.kind]))
@@ -112,7 +112,7 @@ class Node:
         return [Miss(*found, schedule, after_erasure=False) for found in self._find_outdated()]
 
     def erase_superseded(self, schedule: str) -> list[Miss]:
-        """Let the old files' minute pass, and return who lacks the current value then."""
+        """Advance time until old files are erased; return the readers with an outdated value."""
         self._sweep(after_s=SUPERSEDED_AGE_S)
         self._tick()
         return [Miss(*found, schedule, after_erasure=True) for found in self._find_outdated()]
@@ -147,7 +147,7 @@ class Node:
 def find_misses(
     mounts: int, rounds: int, seed: int, styles: Sequence[str] = programs.STYLES
 ) -> list[Miss]:
-    """Change each of `mounts` mounts `rounds` times, under readers of these styles."""
+    """Change `mounts` mounts `rounds` times each; return the changes that file watchers missed."""
     with reachable_directory() as root, mounts_taken_away(root), ExitStack() as stack:
         services = []
         for number, kind in enumerate(islice(cycle(CHANGES), mounts)):
@@ -169,7 +169,7 @@ def find_misses(
 
 
 def count_faults(misses: Sequence[Miss]) -> dict[Miss, int]:
-    """Count the misses, except for those that the same reader had in every release."""
+    """Count the missed changes, except known limitations that every release has had."""
     return dict(Counter(miss for miss in misses if not _is_known_limit(miss)))
 
 

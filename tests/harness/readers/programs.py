@@ -1,4 +1,4 @@
-"""Starts the readers, and tells what each has read last."""
+"""Starts the file-watching programs, and collects the values that each has last read."""
 
 import os
 import shutil
@@ -41,18 +41,18 @@ STYLES = (
     *_combine("chokidar3 chokidar4 watchfiles", "file directory name"),
     "php",
 )
-"""The library, what it watches, for which events, and in which order it watches and reads.
+"""The kinds of file watcher: library, watched object, events, and order of watching and reading.
 
 `name` watches the directory for events with its files' names. `..data` watches it for events with
 that name. `slow` reads, and takes 0.3 s before it watches again. With `..data` at the end, a reader
 resolves that symlink and reads in the generation.
 """
 CHOKIDAR_ALONE = ("chokidar3 file", "chokidar4 file")
-"""Their race needs a whole change within 5 ms. Among all the other readers, it takes longer."""
+"""The watchers that also run alone: their race needs a change within 5 ms, which others delay."""
 
 
 class Reader:
-    """A running reader."""
+    """A running program that watches secret files and prints the values that it reads."""
 
     def __init__(self, style: str, process: subprocess.Popen[bytes], output: TextIO) -> None:
         self.style = style
@@ -62,14 +62,14 @@ class Reader:
         self._values: dict[str, str] = {}
 
     def load_values(self) -> dict[str, str]:
-        """Return what it has read last, by the mount's argument."""
+        """Return the values that the program has last read from each mount."""
         assert self._process.poll() is None, f"{self.style} has ended"
         *lines, self._unfinished = (self._unfinished + self._output.read()).split("\n")
         self._values.update(line.split(" ", 1) for line in lines)
         return self._values
 
     def await_rest(self) -> None:
-        """Wait until each of its threads was seen asleep, and so has handled its events."""
+        """Wait until each thread of the program has slept, and so has handled its events."""
         deadline_s = time.monotonic() + TIMEOUT_S
         for thread in Path(f"/proc/{self._process.pid}/task").iterdir():
             with suppress(FileNotFoundError, ProcessLookupError):
@@ -80,7 +80,7 @@ class Reader:
 
 @contextmanager
 def running_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program on the readers' processor until the end of the block, or of this process."""
+    """Run a program during the block, pinned to the CPU core that all readers share."""
     prefix = ["setpriv", "--pdeathsig", "KILL", "taskset", "--cpu-list", str(CORE)]
     with subprocess.Popen([*prefix, *command], **options) as process:
         try:
@@ -91,7 +91,7 @@ def running_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[
 
 @contextmanager
 def reading(style: str, mounts: list[str], group: int) -> Iterator[Reader]:
-    """Run a reader of these mounts, as a member of their group."""
+    """Run a program that watches these mounts, with `group` as its gid."""
     command = ["nice", "-n", str(NICE), *_choose_program(style), style, *mounts]
     options = {"env": os.environ | _find_libraries(), "group": group, "stdin": subprocess.PIPE}
     with (

@@ -1,4 +1,4 @@
-"""Readers that use inotify(7), directly or through watchfiles."""
+"""A program that watches secret files with inotify(7), directly or through watchfiles."""
 
 import ctypes
 import os

@@ -20,13 +20,13 @@ from tests.harness.readers import programs
 SCHEDULES = ("interrupted", "busy", "free")
 AGENT_NICE = -10
 PAUSES_S = (0.0002, 0.001, 0.003, 0.01)
-"""On both sides of the 5 ms for which chokidar ignores further events of a file."""
+"""Pauses shorter and longer than the 5 ms for which chokidar ignores further events of a file."""
 CHANGING_CALLS = (os.rename, os.replace, os.symlink, os.link, os.unlink, os.chmod, os.fchmod)
 
 
 @contextmanager
 def agent_priority() -> Iterator[None]:
-    """Give this thread the priority of the agent's unit."""
+    """Run the block with the nice value that the agent's systemd unit sets."""
     before = os.getpriority(os.PRIO_PROCESS, 0)
     os.setpriority(os.PRIO_PROCESS, 0, AGENT_NICE)
     try:
@@ -37,7 +37,7 @@ def agent_priority() -> Iterator[None]:
 
 @contextmanager
 def scheduled(schedule: str, draws: random.Random) -> Iterator[None]:
-    """Run the block under one of `SCHEDULES`."""
+    """Run the block under a CPU scheduling pattern from `SCHEDULES`, to provoke races."""
 
     def pause(_frame: object, event: str, function: object) -> None:
         if event == "c_return" and function in CHANGING_CALLS:

@@ -1,6 +1,6 @@
-"""What today's programs offer to those written against them, read from the code.
+"""Lists the public interface from the code: flags, routes, fields, settings and error codes.
 
-Each thing has a place (command, body or program), and says whether it has to be given.
+Compatibility tests compare these lists between releases.
 """
 
 import argparse
@@ -17,29 +17,29 @@ from tests.harness.components.applications import unconnected_applications
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 _EARLIER_NAMES: Final = {"NodeJoinRequest": "JoinRequest"}
-"""The names of bodies in the references of earlier releases; no request contains them."""
+"""The former names of renamed request schemas. These names are never sent over the wire."""
 
 
 class Offered(NamedTuple):
-    """One thing that a program may use."""
+    """A public flag, route, field, setting or error; `place` is its command, schema or program."""
 
     place: str
     name: str
 
 
 Found = Iterator[tuple[Offered, bool]]
-"""With whether it has to be given."""
+"""Pairs of an interface item and whether that item is required."""
 
 
 def flags() -> Found:
-    """Yield each flag of each command, and each value that it takes one of."""
+    """Yield each flag of each command, and each of the flag's choices."""
     for parser, summary in (*operator_parsers(), *agent_parsers()):
         for leaf, _ in leaves(parser, summary):
             for action in actions_of(leaf):
-                yield from _of_flag(leaf.prog, action)
+                yield from _list_flag_items(leaf.prog, action)
 
 
-def _of_flag(place: str, action: argparse.Action) -> Found:
+def _list_flag_items(place: str, action: argparse.Action) -> Found:
     for flag in action.option_strings:
         yield Offered(place, flag), action.required
         for choice in action.choices or ():
@@ -62,7 +62,7 @@ def interface() -> Found:
 
 def settings() -> Found:
     """Yield each setting, with its flag if it has one."""
-    parsers = {leaf.prog: leaf for one in operator_parsers() for leaf, _ in leaves(*one)}
+    parsers = {leaf.prog: leaf for entry in operator_parsers() for leaf, _ in leaves(*entry)}
     parsers |= {parser.prog: parser for parser, _ in agent_parsers()}
     for place, config, program in (
         ("Manager", Config, "strongroom manager run"),
@@ -71,12 +71,14 @@ def settings() -> Found:
         known = {flag for action in actions_of(parsers[program]) for flag in action.option_strings}
         for field in dataclasses.fields(config):
             flag = f"--{field.name.replace('_', '-')}"
-            mark = next((f"`{one}`" for one in (flag, flag.removesuffix("s")) if one in known), "")
+            mark = next(
+                (f"`{entry}`" for entry in (flag, flag.removesuffix("s")) if entry in known), ""
+            )
             yield Offered(place, f"`{field.name}` | {mark}"), field.default is dataclasses.MISSING
 
 
 def errors(cls: type[ClusterError] = ClusterError) -> Found:
-    """Yield the code of each error with its HTTP status, and whether it may go away by itself."""
+    """Yield each error's code, its HTTP status, and whether it is retryable."""
     for child in cls.__subclasses__():
         retryable = "yes" if child.retryable else "no"
         yield Offered("", f"`{child.code}` | {child.status} | {retryable}"), False
@@ -86,4 +88,4 @@ def errors(cls: type[ClusterError] = ClusterError) -> Found:
 OFFERED: Final = {
     "cli.md": flags, "api.md": interface, "config.md": settings, "errors.md": errors,
 }  # fmt: skip
-"""By the page of the reference of 0.1.0 that lists the same."""
+"""Maps each reference page of release 0.1.0 to the function that lists the same items today."""

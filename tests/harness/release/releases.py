@@ -1,4 +1,4 @@
-"""Earlier releases beside today's checkout: clusters whose processes are each of one of them."""
+"""Builds clusters whose managers, agents and commands come from different releases."""
 
 import base64
 import json
@@ -26,24 +26,24 @@ from tests.harness.training.lab_place import REPOSITORY
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A release that is installed here."""
+    """A version of Strongroom that is installed for compatibility tests."""
 
     name: str
     source: Path
     store_format: int
-    """The format of the stores that it creates."""
+    """The store format that this release uses for new clusters."""
 
     @property
     def scripts(self) -> Path:
-        """Where its programs are."""
+        """The directory with this release's executables."""
         return self.source / ".venv" / "bin"
 
     def __str__(self) -> str:
-        """Return its name, for the ids of tests."""
+        """Return the release's name, for use in test ids."""
         return self.name
 
     def program(self, name: str) -> str:
-        """Return the path of one of its programs."""
+        """Return the path of an executable of this release; fail if it is not installed."""
         path = self.scripts / name
         if not path.exists():
             pytest.fail(f"release {self.name} is not set up; run `tools/setup_release.sh`")
@@ -60,11 +60,11 @@ V7: Final = Release("0.7.0", REPOSITORY / "build" / "release-0.7.0", 6)
 NEW: Final = Release("today", REPOSITORY, NEWEST_FORMAT)
 RELEASED: Final = (V1, V2, V3, V4, V5, V6, V7)
 OLDER: Final = frozenset(RELEASED[:-1])
-"""`.ci/run` opens their stored data in tests/vectors; only `make test-all` runs their programs."""
+"""All releases but the newest. Only `make test-all` runs them; `.ci/run` only reads their data."""
 
 
 def with_today(releases: Iterable[Release]) -> list[tuple[Release, Release]]:
-    """Return each release paired with today's, in both orders."""
+    """Return each release paired with the current checkout, in both orders."""
     return [pair for release in releases for pair in ((NEW, release), (release, NEW))]
 
 
@@ -74,26 +74,25 @@ def up_to(release: Release) -> tuple[Release, ...]:
 
 
 class Shell(CommandLine):
-    """An operator's shell on a machine that has a release's commands."""
+    """An operator's command line that runs the executables of a given release."""
 
     def __init__(self, home: Path, release: Release) -> None:
         super().__init__(home)
         self.release = release
 
     def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
-        """Run a command to its end."""
-        # A whole path is taken as it is.
+        # An absolute path overrides the default directory of executables.
         return super().run(*words, stdin=stdin, program=self.release.program(program))
 
 
 def of_release(process: Process, release: Release) -> None:
-    """Have a process that does not run be `release`'s from its next start on."""
+    """Make a stopped process use `release`'s executable at its next start."""
     process.argv[0] = release.program(Path(process.argv[0]).name)
 
 
 @dataclass(slots=True)
 class Site:
-    """A cluster that was built by typing commands."""
+    """A cluster that is set up through the command line, with members of any release."""
 
     cluster: RunningCluster
     admin: Shell
@@ -103,7 +102,7 @@ class Site:
     def found(
         cls, cluster: RunningCluster, manager: Release, commands: Release, *flags: str
     ) -> "Site":
-        """Found a cluster on one manager; `flags`: further ones of `init`."""
+        """Start one manager, and run `strongroom init` with the extra `flags`."""
         admin = Shell(cluster.base / "admin", commands)
         site = cls(cluster, admin, admin.home / "unlock.key")
         first = site.add_manager(manager)
@@ -119,7 +118,7 @@ class Site:
         return site
 
     def add_manager(self, release: Release) -> ManagerProcess:
-        """Start an empty manager."""
+        """Start a manager of `release` that belongs to no cluster yet."""
         name = f"m{len(self.cluster.managers) + 1}"
         etcd = need_etcd() if self.cluster.engine == "etcd" else None
         manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, etcd)
@@ -130,9 +129,9 @@ class Site:
         return manager
 
     def join_manager(self, release: Release) -> ManagerProcess:
-        """Have one more manager join, by the commands of its own release."""
+        """Start a manager of `release`, and join it with that release's `strongroom join`."""
         manager = self.add_manager(release)
-        others = [one.join for one in self.cluster.managers if one is not manager]
+        others = [other.join for other in self.cluster.managers if other is not manager]
         token = self.admin.ok("token", "create", "--role", "manager")
         Shell(manager.base / "root", release).ok(
             "join", "--unlock-key-file", str(self.key_file),
@@ -143,14 +142,14 @@ class Site:
         return manager
 
     def add_agent(self, release: Release, name: str = "n1") -> AgentProcess:
-        """Have a node join and wait until it is ready."""
+        """Join and start an agent of `release`, and wait until its node is ready."""
         agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
         of_release(agent, release)
         self.cluster.agents.append(agent)
         token = self.admin.ok("token", "create", "--role", "worker")
         Shell(agent.base / "root", release).ok(
             "join", "--name", name, "--data-dir", str(agent.data_dir),
-            *(word for one in self.cluster.managers for word in ("--manager", one.join)),
+            *(word for manager in self.cluster.managers for word in ("--manager", manager.join)),
             stdin=token.encode(), program="strongroom-agent",
         )  # fmt: skip
         agent.start()
@@ -158,16 +157,16 @@ class Site:
         return agent
 
     def node(self, name: str) -> Mapping[str, object]:
-        """Return a node as operators see it."""
+        """Return the parsed output of `node inspect`."""
         shown: Mapping[str, object] = self.admin.json("node", "inspect", name)
         return shown
 
     def start(self, manager: ManagerProcess, release: Release) -> None:
-        """Start a manager that does not run as `release`, and unlock it."""
+        """Start a stopped manager with `release`'s executable, and unlock it."""
         of_release(manager, release)
         manager.start()
-        said = self.unlock(manager, release)
-        assert said.code == 0, said
+        result = self.unlock(manager, release)
+        assert result.code == 0, result
 
     def restart(self, manager: ManagerProcess, release: Release) -> None:
         """Stop a manager, start it as `release`, and wait until the node `n1` is back."""
@@ -176,7 +175,7 @@ class Site:
         wait_until(lambda: self.node("n1")["state"] == "ready", "the agent is back")
 
     def unlock(self, manager: ManagerProcess, release: Release) -> Done:
-        """Unlock a manager that runs as `release` by the command beside it."""
+        """Unlock a manager with `release`'s `strongroom unlock`."""
         socket = str(manager.admin_socket)
         return Shell(manager.base / "root", release).run(
             "unlock", "--key-file", str(self.key_file), "--admin-socket", socket

@@ -1,4 +1,4 @@
-"""What operators typed (`story-VERSION.sh`), command by command, and what each was told."""
+"""Runs each release's script (`story-VERSION.sh`) line by line, and records the results."""
 
 import json
 import re
@@ -17,7 +17,7 @@ _SIGNED = json.loads((Path(__file__).parents[2] / "vectors/image_signatures.json
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """One line and what came of it."""
+    """A line of a script, with its exit code and output."""
 
     line: str
     code: int
@@ -26,13 +26,13 @@ class Told:
 
 
 def lines(release: Release) -> list[str]:
-    """Return the commands for what a release introduced, in order."""
+    """Return the commands of `story-VERSION.sh`, which use the features that a release added."""
     text = Path(__file__).with_name(f"story-{release}.sh").read_text().replace("\\\n", "")
     return [line for line in text.splitlines() if line and not line.startswith("#")]
 
 
 def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told]:
-    """Type the stories of some releases in the admin's shell.
+    """Run these releases' `story-VERSION.sh` scripts as the admin; return each line's result.
 
     `only_changes`: leave out commands that only read, where no test compares their output.
     """
@@ -47,14 +47,14 @@ def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told
     for name, part in (("signing.pub", "public_key"), ("image.sig", "document")):
         (shell.home / name).write_text(_SIGNED["ssh"]["ed25519"][part])
     return [
-        _type(line, env, shell.home)
+        _run_line(line, env, shell.home)
         for story in stories
         for line in lines(story)
         if not (only_changes and _ONLY_READS.fullmatch(line))
     ]
 
 
-def _type(line: str, env: dict[str, str], home: Path) -> Told:
+def _run_line(line: str, env: dict[str, str], home: Path) -> Told:
     done = subprocess.run(
         ["/bin/sh", "-c", line],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,

@@ -30,7 +30,7 @@ elif call["action"] != "test":
 
 @dataclass(frozen=True, slots=True)
 class CredentialServer:
-    """The hook `party` of a cluster's managers."""
+    """A hook program named `party`, which tracks the valid credentials as files in `base`."""
 
     base: Path
 

@@ -1,1 +1,1 @@
-"""Runs every changing command twice in a row, as a script that is started again does."""
+"""Runs every state-changing command twice in a row, as a restarted script would."""

@@ -1,4 +1,4 @@
-"""For the tests that `table.ELSEWHERE` names."""
+"""Checks a command's second run in tests that need a special setup; see `table.ELSEWHERE`."""
 
 
 def run_twice(command, run, read_state):

@@ -1,4 +1,4 @@
-"""Plays a scene of the table, and judges each second run by the records and files."""
+"""Runs each command of `table.py` twice, and checks the second run's effect on the cluster."""
 
 import functools
 import re
@@ -10,7 +10,7 @@ from tools.docs_commands import agent_parsers, leaves, operator_parsers
 
 @functools.cache
 def list_commands():
-    """Return the commands that the parsers of both programs have, as the table spells them."""
+    """Return the names of all commands of both programs, without the prefix `strongroom `."""
     trees = (*operator_parsers(), *agent_parsers())
     return {leaf.prog.removeprefix("strongroom ") for tree in trees for leaf, _ in leaves(*tree)}
 
@@ -20,7 +20,7 @@ def find_command(line):
 
 
 def play(site, scene):
-    """Take the steps of a scene in order, and return what was wrong."""
+    """Run a scenario's steps, with each `Row` twice; return a message for each wrong result."""
     faults = []
     for step in scene:
         if isinstance(step, Row):
@@ -49,14 +49,14 @@ def _run_twice(site, row):
     if second.code != (row.code if isinstance(row, Refused) else 0):
         yield f"the second run exits with {second.code}: {second.stderr}"
     elif isinstance(row, Refused):
-        yield from _judge_refusal(row, second.stderr)
+        yield from _check_refusal(row, second.stderr)
 
 
 def _list_changes(before, after):
     return sorted(key for key in before | after if before.get(key) != after.get(key))
 
 
-def _judge_refusal(row, error):
+def _check_refusal(row, error):
     if not re.search(row.reason, error):
         yield f"the refusal has another reason: {error}"
     advised = re.findall(r"`(?:sudo )?(strongroom[ -][^`]+)`", error)

@@ -1,18 +1,18 @@
-"""What the table can say about a command's second run."""
+"""The possible outcomes of running a command a second time."""
 
 from dataclasses import KW_ONLY, dataclass
 
 
 @dataclass(frozen=True)
 class Row:
-    """A command line without `strongroom`. `{name}` stands for a value of the site."""
+    """A command to run twice, without `strongroom`. Placeholders such as `{name}` are filled in."""
 
     line: str
     _: KW_ONLY
     is_idle: bool = False
     """Whether even the first run leaves the records and files as they are."""
     writes: str = ""
-    """A file that the second run may write all the same. Say why that is harmless."""
+    """A file that the second run is allowed to change. Explain in a comment why that is safe."""
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class Refused(Row):
     """A pattern that the error must match."""
     code: int = 1
     advice: tuple[str, ...] = ()
-    """The changing commands that the error may name. List only harmless ones."""
+    """The state-changing commands that the error may suggest. List only harmless ones."""
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""A cluster and a shell, with everything that a command could change in them."""
+"""Clusters whose records and files can be compared before and after a command."""
 
 import re
 import shlex
@@ -17,21 +17,24 @@ from tests.harness.simulation.processes import InProcessCommandLine
 _BOOKKEEPING = {Kind.REQUEST, Kind.AUDIT_STREAM, Kind.AUDIT_SUMMARY, Kind.NODE_STATUS}
 """These records change with every request or heartbeat."""
 _KINDS = set(Kind) - _BOOKKEEPING
-_RESTLESS_FILES = re.compile(
+_VOLATILE_FILES = re.compile(
     r"\.log$|/data/engine/|/seen/|/(lease|highest-revision)\.json$|/\.\.\d+/"
 )
-"""Logs, engines, cached revisions, and generations; the current one is read through its links."""
+"""Matches files that change by themselves: logs, engine data, caches and mount generations.
+
+The current generation is still compared, through its symlinks.
+"""
 
 
 class Site:
-    """Real processes. `values` fills the placeholders of a command line."""
+    """A cluster of real processes whose state can be compared; `values` fills in placeholders."""
 
     shell_type = CommandLine
 
     def __init__(self, cluster, stack):
         self.cluster, self.stack = cluster, stack
         self.scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        """For the files of other software, which are not judged."""
+        """A directory for other software's files, which are not compared."""
         self.shell = admin_shell(cluster, self.shell_type)
         self.shell.env["DOCKER_HOST"] = f"unix://{self.shell.home}/no-engine"
         self.values = {"join": cluster.managers[0].join, "image": digest("shop")}
@@ -40,7 +43,7 @@ class Site:
         self.write("unlock.key", cluster.unlock_key)
 
     def move_to(self, manager):
-        """Let `{here}` name this manager's admin socket."""
+        """Make the placeholder `{here}` expand to this manager's `--admin-socket` flag."""
         self.values["here"] = f"--admin-socket {manager.admin_socket}"
 
     def write(self, name, text):
@@ -68,7 +71,7 @@ class Site:
         return records | {
             str(file.relative_to(self.cluster.base)): (file.stat().st_mode, file.read_bytes())
             for file in self.cluster.base.rglob("*")
-            if not _RESTLESS_FILES.search(str(file)) and file.is_file()
+            if not _VOLATILE_FILES.search(str(file)) and file.is_file()
         }
 
     def _read_records(self):
@@ -89,7 +92,7 @@ class Site:
 
 
 class SimulatedSite(Site):
-    """The simulated cluster."""
+    """An `ObservedCluster` that runs on the simulated cluster instead of real processes."""
 
     shell_type = InProcessCommandLine
 

@@ -1,4 +1,4 @@
-"""What happens between the commands of a scene. Each step takes the site."""
+"""Setup steps that run between the commands in `table.py`. Each takes the observed cluster."""
 
 import shutil
 import time
@@ -21,7 +21,7 @@ def write(name, text):
 
 
 def remember(name, line):
-    """Let `{name}` stand for the first word that a command prints."""
+    """Return a step that runs `line` and stores its first output word as placeholder `{name}`."""
     return lambda site: site.values.update({name: site.ok(line).split()[0]})
 
 

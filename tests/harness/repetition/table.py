@@ -248,7 +248,7 @@ ON_PROCESSES = {
         Unchanged("lab class ctfd flags.csv --file class.key"),
     ),
 }
-"""These need a real engine or server, or a process of their own."""
+"""The scenarios that cannot be simulated: they need a real engine, server or separate process."""
 
 ELSEWHERE = {
     "compose adopt": (
@@ -262,13 +262,13 @@ ELSEWHERE = {
     ),
     "setup": ("systems/other_software/test_setup.py", "test_a_second_run_changes_nothing"),
 }
-"""These need compose, a lab or a booted machine. The named test calls `run_twice`."""
+"""The commands that need compose, a lab or a booted machine, with the test that runs each twice."""
 
 KEEP_RUNNING = {
     "dev", "lab", "lab class page", "lab shell", "lab task", "manager run", "ui",
     "strongroom-agent exec", "strongroom-agent run", "strongroom-agent spiffe",
 }  # fmt: skip
-"""Servers and shells: running one again is a restart."""
+"""The long-running commands (servers and shells), for which a second run is only a restart."""
 
 CHANGE_NOTHING = {
     "audit archives", "audit query", "audit tail", "audit verify",
@@ -286,4 +286,4 @@ CHANGE_NOTHING = {
     "strongroom-agent doctor", "strongroom-agent export", "strongroom-agent get",
     "strongroom-agent ls",
 }  # fmt: skip
-"""These only read, or always refuse."""
+"""The commands that only read, or that always refuse."""

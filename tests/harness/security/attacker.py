@@ -1,7 +1,7 @@
-"""What attacks on a running cluster need: certificates of every kind, raw connections, raw records.
+"""Helpers for security tests on a running cluster: certificates, raw connections and raw records.
 
-The *insider* holds the unlock key and so everything beneath it. Tests use it to make what no
-attacker has, such as an expired certificate of the true authority, and for controls.
+`Insider` holds the unlock key, and so can decrypt everything. Tests use it for controls, and to
+create credentials that no attacker has, such as an expired certificate from the real CA.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ def stranger_call(
     path: str,
     body: bytes | Mapping[str, Any] = b"",
 ) -> Answer:
-    """Call the join listener as a program of this release; anybody may."""
+    """Send a request to a manager's join listener, without a client certificate."""
     content = body if isinstance(body, bytes) else json.dumps(body).encode()
     reply = request(
         [manager.join], method, path, body=content, context=bare(cluster).context(),
@@ -75,15 +75,15 @@ def stranger_call(
 
 
 class Bare(Credential):
-    """Trusts the managers and shows no certificate."""
+    """A credential that trusts the cluster's CAs but has no client certificate."""
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS context of a stranger."""
+        """Return a TLS client context without a client certificate."""
         return client_context(self.control)
 
 
 def bare(cluster: RunningCluster) -> Bare:
-    """Return what somebody has who knows the cluster's authorities and nothing else."""
+    """Return a credential with only the cluster's public CA certificates."""
     assert cluster.operator is not None
     return Bare(b"", b"", cluster.operator.control)
 
@@ -93,9 +93,9 @@ def join_node(cluster: RunningCluster, name: str) -> tuple[Credential, str]:
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     key = new_key()
     body = {"token": token, "csr": base64.b64encode(make_csr(key)).decode(), "name": name}
-    answer = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join", body)
-    assert answer.status == 200, answer.body
-    return credential_of(answer.body, key_to_pem(key)), str(answer.body["node_id"])
+    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join", body)
+    assert response.status == 200, response.body
+    return credential_of(response.body, key_to_pem(key)), str(response.body["node_id"])
 
 
 def enrol_operator(cluster: RunningCluster, name: str, role: str, **labels: str) -> Credential:
@@ -104,9 +104,9 @@ def enrol_operator(cluster: RunningCluster, name: str, role: str, **labels: str)
     token = cluster.ok("POST", "/v1/operators", draft)["token"]
     key = new_key()
     body = {"token": token, "csr": base64.b64encode(make_csr(key)).decode()}
-    answer = stranger_call(cluster, cluster.managers[0], "POST", "/v1/enrol", body)
-    assert answer.status == 200, answer.body
-    return credential_of(answer.body, key_to_pem(key))
+    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/enrol", body)
+    assert response.status == 200, response.body
+    return credential_of(response.body, key_to_pem(key))
 
 
 # --- the insider ---------------------------------------------------------------------------------
@@ -114,7 +114,7 @@ def enrol_operator(cluster: RunningCluster, name: str, role: str, **labels: str)
 
 @dataclass(frozen=True, slots=True)
 class Insider:
-    """The whole of an etcd cluster's secrets, read with the unlock key."""
+    """Decrypts an etcd cluster's records and CA keys directly, using the unlock key."""
 
     contents: SealFileContents
     keyring: Keyring
@@ -122,7 +122,7 @@ class Insider:
 
     @classmethod
     def of(cls, cluster: RunningCluster) -> "Insider":
-        """Open what the first manager holds."""
+        """Decrypt the first manager's seal file and keyring with the cluster's unlock key."""
         manager = cluster.managers[0]
         key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
         contents, _ = open_seal_file(manager.base / "data" / "seal", key)
@@ -132,24 +132,24 @@ class Insider:
             assert wrapped is not None
             return Keyring.unwrap(contents.root_key, wrapped)
 
-        return cls(contents, asyncio.run(_on_engine(manager, unwrap)), manager)
+        return cls(contents, asyncio.run(_run_on_engine(manager, unwrap)), manager)
 
     def all(self, kind: Kind, shape: type[R]) -> list[R]:
-        """Return every record of a kind."""
+        """Read and decrypt all stored records of one kind."""
 
         async def read(engine: EtcdEngine) -> list[R]:
             page = await engine.list_page(self.keyring.kind_prefix(kind.value))
             assert not page.more
             opened = [
-                open_record(self.keyring, kind=kind.value, engine_key=one.key, sealed=one.value)
-                for one in page.entries
+                open_record(self.keyring, kind=kind.value, engine_key=entry.key, sealed=entry.value)
+                for entry in page.entries
             ]
-            return [cast("R", records.decode(kind, one.plaintext)) for one in opened]
+            return [cast("R", records.decode(kind, entry.plaintext)) for entry in opened]
 
-        return asyncio.run(_on_engine(self.manager, read))
+        return asyncio.run(_run_on_engine(self.manager, read))
 
     def entries(self) -> int:
-        """Return how many keys the engine holds: records and audit links."""
+        """Return the number of keys in etcd, including audit records."""
 
         async def count(engine: EtcdEngine) -> int:
             page, total = await engine.list_page(b""), 0
@@ -159,10 +159,10 @@ class Insider:
                     return total
                 page = await engine.list_page(b"", after=page.entries[-1].key)
 
-        return asyncio.run(_on_engine(self.manager, count))
+        return asyncio.run(_run_on_engine(self.manager, count))
 
     def authority(self, role: str) -> Authority:
-        """Return "root", "control" or "workload"."""
+        """Return the cluster's "root", "control" or "workload" CA, with its private key."""
         found = next(a for a in self.all(Kind.AUTHORITY, AuthorityRecord) if a.role == role)
         return Authority.from_der(found.certificate, found.private_key)
 
@@ -174,7 +174,7 @@ class Insider:
         serial: int | None = None,
         clock: Clock | None = None,
     ) -> Credential:
-        """Return a certificate of the true authority; with `serial`, of that very number."""
+        """Issue a certificate from the cluster's real CA, optionally with a given serial number."""
         role = "workload" if kind is IdentityKind.SERVICE else "control"
         authority, key = self.authority(role), new_key()
         entropy = Entropy() if serial is None else _FixedSerial(serial)
@@ -182,15 +182,15 @@ class Insider:
             authority, key.public_key(), SpiffeId(TRUST_DOMAIN, kind, subject),
             timedelta(hours=1), clock or Clock(), entropy,
         )  # fmt: skip
-        chain = b"".join(one.public_bytes(Encoding.PEM) for one in (leaf, authority.certificate))
+        chain = b"".join(cert.public_bytes(Encoding.PEM) for cert in (leaf, authority.certificate))
         return Credential(chain, key_to_pem(key), (self.authority("control").to_der()[0],))
 
     def serial_of(self, kind: Kind, record_id: str) -> int:
-        """Return the serial that speaks for a node or an operator now."""
+        """Return the serial number of a node's or operator's current certificate."""
         shape: type[NodeRecord | OperatorRecord] = (
             NodeRecord if kind is Kind.NODE else OperatorRecord
         )
-        record = next(one for one in self.all(kind, shape) if one.id == record_id)
+        record = next(candidate for candidate in self.all(kind, shape) if candidate.id == record_id)
         return int(record.serials[0], 16)
 
     def manager_credential(self) -> Credential:
@@ -203,7 +203,7 @@ class Insider:
 
 
 class _FixedSerial(Entropy):
-    """Draws the serial of an existing certificate."""
+    """A fake entropy source that makes a new certificate get a given serial number."""
 
     def __init__(self, serial: int) -> None:
         self._serial = serial
@@ -213,7 +213,7 @@ class _FixedSerial(Entropy):
         return (self._serial & ~(1 << 144)).to_bytes(size)
 
 
-async def _on_engine(manager: ManagerProcess, work: Callable[[EtcdEngine], Awaitable[T]]) -> T:
+async def _run_on_engine(manager: ManagerProcess, work: Callable[[EtcdEngine], Awaitable[T]]) -> T:
     socket_path = manager.base / "run" / "engine" / f"{manager.name}.sock:0"
     engine = await EtcdEngine.connect(socket_path, Clock(), Entropy())
     try:
@@ -228,14 +228,14 @@ async def _on_engine(manager: ManagerProcess, work: Callable[[EtcdEngine], Await
 def tls_connection(
     address: str, context: ssl.SSLContext, source: str = "127.0.0.1"
 ) -> ssl.SSLSocket:
-    """Return a finished handshake with host:port, coming from an address of loopback's."""
+    """Open a TLS connection to host:port from the loopback address `source`."""
     host, _, port = address.rpartition(":")
     plain = socket.create_connection((host, int(port)), PATIENCE_S, source_address=(source, 0))
     return context.wrap_socket(plain, server_hostname=host)
 
 
 def answer_of(connection: ssl.SSLSocket | socket.socket, sent: bytes) -> bytes:
-    """Send bytes and return all that comes until the other side ends the connection."""
+    """Send bytes, and return everything received until the peer closes the connection."""
     received = b""
     try:
         connection.sendall(sent)
@@ -250,7 +250,7 @@ _KEYS: Final = NodeKeys.generate("nobody")
 
 
 class RawSession:
-    """A session's WebSocket in the hands of somebody who sends what they like."""
+    """A WebSocket session with a manager, on which a test can send arbitrary messages as a node."""
 
     def __init__(self, manager: ManagerProcess, credential: Credential) -> None:
         """Open the WebSocket. Raises ConnectionError where the manager ends the connection."""
@@ -294,7 +294,7 @@ class RawSession:
         return messages
 
     def hello(self, **changed: object) -> wire.Welcome:
-        """Open the session as an agent does."""
+        """Send `Hello` with the `changed` fields, and return the manager's `Welcome`."""
         self.send(hello(**{"envelope_keys": self.keys.public_keys(), **changed}))
         welcome = self.receive()
         assert isinstance(welcome, wire.Welcome), welcome
@@ -302,9 +302,9 @@ class RawSession:
         return welcome
 
     def values_in(self, messages: Iterable[wire.FromManager]) -> dict[str, bytes]:
-        """Return the values that messages of this session carry, by secret id."""
+        """Decrypt the secret values in this session's messages; return them by secret id."""
         assert self.welcome is not None
-        found = [one for one in messages if isinstance(one, wire.Values)]
+        found = [message for message in messages if isinstance(message, wire.Values)]
         with self.keys.opening() as open_value:
             return {
                 key.secret_id: open_value(value).reveal()
@@ -315,13 +315,12 @@ class RawSession:
             }
 
     def close(self) -> None:
-        """End the connection."""
         with contextlib.suppress(WebSocketException):  # the manager may have ended it
             self._open.close()
 
 
 def hello(**changed: object) -> wire.Hello:
-    """Return an agent's first message."""
+    """Return an agent's `Hello` message, with `changed` overriding the default fields."""
     fields: dict[str, object] = {
         "formats": (wire.FORMAT,),
         "agent_version": "0",

@@ -33,10 +33,10 @@ RED = {"Labels": {"team": "red"}}
 
 @dataclass(frozen=True)
 class Row:
-    """A route, how it is called, and who may call it.
+    """An API route, a sample request, and the callers that may send it.
 
-    `{caller}` stands for the name of a caller who may, and for `admin` with all others: what they
-    are refused is there.
+    `{caller}` expands to an allowed caller's name. For other callers it expands to `admin`, so that
+    they are refused an object that exists.
     """
 
     method: str
@@ -296,11 +296,11 @@ DOCKER_TABLE = (
     Row("GET", "/tasks/{name}", ALL, "/tasks/no-such-task"),
     Row("GET", "/events", ALL, "/events?until=1"),
 )
-"""Docker's API, without a version in the path."""
+"""The routes of the Docker-compatible API, without a version prefix, and who may call each."""
 
 
 def joining_manager(cluster: RunningCluster) -> Credential:
-    """Return the certificate of a manager that asked to join and went no further."""
+    """Send only the first request of a manager's join, and return the issued credential."""
     key = new_key()
     unlock_key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
     body = {
@@ -313,6 +313,6 @@ def joining_manager(cluster: RunningCluster) -> Credential:
         "join_address": "127.0.0.1:2",
         "peer_address": "127.0.0.1:3",
     }
-    answer = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join-manager", body)
-    assert answer.status == 200, answer.body
-    return credential_of(answer.body, key_to_pem(key))
+    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join-manager", body)
+    assert response.status == 200, response.body
+    return credential_of(response.body, key_to_pem(key))

@@ -1,4 +1,4 @@
-"""Reads the tests' `control` marks: which row, without which mechanism, in which test.
+"""Reads the tests' `control` marks, each of which names a threat and the mechanism against it.
 
 A control shows that the attack of a row fails because of that one mechanism: the same attack
 succeeds in the same test once the mechanism is taken away.
@@ -13,38 +13,40 @@ from tests.harness.security.threat_rows import Place, modules_with
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """One mark."""
+    """A `control` mark: the threat, the mechanism that the test disables, and the test."""
 
     threat_id: str
     without: Place
     test: Place
     asserts: int
-    """How often the test asserts, or expects an error: it needs both outcomes."""
+    """The test's number of assertions. It needs one with the mechanism and one without."""
 
 
 def controls(tests: Path) -> list[Control]:
-    """Return every control, by row, then by place."""
+    """Return the `control` marks of all tests, sorted by threat id and then by test."""
     found = [
-        one
+        control
         for path, module in modules_with("mark.control", tests)
-        for one in controls_in(module, path.relative_to(tests.parent).as_posix())
+        for control in controls_in(module, path.relative_to(tests.parent).as_posix())
     ]
-    return sorted(found, key=lambda one: (one.threat_id, one.test.path, one.test.symbol or ""))
+    return sorted(
+        found, key=lambda control: (control.threat_id, control.test.path, control.test.symbol or "")
+    )
 
 
 def controls_in(module: ast.Module, path: str) -> list[Control]:
-    """Return the controls of one test module. A mark anywhere but on a test is no control."""
+    """Return the `control` marks that decorate the test functions of one module."""
     return [
-        Control(row, _place(without), Place(path, test.name), _outcomes(test))
+        Control(row, _parse_place(without), Place(path, test.name), _count_assertions(test))
         for test in ast.walk(module)
         if isinstance(test, ast.FunctionDef | ast.AsyncFunctionDef) and test.name.startswith("test")
         for mark in test.decorator_list
-        for row, without in [_read(mark)]
+        for row, without in [_parse_mark(mark)]
         if row
     ]
 
 
-def _read(mark: ast.expr) -> tuple[str, str]:
+def _parse_mark(mark: ast.expr) -> tuple[str, str]:
     if not isinstance(mark, ast.Call) or ast.unparse(mark.func) != "pytest.mark.control":
         return "", ""
     texts = [ast.literal_eval(argument) for argument in mark.args]
@@ -54,12 +56,12 @@ def _read(mark: ast.expr) -> tuple[str, str]:
     return str(texts[0]), str(named["without"])
 
 
-def _place(text: str) -> Place:
+def _parse_place(text: str) -> Place:
     path, _, symbol = text.partition("::")
     return Place(path, symbol or None)
 
 
-def _outcomes(test: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
+def _count_assertions(test: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     asserts = sum(isinstance(node, ast.Assert) for node in ast.walk(test))
     raises = sum(
         isinstance(node, ast.Call) and ast.unparse(node.func) == "pytest.raises"

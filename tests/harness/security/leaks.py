@@ -1,4 +1,4 @@
-"""What a search for leaks looks for: every key of a running cluster, in every usual form."""
+"""Collects a running cluster's keys and their common encodings, so tests can search for leaks."""
 
 import base64
 import json
@@ -24,7 +24,7 @@ _KINDS_WITHOUT_VALUES = {kind.value for kind in Kind} - {Kind.SECRET_VALUE.value
 
 
 def forms(value: bytes) -> set[bytes]:
-    """Return how a value may lie around: as it is, in hex, in base64, and as its `repr`."""
+    """Return the encodings in which a value could leak: raw, hex, base64 and `repr`."""
     found = {value, value.hex().encode(), value.hex().upper().encode()}
     for shift in range(3):
         # The first and the last letters depend on the neighbours.
@@ -37,13 +37,13 @@ def forms(value: bytes) -> set[bytes]:
 
 
 def _escape(value: bytes) -> set[bytes]:
-    """Return what `repr` makes of a value; its neighbours decide whether `'` is escaped."""
+    """Return a value as `repr` escapes it, both with and without escaped single quotes."""
     escaped = repr(value + b"'\"").encode()[2:-4]
     return {escaped, escaped.replace(b"\\'", b"'")}
 
 
 def forms_of_keys(keys: Iterable[bytes]) -> set[bytes]:
-    """Return the forms of a part of each key that every usual encoding of the key contains."""
+    """Return search patterns for leaked keys: the common encodings of a secret part of each."""
     return {form for key in keys for part in _choose_parts(key) for form in forms(part)}
 
 
@@ -61,7 +61,7 @@ def _choose_parts(key: bytes) -> list[bytes]:
 
 
 def collect_keys(cluster: "RunningCluster") -> dict[str, bytes]:
-    """Return every key in the first manager's seal file and store, by a name for messages."""
+    """Return every key in the first manager's seal file and store, by a descriptive name."""
     unlock_key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
     contents, seal_key = open_seal_file(cluster.managers[0].base / "data" / "seal", unlock_key)
     keys = {

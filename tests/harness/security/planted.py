@@ -27,11 +27,11 @@ COPIED: Final = (
 PROGRAMS: Final = ("strongroom", "strongroom-agent")
 
 Replacement = tuple[str, str, str]
-"""A file by its path in the checkout, a text that it has exactly once, and the new text."""
+"""An edit that plants a bug: (file path, old text that occurs exactly once, new text)."""
 
 
 def stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT) -> list[str]:
-    """Return the files in which a replacement no longer applies, taken in their order."""
+    """Apply the replacements in memory, in order; return the files where one no longer fits."""
     texts: dict[str, str] = {}
     stale = []
     for file, old, new in replacements:
@@ -41,12 +41,12 @@ def stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT)
             stale.append(file)
         texts[file] = texts[file].replace(old, new)
     return stale or [
-        file for file, text in texts.items() if file.endswith(".py") and _undefined_names(text)
+        file for file, text in texts.items() if file.endswith(".py") and _find_undefined_names(text)
     ]
 
 
-def _undefined_names(source: str) -> set[str]:
-    """A bug that raises NameError would be found for the wrong reason."""
+def _find_undefined_names(source: str) -> set[str]:
+    """Return the undefined globals in `source`: a NameError would reveal a planted bug falsely."""
     tables = [module := symtable.symtable(source, "planted", "exec")]
     for table in tables:
         tables += table.get_children()

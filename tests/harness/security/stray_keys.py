@@ -1,4 +1,4 @@
-"""Keys and .env files that somebody left in a checkout, under the names that people choose."""
+"""Plants fake key and .env files in a checkout, to check that builds do not include them."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Servers of one test, on a socket or on loopback: what the database hooks are tried on."""
+"""Starts temporary MariaDB and Redis servers, and calls the database hooks against them."""
 
 import os
 import shutil
@@ -19,14 +19,14 @@ from tests.harness.clusters.running import wait_until
 
 SECRET = "db-password"
 MANAGERS = "4dm1n: of\\the \"hook's # own"
-"""The password of the hook's login: characters that configuration files treat specially."""
+"""The hook's database password, with characters that configuration files treat specially."""
 SEEMS_REMOTE = "127.1"
-"""Loopback, in a notation that a description takes for another machine."""
+"""A spelling of the loopback address that a hook's configuration treats as a remote host."""
 _PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
 
 
 def describe(directory: Path, **fields: str) -> HookDirectory:
-    """Write the description of hook `db`, with its password, and return the hooks."""
+    """Write the configuration and password files of the hook `db`; return the hook directory."""
     directory.mkdir(mode=0o755, exist_ok=True)
     content = {"password_file": "db.password", "secret": SECRET, **fields}
     lines = [f'{name} = "{text}"' for name, text in content.items()]
@@ -37,7 +37,7 @@ def describe(directory: Path, **fields: str) -> HookDirectory:
 
 
 def version(number: int, value: str) -> Credential:
-    """Return a version with a value."""
+    """Return the `Credential` that a hook receives for this version number and value."""
     return Credential(VersionNumber(number), SecretBytes(value.encode()))
 
 
@@ -51,14 +51,14 @@ async def tell(
     active: Sequence[str] = (),
     old_version: int = 1,
 ) -> HookResult:
-    """Call the hook for the version that follows `old_version`."""
+    """Call the hook `db` with one action of a rotation from the value `old` to `new`."""
     others = tuple(version(number, value) for number, value in enumerate(active, start=10))
     pair = version(old_version + 1, new), version(old_version, old)
     return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
 
 
 async def run_hook_test(hooks: HookDirectory, current: str | None = None) -> HookResult:
-    """Do what `hook test` does, for a secret with this value or for none."""
+    """Run the hook `db`'s self-test as `hook test` does, optionally with a current value."""
     return await hooks.test("db", "t" * 26, SECRET, version(1, current) if current else None)
 
 
@@ -82,9 +82,9 @@ def restart(base: Path) -> None:
 
 @contextmanager
 def mariadb(*options: str, port: int = 0) -> Iterator[Path]:
-    """Give the directory of a MariaDB server with `socket` and `log`, where root logs in freely."""
-    _need("mariadbd", "mariadb-server")
-    with _directory() as base:
+    """Run MariaDB with a passwordless root; yield its directory, which has `socket` and `log`."""
+    _require_program("mariadbd", "mariadb-server")
+    with _create_directory() as base:
         user = f"--user={'nobody' if os.geteuid() == 0 else os.environ.get('USER', '')}"
         data = f"--datadir={base}/data"
         made = ["mariadb-install-db", "--no-defaults", user, data, "--skip-test-db"]
@@ -93,8 +93,8 @@ def mariadb(*options: str, port: int = 0) -> Iterator[Path]:
         argv = ["mariadbd", "--no-defaults", user, data, f"--socket={base}/socket"]
         argv += [f"--port={port}", "--bind-address=127.0.0.1"] if port else ["--skip-networking"]
         argv += ["--general-log", f"--general-log-file={base}/log", *options]
-        with _running(argv, base):
-            wait_until(lambda: mariadb_admits(base, "root", ""), "MariaDB answers")
+        with _run_server(argv, base):
+            wait_until(lambda: mariadb_admits(base, "root", ""), "MariaDB responds")
             yield base
 
 
@@ -109,20 +109,20 @@ def mariadb_admits(base: Path, user: str, password: str, statement: str = "SELEC
 def redis(
     *settings: str, arguments: Sequence[str] = (), launcher: Sequence[str] = ()
 ) -> Iterator[Path]:
-    """Give the directory of a Redis server with `socket`, and `redis.conf` if it has settings."""
-    _need("redis-server", "redis-server")
-    with _directory() as base:
+    """Run Redis, and yield its directory, which has `socket`. `settings` go into `redis.conf`."""
+    _require_program("redis-server", "redis-server")
+    with _create_directory() as base:
         argv = ["redis-server", "--port", "0", "--unixsocket", f"{base}/socket", "--save", ""]
         if settings:
             (base / "redis.conf").write_text("\n".join((*settings, "")))
             argv.insert(1, f"{base}/redis.conf")
-        with _running([*launcher, *argv, *arguments], base):
-            wait_until(lambda: redis_says(base, "PING") == "PONG", "Redis answers")
+        with _run_server([*launcher, *argv, *arguments], base):
+            wait_until(lambda: redis_says(base, "PING") == "PONG", "Redis responds")
             yield base
 
 
 def redis_says(base: Path, *command: str, login: Sequence[str] = ()) -> str:
-    """Return the answer to a command."""
+    """Run a command with `redis-cli`, and return its output."""
     argv = ["redis-cli", "-s", f"{base}/socket", "--no-auth-warning", *login, *command]
     return subprocess.run(argv, check=False, capture_output=True, text=True).stdout.strip()
 
@@ -132,13 +132,13 @@ def redis_admits(base: Path, user: str, password: str) -> bool:
     return redis_says(base, "AUTH", user, password) == "OK"
 
 
-def _need(program: str, package: str) -> None:
+def _require_program(program: str, package: str) -> None:
     if shutil.which(program) is None:
         pytest.skip(f"no {program}; install Debian's package {package}")
 
 
 @contextmanager
-def _directory() -> Iterator[Path]:
+def _create_directory() -> Iterator[Path]:
     base = Path(tempfile.mkdtemp(prefix="database-"))  # a socket's path must be short
     base.chmod(0o777 if os.geteuid() == 0 else 0o700)
     try:
@@ -148,7 +148,7 @@ def _directory() -> Iterator[Path]:
 
 
 @contextmanager
-def _running(argv: Sequence[str], base: Path) -> Iterator[None]:
+def _run_server(argv: Sequence[str], base: Path) -> Iterator[None]:
     _start(argv, base)
     try:
         yield

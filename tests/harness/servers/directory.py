@@ -50,7 +50,7 @@ access to * by users read
 
 
 def password_of(name: str) -> str:
-    """Return a person's password; it has spaces at its ends, and is not ASCII."""
+    """Return a test user's password, which has surrounding spaces and a non-ASCII letter."""
     return f" Canary-{name[::-1]}-pässword-9 "
 
 
@@ -63,7 +63,7 @@ def find_program(name: str) -> str:
 
 
 class Server:
-    """A server with a certificate for 127.0.0.1 from an authority of its own."""
+    """An LDAP server with a TLS certificate for 127.0.0.1 from a private CA."""
 
     preset: str
     root: str
@@ -80,7 +80,7 @@ class Server:
         self.url = f"ldaps://127.0.0.1:{ports[1]}"
 
     def draft(self, **settings: Any) -> DirectoryDraft:
-        """Return the request that connects this server."""
+        """Return the API request body that configures this server for sign-on."""
         usual = {
             "urls": [self.url], "preset": self.preset, "base": SUFFIX, "reader": self.reader,
             "reader_password": READER_PASSWORD, "authorities": self.ca_file.read_text(),
@@ -88,7 +88,7 @@ class Server:
         return DirectoryDraft(**usual | settings)
 
     def tool(self, name: str, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """Run one of OpenLDAP's tools; later flags override the server and the account."""
+        """Run an OpenLDAP client tool, as this server's admin unless `-D` or `-H` is given."""
         account = () if "-D" in words else ("-D", self.root, "-w", ROOT_PASSWORD)
         server = () if "-H" in words else ("-H", self.url)
         return subprocess.run(
@@ -150,7 +150,7 @@ class Slapd(Server):
         self.process = Process("slapd", [*words, "-d", "stats"], directory / "log", os.environ)
 
     def restart(self, *, settings: str = "", access: str = "", tls: bool = True) -> None:
-        """Run with further global settings, and access rules that come first."""
+        """Restart slapd with extra global settings, and with access rules that take precedence."""
         self.stop()
         files = f"TLSCertificateFile {self.certificate}\nTLSCertificateKeyFile {self.key}"
         text = _SLAPD_CONF.format(
@@ -161,7 +161,7 @@ class Slapd(Server):
         self.start()
 
     def count_binds(self, dn: str) -> int:
-        """Return how many passwords the server was asked to test for an entry."""
+        """Return the number of bind attempts for `dn` in the server's log."""
         return self.process.text().count(f'BIND dn="{dn}" method=')
 
     def add_person(self, name: str, unit: str = PEOPLE) -> str:
@@ -176,7 +176,7 @@ class Slapd(Server):
         )
 
     def add_group(self, name: str, *members: str, unit: str = GROUPS) -> str:
-        """Add a group; it also has the admin, because its class needs a member."""
+        """Add a group. The admin is always a member, because `groupOfNames` cannot be empty."""
         lines = "".join(f"member: {member}\n" for member in (self.root, *members))
         self.apply(f"dn: cn={name},{unit}\nobjectClass: groupOfNames\n{lines}")
         return f"cn={name},{unit}"
@@ -184,7 +184,7 @@ class Slapd(Server):
 
 @contextmanager
 def running_slapd(directory: Path) -> Iterator[Slapd]:
-    """Run slapd with the reader, and empty units for people and groups."""
+    """Run slapd with a read-only service account, and empty units for people and groups."""
     server = Slapd(directory)
     try:
         server.restart()
@@ -262,7 +262,7 @@ class Samba(Server):
 
 @contextmanager
 def running_samba(directory: Path) -> Iterator[Samba]:
-    """Run a new domain like `running_slapd`, and the calling thread, on a loopback of their own."""
+    """Run a Samba domain controller in a private network, which the calling thread also enters."""
     server = Samba(directory)
     with own_loopback():
         server.provision()

@@ -28,7 +28,7 @@ from tests.harness.servers.directory import (
 _INSTANCE = f"test{os.getpid()}"  # it names a semaphore of the whole machine
 _DEFAULTS = "share/dirsrv/inf/defaults.inf"
 _RIGHTS_PAGE = Path(__file__).parents[3] / "docs/design/directory-accounts.md"
-_ANSWERS = """\
+_SETUP_FILE = """\
 [general]
 full_machine_name = localhost
 start = False
@@ -46,7 +46,7 @@ sample_entries = yes
 
 
 class Ds389(Server):
-    """An instance whose files are all in one directory. Needs root."""
+    """A 389 Directory Server whose files are all in one directory. Needs root."""
 
     preset, root, reader = "openldap", "cn=Directory Manager", f"cn=strongroom,ou=services,{SUFFIX}"
 
@@ -61,14 +61,14 @@ class Ds389(Server):
 
     def create(self) -> None:
         self._write_prefix()
-        answers = self.directory / "answers.inf"
-        answers.write_text(
-            _ANSWERS.format(
+        setup_file = self.directory / "answers.inf"
+        setup_file.write_text(
+            _SETUP_FILE.format(
                 instance=_INSTANCE, password=ROOT_PASSWORD, ports=self.ports, suffix=SUFFIX
             )
         )
         with own_loopback():  # dscreate runs the server on every interface
-            self._run("dscreate", "from-file", str(answers))
+            self._run("dscreate", "from-file", str(setup_file))
         files = (str(self.certificate), str(self.key))
         self._run("dsctl", _INSTANCE, "tls", "import-server-key-cert", *files)
         settings = self._settings / "dse.ldif"
@@ -79,7 +79,7 @@ class Ds389(Server):
         settings.write_text(settings.read_text().replace("dn: cn=config\n", listeners))
 
     def _write_prefix(self) -> None:
-        """Write the paths that the tools read below $PREFIX."""
+        """Write a `defaults.inf` that points the server's tools at the test's directory."""
         defaults = configparser.ConfigParser()
         defaults.read(f"/usr/{_DEFAULTS}")
         paths = defaults["slapd"]
@@ -109,7 +109,7 @@ class Ds389(Server):
         return self._run("dsconf", _INSTANCE, *words)
 
     def add_person(self, name: str, gid: int | None = None) -> str:
-        """Add an `nsPerson`, which is no `person`."""
+        """Add a user, whose object class is `nsPerson` instead of `person`; return the DN."""
         self._next_number += 1
         self.dsidm(
             "user", "create", f"--uid={name}", f"--cn={name}", f"--displayName={name}",
@@ -128,7 +128,7 @@ class Ds389(Server):
 
 @contextmanager
 def running_389(directory: Path) -> Iterator[Ds389]:
-    """Run a new instance with the reader, who gets the rights that the docs ask for."""
+    """Run a 389 Directory Server whose service account has the rights that the docs require."""
     server = Ds389(directory)
     server.create()
     try:

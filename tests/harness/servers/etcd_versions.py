@@ -1,4 +1,4 @@
-"""etcd programs of a given minor version, and proof that a directory did not change."""
+"""Helpers that run a manager with another version of etcd, and check that its data is unchanged."""
 
 import functools
 import hashlib
@@ -16,7 +16,7 @@ from tests.harness.servers.etcd_cluster import etcd_binaries, need_etcd
 def need_etcd_of(minor: str) -> Path:
     """Return etcd of a minor version such as "3.6", or skip the test.
 
-    It is named by a variable such as STRONGROOM_TEST_ETCD_36, or is one of `etcd_binaries`.
+    It is named by a variable such as STRONGROOM_TEST_ETCD_36, or is an installed etcd.
     """
     variable = f"STRONGROOM_TEST_ETCD_{minor.replace('.', '')}"
     named = os.environ.get(variable)
@@ -28,8 +28,7 @@ def need_etcd_of(minor: str) -> Path:
 
 
 def etcd_reporting(version: str, path: Path, real: Path | None = None) -> Path:
-    """Write a program that reports `version` and otherwise is a real etcd, which changes its data
-    if it is started."""
+    """Write a script that prints `version` for `--version`, and otherwise runs the real etcd."""
     path.write_text(
         f'#!/bin/sh\n[ "$1" = --version ] && exec echo "etcd Version: {version}"\n'
         f'exec {real or need_etcd()} "$@"\n'
@@ -56,7 +55,7 @@ def hash_files(directory: Path) -> dict[Path, bytes]:
 
 
 def refusal_of(manager: ManagerProcess, program: Path, unlock_key: str) -> str:
-    """Return why a manager does not unlock with a program; assert that its data did not change."""
+    """Assert that unlocking with the etcd `program` fails and changes no data; return the error."""
     manager.stop()
     before = hash_files(manager.base / "data")
     restart_with(manager, program)

@@ -1,4 +1,4 @@
-"""A third party's HTTPS endpoint for hooks, on loopback, with an authority of its own."""
+"""An HTTPS server on loopback that receives hook calls, with its own certificate authority."""
 
 import contextlib
 import ssl
@@ -19,17 +19,17 @@ PEM = serialization.Encoding.PEM
 
 
 class Authority:
-    """A certificate authority of a third party; it has nothing to do with a cluster's."""
+    """A certificate authority for external test servers, independent of the cluster's CAs."""
 
     def __init__(self, name: str = "third party", parent: "Authority | None" = None) -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
-        self.name = _name(name)
+        self.name = _build_name(name)
         self.parent = parent
         issuer = parent or self
         self.certificate = (
-            issuer._builder(self.name, self.key)
+            issuer._start_certificate(self.name, self.key)
             .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
-            .add_extension(_usage(signs=True), critical=True)
+            .add_extension(_build_key_usage(signs=True), critical=True)
             .sign(issuer.key, hashes.SHA256())
         )
 
@@ -39,9 +39,9 @@ class Authority:
         purpose = ExtendedKeyUsageOID.SERVER_AUTH if server else ExtendedKeyUsageOID.CLIENT_AUTH
         issuer = self.key.public_key()
         leaf = (
-            self._builder(_name(name), key)
+            self._start_certificate(_build_name(name), key)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_usage(signs=False), critical=True)
+            .add_extension(_build_key_usage(signs=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage([purpose]), critical=False)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer), critical=False
@@ -73,7 +73,7 @@ class Authority:
         path.write_bytes(self.certificate.public_bytes(serialization.Encoding.DER))
         return path
 
-    def _builder(
+    def _start_certificate(
         self, subject: x509.Name, key: ec.EllipticCurvePrivateKey
     ) -> x509.CertificateBuilder:
         now = datetime.now(UTC)
@@ -99,7 +99,7 @@ def system_bundle() -> bytes:
 
 @dataclass
 class Received:
-    """What the endpoint was sent."""
+    """The body, idempotency key, path and client subject of each request to the endpoint."""
 
     bodies: list[bytes] = field(default_factory=list)
     keys: list[str] = field(default_factory=list)
@@ -109,9 +109,9 @@ class Received:
 
 @contextlib.contextmanager
 def endpoint(
-    directory: Path, authority: Authority, answer: Callable[[], int]
+    directory: Path, authority: Authority, choose_status: Callable[[], int]
 ) -> Iterator[tuple[str, Received]]:
-    """Serve, demanding a client certificate of the authority; `answer` gives each status."""
+    """Run an HTTPS server that requires client certificates; yield its URL and its requests."""
     chain, key = authority.issue(directory, "server", server=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(chain, key)
@@ -128,12 +128,12 @@ def endpoint(
             received.bodies.append(self.rfile.read(int(self.headers["content-length"])))
             received.keys.append(self.headers["idempotency-key"])
             received.paths.append(self.path)
-            self.send_response(answer())
+            self.send_response(choose_status())
             self.send_header("content-length", "0")
             self.end_headers()
 
         def log_message(self, format: str, *arguments: object) -> None:  # noqa: A002  # its name
-            """Say nothing."""
+            """Suppress the HTTP server's request log."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
@@ -149,11 +149,11 @@ def endpoint(
         thread.join(30)
 
 
-def _name(name: str) -> x509.Name:
+def _build_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _usage(*, signs: bool) -> x509.KeyUsage:
+def _build_key_usage(*, signs: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs,
         content_commitment=False,

@@ -1,4 +1,4 @@
-"""ID tokens made in the test, and a provider on loopback that publishes the keys for them."""
+"""Creates OpenID Connect ID tokens, and runs a fake provider that publishes their signing keys."""
 
 import json
 import ssl
@@ -34,7 +34,7 @@ def id_token(signer: Key, claims: dict[str, Any], alg: str = "ES256", **header: 
 def claims_of(
     name: str, nonce: str, now_s: float, /, issuer: str = "https://idp.test", **more: Any
 ) -> dict[str, Any]:
-    """Return what a provider says of a person; a claim that is None is left out."""
+    """Return the ID token claims for the user `name`. A claim set to None is omitted."""
     claims = {
         "iss": issuer,
         "aud": CLIENT_ID,
@@ -50,7 +50,7 @@ def claims_of(
 
 
 def sign_on_record(issuer: str = "https://idp.test", **more: Any) -> SignOnRecord:
-    """Return the settings of a cluster at this provider."""
+    """Return a cluster's sign-on settings for the identity provider `issuer`."""
     settings = {
         "client_id": CLIENT_ID,
         "name_claim": "email",
@@ -63,28 +63,28 @@ def sign_on_record(issuer: str = "https://idp.test", **more: Any) -> SignOnRecor
 
 @dataclass
 class SigningProvider:
-    """A provider that only describes itself."""
+    """A fake OIDC provider that serves its discovery document, its keys and scripted replies."""
 
     issuer: str
     authorities: str
     signers: list[Key] = field(default_factory=lambda: [new_signer()])
     asked: list[str] = field(default_factory=list)
-    """The paths of all requests."""
+    """The paths of all GET requests that the provider has received."""
     answers: dict[str, tuple[int, bytes]] = field(default_factory=dict)
-    """Answers by path, in place of the right ones."""
+    """The (status, body) to return for a path instead of the normal response."""
     described: dict[str, Any] = field(default_factory=dict)
-    """Further or other fields of its description."""
+    """Fields to add to or replace in the discovery document."""
     forms: list[tuple[str, dict[str, str]]] = field(default_factory=list)
-    """What was sent to it."""
+    """The path and form fields of each POST request that the provider has received."""
     replies: list[dict[str, Any]] = field(default_factory=list)
-    """The answers to forms, in order."""
+    """The JSON bodies to return for the next POST requests, in order."""
 
     def record(self, **more: Any) -> SignOnRecord:
-        """Return the settings of a cluster that is connected to it."""
+        """Return the sign-on settings of a cluster that uses this provider."""
         return sign_on_record(self.issuer, authorities=self.authorities, **more)
 
     def answer(self, path: str) -> tuple[int, bytes]:
-        """Return status and body."""
+        """Record a GET request, and return the response's status and body."""
         self.asked.append(path)
         path = path.removeprefix(urlsplit(self.issuer).path)
         documents = {
@@ -97,20 +97,20 @@ class SigningProvider:
                 "userinfo_endpoint": f"{self.issuer}/userinfo",
                 **self.described,
             },
-            "/keys": {"keys": [one.as_dict(private=False) for one in self.signers]},
+            "/keys": {"keys": [signer.as_dict(private=False) for signer in self.signers]},
         }
         return self.answers.get(path, (200, json.dumps(documents.get(path, {})).encode()))
 
     def take(self, path: str, form: dict[str, str]) -> tuple[int, bytes]:
-        """Return status and body of the next answer to a form, which is kept."""
+        """Record a posted form, and return the status and body of the next scripted reply."""
         self.forms.append((path, form))
-        answer = self.replies.pop(0)
-        return 400 if "error" in answer else 200, json.dumps(answer).encode()
+        reply = self.replies.pop(0)
+        return 400 if "error" in reply else 200, json.dumps(reply).encode()
 
 
 @contextmanager
 def signing_provider(directory: Path) -> Iterator[SigningProvider]:
-    """Serve a provider's documents."""
+    """Run a fake OIDC provider over HTTPS on loopback."""
     authority = Authority("identity provider")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue(directory, "provider", server=True))
@@ -130,7 +130,7 @@ def signing_provider(directory: Path) -> Iterator[SigningProvider]:
             self.wfile.write(body)
 
         def log_message(self, format: str, *arguments: object) -> None:  # noqa: A002  # its name
-            """Say nothing."""
+            """Suppress the HTTP server's request log."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True

@@ -29,7 +29,7 @@ CLIENTS = {
 
 @contextmanager
 def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]:
-    """Run the portal; its `ca_file` has the issuing CA alone. Skip the test if it is missing."""
+    """Run LemonLDAP::NG, or skip the test. Its `ca_file` has the intermediate CA but no root."""
     plackup = shutil.which("plackup")
     if plackup is None or not PORTAL.exists():
         pytest.skip("no LemonLDAP::NG: run tools/install_test_packages.sh")
@@ -37,7 +37,7 @@ def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]
     certificate, key = authority.issue(directory, "portal", server=True)
     (port,) = free_ports(1)
     issuer = f"https://127.0.0.1:{port}"
-    settings = _portal_settings(directory, issuer) | _client_settings(redirect_port)
+    settings = _build_portal_settings(directory, issuer) | _build_client_settings(redirect_port)
     (directory / "lmConf-1.json").write_text(json.dumps(settings))
     ini, log = directory / "lemonldap-ng.ini", directory / "portal.log"
     ini.write_text(
@@ -60,7 +60,7 @@ def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]
         child.wait()
 
 
-def _portal_settings(directory, issuer):
+def _build_portal_settings(directory, issuer):
     signer = RSAKey.generate_key(2048)
     sessions = {"Directory": str(directory), "LockDirectory": str(directory)}
     return {
@@ -86,7 +86,7 @@ def _portal_settings(directory, issuer):
     }
 
 
-def _client_settings(redirect_port):
+def _build_client_settings(redirect_port):
     shared = {
         "RedirectUris": f"http://127.0.0.1:{redirect_port}/signed-on",
         "RequirePKCE": 1,

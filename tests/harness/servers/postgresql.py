@@ -33,7 +33,9 @@ class PostgreSQL:
     def start(self) -> None:
         """Start the server, and wait until it responds."""
         with (self.base / "log").open("ab") as log:
-            self.process = subprocess.Popen(self.argv, stdout=log, stderr=log, **_user(self.base))
+            self.process = subprocess.Popen(
+                self.argv, stdout=log, stderr=log, **_build_popen_options(self.base)
+            )
         wait_until(lambda: self.admits("admin", ""), "PostgreSQL responds")
 
     def stop(self) -> None:
@@ -43,7 +45,7 @@ class PostgreSQL:
             self.process.wait()
 
     def set_hba(self, *lines: str) -> None:
-        """Put the lines of pg_hba.conf, or the default ones, into effect."""
+        """Write these lines, or the default ones, to pg_hba.conf, and reload the server."""
         content = "\n".join(("local all admin trust", *(lines or _HBA), ""))
         file = self.base / "data" / "pg_hba.conf"
         if file.read_text() == content:
@@ -56,12 +58,12 @@ class PostgreSQL:
 
     @property
     def database(self) -> str:
-        """What libpq is told, without a user."""
+        """The libpq connection string, without a user."""
         return f"host={self.base} port={self.port} dbname=postgres"
 
     @property
     def socket(self) -> str:
-        """The path of its socket."""
+        """The path of the server's unix socket."""
         return f"{self.base}/.s.PGSQL.{self.port}"
 
     @property
@@ -72,18 +74,18 @@ class PostgreSQL:
     def query(self, statement: str, *, user: str = "admin", password: str = "") -> str:
         """Run a statement and return its rows; raises CalledProcessError."""
         argv = [self.programs / "psql", "-XqAtw", "-v", "ON_ERROR_STOP=1", "-c", statement]
-        answer = subprocess.run(
+        result = subprocess.run(
             [*argv, f"{self.database} user={user}"],
             env={"PGPASSWORD": password},
             capture_output=True,
             text=True,
             check=True,
         )
-        return answer.stdout.strip()
+        return result.stdout.strip()
 
     @contextmanager
     def session(self, user: str, password: str) -> Iterator[Callable[[str], str]]:
-        """Give a function that runs statements with a one-line answer in one open session."""
+        """Open a psql session; yield a function that runs a statement and returns its one row."""
         argv = [self.programs / "psql", "-XqAtw", f"{self.database} user={user}"]
         with subprocess.Popen(
             argv,
@@ -114,14 +116,19 @@ class PostgreSQL:
 
 @contextmanager
 def postgresql(**more: object) -> Iterator[PostgreSQL]:
-    """Give a server that logs every statement. Skips the test where there is none to start."""
+    """Run a PostgreSQL server that logs every statement; skip the test if it is not installed."""
     programs = find_programs()
     base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
     if os.geteuid() == 0:
         os.chown(base, _NOBODY, _NOBODY)
     try:
         made = ["initdb", "-D", base / "data", "-U", "admin", "-E", "UTF8", "--no-locale", "-N"]
-        subprocess.run(_argv(programs, made), check=True, capture_output=True, **_user(base))
+        subprocess.run(
+            _build_argv(programs, made),
+            check=True,
+            capture_output=True,
+            **_build_popen_options(base),
+        )
         (port,) = free_ports(1)
         settings = {
             "listen_addresses": "127.0.0.1",
@@ -132,7 +139,7 @@ def postgresql(**more: object) -> Iterator[PostgreSQL]:
             **more,
         }
         flags = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
-        argv = _argv(programs, ["postgres", "-D", base / "data", *flags])
+        argv = _build_argv(programs, ["postgres", "-D", base / "data", *flags])
         running = PostgreSQL(base, programs, port, argv)
         running.set_hba()
         try:
@@ -153,12 +160,12 @@ def find_programs() -> Path:
     return found[-1].resolve().parent
 
 
-def _argv(programs: Path, words: Sequence[object]) -> list[str]:
+def _build_argv(programs: Path, words: Sequence[object]) -> list[str]:
     program, *rest = map(str, words)
     return [str(programs / program), *rest]
 
 
-def _user(base: Path) -> dict[str, Any]:
-    """Return how a program is started as nobody: the server refuses root."""
+def _build_popen_options(base: Path) -> dict[str, Any]:
+    """Return Popen options that switch from root to `nobody`, as PostgreSQL refuses root."""
     rights = {"user": _NOBODY, "group": _NOBODY, "extra_groups": ()} if os.geteuid() == 0 else {}
     return {"cwd": base, "env": {"LC_ALL": "C"}, **rights}

@@ -1,4 +1,4 @@
-"""A real identity provider on loopback: npm's `oidc-provider`, behind an authority of its own."""
+"""Runs a real identity provider, npm's `oidc-provider`, on loopback with a private CA."""
 
 import html
 import json
@@ -24,12 +24,12 @@ from tests.harness.servers.hook_endpoint import Authority
 PACKAGES = Path(__file__).parents[3] / "build/provider/node_modules"
 PROGRAM = Path(__file__).parents[1] / "oidc/provider.mjs"
 CLIENT_SECRET = "c4n4ry+secret/of:the%client"
-"""Of the client `with-secret`."""
+"""The secret of the OIDC client named `with-secret`."""
 
 
 @dataclass(frozen=True)
 class IdentityProvider:
-    """A running provider."""
+    """The issuer URL and CA file of a running identity provider."""
 
     issuer: str
     ca_file: Path
@@ -42,7 +42,7 @@ class OidcProvider(IdentityProvider):
     accounts: Path
 
     def know(self, **people: Mapping[str, Any]) -> None:
-        """Set who may sign on, and what the provider says of them."""
+        """Replace the provider's accounts; each keyword maps a user name to its claims."""
         self.accounts.write_text(json.dumps(people))
 
 
@@ -77,7 +77,7 @@ def listens(child: subprocess.Popen[bytes], port: int, log: Path) -> bool:
 
 
 class Visitor:
-    """A person with a browser, as far as the provider's plain forms need one."""
+    """A minimal browser that keeps cookies and submits an identity provider's login forms."""
 
     def __init__(self, provider: IdentityProvider) -> None:
         context = tls_context(provider.ca_file.read_text())
@@ -96,12 +96,12 @@ class Visitor:
         return page
 
     def refuse(self, address: str) -> str:
-        """Open an address, and cancel."""
+        """Open a login URL, follow its cancel link, and return the resulting page."""
         page, address = self._open(address)
         link = re.search(r'href="([^"]+/abort)"', page)
         assert link is not None, page
         return self._open(urljoin(address, link[1]))[0]
 
     def _open(self, address: str, body: bytes | None = None) -> tuple[str, str]:
-        with self._opener.open(address, body, timeout=PATIENCE_S) as answer:
-            return answer.read().decode(), answer.url
+        with self._opener.open(address, body, timeout=PATIENCE_S) as response:
+            return response.read().decode(), response.url

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 @dataclass
 class Proxy:
-    """A running proxy."""
+    """A running HTTP proxy: its URL, its response status, and the requests that it received."""
 
     url: str
     status: int = 200
@@ -22,7 +22,7 @@ class Proxy:
 
 @contextmanager
 def tunnel_proxy(server_url: str) -> Iterator[Proxy]:
-    """Run a proxy that leads every tunnel to this server."""
+    """Run an HTTP proxy that connects every CONNECT request to `server_url`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_CONNECT(self) -> None:
@@ -34,7 +34,7 @@ def tunnel_proxy(server_url: str) -> Iterator[Proxy]:
                     _relay(self.connection, other)
 
         def log_message(self, format: str, *arguments: object) -> None:  # noqa: A002  # its name
-            """Say nothing."""
+            """Suppress the HTTP server's request log."""
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.handle_error = lambda *_: None  # clients that hang up
@@ -46,9 +46,9 @@ def tunnel_proxy(server_url: str) -> Iterator[Proxy]:
             server.shutdown()
 
 
-def _relay(one: socket.socket, other: socket.socket) -> None:
+def _relay(client: socket.socket, other: socket.socket) -> None:
     while True:
-        for source in select.select([one, other], [], [])[0]:
+        for source in select.select([client, other], [], [])[0]:
             if not (data := source.recv(65_536)):
                 return
-            (other if source is one else one).sendall(data)
+            (other if source is client else client).sendall(data)

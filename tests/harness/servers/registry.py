@@ -22,7 +22,7 @@ def registry_config(address: str) -> str:
 
 @contextmanager
 def running_registry(directory: Path) -> Iterator[str]:
-    """Give the address of a new registry."""
+    """Run an empty container registry, and yield its host:port."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = directory / "registry.yml"
     config.write_text(registry_config(address))
@@ -30,7 +30,7 @@ def running_registry(directory: Path) -> Iterator[str]:
     process = Process("registry", argv, directory / "registry.log", {"PATH": os.defpath})
     process.start()
     try:
-        wait_until(lambda: _request("GET", f"http://{address}/v2/"), "the registry responds")
+        wait_until(lambda: _send_request("GET", f"http://{address}/v2/"), "the registry responds")
         yield address
     finally:
         process.kill()
@@ -41,19 +41,21 @@ def push_image(address: str, repository: str, author: str) -> str:
     base = f"http://{address}/v2/{repository}"
     config = json.dumps({"author": author, "rootfs": {"type": "layers", "diff_ids": []}}).encode()
     digest = f"sha256:{hashlib.sha256(config).hexdigest()}"
-    location = _request("POST", f"{base}/blobs/uploads/")["location"]
-    _request("PUT", f"{location}&digest={digest}", config)
+    location = _send_request("POST", f"{base}/blobs/uploads/")["location"]
+    _send_request("PUT", f"{location}&digest={digest}", config)
     described = {
         "mediaType": "application/vnd.oci.image.config.v1+json",
         "digest": digest,
         "size": len(config),
     }
     manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": described, "layers": []}
-    headers = _request("PUT", f"{base}/manifests/latest", json.dumps(manifest).encode(), _MANIFEST)
+    headers = _send_request(
+        "PUT", f"{base}/manifests/latest", json.dumps(manifest).encode(), _MANIFEST
+    )
     return headers["docker-content-digest"]
 
 
-def _request(
+def _send_request(
     method: str, url: str, body: bytes | None = None, kind: str = "application/octet-stream"
 ) -> dict[str, str]:
     request = urllib.request.Request(url, body, {"content-type": kind}, method=method)  # noqa: S310  # loopback

@@ -15,9 +15,9 @@ from tests.harness.network.ports import lab_ports
 
 @contextlib.contextmanager
 def software_tpm(state: Path) -> Iterator[str]:
-    """Run a TPM that keeps its keys in `state`; yield what SYSTEMD_TPM2_DEVICE names it.
+    """Run swtpm with its keys in `state`, and yield the value for SYSTEMD_TPM2_DEVICE.
 
-    Skips with the reason where it is not installed.
+    Skips the test if swtpm is not installed.
     """
     for program, package in (("swtpm", "swtpm"), ("systemd-creds", "systemd")):
         if shutil.which(program) is None:

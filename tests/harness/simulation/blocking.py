@@ -60,13 +60,13 @@ class SimulatedWaits:
             yield
 
     def on_plain_sockets(self) -> contextlib.AbstractContextManager[object]:
-        """Also simulate waits for a response without TLS, as from an admin socket."""
+        """Also use simulated time for reads from sockets without TLS, such as the admin socket."""
         receive = self._choose(socket.socket.recv, self._use_socket)
         return mock.patch.object(socket.socket, "recv", receive)
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Wait in real time, for another process."""
+        """Use real time during the block, which is needed to wait for another process."""
         self._is_suspended = True
         try:
             yield
@@ -107,10 +107,10 @@ class SimulatedWaits:
         self, readers: Sequence[Any], writers: Sequence[Any], timeout_s: float | None
     ) -> bool:
         sockets = real_poll()
-        for one in readers:
-            sockets.register(one, select.POLLIN)
-        for one in writers:
-            sockets.register(one, select.POLLOUT)
+        for connection in readers:
+            sockets.register(connection, select.POLLIN)
+        for connection in writers:
+            sockets.register(connection, select.POLLOUT)
         end_s = self._loop.time() + (math.inf if timeout_s is None else timeout_s)
         park_thread(lambda: bool(sockets.poll(0)) or self._loop.time() >= end_s)
         return self._loop.time() < end_s
@@ -129,12 +129,12 @@ class SimulatedWaits:
                 ended.set_result(is_ready)
 
         with contextlib.ExitStack() as stack:
-            for one in readers:
-                loop.add_reader(one, end, True)
-                stack.callback(loop.remove_reader, one)
-            for one in writers:
-                loop.add_writer(one, end, True)
-                stack.callback(loop.remove_writer, one)
+            for connection in readers:
+                loop.add_reader(connection, end, True)
+                stack.callback(loop.remove_reader, connection)
+            for connection in writers:
+                loop.add_writer(connection, end, True)
+                stack.callback(loop.remove_writer, connection)
             if timeout_s is not None:
                 # A shorter wait could be lost in the rounding of the clock.
                 stack.callback(loop.call_later(max(timeout_s, 1e-6), end, False).cancel)

@@ -45,11 +45,11 @@ MANAGERS = ("m1", "m2", "m3")
 NODES = ("n1", "n2", "n3")
 TRUST_DOMAIN = "test.strongroom"
 LIMIT_S = 3_600.0
-"""Of simulated time, for a story."""
+"""The maximum duration of one scenario, in simulated seconds."""
 
 
 class Event(NamedTuple):
-    """A line of a member's log."""
+    """A log event of a manager or an agent."""
 
     at_s: float
     member: str
@@ -66,21 +66,21 @@ class _OrderedSet(dict[object, None]):
     remove = discard
 
 
-def _ordered_state() -> ServerState:
+def _create_ordered_state() -> ServerState:
     """Return the state of a listener that closes its connections in the same order in each run."""
     state = ServerState()
     state.connections = cast("Any", _OrderedSet())
     return state
 
 
-def _numbering() -> Callable[[object], int]:
-    """Return a hash function by which the order of a set does not depend on addresses."""
+def _create_stable_hash() -> Callable[[object], int]:
+    """Return a hash function that makes the order of sets independent of memory addresses."""
     numbers = itertools.count()
-    return lambda one: vars(one).setdefault("_number", next(numbers))
+    return lambda instance: vars(instance).setdefault("_number", next(numbers))
 
 
 class Cluster:
-    """The members, an admin who uses the API, and the faults."""
+    """Simulated managers and agents, with methods to call the API as admin and to inject faults."""
 
     def __init__(
         self,
@@ -93,13 +93,13 @@ class Cluster:
         self.managers: dict[str, Lifecycle] = {}
         self.events: list[Event] = []
         self.logs: dict[str, list[EventDict]] = defaultdict(list)
-        """By member."""
+        """The log entries of each manager and agent, by its name."""
         self.agents: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """Those that were started and not stopped."""
+        """The task and stop event of each running agent, by node name."""
         self.uses: dict[tuple[str, str], Use] = {}
-        """By node and service: what the agent would find among its processes; default: idle."""
+        """Whether programs use a service's files, by (node, service). The default is idle."""
         self.hook_directory: Path | None = None
-        """Of the managers that are added."""
+        """The hook directory for new managers."""
         self.write_log: Callable[[str], object] = print
         self.root = root
         self._stack = stack
@@ -109,9 +109,9 @@ class Cluster:
         self._clock = clock or LoopClock()
         self._entropy = SeededEntropy(seed)
         stack.enter_context(capture_logs(processors=[self._record]))
-        stack.enter_context(mock.patch("uvicorn.server.ServerState", _ordered_state))
+        stack.enter_context(mock.patch("uvicorn.server.ServerState", _create_ordered_state))
         for kind in (asyncio.Event, asyncio.Timeout):
-            stack.enter_context(mock.patch.object(kind, "__hash__", _numbering()))
+            stack.enter_context(mock.patch.object(kind, "__hash__", _create_stable_hash()))
 
     @property
     def loop(self) -> SkippingLoop:
@@ -128,7 +128,7 @@ class Cluster:
         return fields
 
     async def start(self, managers: int = len(MANAGERS), agents: int = len(NODES)) -> None:
-        await self._found(MANAGERS[0])
+        await self._initialise(MANAGERS[0])
         for number in range(2, managers + 1):
             await self._add_manager(f"m{number}")
         for name in NODES[:agents]:
@@ -151,7 +151,7 @@ class Cluster:
         return request.typed_response(parse(checked(response)))
 
     async def becomes(self, node: str, state: str, within_s: int, at: str = "m1") -> bool:
-        """Return whether a manager shows a node in this state in time."""
+        """Return whether the manager `at` reports `state` for a node within `within_s` seconds."""
         for _ in range(within_s):
             await asyncio.sleep(1)
             if (await self.send(nodes.inspect_node(node), at))["state"] == state:
@@ -170,7 +170,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def isolated(self, member: str) -> Iterator[None]:
-        """Cut a node or a manager off from everybody; see `network`."""
+        """Hold back all network traffic of a node or a manager during the block."""
         self._loop.network.isolated.add(member)
         try:
             with self.cut_off(member) if member in self.managers else contextlib.nullcontext():
@@ -180,7 +180,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def cut_off(self, manager: str) -> Iterator[None]:
-        """Cut a manager's engine off from the others. Its ports stay open to everybody."""
+        """Disconnect a manager's storage engine from its peers, while its API stays reachable."""
         engine = self.engine(manager)
         engine.switch(cut_off=True)
         try:
@@ -208,7 +208,7 @@ class Cluster:
                 pass
 
     async def add_node(self, name: str) -> None:
-        await self.join_node(name, await self._token("worker"), "m1")
+        await self.join_node(name, await self._create_token("worker"), "m1")
         assert await self.becomes(name, "ready", 5)
 
     async def join_node(self, name: str, token: str, at: str) -> None:
@@ -218,7 +218,7 @@ class Cluster:
 
     async def enrol_node(self, name: str, token: str, addresses: Sequence[str]) -> None:
         shutil.rmtree(self.root / name, ignore_errors=True)
-        data, *_ = self._directories(name, "data", "run", "secrets")
+        data, *_ = self._create_directories(name, "data", "run", "secrets")
         with acting_as(name):
             await asyncio.to_thread(
                 join, addresses, JoinToken.parse(token), name, DataDirectory(data)
@@ -245,7 +245,7 @@ class Cluster:
             stop.set()
             await asyncio.wait_for(task, 30)
 
-    async def _found(self, name: str) -> None:
+    async def _initialise(self, name: str) -> None:
         key = new_key()
         with acting_as(name):
             life = self.new_manager(self.new_config(name))
@@ -266,19 +266,19 @@ class Cluster:
     async def _add_manager(self, name: str) -> None:
         request = admin.JoinRequest(
             unlock_key=self._unlock_key,
-            token=await self._token("manager"),
+            token=await self._create_token("manager"),
             managers=[self.managers["m1"].config.join_address],
         )
         with acting_as(name):
             async for _ in self.new_manager(self.new_config(name)).join(request):
                 pass
 
-    async def _token(self, role: Literal["worker", "manager"]) -> str:
+    async def _create_token(self, role: Literal["worker", "manager"]) -> str:
         made = await self.send(tokens.create_token(body=tokens.TokenDraft(role=role)))
         return made["token"] or ""
 
     def new_config(self, name: str) -> Config:
-        data, run = self._directories(name, "data", "run")
+        data, run = self._create_directories(name, "data", "run")
         api, joining, peer = (Address("127.0.0.1", port) for port in free_ports(3))
         self._loop.network.listeners |= {api.port: name, joining.port: name}
         hooks = self.hook_directory
@@ -302,17 +302,17 @@ class Cluster:
     def _new_entropy(self) -> SeededEntropy:
         return SeededEntropy(int.from_bytes(self._entropy.token(8)))
 
-    def _directories(self, member: str, *names: str) -> list[Path]:
+    def _create_directories(self, member: str, *names: str) -> list[Path]:
         made = [self.root / member / name for name in names]
-        for one in made:
-            one.mkdir(mode=0o700, parents=True)
+        for directory in made:
+            directory.mkdir(mode=0o700, parents=True)
         return made
 
 
 def simulate(
     story: Callable[[Cluster], Awaitable[R]], seed: int, managers: int = 3, agents: int = 3
 ) -> R:
-    """Run a story on a new cluster, and return its result."""
+    """Run the coroutine function `story` on a new simulated cluster, and return its result."""
 
     async def run(root: Path) -> R:
         async with contextlib.AsyncExitStack() as stack, asyncio.timeout(LIMIT_S):

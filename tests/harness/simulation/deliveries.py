@@ -1,4 +1,4 @@
-"""A secret on every node of a simulated cluster."""
+"""Delivers one secret to every node of a simulated cluster."""
 
 import asyncio
 

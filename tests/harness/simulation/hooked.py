@@ -1,4 +1,4 @@
-"""A simulated cluster whose secret `db` has a hook, and the third party behind that hook."""
+"""A simulated cluster whose secret `db` is rotated through an in-memory hook."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ PERIOD_S = 8 * HOUR_S
 
 
 class HookedSite:
-    """The service `web` on n1 has `db`, which the hook `party` rotates every `PERIOD_S`."""
+    """A cluster whose service `web` uses the secret `db`, which a hook rotates every `PERIOD_S`."""
 
     def __init__(self, cluster, party):
         self.cluster, self.party, self.node = cluster, party, cluster.agents[0]
@@ -30,7 +30,7 @@ class HookedSite:
         self.cluster.members.loop.run_until_complete(asyncio.sleep(seconds))
 
     def skip(self, seconds):
-        """Move the calendar, and leave time for a rotation that fails in every step."""
+        """Move the date forward, then wait long enough for a rotation, even a failing one."""
         self.cluster.members.clock.move_calendar(seconds)
         self.wait(120)
 
@@ -38,7 +38,7 @@ class HookedSite:
         return self.node.read("web", "db") in self.party.accepted
 
     def findings(self):
-        return {one["code"]: one for one in self.admin.shell.json("status")["findings"]}
+        return {item["code"]: item for item in self.admin.shell.json("status")["findings"]}
 
 
 @pytest.fixture

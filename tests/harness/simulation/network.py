@@ -1,4 +1,4 @@
-"""Which member is at each end of a TCP connection, so that a member can be isolated.
+"""Tracks which cluster member is at each end of a TCP connection, so that one can be isolated.
 
 Isolation is a black hole: no data and no end of a connection arrive, and nobody gets an error.
 What was sent meanwhile arrives afterwards, as TCP would send it again.
@@ -14,7 +14,7 @@ MEMBER = ContextVar("member", default="test")
 
 @contextlib.contextmanager
 def acting_as(member: str) -> Iterator[None]:
-    """Tasks that begin here log and connect under this name."""
+    """Attribute the logs and connections of tasks that start in the block to `member`."""
     token = MEMBER.set(member)
     try:
         yield
@@ -26,11 +26,11 @@ class Network:
     def __init__(self) -> None:
         self.isolated: set[str] = set()
         self.listeners: dict[int, str] = {}
-        """Members by port."""
+        """The name of the cluster member that listens on each port."""
         self._callers: dict[tuple[int, int], str] = {}
-        """By both ports, until the call is accepted: the kernel gives a port out again."""
+        """The connecting member by (source, target) port. Dropped at accept: ports are reused."""
         self._sockets: dict[int, tuple[socket.socket, set[str | None]]] = {}
-        """By descriptor, with the members at its ends."""
+        """For each file descriptor, its socket and the cluster members at both ends."""
 
     @contextlib.contextmanager
     def calling(self, connection: socket.socket, host: str, port: int) -> Iterator[None]:

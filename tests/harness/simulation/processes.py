@@ -1,6 +1,6 @@
 """`RunningCluster` and `CommandLine` on the simulated cluster, where waiting takes no real time.
 
-A test reads as one on real processes does. Members can be stopped and started, but not killed.
+The interface is that of real processes. Members can be stopped and started, but not killed.
 """
 
 import asyncio
@@ -31,9 +31,9 @@ class InProcessCommandLine(CommandLine):
 
     def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
         assert program == "strongroom"
-        said, errors, typed = (io.TextIOWrapper(io.BytesIO(data)) for data in (b"", b"", stdin))
+        output, errors, typed = (io.TextIOWrapper(io.BytesIO(data)) for data in (b"", b"", stdin))
         with (
-            mock.patch.multiple("sys", stdin=typed, stdout=said, stderr=errors),
+            mock.patch.multiple("sys", stdin=typed, stdout=output, stderr=errors),
             mock.patch.dict(os.environ, self.env, clear=True),
             contextlib.chdir(self.home),
         ):
@@ -41,7 +41,9 @@ class InProcessCommandLine(CommandLine):
                 code = main(words)
             except SystemExit as ending:
                 code = ending.code
-        return Done(int(code), *(stream.detach().getvalue().decode() for stream in (said, errors)))
+        return Done(
+            int(code), *(stream.detach().getvalue().decode() for stream in (output, errors))
+        )
 
 
 class _Member:
@@ -97,7 +99,7 @@ class _Agent(_Member, AgentProcess):
 
 
 class SimulatedCluster(RunningCluster):
-    """`members` has the faults and the clock."""
+    """A `RunningCluster` on simulated time. Use `members` to inject faults or move the clock."""
 
     def __init__(self, members: Cluster) -> None:
         super().__init__(members.root, "etcd", dict(os.environ))
@@ -114,7 +116,9 @@ class SimulatedCluster(RunningCluster):
         async def unlock_together() -> None:
             await asyncio.gather(*(asyncio.to_thread(m.unlock, self.unlock_key) for m in locked))
 
-        locked = [one for one in self.managers if one.running and one.state() == "locked"]
+        locked = [
+            manager for manager in self.managers if manager.running and manager.state() == "locked"
+        ]
         self.members.loop.run_until_complete(unlock_together())
 
     def close(self) -> None:
@@ -124,7 +128,7 @@ class SimulatedCluster(RunningCluster):
 
 @contextlib.contextmanager
 def blocking_cluster(seed: int, start_s: float | None) -> Iterator[tuple[Cluster, SimulatedWaits]]:
-    """Give a cluster without members, whose loop runs whenever the caller waits."""
+    """Yield an empty simulated cluster whose event loop runs whenever the caller blocks."""
 
     async def create_cluster() -> Cluster:
         return Cluster(Path(root), seed, members, LoopClock(start_s))
@@ -147,7 +151,7 @@ def blocking_cluster(seed: int, start_s: float | None) -> Iterator[tuple[Cluster
 def simulated_cluster(
     managers: int = 1, agents: int = 0, start_s: float | None = None, **settings: Any
 ) -> Iterator[SimulatedCluster]:
-    """Give a cluster that serves. `start_s`: its date; `settings`: of the request for `init`."""
+    """Yield a ready simulated cluster at the date `start_s`, initialised with `settings`."""
     with (
         blocking_cluster(1, start_s) as (members, waits),
         waits.on_plain_sockets(),

@@ -19,18 +19,18 @@ CRASH_AFTER_S: Final = 4.0
 
 
 class RestartedProgram:
-    """Reads its file at each start, and works on for `drain_s` after a change."""
+    """A simulated program that reads its password at start, and restarts after a change."""
 
     def __init__(
         self, run_dir: Path, service_id: str, file: Path, log_in: Callable[[str], bool]
     ) -> None:
         self.drain_s = 8.0
         self.restart_s = 3.0
-        """Its unit's `RestartSec`."""
+        """The delay before a restart after a crash, like systemd's `RestartSec`."""
         self.crashes_with: Callable[[str], bool] = lambda _password: False
         self.crash_after_s = CRASH_AFTER_S
         self.password: str | None = None
-        """None while it does not run."""
+        """The password that the program uses, or None while it is not running."""
         self.refused: set[str] = set()
         """The passwords with which a login has failed."""
         self._run_dir, self._service_id, self._file = run_dir, service_id, file
@@ -45,7 +45,7 @@ class RestartedProgram:
                 state = await self._end(PERIOD_S)
 
     async def _run_once(self, state: State) -> State:
-        """Return the state of the next start."""
+        """Simulate one run of the program, and return the state in which the next run starts."""
         stamps, password = self._load_stamps(), self._file.read_text()
         self.password = password
         age_s, stops_at_s, saved = 0.0, math.inf, None
@@ -68,7 +68,7 @@ class RestartedProgram:
         return "starting"
 
     async def _end(self, pause_s: float) -> State:
-        """`exec` ends, and its unit starts it again."""
+        """Simulate that `exec` exits, and that systemd restarts it after `pause_s`."""
         self.password = None
         for record in self._run_dir.glob("programs/*"):
             record.unlink()
@@ -76,7 +76,7 @@ class RestartedProgram:
         return "running"
 
     async def _crash(self, stamps: dict[str, str]) -> State:
-        """The first start fails. The record outlives `exec` until the agent has read it."""
+        """Simulate a crash of the first start, leaving its record until the agent has read it."""
         self.password = None
         self._save("crashed", stamps)
         await asyncio.sleep(PERIOD_S)

@@ -1,6 +1,6 @@
 """A stand-in for etcd: one store in memory, and a `SharedEngine` on it for each manager. No Raft.
 
-A member without a majority sees the store as it was when it lost that. Its other calls wait for as
+A member without a majority sees the store as of its disconnection. Its other calls wait for as
 long as those of `EtcdEngine` do, and its campaigns expire. There is no quota and no election.
 """
 
@@ -20,11 +20,11 @@ ROUND_TRIP_S = 0.002
 
 
 class SharedStore:
-    """What the majority agrees on."""
+    """The replicated state of the fake etcd cluster, which all its members share."""
 
     def __init__(self) -> None:
         self.history: list[tuple[api.Change, ...]] = [(), ()]
-        """By revision."""
+        """The changes of each commit, indexed by revision."""
         self.committed_at_s = [0.0, 0.0]
         self.compacted = 0
         self.sync_s = 0.0
@@ -34,7 +34,7 @@ class SharedStore:
         self.duties: dict[bytes, api.Entry] = {}
         self.members: dict[str, api.EngineMember] = {}
         self.engines: dict[str, SharedEngine] = {}
-        """Those that run, by peer address."""
+        """The running members' engines, by peer address."""
         self._changed = asyncio.Event()
 
     @property
@@ -59,14 +59,16 @@ class SharedStore:
     def commit(self, operations: Sequence[api.Operation] = ()) -> int:
         revision = self.revision + 1
         changes = []
-        for one in operations:
-            old = self.entries.pop(one.key, None)
-            if isinstance(one, api.Put):
+        for operation in operations:
+            old = self.entries.pop(operation.key, None)
+            if isinstance(operation, api.Put):
                 created = old.create_revision if old else revision
-                self.entries[one.key] = api.Entry(one.key, one.value, created, revision)
-                changes.append(api.Change(self.entries[one.key], deleted=False))
+                self.entries[operation.key] = api.Entry(
+                    operation.key, operation.value, created, revision
+                )
+                changes.append(api.Change(self.entries[operation.key], deleted=False))
             elif old:
-                changes.append(api.Change(api.Entry(one.key, b"", 0, revision), deleted=True))
+                changes.append(api.Change(api.Entry(operation.key, b"", 0, revision), deleted=True))
         self.history.append(tuple(changes))
         self.committed_at_s.append(asyncio.get_running_loop().time())
         self.wake()
@@ -89,28 +91,28 @@ class SharedStore:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def until(self, true: Callable[[], bool]) -> None:
-        while not true():
+    async def until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
             await self._changed.wait()
 
 
 class SharedEngine:
-    """One manager's member; see `Engine`."""
+    """One manager's member of the fake etcd cluster; it implements `Engine`."""
 
     def __init__(self, store: SharedStore, address: str) -> None:
         self.store = store
         self.membership = _Membership(self)
         self.is_cut_off = False
         self.lag_s = 0.0
-        """How late its watches deliver a change."""
+        """The delay in seconds with which this member's watches deliver a change."""
         self.late_writes: list[float] = []
-        """The next conditional writes time out, and reach the store after so many seconds."""
+        """Delays for the next conditional writes: each times out, but applies after its delay."""
         self.seen = 1
         self._address = address
         self._duties: list[_Duty] = []
 
     def switch(self, *, cut_off: bool) -> None:
-        """Cut this member off from all others, or heal that."""
+        """Disconnect this member from the others, or reconnect it."""
         self.is_cut_off = cut_off
         self.store.wake()
 
@@ -154,8 +156,8 @@ class SharedEngine:
         if (known := store.requests.get(request_id)) is not None:
             return known if isinstance(known, api.Committed) else api.CompareFailed(())
         found = tuple(
-            (store.duties if isinstance(one, api.StillElected) else store.entries).get(one.key)
-            for one in compares
+            (store.duties if isinstance(check, api.StillElected) else store.entries).get(check.key)
+            for check in compares
         )
         if not all(map(api.holds, compares, found)):
             return api.CompareFailed(found)
@@ -210,7 +212,7 @@ class SharedEngine:
             if revision < self.store.compacted:
                 raise Compacted(self.store.compacted)
             changes = self.store.history[revision]
-            if wanted := tuple(one for one in changes if one.entry.key.startswith(prefix)):
+            if wanted := tuple(change for change in changes if change.entry.key.startswith(prefix)):
                 yield api.WatchBatch(revision, wanted)
             revision += 1
 
@@ -257,16 +259,16 @@ class SharedEngine:
 
 
 class _Duty:
-    """Renewed three times per TTL, as `EtcdDuty` is."""
+    """A leadership lease that is renewed three times per TTL, like `EtcdDuty`."""
 
     def __init__(self, engine: SharedEngine, guard: api.StillElected, ttl_s: float) -> None:
         self.guard = guard
         self._engine = engine
         self._ended = asyncio.Event()
         self._expiry = asyncio.get_running_loop().call_later(ttl_s, self._expire)
-        self._keeping = asyncio.create_task(self._keep(ttl_s))
+        self._keeping = asyncio.create_task(self._keep_renewing(ttl_s))
 
-    async def _keep(self, ttl_s: float) -> None:
+    async def _keep_renewing(self, ttl_s: float) -> None:
         while True:
             await asyncio.sleep(ttl_s / 3)
             await self._engine.reach_majority(None)
@@ -293,7 +295,7 @@ class _Duty:
 
 @dataclass
 class _Membership:
-    """See `EngineMembership`."""
+    """Implements `EngineMembership` for the fake etcd cluster."""
 
     engine: SharedEngine
 
@@ -303,7 +305,7 @@ class _Membership:
     async def add_learner(self, peer_address: str) -> tuple[api.EngineMember, ...]:
         await self.engine.reach_majority()
         known = self.engine.store.members
-        number = max(one.member_id for one in known.values()) + 1
+        number = max(member.member_id for member in known.values()) + 1
         known.setdefault(peer_address, api.EngineMember(number, "", peer_address, is_learner=True))
         return await self.members()
 
@@ -316,13 +318,15 @@ class _Membership:
     async def remove_member(self, member_id: int) -> tuple[api.EngineMember, ...]:
         await self.engine.reach_majority()
         store = self.engine.store
-        store.members = {at: one for at, one in store.members.items() if one.member_id != member_id}
+        store.members = {
+            at: member for at, member in store.members.items() if member.member_id != member_id
+        }
         store.wake()
         return await self.members()
 
     async def promote(self, member_id: int) -> tuple[api.EngineMember, ...]:
         await self.engine.reach_majority()
-        (member,) = (one for one in await self.members() if one.member_id == member_id)
+        (member,) = (member for member in await self.members() if member.member_id == member_id)
         self.engine.store.members[member.peer_address] = replace(member, is_learner=False)
         self.engine.store.wake()
         return await self.members()

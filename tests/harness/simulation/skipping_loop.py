@@ -23,20 +23,20 @@ from strongroom.cluster.host.system import Clock
 from tests.harness.simulation.network import Network
 
 PATIENCE_S = 60.0
-"""Of real time, for a thread."""
+"""How long the loop waits for a worker thread, in real seconds."""
 BEHIND_S = 3_600.0
-"""OpenSSL reads the real date, and refuses certificates of the future: begin in the past."""
+"""How far in the past simulated time starts: OpenSSL refuses certificates from the real future."""
 _POLL_CALLS = {"x86_64": {"7", "271"}, "aarch64": {"73"}}
 _CURRENT = threading.local()
 
 
 def park_thread(is_ready: Callable[[], bool]) -> None:
-    """Wait in a thread of the loop. Unlike one that the kernel wakes, it never runs beside it."""
+    """Block a worker thread until the loop sees `is_ready()`, so the two never run concurrently."""
     _CURRENT.job.park(is_ready)
 
 
 class _Job:
-    """One call in a thread."""
+    """A function call that runs in a worker thread."""
 
     def __init__(self, threads: concurrent.futures.Executor, call: Callable[[], Any]) -> None:
         self._thread_id = 0
@@ -55,7 +55,7 @@ class _Job:
         if not resumed.wait(10 * PATIENCE_S):
             raise TimeoutError("the loop has ended")
 
-    def settle(self) -> bool:
+    def wait_until_idle(self) -> bool:
         """Block until the call has ended (True) or waits for a socket (False)."""
         end_s = monotonic() + PATIENCE_S
         while not self.work.done():
@@ -105,25 +105,25 @@ class _Selector(selectors.DefaultSelector):
 
     def select(self, timeout=None):
         if self.outside:
-            self.outside = {one: call for one, call in self.outside.items() if one.fileno() >= 0}
+            self.outside = {end: call for end, call in self.outside.items() if end.fileno() >= 0}
             for catch_up in {*self.outside.values()}:
                 catch_up()
-        ended = [job for job in self.jobs if job.settle()]
+        ended = [job for job in self.jobs if job.wait_until_idle()]
         for job in ended:
             self.jobs.remove(job)
             job.report()
-        ready = [one for one in super().select(0) if self.network.delivers_to(one[0].fd)]
+        ready = [event for event in super().select(0) if self.network.delivers_to(event[0].fd)]
         if not (ready or ended):
             if timeout is None:
                 return super().select(0.01)
             for call in self.before_skip if timeout else ():
                 call()
             self.now_s += timeout
-        return sorted(ready, key=lambda one: self._order[one[0].fd])
+        return sorted(ready, key=lambda event: self._order[event[0].fd])
 
 
 class _NumberedTask(asyncio.Task[Any]):
-    """Its place in a set does not depend on its address, so a group cancels in the same order."""
+    """A task that hashes by creation order, so that task groups cancel in a reproducible order."""
 
     def __init__(self, number: int, *args: Any, **options: Any) -> None:
         self._number = number
@@ -134,7 +134,7 @@ class _NumberedTask(asyncio.Task[Any]):
 
 
 class SkippingLoop(asyncio.SelectorEventLoop):
-    """See the module."""
+    """An event loop on simulated time, which jumps to the next timer whenever it is idle."""
 
     def __init__(self) -> None:
         self._skipping = _Selector()
@@ -142,7 +142,7 @@ class SkippingLoop(asyncio.SelectorEventLoop):
         self.network = self._skipping.network
         self._servers: dict[str, Callable[[], None]] = {}
         self.before_skip = self._skipping.before_skip
-        """Called before time passes."""
+        """Callbacks that run before each jump of the simulated time."""
         self._threads = concurrent.futures.ThreadPoolExecutor(32)
         numbers = itertools.count()
         self.set_task_factory(
@@ -154,12 +154,15 @@ class SkippingLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(self, executor, func, *args):
         job = _Job(executor or self._threads, partial(func, *args))
-        job.settle()
+        job.wait_until_idle()
         self._skipping.jobs.append(job)
         return job.result
 
     def wait_for_server(self, path: str, catch_up: Callable[[], None]) -> None:
-        """`catch_up` blocks until the process at a unix socket has responded to all it has got."""
+        """Register an external server's unix socket, so that no time passes while it works.
+
+        `catch_up` must block until the server has responded to all requests.
+        """
         self._servers[path] = catch_up
 
     async def sock_connect(self, sock, address):
@@ -184,14 +187,14 @@ class SkippingLoop(asyncio.SelectorEventLoop):
 
 
 class LoopClock(Clock):
-    """The time of the running loop, as all three clocks."""
+    """A clock whose wall, monotonic and boot times follow the event loop's simulated time."""
 
     def __init__(self, start_s: float | None = None) -> None:
         self._loop = asyncio.get_running_loop()
         self._start_s = start_s or int(time.time()) - BEHIND_S
 
     def move_calendar(self, seconds: float) -> None:
-        """Monotonic clocks and timers do not move."""
+        """Shift the wall clock, without moving monotonic clocks or timers."""
         self._start_s += seconds
 
     def now_s(self) -> float:

@@ -18,7 +18,7 @@ from tests.harness.simulation.programs import RestartedProgram
 
 
 class SimulatedTrial(Trial):
-    """The simulation has no processes, so the program, its checks and the hook are stand-ins."""
+    """A `ChangeTrial` on the simulated cluster, with a fake program, health check and hook."""
 
     def __init__(self, row, cluster, monkeypatch):
         super().__init__(row, admin_shell(cluster, InProcessCommandLine), cluster.agents[0], "web")
@@ -63,7 +63,7 @@ class SimulatedTrial(Trial):
 
 @pytest.fixture
 def prepare(monkeypatch):
-    """A function that takes a row as text, and returns its trial just before the change."""
+    """A function that takes "CHANGE TROUBLE CHECK" and sets that trial up, ready for the change."""
     with contextlib.ExitStack() as stack:
 
         def prepare_row(text, managers=1):

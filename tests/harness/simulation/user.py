@@ -11,7 +11,7 @@ from tests.harness.simulation.processes import InProcessCommandLine, simulated_c
 
 
 class User:
-    """Somebody at a shell, who does what the last message says."""
+    """Runs commands and remembers the last message, so that a test can follow its advice."""
 
     def __init__(self, shell):
         self.shell, self.home, self.message = shell, shell.home, ""
@@ -28,7 +28,7 @@ class User:
         self.message = done.stderr
 
     def reads(self, pattern, **placeholders):
-        """Return the first group of the pattern in the message, with placeholders filled in."""
+        """Return the pattern's first group in the last message, with placeholders filled in."""
         found = re.search(pattern, self.message)
         assert found, self.message
         return re.sub(r"\b[A-Z_]+\b", lambda word: placeholders.get(word[0], word[0]), found[1])

@@ -1,4 +1,4 @@
-"""An account that has the lab from the wheel, outside the checkout."""
+"""Runs the training lab from an installed wheel, as a user without access to the checkout."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ LAB_EXTRA = ("detect-secrets", "requests", "certifi", "charset-normalizer", "url
 
 @contextmanager
 def installed_lab() -> Iterator[Path]:
-    """Yield the programs of the wheel with its extra `lab`, which every account can run."""
+    """Install the wheel with its `lab` extra for all users, and yield its `bin` directory."""
     with tempfile.TemporaryDirectory(prefix="sr-wheel-") as place:
         Path(place).chmod(0o755)
         found = install_wheel(Path(place), LAB_EXTRA)
@@ -34,7 +34,7 @@ def installed_lab() -> Iterator[Path]:
 
 
 def list_shared_memory() -> set[Path]:
-    """Return what the ordinary account has in /dev/shm, where other tests' files come and go."""
+    """Return the files in /dev/shm that the unprivileged test user owns."""
     found = set()
     for entry in Path("/dev/shm").iterdir():
         with suppress(FileNotFoundError):
@@ -45,15 +45,15 @@ def list_shared_memory() -> set[Path]:
 
 @dataclass(frozen=True)
 class Account:
-    """Somebody with an empty home, whose PATH has the installation and no etcd."""
+    """A user account with an empty home, whose PATH has the installed wheel but no etcd."""
 
     uid: int
     place: Place
     programs: Path
     memory_before: set[Path] = field(default_factory=list_shared_memory)
-    """What an interrupted run left on this machine."""
+    """The files that earlier, interrupted runs have left in /dev/shm."""
     before: tuple[str, ...] = ()
-    """A command that starts the lab, such as one that takes rights away."""
+    """A command prefix for starting the lab, for example to drop privileges."""
 
     @property
     def home(self) -> Path:
@@ -65,7 +65,7 @@ class Account:
         return [*self.before, str(self.programs / "strongroom"), "lab", *where]
 
     def take_tour(self):
-        """Take the tour at a terminal, without guessing."""
+        """Run the lab's guided tour on a terminal, and skip its questions."""
         env = {"HOME": str(self.home), "PATH": str(self.home / "bin")}
         identity = {"user": self.uid, "group": self.uid}
         return tour.take_tour(self._lab_command, guess="", env=env, cwd=self.home, **identity)
@@ -86,9 +86,9 @@ class Account:
         )
 
     def left_behind(self) -> list[str]:
-        """Return all but the logs that a finished lab has left."""
+        """Return the files, mounts and processes that remain after the lab, except its logs."""
         state = self.home / ".local/state/strongroom-lab"
-        files = {one.name for one in state.iterdir()} - {"logs", ".strongroom-lab"}
+        files = {entry.name for entry in state.iterdir()} - {"logs", ".strongroom-lab"}
         memory = list_shared_memory() - self.memory_before
         return [*self.place.left_behind(), *files, *map(str, memory)]
 

@@ -1,4 +1,4 @@
-"""A place of its own for a lab that a test runs: directories, ports, and how to start one there."""
+"""Gives each test's training lab its own directories and ports."""
 
 import shutil
 import subprocess
@@ -19,7 +19,7 @@ PATIENCE_S = 300.0
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where one lab of a test runs, apart from any other."""
+    """The private directory and port range in which a test runs the training lab."""
 
     root: Path
     port: int
@@ -38,7 +38,7 @@ class Place:
         return finished(self.command("--once", *words, repository=repository))
 
     def left_behind(self) -> list[str]:
-        """Return mounts, processes and files that a finished lab should have taken away."""
+        """Return the mounts, processes and files that a finished lab has failed to remove."""
         layout = self.layout
         removed = (layout.runtime, layout.runtime_lock, layout.config)
         found = [str(path) for path in removed if path.exists()]
@@ -58,7 +58,7 @@ class Place:
 
 @contextmanager
 def lab_place() -> Iterator[Place]:
-    """Yield a place with a short path, because of unix sockets, that every uid can enter."""
+    """Yield a `LabSandbox` that every uid can enter, with a path short enough for unix sockets."""
     need_etcd()
     root = Path(tempfile.mkdtemp(prefix="sr-lab-"))
     root.chmod(0o711)

@@ -1,4 +1,4 @@
-"""The lessons that the manual plans for a class, and the words that claim an isolation."""
+"""Reads the manual's lesson plans, and finds claims of isolation in teaching texts."""
 
 import re
 from pathlib import Path
@@ -14,7 +14,7 @@ _ISOLATION = re.compile(
 
 
 def read_plan(lesson: str) -> str:
-    """Return the rows of a lesson's table."""
+    """Return the rows of a lesson's timetable in docs/how-to/teach-a-class.md."""
     text = section(HOW_TO, f"teach-a-class#{lesson}")
     return "\n".join(re.findall(r"(?m)^\| \d+-\d+ .*$", text))
 
@@ -25,5 +25,5 @@ def list_exercises(lesson: str) -> list[str]:
 
 
 def find_isolation_claims(text: str) -> list[str]:
-    """Return the words with which a text says that services are kept apart."""
+    """Return the phrases in `text` that claim that services are isolated from each other."""
     return _ISOLATION.findall(" ".join(text.split()))

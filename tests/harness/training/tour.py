@@ -1,4 +1,4 @@
-"""Takes the lab's tour as a learner at a small terminal, and judges its screens."""
+"""Runs the lab's guided tour on an 80x24 terminal, and checks that its screens are readable."""
 
 import math
 import os
@@ -56,12 +56,12 @@ def take_tour(
 
 
 def split_steps(seen: str) -> list[str]:
-    """Return the screens of the steps."""
+    """Split the tour's output into one screen for each numbered step."""
     return [screen for screen in re.split(r"\n(?=── )", seen) if re.match(r"── \d", screen)]
 
 
 def list_named_ideas(seen: str) -> set[str]:
-    """Return the ideas that the answers name."""
+    """Return the concepts that the tour's output lists after "Idea:" or "Ideas:"."""
     named = re.findall(r"\bIdeas?: (.*?)\.", " ".join(seen.split()))
     return {idea for ideas in named for idea in ideas.split(", and ")}
 
@@ -72,7 +72,7 @@ def list_commands(screen: str) -> list[tuple[str, str]]:
 
 
 def find_screen_faults(seen: str) -> list[str]:
-    """Return the screens that scroll, and what a step tells that a learner cannot read."""
+    """Return the tour's readability faults: oversized screens, raw data and internal terms."""
     faults = []
     for screen in re.split(r"\n(?=── )", seen):
         lines = screen.strip("\n").splitlines()
