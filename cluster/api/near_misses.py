@@ -41,11 +41,13 @@ def refuse_near_misses(operation: Operation[..., object], sent: Iterable[str]) -
     not accept the correct name either.
     """
     unknown = [name.lower() for name in sent if name not in operation.types]
-    for right in restrictions_of(operation) if unknown else ():
-        has_stem = any(_STEMS[right] in name for name in unknown)
-        if has_stem or get_close_matches(right, unknown, cutoff=_SIMILARITY):
-            place = "query parameter" if right in operation.types else "body's field"
+    if not unknown:
+        return
+    for parameter in restrictions_of(operation):
+        has_stem = any(_STEMS[parameter] in name for name in unknown)
+        if has_stem or get_close_matches(parameter, unknown, cutoff=_SIMILARITY):
+            place = "query parameter" if parameter in operation.types else "body's field"
             raise InvalidRequest(
                 "an unknown query parameter looks like a restriction, so nothing was changed; "
-                f"use the {place} `{right}`"
+                f"use the {place} `{parameter}`"
             )

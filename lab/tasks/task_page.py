@@ -113,7 +113,8 @@ def _format_text(text: str) -> str:
 
 def main(state: str, runtime: str, port: str) -> None:
     """Serve the exercise's web page until the process is stopped."""
-    os.environ.pop("STRONGROOM_CONTEXT", None)  # it follows the learner's, as the verdict does
+    # Use the learner's current context, as `check` does.
+    os.environ.pop("STRONGROOM_CONTEXT", None)
     page = TaskPage(Layout(None, Path(state), Path(runtime), int(port)))
     parser = Parser(prog="strongroom ui")
     ui.add_commands(parser)

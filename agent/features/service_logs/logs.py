@@ -113,8 +113,8 @@ class ServiceLogs:
             )
         finally:
             self._reading[service_id] -= 1
-            # Removes entries with a count of 0, so none remains for a removed service.
-            self._reading += Counter()
+            if not self._reading[service_id]:
+                del self._reading[service_id]
 
 
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
