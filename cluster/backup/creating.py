@@ -30,7 +30,7 @@ from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.control.operations.keys import check_room_for_recovery_key, get_public_part
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.identity.root_key import expose_root_key
 from strongroom.cluster.control.rules.rights.waiting_rights import remove_recovery_key
 from strongroom.cluster.control.rules.rights.waiting_rights_format2 import collect_recovery_keys
@@ -42,7 +42,7 @@ from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead, offline_key
 from strongroom.cluster.seal.envelope import seal_record
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3, Keyring
+from strongroom.cluster.seal.keyring import FORMAT_3, Keyring
 from strongroom.cluster.seal.unlock import SealKey
 from strongroom.cluster.store.audit_chain import read_in_commit_order
 from strongroom.cluster.store.records.audit import CHECKPOINT_ID, AuditCheckpointRecord
@@ -424,7 +424,7 @@ class RecoveryKeys:
         key_id = offline_key.key_id(body.public_key)
 
         def decide(view: View) -> Decision[api.RecoveryKeyState]:
-            require_format(view, FORMAT_2, "a recovery key")
+            require_storable(view, "recovery-key", "a recovery key")
             keys = collect_recovery_keys(view)
             if key_id in keys:
                 raise errors.AlreadyExists("the cluster has this recovery key already")

@@ -20,7 +20,6 @@ from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.seal import aead
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerState, RootKeyStep
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -118,10 +117,10 @@ async def record_first_keys(store: SealedStore) -> None:
         return None if store.cluster.backed_up_keys else _save(view, digest_keys_by_type(store), ())
 
     unsubscribe = store.view.subscribe(
-        lambda _change: upgraded.set() if store.view.format >= FORMAT_3 else None
+        lambda _change: upgraded.set() if store.view.can_store("cluster.backed_up_keys") else None
     )
     try:
-        if store.view.format < FORMAT_3:
+        if not store.view.can_store("cluster.backed_up_keys"):
             await upgraded.wait()
     finally:
         unsubscribe()
@@ -134,7 +133,7 @@ async def record_first_keys(store: SealedStore) -> None:
 
 def _save(view: View, digests: dict[str, str], audit: tuple[AuditEntry, ...]) -> Write | None:
     stored = view.cluster[CLUSTER_ID]
-    if view.format < FORMAT_3 or stored.record.backed_up_keys == digests:
+    if not view.can_store("cluster.backed_up_keys") or stored.record.backed_up_keys == digests:
         return None
     saved = msgspec.structs.replace(stored.record, backed_up_keys=digests)
     return Write((Replace(stored, saved),), audit)

@@ -8,10 +8,9 @@ from msgspec.structs import replace
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, InternalDecision, Requests
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import BackupStatus, ManagerState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Replace
@@ -39,7 +38,7 @@ async def record_status(
             or stored.record.backup == status
         ):
             return Decision((), {})
-        require_format(view, FORMAT_2, "a schedule of backups")
+        require_storable(view, "manager.backup", "a schedule of backups")
         return Decision([Replace(stored, replace(stored.record, backup=status))], {})
 
     resource = Resource(Kind.MANAGER.value, manager_id)

@@ -20,6 +20,7 @@ import msgspec
 from strongroom.cluster.control.callers import grants_of, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, Role, authorize, refusal
 from strongroom.cluster.control.refusals import Refusals
+from strongroom.cluster.control.rules.formats import check_steps_storable
 from strongroom.cluster.control.rules.rights.right_changes import describe_changes
 from strongroom.cluster.control.rules.rights.write_checks import check_write
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
@@ -244,6 +245,7 @@ class Requests:
         def write(view: View) -> Write | None:
             entry = authorize(principal, action, resource, self.clock.now())
             decision = decide(view)
+            check_steps_storable(view, decision.steps)
             responses.append(decision.response)
             return Write(tuple(decision.steps), (entry,)) if decision.steps else None
 
@@ -304,9 +306,10 @@ class _Attempt:
         ]
         conditions = _require_operator_unchanged(principal, view)
 
-        # Labels and quotas are checked on the decided steps, so that no operation can skip them.
+        # Labels, quotas and the store's format are checked here, so that no operation skips them.
         decision = self._decide(view)
         steps, project_conditions = check_write(view, principal, decision.steps)
+        check_steps_storable(view, steps)
         conditions += project_conditions
         self._result = Result(decision.status, {**decision.response, **decision.shown_once})
         if self._context.previewed is not None:

@@ -14,7 +14,6 @@ from strongroom.cluster.control.policy import Action
 from strongroom.cluster.control.rules.exposure.lost_writes import MARGIN_S, Loss, last_seen_s
 from strongroom.cluster.control.rules.recovery.nodes_ahead import Ahead, write_report
 from strongroom.cluster.protocol.errors import IntegrityError
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.members import NodeRecord, NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -38,8 +37,7 @@ async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: 
     def decide(view: View) -> Write | None:
         nonlocal loss
         node, loss = view.nodes.get_intact(node_id), None
-        # Format 1 has no place for the first version number of a new incarnation.
-        if node is None or view.format < FORMAT_2:
+        if node is None or not view.can_store("cluster.first_version"):
             return None
         if node.record.waits or node.record.revoked_at is not None:
             return None

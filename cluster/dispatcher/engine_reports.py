@@ -15,7 +15,6 @@ import msgspec
 
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, EngineReport, UseReport
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.members import BlockedStart, EngineState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
@@ -76,9 +75,9 @@ class EngineNote:
 
         def decide(view: View) -> Write | None:
             stored = view.node_statuses.get_intact(node_id)
-            if stored is None or stored.record.session_id != session_id or view.format < FORMAT_3:
+            if stored is None or stored.record.session_id != session_id:
                 return None
-            if stored.record.engine == self.state:
+            if not view.can_store("node-status.engine") or stored.record.engine == self.state:
                 return None
             changed = msgspec.structs.replace(stored.record, engine=self.state)
             return Write(steps=(Replace(stored, changed),))

@@ -23,7 +23,6 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.members import LostVersion, NodeRecord, NodeStatusRecord
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -162,7 +161,7 @@ class LostReports:
     ) -> NodeStatusRecord:
         """Return a node's `status`, with its list of lost versions updated from `lost`."""
         view = self.store.view
-        if view.format >= FORMAT_2 and (lost.files or status.lost):
+        if view.can_store("node-status.lost") and (lost.files or status.lost):
             with suppress(IntegrityError):
                 assigned = assignments_of(view, lost.node_id)
                 versions = lost_files.versions_to_record(view, lost, assigned, status.lost)
@@ -191,7 +190,8 @@ class LostReports:
 
         def decide(view: View) -> Write | None:
             # In format 1 only the pause keeps schedules from replacing a lost version.
-            if not restored.may_resume(view) or (view.format < FORMAT_2 and self.collect()):
+            knows_losses = view.can_store("node-status.lost")
+            if not restored.may_resume(view) or (not knows_losses and self.collect()):
                 return None
             entry = AuditEntry(
                 at=self.clock.now_s(),

@@ -43,7 +43,6 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId, NodeId, is_id
 from strongroom.cluster.protocol.wire import Hello, Managers
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import EngineState, NodeState, NodeStatusRecord
@@ -135,7 +134,7 @@ class Presence:
         self.acks.note_sent(session.node_id)
         self.lost.note_session(session.assignments.lost)
         session.agent = (hello.boot_id, *(key.public_key for key in hello.envelope_keys))
-        has_format_2 = self.store.view.format >= FORMAT_2
+        stores_agent = self.store.view.can_store("node-status.agent")
         status = NodeStatusRecord(
             id=session.node_id,
             state=NodeState.READY,
@@ -148,10 +147,10 @@ class Presence:
             mounts=hello.mounts[:16],
             strength=hello.strength[:16],
             boot_id=hello.boot_id[:64],
-            agent=_digest(session.agent) if has_format_2 else "",
-            serial=session.serial if has_format_2 else "",
+            agent=_digest(session.agent) if stores_agent else "",
+            serial=session.serial if stores_agent else "",
             checks_images=session.assignments.checks_images
-            if self.store.view.format >= FORMAT_3
+            if self.store.view.can_store("node-status.checks_images")
             else None,
         )
         await self.store.update(partial(self._write_ready, session, status))
@@ -159,7 +158,7 @@ class Presence:
 
     def _write_ready(self, session: "AgentSession", status: NodeStatusRecord, view: View) -> Write:
         before = view.node_statuses.get(status.id)
-        if self.store.view.format < FORMAT_2:
+        if not self.store.view.can_store("node-status.lost"):
             return _write(before, status)
         seen = before.record if before is not None else None
         lost = seen.lost if seen is not None else ()
@@ -267,7 +266,7 @@ class Presence:
         `session` is the older session, which still responded after another agent connected.
         """
         log.warning("node.two_agents", node_id=session.node_id, address=session.address)
-        if self.store.view.format < FORMAT_2:
+        if not self.store.view.can_store("node-status.rival"):
             return
 
         def decide(view: View) -> Write | None:
@@ -326,7 +325,7 @@ class Presence:
         The field `checks_images` exists only from store format 3 on. So it is missing for nodes
         that connected before the store was upgraded.
         """
-        if self.store.view.format < FORMAT_3:
+        if not self.store.view.can_store("node-status.checks_images"):
             return
         for session in [session for sessions in self._sessions.values() for session in sessions]:
             if _with_image_check(session, self.store.view) is not None:

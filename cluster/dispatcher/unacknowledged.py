@@ -21,7 +21,6 @@ from strongroom.cluster.host.system import Clock, iso_time
 from strongroom.cluster.protocol.api.status import Finding
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ManagerId, NodeId
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
@@ -124,7 +123,7 @@ class AckWatch:
 
     def _decide(self, view: View, node_id: NodeId) -> Write | None:
         stored = view.node_statuses.get(node_id)
-        if stored is None or view.format < FORMAT_3:
+        if stored is None or not view.can_store("node-status.unacknowledged_since"):
             return None
         since = self.overdue_since(stored.record)
         if since == stored.record.unacknowledged_since:

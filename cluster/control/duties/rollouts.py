@@ -23,7 +23,6 @@ from strongroom.cluster.control.rules.rollouts.windows import Changed, RolloutWi
 from strongroom.cluster.control.rules.services.attachments import describe_attachments
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import Conflict, InvalidReference, StaleVersion
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutState
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import has_journal
@@ -226,7 +225,7 @@ class RolloutDuty:
 
 
 def _is_journalled(view: View, rollout: RolloutRecord) -> bool:
-    return view.format >= FORMAT_3 and has_journal(rollout)
+    return view.can_store("rollout-step") and has_journal(rollout)
 
 
 def _replacement(view: View, stored: Stored[RolloutRecord], after: RolloutRecord) -> list[Step]:

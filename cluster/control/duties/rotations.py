@@ -37,7 +37,6 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Create, Replace, Step, Write
@@ -97,7 +96,7 @@ class RotationMoves:
         record = secrets.SecretValueRecord(
             id=secrets.value_id(rotation.secret_id, number), value=value
         )
-        stores_public_keys = self.holder.store.view.format >= FORMAT_3
+        stores_public_keys = self.holder.store.view.can_store("rotation.public_key")
         after = msgspec.structs.replace(
             rotation,
             version=number,
@@ -226,7 +225,7 @@ class RotationMoves:
                 )
             return move, None
         move = rotation_rules.after_success(rotation, now_s)
-        if self.holder.store.view.format < FORMAT_3:
+        if not self.holder.store.view.can_store("secret.versions.revoked"):
             return move, None
         secret = self._secret(rotation).record
         if request.revokes is not None:

@@ -26,7 +26,6 @@ from strongroom.cluster.protocol.api.secrets import ExposureWarning
 from strongroom.cluster.protocol.errors import IntegrityError, VersionNotFound
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.exposed_values import ExposedValueRecord
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion, value_id
@@ -79,7 +78,7 @@ class ExposedValues:
         versions = tuple(
             primary if version is secret.primary else version for version in secret.versions
         )
-        if view.format >= FORMAT_3 and not view.exposed_values.has_damage:
+        if view.can_store("exposed-value") and not view.exposed_values.has_damage:
             steps.append(Create(exposed_value_record(secret, primary, digest, inherited=True)))
             steps += islice(map(Remove, _select_obsolete(view, equal)), RECORDS_PER_REQUEST)
         return msgspec.structs.replace(secret, versions=versions), steps
@@ -137,7 +136,7 @@ class ExposedValues:
                 complete += 1
             return Write(tuple(steps[:RECORDS_PER_WRITE])) if steps else None
 
-        while left and self.store.view.format >= FORMAT_3:
+        while left and self.store.view.can_store("exposed-value"):
             await self.store.update(decide)
             del left[len(left) - complete :]
 
@@ -216,7 +215,7 @@ class ExposedValues:
         self, secret: SecretRecord, marked: Iterable[SecretVersion]
     ) -> Iterator[Step]:
         view = self.store.view
-        if view.format < FORMAT_3:
+        if not view.can_store("exposed-value"):
             return
         for version in marked:
             record_id = value_id(SecretId(secret.id), version.number)

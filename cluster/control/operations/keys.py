@@ -22,7 +22,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.identity.root_key import repeats_last_rotation
 from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.host.system import Entropy, iso_time
@@ -30,7 +30,6 @@ from strongroom.cluster.protocol.api import keys as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKeyHalf
 from strongroom.cluster.store.key_epochs import count_older, reseal
 from strongroom.cluster.store.records.cluster import (
@@ -132,13 +131,13 @@ class RootKey:
             stored = view.cluster[CLUSTER_ID]
             if stored.record.root_rotation is not None:
                 return Decision((), {"started": False, **_root_key_response(view)})
-            require_format(view, FORMAT_2, "a rotation of the root key")
+            require_storable(view, "cluster.root_rotation", "a rotation of the root key")
             if repeats_last_rotation(stored.record, self._requests.clock.now_s()) and not again:
                 return Decision((), {"started": False, **_root_key_response(view)})
             rotating = msgspec.structs.replace(
                 stored.record,
                 root_rotation=RootKeyRotation(),
-                root_key_fresh=view.format >= FORMAT_3,
+                root_key_fresh=view.can_store("cluster.root_key_fresh"),
             )
             return Decision([Replace(stored, rotating)], {"started": True})
 
@@ -345,7 +344,7 @@ class UnlockKeys:
         status: int = 200,
     ) -> Result[api.ChangedUnlockKey]:
         def decide(view: View) -> Decision[api.ChangedUnlockKey]:
-            require_format(view, FORMAT_2, "a change of the unlock keys")
+            require_storable(view, "cluster.unlock_keys", "a change of the unlock keys")
             stored = _cluster(view)
             if not stored.record.unlock_keys:
                 raise Unavailable("no manager has recorded the present unlock key yet; try again")

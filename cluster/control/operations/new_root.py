@@ -19,13 +19,12 @@ from strongroom.cluster.control.callers import serial_text
 from strongroom.cluster.control.issuing import get_cluster
 from strongroom.cluster.control.operations.authority_renewal import create_intermediate, recertify
 from strongroom.cluster.control.requests import Decision
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.identity import authorities
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.pki.ca import new_root
 from strongroom.cluster.protocol.api.authorities import AuthorityRotation
 from strongroom.cluster.protocol.errors import Conflict
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
@@ -47,7 +46,7 @@ def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[Authori
     (old_root,) = authorities.list_for_role(view, "root")
     if is_unfinished(view, old_root.record):
         return Decision((), {"id": old_root.record.id, "role": "root", "started": False})
-    require_format(view, FORMAT_2, "the rotation of an authority")
+    require_storable(view, "authority.step", "the rotation of an authority")
     _check_agents(view)
     trust_domain = get_cluster(view).trust_domain
     authority = new_root(trust_domain, clock, entropy)

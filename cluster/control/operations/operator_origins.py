@@ -13,7 +13,6 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action
 from strongroom.cluster.protocol.errors import ClusterError
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex
 from strongroom.cluster.store.records.members import OperatorRecord
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -55,7 +54,7 @@ async def recover_creators(store: SealedStore) -> dict[str, str]:
         async with asyncio.timeout(TIMEOUT_S):
             await _search_audit(store, unknown, creators)
     with suppress(ClusterError):
-        while store.view.format >= FORMAT_3 and decide(store.view) is not None:
+        while store.view.can_store("operator.created_by") and decide(store.view) is not None:
             await store.update(decide)
     return creators
 

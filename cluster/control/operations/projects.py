@@ -12,7 +12,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.rights.write_checks import sees_project
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import projects as project_api
@@ -20,7 +20,6 @@ from strongroom.cluster.protocol.api.declaration import UNSET
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import ProjectRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace
@@ -50,7 +49,7 @@ class Projects:
         ((key, value),) = check_labels(body.label).items()
 
         def decide(view: View) -> Decision[project_api.ProjectName]:
-            require_format(view, FORMAT_2, "a project")
+            require_storable(view, "project", "a project")
             if any(name.lower() == known.lower() for known in view.projects):
                 raise AlreadyExists(f"there is already a project named {name!r} (case is ignored)")
             same = view.project_use.project_with((key, value))
@@ -120,7 +119,7 @@ def _changed_project(
     view: View, project: ProjectRecord, limits: Limits, closed: bool | None
 ) -> ProjectRecord:
     if closed:
-        require_format(view, FORMAT_3, "a closed project")
+        require_storable(view, "project.closed", "a closed project")
     if closed is not None:
         project = msgspec.structs.replace(project, closed=closed)
     return msgspec.structs.replace(project, **{f"max_{what}": n for what, n in limits.items()})

@@ -15,13 +15,12 @@ from strongroom.cluster.control.policy import Action, Principal, Resource, in_re
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules.delivery import restrictions
 from strongroom.cluster.control.rules.delivery.delivery import Needs, explain_unplaceable
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.placement.returned_nodes import list_retained_tasks
 from strongroom.cluster.control.rules.rights.reserved_labels import tagged_services
 from strongroom.cluster.protocol.api import restrictions as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import LostVersion, NodeRecord, NodeState
 from strongroom.cluster.store.records.secrets import SecretRecord
@@ -91,7 +90,7 @@ def _reserve(
     before = stored.record
     absent = f"node {before.name} is not reserved for {{}}; see `strongroom node ls`"
     labels = _apply(before.reserved_for, change, restrictions.check_reservation, absent)
-    require_format(view, FORMAT_3, "reserving a node")
+    require_storable(view, "node.reserved_for", "reserving a node")
     node = replace(before, reserved_for=labels)
     ids = frozenset(task.record.service_id for task in view.tasks_of_node(NodeId(node.id)))
     ids |= {task.service_id for task in list_retained_tasks(view) if task.node_id == node.id}
@@ -119,7 +118,7 @@ def _confine(
     before = stored.record
     absent = f"secret {name} is not confined to {{}}; see `strongroom secret inspect {name}`"
     constraints = _apply(before.confined_to, change, restrictions.check_confinement, absent)
-    require_format(view, FORMAT_3, "confining a secret")
+    require_storable(view, "secret.confined_to", "confining a secret")
     secret = replace(before, confined_to=constraints)
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     needs = Needs(confined=[secret])

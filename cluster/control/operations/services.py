@@ -21,7 +21,7 @@ from strongroom.cluster.control.pages import WHOLE, Page, Paging, page_of, page_
 from strongroom.cluster.control.policy import Action, Principal, Resource, in_reach, scopes_of
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
 from strongroom.cluster.control.rules import responses
-from strongroom.cluster.control.rules.formats import require_format, require_service_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.placement.placement import shortage_reason
 from strongroom.cluster.control.rules.placement.task_history import ended_tasks_response
 from strongroom.cluster.control.rules.rights.reserved_labels import check_given_labels
@@ -36,7 +36,6 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Servic
 from strongroom.cluster.protocol.ids import ServiceId, check_service_name
 from strongroom.cluster.protocol.labels import carries
 from strongroom.cluster.protocol.service_ids import IdRange
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind
@@ -83,7 +82,7 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
 def take_name(view: View, principal: Principal, name: str, service_id: ServiceId) -> Step:
     """Return the write step that registers a new service's name. Call `check_name_free` first."""
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
-    counts_for = principal.name if view.format >= FORMAT_2 else ""
+    counts_for = principal.name if view.can_store("name.taken_by") else ""
     record = NameRecord(id=name_id(Kind.SERVICE, name), owner=service_id, taken_by=counts_for)
     return Create(record) if name_entry is None else Replace(name_entry, record)
 
@@ -99,7 +98,7 @@ def reserve_name(
     name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
     if name_entry is None:
         return []
-    if removed_at is None or view.format < FORMAT_2:
+    if removed_at is None or not view.can_store("name.kept"):
         return [Remove(name_entry)]
     reserved = msgspec.structs.replace(
         name_entry.record,
@@ -199,7 +198,7 @@ class ServiceIds:
         def decide(view: View) -> Decision[api.ServiceIds]:
             if ids == user_ids.range_of(view):
                 return Decision((), _ids_response(ids))
-            require_format(view, FORMAT_2, "another range of ids")
+            require_storable(view, "cluster.first_service_id", "another range of ids")
             stored = view.cluster.get(CLUSTER_ID)
             if stored is None:
                 raise errors.InvariantViolation("an open store has a cluster record")
@@ -250,7 +249,6 @@ class Services:
                 updated_at=now_s,
                 request_id=context.request_id,
             )
-            require_service_format(view, record)
             rollout = rollouts.create_for_update(
                 view, None, record, self._entropy.id(), context.principal.name
             )
@@ -467,7 +465,6 @@ class Services:
             updated_at=now_s,
             request_id=context.request_id,
         )
-        require_service_format(view, after)
         by = context.principal.name
         rollout = rollouts.create_for_update(view, before, after, self._entropy.id(), by, change)
         steps: list[Step] = [

@@ -12,13 +12,12 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.signing.signatures import derive_id, operator_name
 from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, NotFound
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.signing import ImageSignatureRecord, SigningKeyRecord
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step
@@ -49,7 +48,7 @@ class SigningKeys:
         key_id = derive_id(key.fingerprint)
 
         def decide(view: View) -> Decision[api.SigningKey]:
-            require_format(view, FORMAT_3, "a signing key")
+            require_storable(view, "signing-key", "a signing key")
             before = view.signing_keys.get(key_id)
             if before is not None and before.record.operator != name:
                 raise AlreadyExists(

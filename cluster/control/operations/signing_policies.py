@@ -11,13 +11,12 @@ from typing import Final
 
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.signing.impact import preview_policy
 from strongroom.cluster.control.rules.signing.signatures import sees_policy, subject_labels
 from strongroom.cluster.protocol.api import signing as api
 from strongroom.cluster.protocol.errors import InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name, check_service_name
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import name_id
@@ -95,7 +94,7 @@ def _apply_change(
     stored = view.signing_policies.get(policy_id)
     before = {} if stored is None else stored.record.teams
     for team in change.add:
-        require_format(view, FORMAT_3, "a signing policy")
+        require_storable(view, "signing-policy", "a signing policy")
         if team not in before and view.teams.get(team) is None:
             raise NotFound(f"there is no team {team!r}; see `strongroom team ls`")
     # Adding a designated team again confirms its signatures after a restore.

@@ -13,7 +13,7 @@ import msgspec
 from strongroom.cluster.control.callers import MOST_TEAMS, TEAM_ROLES, teams_of
 from strongroom.cluster.control.policy import Action, Principal, Resource, sees_all
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.control.rules.rights.remaining_reach import find_remaining_reach
 from strongroom.cluster.control.rules.secrets.references import check_team_change
@@ -22,7 +22,6 @@ from strongroom.cluster.protocol.api import teams as api
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.labels import check_labels
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.indexes import label_of
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level, TeamRecord
@@ -63,7 +62,7 @@ class Teams:
         change = _checked_change(body)
 
         def decide(view: View) -> Decision[api.Team]:
-            require_format(view, FORMAT_2, "a team")
+            require_storable(view, "team", "a team")
             if any(name.lower() == known.lower() for known in view.teams):
                 raise AlreadyExists(f"there is already a team named {name!r} (case is ignored)")
             now_s = self._requests.clock.now_s()

@@ -24,7 +24,6 @@ from strongroom.cluster.host.system import iso_time
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import TokenId
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import cluster, members
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Create, Replace, Require, Step
@@ -100,7 +99,7 @@ class Admission:
             role=choose_role(sign_on.record, who.groups),
             groups=who.groups,
             person=who.person,
-            claim=who.claim if view.format >= FORMAT_3 else None,
+            claim=who.claim if view.can_store("operator.claim") else None,
             taken=_take_proof(operator, who, now.timestamp()),
             # A hand-over ends the logins at the former provider.
             serials=operator.serials if operator.person == who.person else (),

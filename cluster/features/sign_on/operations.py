@@ -13,7 +13,7 @@ from strongroom.cluster.control.issuing import Issuer, active_managers, trust_bu
 from strongroom.cluster.control.operations.operators import operator_admission
 from strongroom.cluster.control.policy import Action, Principal, Resource
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_format, require_storable
 from strongroom.cluster.control.rules.rights.leftovers import choose_creator, retain_departure
 from strongroom.cluster.features.sign_on.admission import Admission, get_sign_on
 from strongroom.cluster.features.sign_on.authorities import check_authorities, without_private_keys
@@ -23,7 +23,6 @@ from strongroom.cluster.features.sign_on.logins import Logins, list_claims
 from strongroom.cluster.features.sign_on.provider import https_target
 from strongroom.cluster.protocol.api import sign_on as api
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest, NotFound
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, WAITING_SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.codec import encode, find_newer_field
 from strongroom.cluster.store.records.directory import Directory
@@ -83,7 +82,7 @@ class SignOn:
         """
 
         def decide(view: View) -> Decision[api.SignOnSettings]:
-            require_format(view, FORMAT_2, "single sign-on")
+            require_storable(view, "sign-on", "single sign-on")
             if (newer := find_newer_field(sign_on.kind, encode(sign_on), view.format)) is not None:
                 require_format(view, newer[1], f"the setting `{newer[0].partition('.')[2]}`")
             before = view.sign_on.get(SIGN_ON_ID)

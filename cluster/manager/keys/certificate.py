@@ -41,7 +41,6 @@ from strongroom.cluster.pki.tls import LiveContext, client_context, key_id_of, s
 from strongroom.cluster.protocol.errors import ClusterError, Conflict, Unavailable
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import View
@@ -271,7 +270,7 @@ class ManagerCertificate:
         now = "" if source is KeySource.OPERATOR else source.value
         if stored is None or stored.record.unlocked_by == now:
             return
-        if self.store.view.format >= FORMAT_2:  # 0.1.0 would drop the field
+        if self.store.view.can_store("manager.unlocked_by"):
             manager_id = ManagerId(self.contents.manager_id)
             await self.managers.note_unlocking(self.principal, manager_id, now)
 

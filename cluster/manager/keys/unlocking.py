@@ -36,7 +36,6 @@ from strongroom.cluster.protocol.api.managers import Unlocking
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal import unlock
-from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -181,7 +180,8 @@ class UnlockKeyFollower:
         config = self._config
         if config is None or key_source(config) is KeySource.OPERATOR:
             return
-        if self._store.view.format < FORMAT_3 or self._source_read_for == names:
+        is_storable = self._store.view.can_store("manager.source_key_id")
+        if not is_storable or self._source_read_for == names:
             return
         try:
             self._source_key_id = (await fetch_unlock_key(config)).half.id
@@ -195,7 +195,7 @@ class UnlockKeyFollower:
 
         Afterwards, record in the store which unlock keys open this manager's seal file.
         """
-        if self._store.view.format < FORMAT_2:
+        if not self._store.view.can_store("cluster.unlock_keys"):
             return
         if not self._store.cluster.unlock_keys:
             await self._store.update(self._record_first)

@@ -54,7 +54,7 @@ from strongroom.cluster.protocol.api.admin import (
 from strongroom.cluster.protocol.api.rights import Right
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_2, root_key_id
+from strongroom.cluster.seal.keyring import root_key_id
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey, UnlockKey, create_seal_file
 from strongroom.cluster.store.migration import Sealed, StoreCopy, keyring_for_copy
 from strongroom.cluster.store.records.cluster import (
@@ -212,7 +212,7 @@ class Restorer:
 
     async def _retain_root_key(self, store: SealedStore, key: SecretBytes) -> None:
         """Store the backup's root key, which is needed to decrypt older audit log exports."""
-        if store.view.format >= FORMAT_2:
+        if store.view.can_store("root-key"):
             now_s = self.clock.now_s()
             former = RootKeyRecord(id=root_key_id(key), key=key, replaced_at=now_s)
             await store.commit(Write((Create(former),)))
@@ -222,7 +222,7 @@ class Restorer:
 
         Returns None if the store's format is too old to have such a list.
         """
-        if view.format < FORMAT_2:
+        if not view.can_store("cluster.unlock_keys"):
             return None
         half = self.unlock_key.half
         for entry in view.cluster[CLUSTER_ID].record.unlock_keys:

@@ -42,7 +42,7 @@ from strongroom.cluster.protocol.errors import OLDER_STORE_ADVICE, ClusterError,
 from strongroom.cluster.protocol.fallback_addresses import MOVED_MAJORITY_ADVICE
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
-from strongroom.cluster.seal.keyring import FORMAT_2, NEWEST_FORMAT
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
@@ -254,7 +254,7 @@ class ClusterStatus:
         """
         if record.id == self.presence.manager_id:
             return key_source(self.config, lacks_file=self.lacks_key_file()).value
-        if self.store.view.format < FORMAT_2:
+        if not self.store.view.can_store("manager.unlocked_by"):
             return ""
         return record.unlocked_by or KeySource.OPERATOR.value
 

@@ -26,7 +26,7 @@ from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError
 from strongroom.cluster.protocol.ids import Incarnation, ManagerId
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
-from strongroom.cluster.seal.keyring import FORMAT_2, Keyring
+from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.seal.unlock import SealFileContents
 from strongroom.cluster.store.records.audit import CHECKPOINT_ID
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
@@ -89,7 +89,7 @@ class NewIncarnation:
             resets = self._reset_outdated(store.view)
             while steps := tuple(islice(resets, STEPS_PER_WRITE)):
                 await store.commit(Write(steps))
-        skips = not self.is_complete and store.view.format >= FORMAT_2
+        skips = not self.is_complete and store.view.can_store("cluster.first_version")
         await store.update(lambda view: write(view, self._build_steps(view, skips=skips)))
         await store.barrier()
         return store.incarnation
@@ -127,7 +127,7 @@ class NewIncarnation:
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):
             yield Replace(status, replaced(status.record, state=NodeState.UNKNOWN, since=now_s))
-        if view.format < FORMAT_2:
+        if not view.can_store("cluster.first_version"):
             first = after_lost(view, now_s)
             for secret in list(view.secrets.values()):
                 yield Replace(secret, replaced(secret.record, next_number=first))
@@ -147,7 +147,9 @@ class NewIncarnation:
             if skips
             else cluster.record.first_version,
             previous_incarnation=(
-                str(cluster.record.incarnation) if view.format >= FORMAT_2 else ""
+                str(cluster.record.incarnation)
+                if view.can_store("cluster.previous_incarnation")
+                else ""
             ),
         )
         moved = msgspec.structs.replace(manager.record, peer_address=self.peer_address)

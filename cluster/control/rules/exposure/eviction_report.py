@@ -19,7 +19,6 @@ from strongroom.cluster.control.rules.secrets.versions import in_overlap
 from strongroom.cluster.protocol.api.exposure import SecretOutcome
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.secrets import RotationStep, SecretRecord, VersionState
 from strongroom.cluster.store.view import View
@@ -185,8 +184,7 @@ def _outcome_after_revocations(
         for number, version in zip(sorted(numbers), versions, strict=True)
         if version is None or version.revoked is None
     ]
-    # Earlier formats record no revocation at all.
-    if unproven and hook_of(secret) and view.format >= FORMAT_3:
+    if unproven and hook_of(secret) and view.can_store("secret.versions.revoked"):
         more = " or an earlier one" if len(unproven) > _NAMED else ""
         notes.append(
             f"it is not known whether version {', '.join(unproven[-_NAMED:])}{more} was revoked; "

@@ -15,7 +15,6 @@ from typing import Final
 
 from strongroom.cluster.control.rules.recovery.nodes_ahead import get_open_report
 from strongroom.cluster.protocol.ids import NodeId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ClusterRecord
 from strongroom.cluster.store.records.deliveries import receipt_id
@@ -201,9 +200,9 @@ def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
     """
     if not is_copy(view):
         return ""
-    # Format 1 does not record which versions are lost.
     has_hook = secret.schedule is not None and bool(secret.schedule.hook)
-    if is_paused(view) and (has_hook or view.format < FORMAT_2 or has_awaited_nodes(view)):
+    knows_losses = view.can_store("node-status.lost")
+    if is_paused(view) and (has_hook or not knows_losses or has_awaited_nodes(view)):
         return _PAUSED
     if is_on_awaited_node(view, secret.id):
         return _AWAITED

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from strongroom.cluster.control.callers import granted, teams_of
 from strongroom.cluster.control.policy import Principal, Role, level_on, scopes_of
 from strongroom.cluster.protocol.api.teams import ReachedObject, RemainingReach
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.indexes import label_of, use_of
 from strongroom.cluster.store.records.members import Level, TeamRecord, name_id
 from strongroom.cluster.store.records.secrets import ConfigRecord, SecretRecord
@@ -39,7 +38,7 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
     `steps` is the operator's planned write. Only labels that give the operator access through a
     team are remembered. Before format 3, the store cannot record them.
     """
-    if not principal.grants or view.format < FORMAT_3:
+    if not principal.grants or not view.can_store("name.former_labels"):
         return []
     recorded: list[Step] = []
     for step in steps:

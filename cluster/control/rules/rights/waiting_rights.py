@@ -28,7 +28,6 @@ from strongroom.cluster.control.callers import TEAM_ROLES
 from strongroom.cluster.control.rules.rights import waiting_rights_format2
 from strongroom.cluster.control.rules.rights.leftovers import describe_origin
 from strongroom.cluster.protocol.api.rights import Right
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.seal.offline_key import key_id
 from strongroom.cluster.store.records.cluster import (
     CLUSTER_ID,
@@ -111,7 +110,7 @@ def _suspend_memberships(view: View) -> Iterator[Step]:
         }
         groups = team.waiting_groups | team.groups
         empty = replace(stored.record, members={}, groups={})
-        if view.format >= FORMAT_3:
+        if view.can_store("team.waiting_members"):
             yield Replace(stored, replace(empty, waiting_members=members, waiting_groups=groups))
             yield from waiting_rights_format2.park_memberships(view, team, {}, {})
         else:
@@ -131,7 +130,7 @@ def _suspend_keys(view: View, valid: UnlockKeyEntry | None) -> Iterator[Step]:
         replace(key, waiting=True)
         for key in waiting_rights_format2.collect_recovery_keys(view).values()
     ]
-    if view.format >= FORMAT_3:
+    if view.can_store("cluster.waiting_unlock_keys"):
         yield Replace(stored, replace(cluster, waiting_unlock_keys=unlock_keys))
         yield from (write_recovery_key(view, key) for key in recovery_keys)
         yield from waiting_rights_format2.park_keys(view, waiting_rights_format2.ParkedKeys())

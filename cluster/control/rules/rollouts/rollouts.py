@@ -38,7 +38,6 @@ from strongroom.cluster.control.rules.secrets.version_uptake import (
 from strongroom.cluster.control.rules.services.specs import checked_update
 from strongroom.cluster.protocol.errors import IntegrityError
 from strongroom.cluster.protocol.ids import RolloutId, SecretId, ServiceId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_3, FORMAT_5
 from strongroom.cluster.store.indexes import RolloutHolds, is_holding
 from strongroom.cluster.store.records import deliveries
 from strongroom.cluster.store.records.kinds import Record
@@ -479,7 +478,9 @@ def create_for_rotation(
         policy=policy,
         before_version=VersionNumber(good) if good != version else None,
         canary_passed=policy is None or policy.canary == 0,
-        patience_s=change.patience_s if policy is None and view.format >= FORMAT_5 else None,
+        patience_s=(
+            change.patience_s if policy is None and view.can_store("rollout.patience_s") else None
+        ),
     )
 
 
@@ -495,7 +496,8 @@ def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> Vers
     if was_urgently_replaced(secret.record, rollout):
         return None
     # Earlier formats record no revocation, and a failed program does not delay one.
-    is_unknown = view.format < FORMAT_3 and versions.may_have_revoked(secret.record)
+    stores_revoked = view.can_store("secret.versions.revoked")
+    is_unknown = not stores_revoked and versions.may_have_revoked(secret.record)
     # A revoked primary has one repair, which every message names: `versions.repair_command`.
     return None if before.revoked or is_unknown or secret.record.primary.revoked else before.number
 

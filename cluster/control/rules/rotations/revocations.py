@@ -30,7 +30,6 @@ from strongroom.cluster.control.rules.rotations import rotation as rotation_rule
 from strongroom.cluster.control.rules.secrets import versions
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
@@ -185,7 +184,7 @@ def with_hook_changed(
     revocation is added, with `operation` as its id. This needs store format 3.
     """
     hook, number = hook_of(before), after.primary.number
-    if hook == hook_of(after) or view.format < FORMAT_3:
+    if hook == hook_of(after) or not view.can_store("secret.revocations"):
         return after
     after = without_revocation(after, number, hook_of(after))
     return _with_listed(after, number, hook, operation) if hook else after
@@ -202,7 +201,7 @@ def with_primary_replaced(
     its id. If the hook was going to revoke the new primary version, that is cancelled. This needs
     store format 3.
     """
-    if view.format < FORMAT_3:
+    if not view.can_store("secret.revocations"):
         return after
     hook, number = hook_of(before), after.primary.number
     issuers = {owed.hook for owed in after.revocations if owed.version == number}
@@ -315,7 +314,7 @@ def state_steps(
             if other.record.id != after.id
         )
         steps += [Remove(other) for other in others if other.record.finished_at is not None]
-    if found is not None and view.format >= FORMAT_3:
+    if found is not None and view.can_store("secret.revocations"):
         secret = secret or found.record
         is_unrevoked = after.finished_at is not None and not move.is_revoked
         if is_unrevoked and (owed := _revocation_of(before, secret)) is not None:

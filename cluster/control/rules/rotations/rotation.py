@@ -57,7 +57,6 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, SecretId, ServiceId
 from strongroom.cluster.protocol.task_states import RESTART_UNDER_WAY, Doubt
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.deliveries import RolloutRecord, RolloutTarget, TargetState
 from strongroom.cluster.store.records.members import NodeState
@@ -618,7 +617,7 @@ def facts_for(view: View, rotation: secrets.RotationRecord) -> Facts:
         moving=moving,
         reached=rollout is None or _has_reached(view, rollout),
         pinned=frozenset() if stored is None else pinned_against_revocation(view, stored.record),
-        stores_revocations=view.format >= FORMAT_3,
+        stores_revocations=view.can_store("secret.revocations"),
         waits_for_restore=""
         if stored is None
         else explain_rotation_wait(view, stored.record, rotation),
@@ -701,7 +700,7 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
     rollout = find_paused_by_program(view, secret.id)
     if rollout is None or rollout.policy is not None:
         return False
-    if view.format < FORMAT_3 or is_exposed(secret, number):
+    if not view.can_store("secret.revocations") or is_exposed(secret, number):
         return False
     running, left = get_open(view, SecretId(secret.id)), versions.previous_primary(secret)
     is_open = running is not None and running.record.rollout == rollout.id

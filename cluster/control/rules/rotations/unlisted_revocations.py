@@ -17,7 +17,6 @@ from strongroom.cluster.control.policy import hook_of
 from strongroom.cluster.control.rules.rotations import revocations
 from strongroom.cluster.control.rules.rotations import rotation as rotation_rules
 from strongroom.cluster.protocol.ids import ID_SIZE, SecretId, format_id
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records import secrets
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord, name_id
@@ -59,9 +58,8 @@ def first_hook_steps(view: View) -> list[Step]:
 
 
 def _lacks_mark(view: View) -> bool:
-    return (
-        view.format >= FORMAT_3 and LISTED.id not in view.names.rows and not view.names.has_damage
-    )
+    stores_revocations = view.can_store("secret.revocations")
+    return stores_revocations and LISTED.id not in view.names.rows and not view.names.has_damage
 
 
 def _has_hooks(view: View) -> bool:

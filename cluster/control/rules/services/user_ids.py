@@ -20,7 +20,7 @@ import msgspec
 
 from strongroom.cluster.control.policy import Action, Principal, in_reach
 from strongroom.cluster.control.rules.findings import about, weak
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.services import constraints
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.api.status import Finding
@@ -29,7 +29,6 @@ from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.service_ids import NOBODY, IdRange, check_id
-from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import Level, ReservedName, name_id
@@ -233,7 +232,7 @@ def _check(view: View, ids: Ids, before: Ids | None) -> None:
 
 def _are_own(view: View, ids: Ids) -> bool:
     allowed = range_of(view)
-    return view.format >= FORMAT_2 and ids.uid in allowed and ids.gid in allowed
+    return view.can_store("service.spec.own_ids") and ids.uid in allowed and ids.gid in allowed
 
 
 def _account(view: View, body: ServiceDraft, had: str) -> str:
@@ -244,7 +243,7 @@ def _account(view: View, body: ServiceDraft, had: str) -> str:
             raise InvalidRequest("an account is named as in the nodes' passwd, such as postgres")
         if body.account == "root":
             raise InvalidRequest("a service never runs as root; name another account")
-        require_format(view, FORMAT_2, "an account for a service")
+        require_storable(view, "service.spec.account", "an account for a service")
     return body.account
 
 

@@ -8,7 +8,7 @@ from strongroom.cluster.control.operations.contents import check_size
 from strongroom.cluster.control.operations.secrets import SECRETS, NewSecret, Secrets
 from strongroom.cluster.control.policy import Action, Resource, in_reach
 from strongroom.cluster.control.requests import Decision, RequestContext, Requests, Result
-from strongroom.cluster.control.rules.formats import require_format
+from strongroom.cluster.control.rules.formats import require_storable
 from strongroom.cluster.control.rules.secrets.value_marks import (
     Outcome,
     compare,
@@ -21,7 +21,6 @@ from strongroom.cluster.protocol.api.secrets import PrimarySet
 from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.protocol.ids import check_name
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from strongroom.cluster.seal.keyring import FORMAT_3
 from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import ValueMark
@@ -157,7 +156,7 @@ class Imports:
         self._require_marks()
 
     def _require_marks(self) -> None:
-        require_format(self.requests.store.view, FORMAT_3, "a value with a mark")
+        require_storable(self.requests.store.view, "secret.versions.mark", "a value with a mark")
 
 
 def _collect_for_one_transaction(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:

@@ -1,0 +1,83 @@
+"""Code names the field that it wants to store, instead of the number of a store format."""
+
+import ast
+import re
+
+import pytest
+
+from strongroom.cluster.store.records.codec import FORMAT_OF
+from tests.rules.imports import nodes_of
+
+DEFINITIONS = {"cluster/seal/keyring.py", "cluster/store/records/codec.py"}
+NUMBERED = {
+    "cluster/backup/creating.py: FORMAT_3": "backups contain audit exports, which are no records",
+    "cluster/backup/export_copies.py: FORMAT_3": "managers copy audit exports from each other",
+    "cluster/control/operations/configs.py: FORMAT_3": "new syntax inside a template's text",
+    "cluster/control/operations/operators.py: FORMAT_2": "new values of the old field `role`",
+    "cluster/control/operations/scheduled.py: FORMAT_2": "new values of the old field `generator`",
+    "cluster/cli/delivery/restrictions.py: _FORMAT_WITH_CONFINEMENT": "a client has no view",
+    "cluster/control/operations/upgrade.py: NEWEST_FORMAT": "finishes the upgrade",
+    "cluster/manager/reporting/status.py: NEWEST_FORMAT": "reports an unfinished upgrade",
+}
+"""Each remaining use of a format's number, with the reason why no field's name can replace it."""
+STORE_FORMAT = re.compile(r"((view|keyring)\.format|store_format|read_status\(\)\)\['format'\])$")
+
+
+def get_name(node):
+    return getattr(node, "id", getattr(node, "attr", ""))
+
+
+def list_arguments(module, function, position):
+    calls = nodes_of(module, ast.Call)
+    return [call.args[position] for call in calls if get_name(call.func) == function]
+
+
+def list_format_numbers(module):
+    """Return each `FORMAT_N` in a module, and each other constant that is used as a format."""
+    names = nodes_of(module, ast.Name, ast.Attribute)
+    nodes = {node for node in names if re.fullmatch(r"FORMAT_\d+", get_name(node))}
+    nodes.update(list_arguments(module, "require_format", 1))
+    for comparison in nodes_of(module, ast.Compare):
+        sides = (comparison.left, *comparison.comparators)
+        if any(STORE_FORMAT.search(ast.unparse(side)) for side in sides):
+            nodes.update(sides)
+    return [
+        ast.unparse(node)
+        for node in nodes
+        if isinstance(node, ast.Constant) or get_name(node).isupper()
+    ]
+
+
+def test_every_field_that_code_asks_about_belongs_to_a_store_format(modules):
+    paths = {
+        ast.literal_eval(argument)
+        for module in modules.values()
+        for function, position in (("can_store", 0), ("require_storable", 1))
+        for argument in list_arguments(module, function, position)
+    }
+    assert paths >= {"secret.revocations", "team"}
+    assert paths - FORMAT_OF.keys() == set()
+
+
+def test_store_format_numbers_are_used_only_in_the_listed_places(modules):
+    found = [
+        f"{path}: {number}"
+        for path, module in modules.items()
+        if path not in DEFINITIONS
+        for number in list_format_numbers(module)
+    ]
+    assert sorted(found) == sorted(NUMBERED), "use `view.can_store` or `require_storable`"
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "view.format < FORMAT_3",
+        "number >= keyring.FORMAT_3",
+        "3 <= self.store.view.format",
+        "store_format > FIRST_FORMAT",
+        "require_format(view, 3, 'a note')",
+    ],
+)
+def test_search_for_format_numbers_finds_each_spelling(code):
+    assert len(list_format_numbers(ast.parse(code))) == 1

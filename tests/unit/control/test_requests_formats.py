@@ -1,0 +1,67 @@
+"""Requests cannot write a new field before `upgrade finish`, even if their operation has no check.
+
+The tests declare an existing field as new, as if the newest store format had added it.
+"""
+
+import asyncio
+import dataclasses
+
+import pytest
+from msgspec.structs import replace
+
+from strongroom.cluster.protocol.api.tokens import TokenDraft
+from strongroom.cluster.protocol.errors import Conflict, InvariantViolation
+from strongroom.cluster.seal.keyring import NEWEST_FORMAT
+from strongroom.cluster.store.records.codec import INTRODUCED
+from tests.harness.components.stores import sqlite_lab
+from tests.unit.control.lab import ControlLab
+
+
+@pytest.fixture
+async def stores(tmp_path, seed, monkeypatch):
+    """A store whose format lacks the name of a join token, and the records of nodes."""
+    monkeypatch.setitem(INTRODUCED, NEWEST_FORMAT, {"join-token.name", "node"})
+    async with sqlite_lab(tmp_path, seed, NEWEST_FORMAT - 1) as stores:
+        yield stores
+
+
+def list_token_names(lab: ControlLab):
+    return [stored.record.name for stored in lab.view.join_tokens.values()]
+
+
+async def test_request_with_a_new_field_is_refused_until_the_upgrade_is_finished(lab: ControlLab):
+    with pytest.raises(Conflict) as refusal:
+        await lab.token(name="n1")
+    assert refusal.value.message == (
+        "the field `name` needs the upgrade to be finished; once every manager runs this release, "
+        "run `strongroom upgrade finish`"
+    )
+    await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=NEWEST_FORMAT))
+    await lab.token(name="n2")
+    assert list_token_names(lab) == ["n2"]
+
+
+async def test_dry_run_with_a_new_field_is_refused(lab: ControlLab):
+    dry_run = dataclasses.replace(lab.context(), previewed=[])
+    with pytest.raises(Conflict, match="the field `name` needs the upgrade"):
+        await lab.tokens.create(dry_run, TokenDraft(role="worker", ttl_s=1800, name="n1"))
+
+
+async def test_join_that_writes_a_new_kind_of_record_is_refused(lab: ControlLab):
+    with pytest.raises(Conflict, match="the record kind `node` needs the upgrade"):
+        await lab.join("n1")
+
+
+async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: ControlLab):
+    requests = (lab.token(), lab.token(name="n1"), lab.token())
+    _, refusal, _ = await asyncio.gather(*requests, return_exceptions=True)
+    assert isinstance(refusal, Conflict)
+    assert list_token_names(lab) == ["", ""]
+
+
+async def test_background_write_of_a_new_field_is_a_bug_and_not_a_conflict(lab: ControlLab):
+    """Duties handle a Conflict as an ordinary event, which would hide the missing check."""
+    await lab.token()
+    (stored,) = lab.view.join_tokens.values()
+    with pytest.raises(InvariantViolation, match=r"join-token\.name needs format"):
+        await lab.write(replace(stored.record, name="n1"))
