@@ -17,7 +17,7 @@ _PATH = re.compile(r"`([\w.-]+(?:/[\w.-]+)+)(?:::(\w+(?:\.\w+)*))?`")
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A file, and perhaps a name in it."""
+    """A source file, and optionally a function, class or constant in it."""
 
     path: str
     symbol: str | None
@@ -36,19 +36,19 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One threat: what its row says."""
+    """A row of threats.md: the threat's id, and the code and tests that the row names."""
 
     threat_id: str
     places: tuple[Place, ...]
 
     @property
     def mechanisms(self) -> tuple[Place, ...]:
-        """Return the places that are not tests."""
+        """The product code that defends against the threat, without the tests."""
         return tuple(place for place in self.places if not place.path.startswith("tests/"))
 
 
 def rows(text: str) -> list[Row]:
-    """Return the rows in the order of the document."""
+    """Parse the text of threats.md, and return its rows in order."""
     return [Row(match[1], list_places(match[2])) for match in _ROW.finditer(text)]
 
 
@@ -74,7 +74,7 @@ def modules_with(word: str, tests: Path) -> Iterator[tuple[Path, ast.Module]]:
 
 
 def marks_in(module: ast.Module) -> set[str]:
-    """Return the ids that one test module is marked with."""
+    """Return the threat ids that one test module is marked with."""
     return {
         argument.value
         for node in ast.walk(module)

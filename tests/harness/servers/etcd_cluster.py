@@ -1,4 +1,4 @@
-"""Real etcd members on loopback, one or three, with a peer CA of their own, for tests to kill."""
+"""Runs a cluster of real etcd members on loopback, which tests can kill, freeze and restart."""
 
 import asyncio
 import contextlib
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import grpc.aio
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -20,12 +21,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strongroom.cluster.engine.etcd import EtcdEngine
+from strongroom.cluster.engine.etcd_channel import STATUS, EtcdChannel
 from strongroom.cluster.engine.etcd_member import (
     PEER_NAME,
     EtcdMember,
     MemberSettings,
     check_version,
 )
+from strongroom.cluster.engine.etcd_pb2 import StatusRequest
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.host.frozen import freeze_process
@@ -78,10 +81,10 @@ def _version_name(program: Path) -> str:
 
 
 class PeerCa:
-    """A certificate authority for peers, and for strangers that should not get in."""
+    """A certificate authority that issues the TLS certificates of etcd members."""
 
     def __init__(self, address: str = "127.0.0.1") -> None:
-        """`address`: the one that its certificates name."""
+        """`address` is the IP address in each issued certificate."""
         self._address = ipaddress.IPv4Address(address)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "engine test CA")])
@@ -140,12 +143,12 @@ def free_address(host: str = "127.0.0.1") -> str:
 
 @dataclass(slots=True)
 class RunningMember:
-    """A member and an engine on it."""
+    """An etcd process, and a storage engine that is connected to it."""
 
     member: EtcdMember
     engine: EtcdEngine
     initial: dict[str, str]
-    """Name -> host:port, as the cluster began (or as it was when this one joined)."""
+    """The peer address of every member by name, as given at this member's first start."""
 
     @property
     def name(self) -> str:
@@ -153,26 +156,46 @@ class RunningMember:
         return self.member.settings.name
 
     async def kill(self) -> None:
-        """Kill the child and keep it down: its supervision ends with it."""
+        """Kill etcd with SIGKILL, and do not restart it."""
         pid = self.member.pid
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
         await self.member.stop()
 
     async def restart(self) -> None:
-        """Start the member again on the same data; the engine finds it by itself."""
+        """Start the member again on the same data; the engine reconnects by itself."""
         self.member = EtcdMember(self.member.settings)
         await self.member.start(self.initial, "existing")
 
     def freeze(self) -> None:
-        """Stop the child in the middle of whatever it does."""
+        """Suspend etcd with SIGSTOP."""
         assert self.member.pid is not None
         freeze_process(self.member.pid)
 
     def thaw(self) -> None:
-        """Let the child go on."""
+        """Resume etcd after `freeze`."""
         assert self.member.pid is not None
         os.kill(self.member.pid, signal.SIGCONT)
+
+    async def diagnose(self) -> str:
+        """Describe the process, its connection and its log, for the report of a failed test.
+
+        If only a new connection works, the fault is in the engine's channel and not in etcd.
+        """
+        settings, lines = self.member.settings, [f"{self.name}:"]
+        with contextlib.suppress(OSError):
+            threads = Path(f"/proc/{self.member.pid}/task").glob("*/wchan")
+            lines.append(f"threads wait in {sorted({path.read_text() for path in threads})}")
+        new_channel = EtcdChannel(settings.socket_path)
+        for kind, channel in (("old", self.engine._channel), ("new", new_channel)):
+            try:
+                status = await channel.ask(STATUS, StatusRequest(), timeout_s=2)
+                lines.append(f"{kind} connection: leader {status.leader:x}")
+            except grpc.aio.AioRpcError as error:
+                lines.append(f"{kind} connection: {error.details()}")
+        await new_channel.close()
+        lines += [line[:300] for line in settings.log_path.read_text().splitlines()[-8:]]
+        return "\n  ".join(lines)
 
     async def end(self) -> None:
         """Close the engine and kill the member, which stops slowly without a majority."""
@@ -214,7 +237,7 @@ async def start_member(
 
 
 async def wait_until_serving(engine: EtcdEngine) -> None:
-    """Return once a linearizable read is answered."""
+    """Wait until a linearizable read succeeds."""
     async with asyncio.timeout(START_PATIENCE_S):
         while True:
             with contextlib.suppress(ClusterError):
@@ -233,7 +256,7 @@ async def etcd_cluster(
     ca: PeerCa | None = None,
     host: str = "127.0.0.1",
 ) -> AsyncIterator[list[RunningMember]]:
-    """Run `size` members m1, m2 ... that serve; stop them all at the end."""
+    """Start `size` members, named m1, m2 and so on, and yield them once they serve requests."""
     authority = ca or PeerCa()
     initial = {f"m{number + 1}": free_address(host) for number in range(size)}
     members: list[RunningMember] = []
@@ -243,14 +266,20 @@ async def etcd_cluster(
             settings = member_settings(directory, authority, chosen, name, address, quota_bytes)
             members.append(await start_member(settings, initial))
         for member in members:
-            await wait_until_serving(member.engine)
+            try:
+                await wait_until_serving(member.engine)
+            except TimeoutError as error:
+                error.add_note(f"{member.name} does not serve")
+                for started in members:
+                    error.add_note(await started.diagnose())
+                raise
         yield members
     finally:
         await asyncio.gather(*(member.end() for member in members))
 
 
 async def leader_of(members: list[RunningMember]) -> RunningMember:
-    """Return the leading member, as the first one that answers sees it."""
+    """Return the Raft leader, according to the first member that responds."""
     async with asyncio.timeout(START_PATIENCE_S):
         while True:
             for member in members:
