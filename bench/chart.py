@@ -1,4 +1,4 @@
-"""The chart of benchmarks.md: every published ratio to a peer, as a bar on a logarithmic axis.
+"""Draws the bar chart of benchmarks.md, which compares Strongroom with OpenBao and Swarm.
 
 Bars begin at 1, so half as good is as long as twice as good. The picture has its own background
 and follows the reader's colour scheme. A bar's text names its peer, so colour is never needed.
@@ -13,7 +13,7 @@ from html import escape
 from typing import Final
 
 from bench.peers.sides import AHEAD_OF, OURS
-from bench.rows import Row, number
+from bench.rows import Row, format_number
 
 WIDTH: Final = 900
 PLOT_LEFT: Final = 450
@@ -23,7 +23,7 @@ BAR: Final = 18
 GAP: Final = 10
 FOOT: Final = 52
 LABEL_CHARACTERS: Final = 37
-"""A line of a work's name, which ends before the longest name of a peer begins."""
+"""The width at which a benchmark's label is wrapped, so that it does not overlap a peer's name."""
 TITLE: Final = f"{OURS} beside its peers: how many times as fast, or as small"
 _STYLE: Final = """
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
@@ -37,37 +37,37 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 }
 """
 Ratios = dict[str, dict[str, Row]]
-"""Rows by work and peer."""
+"""The measured ratios, keyed by the benchmark's name and then by the peer's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """From one power of ten to another."""
+    """A logarithmic axis from 10**first to 10**last."""
 
     first: int
     last: int
 
     def x(self, ratio: float) -> float:
-        """Return where a ratio is drawn."""
+        """Return the x coordinate of `ratio` in the chart."""
         share = (math.log10(ratio) - self.first) / (self.last - self.first)
         return round(PLOT_LEFT + share * (PLOT_RIGHT - PLOT_LEFT), 1)
 
-    def ticks(self) -> Iterator[float]:
-        """Yield 1, 2 and 5 of each power."""
+    def list_ticks(self) -> Iterator[float]:
+        """Yield the values that get a tick mark: 1, 2 and 5 times each power of ten."""
         for power in range(self.first, self.last):
             yield from (step * 10.0**power for step in (1, 2, 5))
         yield 10.0**self.last
 
 
-def chart(rows: Iterable[Row]) -> str:
-    """Return the picture as SVG."""
-    ratios = _ratios(rows)
+def draw_chart(rows: Iterable[Row]) -> str:
+    """Return an SVG bar chart of the ratios in `rows`."""
+    ratios = _group_ratios(rows)
     drawn = [row for peers in ratios.values() for row in peers.values()]
     axis = Axis(
         math.floor(math.log10(min([0.1, *(row.low for row in drawn)]))),
         math.ceil(math.log10(max([10, *(row.high for row in drawn)]))),
     )
-    bottom = TOP + sum(_height(work, peers) for work, peers in ratios.items())
+    bottom = TOP + sum(_compute_height(work, peers) for work, peers in ratios.items())
     height = bottom + FOOT
     parts = [
         (
@@ -75,31 +75,32 @@ def chart(rows: Iterable[Row]) -> str:
             f'viewBox="0 0 {WIDTH} {height}" role="img" aria-labelledby="title description">'
         ),
         f'<title id="title">{TITLE}</title>',
-        f'<desc id="description">{escape(_in_words(ratios))}</desc>',
+        f'<desc id="description">{escape(_describe_ratios(ratios))}</desc>',
         f"<style>{_STYLE}</style>",
         f'<rect class="ground" width="{WIDTH}" height="{height}" rx="6"/>',
-        _text(16, 28, TITLE, "title"),
-        *_frame(axis, bottom),
-        *_bars(axis, ratios),
+        _draw_text(16, 28, TITLE, "title"),
+        *_draw_grid(axis, bottom),
+        *_draw_bars(axis, ratios),
         "</svg>",
     ]
     return "\n".join(parts) + "\n"
 
 
-def alternative(rows: Iterable[Row]) -> str:
-    """Return what the picture shows, in short."""
-    found = [row.value for peers in _ratios(rows).values() for row in peers.values()]
+def build_alt_text(rows: Iterable[Row]) -> str:
+    """Return a short summary of the chart, for use as the image's alt text."""
+    found = [row.value for peers in _group_ratios(rows).values() for row in peers.values()]
     if not found:
         return "An empty chart: no peer was measured."
     return (
-        f"Bar chart of {len(found)} ratios to the peers, from {number(min(found))} to "
-        f"{number(max(found))}. {OURS} is behind in {sum(ratio < 1 for ratio in found)} of them. "
+        f"Bar chart of {len(found)} ratios to the peers, from {format_number(min(found))} to "
+        f"{format_number(max(found))}. "
+        f"{OURS} is behind in {sum(ratio < 1 for ratio in found)} of them. "
         "The section Beside the peers lists each."
     )
 
 
-def _ratios(rows: Iterable[Row]) -> Ratios:
-    """Return the ratios, the work with the greatest lead first."""
+def _group_ratios(rows: Iterable[Row]) -> Ratios:
+    """Group the ratios by benchmark, sorted so that Strongroom's greatest lead comes first."""
     found: Ratios = {}
     for row in rows:
         work, is_ratio, peer = row.name.partition(AHEAD_OF)
@@ -112,31 +113,31 @@ def _ratios(rows: Iterable[Row]) -> Ratios:
     return {work: found[work] for work in sorted(found, key=lead, reverse=True)}
 
 
-def _in_words(ratios: Ratios) -> str:
+def _describe_ratios(ratios: Ratios) -> str:
     return " ".join(
-        f"{work}: {number(row.value)} times {peer}."
+        f"{work}: {format_number(row.value)} times {peer}."
         for work, peers in ratios.items()
         for peer, row in peers.items()
     )
 
 
-def _frame(axis: Axis, bottom: int) -> Iterator[str]:
-    for tick in axis.ticks():
+def _draw_grid(axis: Axis, bottom: int) -> Iterator[str]:
+    for tick in axis.list_ticks():
         x = axis.x(tick)
-        yield _line(x, TOP - 8, x, bottom, "even" if tick == 1 else "grid")
-        yield _text(x, bottom + 16, f"{tick:g}", "minor", "middle")
-    yield _text(axis.x(1) - 8, TOP - 16, "← behind", anchor="end")
-    yield _text(axis.x(1) + 8, TOP - 16, "ahead →")
+        yield _draw_line(x, TOP - 8, x, bottom, "even" if tick == 1 else "grid")
+        yield _draw_text(x, bottom + 16, f"{tick:g}", "minor", "middle")
+    yield _draw_text(axis.x(1) - 8, TOP - 16, "← behind", anchor="end")
+    yield _draw_text(axis.x(1) + 8, TOP - 16, "ahead →")
     note = "Logarithmic axis. Bar: the median of the rounds. Line: from the lowest to the highest."
-    yield _text(WIDTH - 16, bottom + 38, note, "minor", "end")
+    yield _draw_text(WIDTH - 16, bottom + 38, note, "minor", "end")
 
 
-def _bars(axis: Axis, ratios: Ratios) -> Iterator[str]:
+def _draw_bars(axis: Axis, ratios: Ratios) -> Iterator[str]:
     top = TOP
     for work, peers in ratios.items():
-        yield _line(16, top - GAP / 2, WIDTH - 16, top - GAP / 2, "grid")
+        yield _draw_line(16, top - GAP / 2, WIDTH - 16, top - GAP / 2, "grid")
         for at, words in enumerate(textwrap.wrap(work, LABEL_CHARACTERS)):
-            yield _text(16, top + at * BAR + 13, words)
+            yield _draw_text(16, top + at * BAR + 13, words)
         for at, (peer, row) in enumerate(peers.items()):
             y = top + at * BAR
             left, right = sorted((axis.x(1), axis.x(row.value)))
@@ -145,19 +146,19 @@ def _bars(axis: Axis, ratios: Ratios) -> Iterator[str]:
                 f'<rect class="{kind}" x="{left:g}" y="{y + 2}" width="{right - left:.1f}" '
                 f'height="{BAR - 4}"/>'
             )
-            yield _line(axis.x(row.low), y + BAR / 2, axis.x(row.high), y + BAR / 2, "range")
-            yield _text(WIDTH - 16, y + 13, number(row.value), anchor="end")
-            yield _text(PLOT_LEFT - 8, y + 13, peer, "minor", "end")
-        top += _height(work, peers)
+            yield _draw_line(axis.x(row.low), y + BAR / 2, axis.x(row.high), y + BAR / 2, "range")
+            yield _draw_text(WIDTH - 16, y + 13, format_number(row.value), anchor="end")
+            yield _draw_text(PLOT_LEFT - 8, y + 13, peer, "minor", "end")
+        top += _compute_height(work, peers)
 
 
-def _height(work: str, peers: dict[str, Row]) -> int:
+def _compute_height(work: str, peers: dict[str, Row]) -> int:
     return max(len(peers), len(textwrap.wrap(work, LABEL_CHARACTERS))) * BAR + GAP
 
 
-def _line(x1: float, y1: float, x2: float, y2: float, kind: str) -> str:
+def _draw_line(x1: float, y1: float, x2: float, y2: float, kind: str) -> str:
     return f'<line class="{kind}" x1="{x1:g}" y1="{y1:g}" x2="{x2:g}" y2="{y2:g}"/>'
 
 
-def _text(x: float, y: float, text: str, kind: str = "plain", anchor: str = "start") -> str:
+def _draw_text(x: float, y: float, text: str, kind: str = "plain", anchor: str = "start") -> str:
     return f'<text class="{kind}" x="{x:g}" y="{y:g}" text-anchor="{anchor}">{escape(text)}</text>'

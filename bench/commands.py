@@ -1,4 +1,4 @@
-"""The time of commands from start to exit, beside the start of the interpreter alone."""
+"""Measures the run time of commands, and for comparison that of a bare Python interpreter."""
 
 import subprocess
 import time
@@ -8,9 +8,9 @@ from typing import Final
 
 from bench import targets
 from bench.distances import INTERPRETER
-from bench.load import generating
+from bench.load import start_generator
 from bench.rows import Row
-from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, Stage, creation
+from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES, Testbed, build_create_request
 from strongroom.agent.cli import zipapp
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.components.node import PYTHON
@@ -18,14 +18,18 @@ from tests.harness.components.node import PYTHON
 LISTED: Final = 1_000
 
 
-def commands(stage: Stage) -> list[Row]:
-    """Measure commands; the sides take turns."""
-    fill(stage, LISTED)
-    shell, archive = enrolled(stage), agent_archive(stage)
-    socket = stage.agent.run_dir / "workload" / SERVICE / "workload.sock"
-    taken = in_turns(
-        [lambda: nothing(PYTHON), lambda: get(archive, socket), lambda: listed(shell)],
-        stage.size.starts,
+def measure_commands(testbed: Testbed) -> list[Row]:
+    """Time a bare Python, `strongroom-agent get` and `secret ls` in alternating runs."""
+    fill_with_secrets(testbed, LISTED)
+    shell, archive = enrol_auditor(testbed), build_agent_archive(testbed)
+    socket = testbed.agent.run_dir / "workload" / SERVICE / "workload.sock"
+    taken = time_in_turns(
+        [
+            lambda: run_bare_python(PYTHON),
+            lambda: fetch_secret(archive, socket),
+            lambda: list_secrets(shell),
+        ],
+        testbed.size.starts,
     )
     return [
         Row.of(INTERPRETER, "ms", taken[0], note="python3 -I -c pass"),
@@ -34,38 +38,40 @@ def commands(stage: Stage) -> list[Row]:
     ]
 
 
-def fill(stage: Stage, count: int) -> None:
-    """Create secrets until there are `count`."""
-    there: int = stage.cluster.ok("GET", "/v1/status")["secrets"]
-    if there < count:
-        with generating(stage.target(), creation(f"listed-{there}"), 64) as generator:
-            generator.round(count - there)
+def fill_with_secrets(testbed: Testbed, count: int) -> None:
+    """Create secrets until the cluster has `count` of them."""
+    existing: int = testbed.cluster.ok("GET", "/v1/status")["secrets"]
+    if existing < count:
+        with start_generator(
+            testbed.build_target(), build_create_request(f"listed-{existing}"), 64
+        ) as generator:
+            generator.run_round(count - existing)
 
 
-def enrolled(stage: Stage) -> CommandLine:
-    """Return the shell of an operator who may look."""
-    shell = CommandLine(stage.cluster.base / "operator", scripts=stage.cluster.scripts)
-    added = stage.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "auditor"})
-    join = stage.cluster.managers[0].join
+def enrol_auditor(testbed: Testbed) -> CommandLine:
+    """Enrol an operator with the role auditor, and return their command line."""
+    shell = CommandLine(testbed.cluster.base / "operator", scripts=testbed.cluster.scripts)
+    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "bench", "role": "auditor"})
+    join = testbed.cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
     return shell
 
 
-def agent_archive(stage: Stage) -> Path:
-    """Return the agent's program as a service finds it."""
-    archive = stage.cluster.base / "strongroom-agent.pyz"
+def build_agent_archive(testbed: Testbed) -> Path:
+    """Build the executable `strongroom-agent.pyz`, and return its path."""
+    archive = testbed.cluster.base / "strongroom-agent.pyz"
     zipapp.build(archive)
     archive.chmod(0o755)
     return archive
 
 
-def listed(shell: CommandLine) -> None:
-    """List every secret."""
+def list_secrets(shell: CommandLine) -> None:
+    """Run `secret ls`, and check that it lists at least `LISTED` secrets."""
     assert len(shell.ok("secret", "ls").splitlines()) > LISTED
 
 
-def get(archive: Path, socket: Path) -> None:
-    """Get a secret as the service does."""
+def fetch_secret(archive: Path, socket: Path) -> None:
+    """Run `strongroom-agent get` as the service's user, and check the value's length."""
     done = subprocess.run(
         [str(archive), "get", SECRET, "--socket", str(socket)],
         user=UID, group=UID, extra_groups=(), cwd="/", capture_output=True, check=True,
@@ -73,13 +79,16 @@ def get(archive: Path, socket: Path) -> None:
     assert len(done.stdout) == VALUE_BYTES
 
 
-def nothing(python: str) -> None:
-    """Start an interpreter and end it."""
+def run_bare_python(python: str) -> None:
+    """Run a Python interpreter that exits at once."""
     subprocess.run([python, "-I", "-c", "pass"], check=True)
 
 
-def in_turns(works: Sequence[Callable[[], None]], count: int) -> list[list[float]]:
-    """Return milliseconds for each, the first turn left out: it reads the disk."""
+def time_in_turns(works: Sequence[Callable[[], None]], count: int) -> list[list[float]]:
+    """Call the functions in turn, `count` times each; return each function's milliseconds.
+
+    An extra first round warms the disk cache, and is not timed.
+    """
     taken: list[list[float]] = [[] for _ in works]
     for turn in range(count + 1):
         for work, found in zip(works, taken, strict=True):

@@ -1,10 +1,11 @@
-"""Measures what a compose file waits for its secrets, beside Docker's own secrets from files.
+"""Measures `docker compose up` with Strongroom's volumes, and with Docker's secrets from files.
 
-Both bring up the same PostgreSQL, turn by turn, and remove it with its data. A rotation is timed
-from the operator's command to the new bytes, as a process in the running container reads them.
-Then the machine boots with a locked manager (`bench.boot`), for each way to run the agent.
+The two variants take turns to start the same PostgreSQL, and to remove it with its data. A rotation
+is timed from the operator's command until a process in the container reads the new value. Then
+`bench.boot` times boots with a locked manager, for each way to run the agent.
 
-`bench.neighbours` comes first, because it needs a new engine. The argument `neighbours` ends there.
+`bench.neighbours` runs first, because it needs an unused Docker engine. With the argument
+`neighbours`, nothing else runs.
 """
 
 import os
@@ -51,7 +52,7 @@ ROTATE: Final = "date +%s.%N; strongroom secret rotate db-password --generate pa
 
 
 def main() -> int:
-    """Print the medians; return an exit code."""
+    """Run the compose benchmarks, print the results, and return the exit code."""
     if "STRONGROOM_LAB" not in os.environ:
         sys.stderr.write("run it by `make bench-compose`, which starts an engine\n")
         return 2
@@ -64,13 +65,13 @@ def main() -> int:
     ok("docker compose down --volumes --timeout 2\n")
     own, files = [], []
     for _ in range(ROUNDS):
-        own.append(seconds_up("docker compose"))
-        files.append(seconds_up("docker compose -f files.yml"))
+        own.append(time_compose_up("docker compose"))
+        files.append(time_compose_up("docker compose -f files.yml"))
     ok("docker compose up -d db\n")
-    rotations = [seconds_of_a_rotation() for _ in range(ROUNDS)]
-    show("`up` to a ready PostgreSQL, driver: strongroom", own)
-    show("`up` to a ready PostgreSQL, Docker's secrets from files", files)
-    show("`secret rotate` to the file in the running container", rotations)
+    rotations = [time_rotation() for _ in range(ROUNDS)]
+    show_times("`up` to a ready PostgreSQL, driver: strongroom", own)
+    show_times("`up` to a ready PostgreSQL, Docker's secrets from files", files)
+    show_times("`secret rotate` to the file in the running container", rotations)
     ok("docker compose down --volumes --timeout 2\n")
     boots = measure_agent_in_container()
     end()
@@ -82,8 +83,8 @@ def main() -> int:
     return 0
 
 
-def measure_agent_in_container() -> dict[str, boot.Boots]:
-    """Return the boots of the small cluster, with the file that it installs and without."""
+def measure_agent_in_container() -> dict[str, boot.BootTimes]:
+    """Time boots with the agent in a container, with and without the plugin's spec file."""
     what = "volumes, agent in a container"
     found = {f"{boot.VOLUMES} {what}": boot.measure_boots(boot.VOLUMES, "db")}
     ok(f"./small-cluster start --own-project --key /{KEY.relative_to(ROOT)}\n")
@@ -92,8 +93,8 @@ def measure_agent_in_container() -> dict[str, boot.Boots]:
     return found
 
 
-def measure_agent_on_host() -> dict[str, boot.Boots]:
-    """Return the boots of a machine with a manager, and an agent that is passed its socket."""
+def measure_agent_on_host() -> dict[str, boot.BootTimes]:
+    """Time boots of a machine whose manager and socket-activated agent run on the host."""
     machine = Machine()
     machine.install()
     machine.ok("strongroom secret create db-password --generate password")
@@ -103,33 +104,33 @@ def measure_agent_on_host() -> dict[str, boot.Boots]:
     return {f"{boot.VOLUMES} volumes, agent on the host": found}
 
 
-def show_boots(what: str, boots: boot.Boots, local: boot.Boots) -> None:
-    """Print the rows of a set-up, and its delay against local volumes."""
+def show_boots(what: str, boots: boot.BootTimes, local: boot.BootTimes) -> None:
+    """Print the times in `boots`, and the delay compared with Docker's `local` volumes."""
     later = statistics.median(boots.started) - statistics.median(local.started)
-    show(f"boot, {what}: an unrelated container starts ({later:+.2f} s)", boots.started)
-    show(f"boot, {what}: `docker ps` responds", boots.responded)
+    show_times(f"boot, {what}: an unrelated container starts ({later:+.2f} s)", boots.started)
+    show_times(f"boot, {what}: `docker ps` responds", boots.responded)
 
 
-def seconds_up(compose: str) -> float:
-    """Return the time from `up` until the database serves, by its log; take it away again."""
+def time_compose_up(compose: str) -> float:
+    """Return the seconds from `compose up` until PostgreSQL is ready; then remove the project."""
     began = time.time()
     ok(f"{compose} up -d db\n")
-    wait_until(lambda: ready_at() is not None, "the database is ready")
-    ready = ready_at()
+    wait_until(lambda: read_ready_time() is not None, "the database is ready")
+    ready = read_ready_time()
     assert ready is not None
     ok(f"{compose} down --volumes --timeout 2\n")
     return ready - began
 
 
-def ready_at() -> float | None:
-    """Return when the database said that it serves."""
+def read_ready_time() -> float | None:
+    """Return the Unix time at which PostgreSQL logged that it is ready, or None if it has not."""
     lines = enter(f"docker logs --timestamps {container('db')} 2>&1\n").stdout.splitlines()
     moments = [line.split()[0][:26] for line in lines if READY in line]
     return datetime.fromisoformat(f"{moments[0]}+00:00").timestamp() if moments else None
 
 
-def seconds_of_a_rotation() -> float:
-    """Return the time from the command to the new bytes in the running container."""
+def time_rotation() -> float:
+    """Return the seconds from `secret rotate` until the running container reads the new value."""
     seen, began = ok(
         f"docker exec {container('db')} bash -c '{WATCH}' >seen &\n"
         "sleep 1\n"
@@ -140,8 +141,8 @@ def seconds_of_a_rotation() -> float:
     return float(seen) - float(began)
 
 
-def show(what: str, seconds: Sequence[float]) -> None:
-    """Print a row: median, lowest and highest."""
+def show_times(what: str, seconds: Sequence[float]) -> None:
+    """Print the label `what` with the median, minimum and maximum of `seconds`."""
     middle = statistics.median(seconds)
     sys.stdout.write(f"{what}: {middle:.2f} s ({min(seconds):.2f} to {max(seconds):.2f})\n")
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""From the start of a rotation's request to the new bytes in the service's file, on one node."""
+"""Measures the time from a rotation request until one node's secret file has the new value."""
 
 import http.client
 import json
@@ -10,41 +10,41 @@ from typing import Final
 
 from bench import targets
 from bench.rows import Row
-from bench.stage import SECRET, VALUE_BYTES, Stage
+from bench.testbed import SECRET, VALUE_BYTES, Testbed
 from strongroom.cluster.client.connection import REQUEST_ID_HEADER
 
-PATIENCE_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 POLL_S: Final = 0.000_1
-RESTS_S: Final = 2.0
+MAX_IDLE_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """One rotation, in milliseconds from the start of the request."""
+    """The timings of one rotation, in milliseconds from the start of the request."""
 
     readable: float
     acknowledged: float
-    """The rollout is done: the node's report that the file is written is in the records."""
+    """The time until the manager had stored the node's acknowledgement and ended the rollout."""
 
 
-class Operator:
-    """An open connection to one manager, as the admin."""
+class AdminConnection:
+    """A persistent HTTPS connection to one manager, with the admin's certificate."""
 
-    def __init__(self, stage: Stage, endpoint: str) -> None:
+    def __init__(self, testbed: Testbed, endpoint: str) -> None:
         host, _, port = endpoint.rpartition(":")
-        context = stage.operator.context()
+        context = testbed.operator.context()
         self._connection = http.client.HTTPSConnection(host, int(port), context=context, timeout=60)
         self._connection.connect()
         self._used_at = time.monotonic()
 
-    def ready(self) -> None:
-        """Connect again if the connection rested so long that the manager may have ended it."""
-        if time.monotonic() - self._used_at > RESTS_S:
+    def reconnect_if_idle(self) -> None:
+        """Reconnect if the connection was idle for so long that the manager may have closed it."""
+        if time.monotonic() - self._used_at > MAX_IDLE_S:
             self._connection.close()
             self._connection.connect()
 
     def send(self, method: str, path: str, body: bytes = b"", request_id: str = "") -> None:
-        """Send a request."""
+        """Send a request without waiting for the response."""
         headers = {REQUEST_ID_HEADER: request_id} if request_id else {}
         self._connection.request(method, path, body, headers)
 
@@ -65,18 +65,20 @@ class Operator:
             done = bool(self.read_response()["done"])
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._connection.close()
 
 
-def deliver(operator: Operator, read: Callable[[], bytes | None], secret: str = SECRET) -> Delivery:
-    """Rotate a secret and wait for its file, then for its rollout's end."""
+def time_delivery(
+    operator: AdminConnection, read: Callable[[], bytes | None], secret: str = SECRET
+) -> Delivery:
+    """Rotate `secret`; time how soon `read` returns the new value, and the rollout ends."""
     value = os.urandom(VALUE_BYTES)
-    operator.ready()
+    operator.reconnect_if_idle()
     started = time.perf_counter()
     operator.send("POST", f"/v1/secrets/{secret}/versions", value)
     while read() != value:
-        if time.perf_counter() - started > PATIENCE_S:
+        if time.perf_counter() - started > TIMEOUT_S:
             raise AssertionError("the rotated value did not arrive")
         time.sleep(POLL_S)
     readable = time.perf_counter() - started
@@ -84,18 +86,21 @@ def deliver(operator: Operator, read: Callable[[], bytes | None], secret: str = 
     return Delivery(readable * 1_000, (time.perf_counter() - started) * 1_000)
 
 
-def delivered(stage: Stage, count: int) -> list[Delivery]:
-    """Rotate `count` times by way of every manager in turn: the agent's is one of them."""
-    operators = [Operator(stage, endpoint) for endpoint in stage.endpoints]
-    done = [deliver(operators[at % len(operators)], stage.in_file) for at in range(count)]
+def time_deliveries(testbed: Testbed, count: int) -> list[Delivery]:
+    """Time `count` rotations. The managers take turns, since only one serves the agent."""
+    operators = [AdminConnection(testbed, endpoint) for endpoint in testbed.endpoints]
+    done = [
+        time_delivery(operators[at % len(operators)], testbed.read_secret_file)
+        for at in range(count)
+    ]
     for operator in operators:
         operator.close()
     return done
 
 
-def deliveries(stage: Stage) -> list[Row]:
-    """Measure rotations to the file, without any restart."""
-    done = delivered(stage, stage.size.deliveries)
+def measure_deliveries(testbed: Testbed) -> list[Row]:
+    """Measure how soon a rotated value is in the service's file, and is acknowledged."""
+    done = time_deliveries(testbed, testbed.size.deliveries)
     readable = [delivery.readable for delivery in done]
     return [
         Row.of(targets.TO_FILE, "ms", readable),

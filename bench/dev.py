@@ -1,4 +1,4 @@
-"""How long `strongroom dev` takes until its command runs, and until nothing is left."""
+"""Measures how long `strongroom dev` takes to start its command, and to clean up afterwards."""
 
 import resource
 import subprocess
@@ -6,13 +6,13 @@ import time
 from collections.abc import Iterator
 
 from bench.rows import Row
-from bench.stage import Size
 from bench.targets import DEV_READY
+from bench.testbed import Size
 from tests.harness.clusters.dev import STRONGROOM
 
 
-def dev(size: Size) -> Iterator[Row]:
-    """Measure whole runs; the first one, which fills the caches, is left out."""
+def measure_dev(size: Size) -> Iterator[Row]:
+    """Time several runs of `strongroom dev`, after an untimed run that warms the caches."""
     ready, ended, used = zip(*[_run_once() for _ in range(size.starts + 1)][1:], strict=True)
     yield Row.of(DEV_READY, "s", ready, note="until its command runs")
     yield Row.of("strongroom dev, removed", "s", ended, note="from the end of its command")

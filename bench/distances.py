@@ -1,4 +1,4 @@
-"""How far each measured path is from its floor: the table in performance.md.
+"""Compares each measured operation with its floor, for the table in performance.md.
 
 A floor is the time that any implementation would need. For example, a rotation cannot be faster
 than two writes by the majority, one after the other.
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench import targets
-from bench.rows import Row, number
+from bench.rows import Row, format_number
 
 HANDSHAKE: Final = "TLS handshake with both certificates, both ends"
 WRITE: Final = "raw engine put of 1 KB, 1 caller"
@@ -23,16 +23,16 @@ ELECTION: Final = "election timeout"
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """A measured path and its floor."""
+    """A measured operation, and the unavoidable steps that make up its minimum time, or floor."""
 
     row: str
     needs: Mapping[str, int]
-    """The rows whose sum is the floor, each with how often it counts."""
+    """Maps the name of each unavoidable step to how many times the operation needs that step."""
     floor_in_words: str
 
 
 CONSTANTS: Final = {ELECTION: 500.0}
-"""Milliseconds that a setting gives: ADR 0014."""
+"""The durations that are configured (ADR 0014) instead of measured, in milliseconds."""
 PATHS: Final = (
     Path(targets.TO_FILE, {WRITE: 2}, "two raw engine puts: the version, then its receipt"),
     Path(targets.CREATE, {WRITE: 1}, "one raw engine put"),
@@ -51,7 +51,7 @@ PATHS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Distance:
-    """How far one path is from its floor, in milliseconds."""
+    """An operation's measured time, and its floor: the least time that it could take."""
 
     path: Path
     floor_ms: float
@@ -59,13 +59,16 @@ class Distance:
 
     @property
     def times(self) -> float:
-        """The path's time divided by its floor."""
+        """The measured time divided by the least possible time."""
         return self.value_ms / self.floor_ms
 
 
-def distances(rows: Iterable[tuple[str, float, str]]) -> list[Distance]:
-    """Return the distance of each path for which every (name, value, unit) is given."""
-    known = CONSTANTS | {name: milliseconds(value, unit) for name, value, unit in rows if value}
+def compute_distances(rows: Iterable[tuple[str, float, str]]) -> list[Distance]:
+    """Compare each operation in `PATHS` with its least possible time.
+
+    `rows` has measurements as (name, value, unit). An operation that lacks any is skipped.
+    """
+    known = CONSTANTS | {name: to_milliseconds(value, unit) for name, value, unit in rows if value}
     return [
         Distance(path, sum(count * known[need] for need, count in path.needs.items()),
                  known[path.row])
@@ -74,13 +77,16 @@ def distances(rows: Iterable[tuple[str, float, str]]) -> list[Distance]:
     ]  # fmt: skip
 
 
-def measured(rows: Iterable[Row]) -> Iterator[tuple[str, float, str]]:
-    """Yield each row as `distances` takes it."""
+def extract_values(rows: Iterable[Row]) -> Iterator[tuple[str, float, str]]:
+    """Yield the (name, value, unit) of each row."""
     return ((row.name, row.value, row.unit) for row in rows)
 
 
-def milliseconds(value: float, unit: str) -> float:
-    """Convert a time, or the time of one request at a rate, to milliseconds. Otherwise NaN."""
+def to_milliseconds(value: float, unit: str) -> float:
+    """Convert a duration to milliseconds, or a rate to milliseconds per request.
+
+    Returns NaN for any other unit.
+    """
     match unit:
         case "ms":
             return value
@@ -95,10 +101,13 @@ def milliseconds(value: float, unit: str) -> float:
 
 
 def as_table(found: Sequence[Distance]) -> str:
-    """Return the distances as Markdown, without the paths' own times: the benchmarks have those."""
+    """Return a Markdown table of each operation's least possible time, and the factor above it.
+
+    The measured times are left out, because benchmarks.md has them.
+    """
     lines = [
-        f"| {distance.path.row} | {distance.path.floor_in_words} | {number(distance.floor_ms)} "
-        f"| {distance.times:.1f} |"
+        f"| {distance.path.row} | {distance.path.floor_in_words} "
+        f"| {format_number(distance.floor_ms)} | {distance.times:.1f} |"
         for distance in found
     ]
     head = ["| path | floor | floor, ms | times the floor |", "|---|---|--:|--:|"]

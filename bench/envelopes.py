@@ -1,4 +1,4 @@
-"""The cost of the envelope that values travel in: per value, by suite and by values per message."""
+"""Measures the cost of encrypting secret values for a node, by cipher suite and batch size."""
 
 import os
 import time
@@ -14,16 +14,18 @@ from strongroom.cluster.protocol.wire import Values, VersionKey
 NODE, SESSION = "node", "session"
 VALUE_BYTES: Final = 1_024
 BATCHES: Final = {1: 200, 100: 20}
-"""Values per message, and messages per round."""
+"""Maps each number of values per message to the number of messages that a round times."""
 ROUNDS: Final = 7
 
 
-def envelopes() -> list[Row]:
-    """Measure sealing at the manager and opening at the node, in one process."""
-    return [row for suite in EnvelopeSuite for count in BATCHES for row in _rows(suite, count)]
+def measure_envelopes() -> list[Row]:
+    """Time a manager's encryption and a node's decryption of values, both in this process."""
+    return [
+        row for suite in EnvelopeSuite for count in BATCHES for row in _measure_suite(suite, count)
+    ]
 
 
-def _rows(suite: EnvelopeSuite, count: int) -> list[Row]:
+def _measure_suite(suite: EnvelopeSuite, count: int) -> list[Row]:
     keys, entropy = NodeKeys.generate(NODE, (suite,)), Entropy()
     recipient = Recipient.choose(keys.public_keys(), NODE, SESSION)
     values = [
@@ -33,19 +35,23 @@ def _rows(suite: EnvelopeSuite, count: int) -> list[Row]:
     message = recipient.seal(values, entropy)
     what = f"a value of 1 KiB, {count} a message ({suite})"
     return [
-        Row.of(f"seal {what}", "µs", _measured(lambda: recipient.seal(values, entropy), count)),
-        Row.of(f"open {what}", "µs", _measured(lambda: _open(keys, suite, message), count)),
+        Row.of(
+            f"seal {what}", "µs", _time_per_value(lambda: recipient.seal(values, entropy), count)
+        ),
+        Row.of(
+            f"open {what}", "µs", _time_per_value(lambda: _open_values(keys, suite, message), count)
+        ),
     ]
 
 
-def _open(keys: NodeKeys, suite: EnvelopeSuite, message: Values) -> None:
+def _open_values(keys: NodeKeys, suite: EnvelopeSuite, message: Values) -> None:
     with keys.opening() as open_value:
         for value in staged(message, suite, SESSION).values():
             open_value(value).wipe()
 
 
-def _measured(work: Callable[[], object], count: int) -> list[float]:
-    """Return microseconds per value, a figure for each round."""
+def _time_per_value(work: Callable[[], object], count: int) -> list[float]:
+    """Time `work`, which handles `count` values; return each round's microseconds per value."""
     found = []
     for _ in range(ROUNDS):
         started = time.perf_counter()

@@ -1,4 +1,4 @@
-"""How long a write takes if the etcd of the manager that receives it is frozen."""
+"""Measures how long a write takes when the receiving manager's etcd process is frozen."""
 
 import os
 import signal
@@ -8,7 +8,7 @@ from typing import Final
 
 from bench import targets
 from bench.rows import Row
-from bench.stage import Stage
+from bench.testbed import Testbed
 from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.running import RunningCluster
 from tests.harness.host.frozen import freeze_process
@@ -17,15 +17,17 @@ from tests.harness.host.processes import children_of
 RECOVERY_S: Final = 4.0
 
 
-def frozen(stage: Stage) -> Iterator[Row]:
-    """Measure a command's write with a frozen leader, and with a frozen follower."""
+def measure_frozen_etcd(testbed: Testbed) -> Iterator[Row]:
+    """Time `secret create` with a frozen etcd leader, and with a frozen etcd follower."""
     for name, is_leader in ((targets.FROZEN_LEADER, True), (targets.FROZEN_FOLLOWER, False)):
-        taken = [_write(stage.cluster, is_leader=is_leader) for _ in range(stage.size.rounds)]
+        taken = [
+            _time_write(testbed.cluster, is_leader=is_leader) for _ in range(testbed.size.rounds)
+        ]
         yield Row.of(name, "s", taken, share=1.0)
 
 
-def _write(cluster: RunningCluster, *, is_leader: bool) -> float:
-    """Return seconds; the frozen member runs again afterwards."""
+def _time_write(cluster: RunningCluster, *, is_leader: bool) -> float:
+    """Freeze one manager's etcd, and return the seconds of `secret create`; then resume etcd."""
     shell, leader = admin_shell(cluster), cluster.leader()
     manager = next(manager for manager in cluster.managers if (manager is leader) == is_leader)
     (context,) = shell.ok("context", "ls", "-q").split()

@@ -1,8 +1,11 @@
-"""One process of a load generator: callers with persistent connections, as cheap as possible.
+"""A worker process of the load generator, which sends requests over persistent connections.
 
-`bench.load` starts it and talks to it line by line in JSON: first whom to call and how, then
-a line a round; it reports each round's seconds, its own processor time and every latency.
-Any HTTP/1.1 server will do, over TLS, plain, or a unix socket: the peers are called the same way.
+`bench.load` starts the process and sends it lines of JSON. The first line describes the server and
+the request. Each further line starts a round, after which the process reports the duration, its own
+processor time and every latency.
+
+It works with any HTTP/1.1 server, over TLS, plain TCP or a unix socket, so OpenBao and Swarm get
+their load in the same way.
 """
 
 import asyncio
@@ -18,52 +21,53 @@ from typing import Any, Final, cast
 
 import uvloop
 
-PLACE: Final = b"@number@"
-"""Where a request's own number goes, in target and body."""
+PLACEHOLDER: Final = b"@number@"
+"""The placeholder in a request's path and body that is replaced by the request's number."""
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)\r\n", re.IGNORECASE)
 _HEAD_ENDS: Final = b"\r\n\r\n"
 _CHUNKS_END: Final = b"0\r\n\r\n"
 
 
 class Round:
-    """The requests of one round, shared by the callers of this process."""
+    """The queued requests and the results of one round, shared by this process's connections."""
 
-    def __init__(self, asked: bytes, first: int, count: int, callers: int) -> None:
+    def __init__(self, request: bytes, first: int, count: int, callers: int) -> None:
         self.waiting: Iterator[bytes] = (
-            asked.replace(PLACE, str(number).encode()) for number in range(first, first + count)
+            request.replace(PLACEHOLDER, str(number).encode())
+            for number in range(first, first + count)
         )
         self.latencies_ms: list[float] = []
         self.refused: list[str] = []
         self.done = asyncio.get_running_loop().create_future()
         self._busy = callers
 
-    def finished(self) -> None:
-        """Note that one caller found nothing more to ask."""
+    def finish_caller(self) -> None:
+        """Record that a connection has no more requests to send. The last one ends the round."""
         self._busy -= 1
         if not self._busy:
             self.done.set_result(None)
 
     def fail(self, error: Exception | None) -> None:
-        """End the round: a connection broke."""
+        """End the round with an error, because a connection broke."""
         if not self.done.done():
             self.done.set_exception(error or ConnectionResetError("the server closed a connection"))
 
 
 class Caller(asyncio.Protocol):
-    """One persistent connection."""
+    """A persistent HTTP connection that sends requests one at a time, and times the responses."""
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport | None = None
         self._round: Round | None = None
         self._response = b""
-        self._asked_at = 0.0
+        self._sent_at = 0.0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's own is no subclass
 
     @property
     def connected(self) -> bool:
-        """Whether it can still ask; servers drop connections that rest."""
+        """Whether the connection is still open. Servers close idle connections."""
         return self._transport is not None and not self._transport.is_closing()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -72,32 +76,32 @@ class Caller(asyncio.Protocol):
             self._round.fail(exc)
 
     def start(self, round_: Round) -> None:
-        """Take part in a round."""
+        """Start sending the queued requests of `round_`."""
         self._round = round_
-        self._ask()
+        self._send_next()
 
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         assert self._round is not None
         assert self._transport is not None
-        asked = next(self._round.waiting, None)
-        if asked is None:
+        request = next(self._round.waiting, None)
+        if request is None:
             round_, self._round = self._round, None
-            round_.finished()
+            round_.finish_caller()
             return
         self._response = b""
-        self._asked_at = time.perf_counter()
-        self._transport.write(asked)
+        self._sent_at = time.perf_counter()
+        self._transport.write(request)
 
     def data_received(self, data: bytes) -> None:
         self._response += data
-        if self._round is not None and complete(self._response):
-            self._round.latencies_ms.append((time.perf_counter() - self._asked_at) * 1_000)
+        if self._round is not None and is_complete(self._response):
+            self._round.latencies_ms.append((time.perf_counter() - self._sent_at) * 1_000)
             if not self._response.startswith(b"HTTP/1.1 2"):
                 self._round.refused.append(self._response[-300:].decode(errors="replace"))
-            self._ask()
+            self._send_next()
 
 
-def complete(response: bytes) -> bool:
+def is_complete(response: bytes) -> bool:
     """Return whether the whole response has arrived."""
     end = response.find(_HEAD_ENDS)
     if end < 0:
@@ -109,17 +113,20 @@ def complete(response: bytes) -> bool:
     return bodyless or response.endswith(_CHUNKS_END)
 
 
-def request_of(job: dict[str, Any]) -> bytes:
-    """Return the bytes of a job's request; a length is that of the body with the longest number."""
+def build_request(job: dict[str, Any]) -> bytes:
+    """Return the raw HTTP request for `job`, still with the placeholders for its number.
+
+    The content length is that of the body after the placeholders have been replaced.
+    """
     body = base64.b64decode(job["body"])
     digits = int(job["digits"])
-    length = len(body) + body.count(PLACE) * (digits - len(PLACE))
+    length = len(body) + body.count(PLACEHOLDER) * (digits - len(PLACEHOLDER))
     head = f"{job['method']} {job['target']} HTTP/1.1\r\nhost: localhost\r\n"
     head += "".join(f"{name}: {value}\r\n" for name, value in job["headers"].items())
     return f"{head}content-length: {length}\r\n\r\n".encode() + body
 
 
-def context_of(job: dict[str, Any]) -> ssl.SSLContext | None:
+def build_tls_context(job: dict[str, Any]) -> ssl.SSLContext | None:
     """Return the TLS context a job needs, or None for plain HTTP."""
     if "control" in job:
         from strongroom.cluster.pki.tls import client_context
@@ -151,41 +158,41 @@ async def connect(endpoint: str, context: ssl.SSLContext | None) -> Caller:
     return caller
 
 
-def cpu_s() -> float:
+def read_cpu_s() -> float:
     """Return the processor time this process took."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
 
 
 async def serve() -> None:
-    """Connect, then do the rounds that are asked for, until the input ends."""
+    """Connect to the servers, then run one round of requests for each line of standard input."""
     loop = asyncio.get_running_loop()
     job = json.loads(await loop.run_in_executor(None, sys.stdin.readline))
-    context, asked = context_of(job), request_of(job)
+    context, request = build_tls_context(job), build_request(job)
     callers = [await connect(endpoint, context) for endpoint in job["endpoints"]]
-    _say({"connected": len(callers)})
+    _print_report({"connected": len(callers)})
     while line := await loop.run_in_executor(None, sys.stdin.readline):
         order = json.loads(line)
         callers = [
             caller if caller.connected else await connect(endpoint, context)
             for caller, endpoint in zip(callers, job["endpoints"], strict=True)
         ]
-        round_ = Round(asked, order["first"], order["count"], len(callers))
-        used, started = cpu_s(), time.perf_counter()
+        round_ = Round(request, order["first"], order["count"], len(callers))
+        used, started = read_cpu_s(), time.perf_counter()
         for caller in callers:
             caller.start(round_)
         await round_.done
-        _say(
+        _print_report(
             {
                 "seconds": time.perf_counter() - started,
-                "cpu_s": cpu_s() - used,
+                "cpu_s": read_cpu_s() - used,
                 "latencies_ms": round_.latencies_ms,
                 "refused": round_.refused[:3],
             }
         )
 
 
-def _say(report: dict[str, object]) -> None:
+def _print_report(report: dict[str, object]) -> None:
     sys.stdout.write(json.dumps(report) + "\n")
     sys.stdout.flush()
 

@@ -1,46 +1,56 @@
-"""What a delivery costs as the cluster grows: the managers' and the agent's processor time.
+"""Measures how the processor time of a delivery grows with the number of secrets and services.
 
-Processor time and not time on the clock: it depends less on what else the machine does. One cluster
-a dimension only ever grows; beside the last size, a second one that stayed as it was takes turns
-with it, because a machine may be half as fast ten minutes later.
+Processor time depends less on the machine's other work than wall time does. Even so, a machine may
+be half as fast ten minutes later. So at its final size, the grown cluster is measured in turns with
+a second cluster that stayed small.
 """
 
 import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from bench.commands import fill
-from bench.deliveries import Delivery, delivered
-from bench.load import Asked, generating
+from bench.commands import fill_with_secrets
+from bench.deliveries import Delivery, time_deliveries
+from bench.load import Request, start_generator
 from bench.rows import MEDIAN, Row, percentile
-from bench.stage import PLACED_NOWHERE, UID, Size, Stage, processor_s, stage
+from bench.testbed import PLACED_NOWHERE, UID, Size, Testbed, read_processor_s, start_testbed
 
-FIRST_DELIVERIES = 10
-"""Left out: what is imported and cached on first use is no cost of a size."""
-
-
-def by_secrets(size: Size) -> Iterator[Row]:
-    """Measure with more and more secrets that nobody uses."""
-    with stage(size) as small, stage(size) as grown:
-        fill(small, size.growth_secrets[0])
-        yield from _growth(small, grown, "secrets", size.growth_secrets, fill)
+WARM_UP_DELIVERIES = 10
+"""The number of unmeasured deliveries that come first, to trigger imports and fill caches."""
 
 
-def by_services(size: Size) -> Iterator[Row]:
-    """Measure with more and more services, which run on other nodes."""
-    with stage(size) as small, stage(size) as grown:
-        yield from _growth(small, grown, "services", size.growth_services, _services)
+def measure_growth_by_secrets(size: Size) -> Iterator[Row]:
+    """Measure the cost of a delivery as the number of unused secrets grows."""
+    with start_testbed(size) as small, start_testbed(size) as grown:
+        fill_with_secrets(small, size.growth_secrets[0])
+        yield from _measure_growth(small, grown, "secrets", size.growth_secrets, fill_with_secrets)
 
 
-def _growth(
-    small: Stage, grown: Stage, what: str, counts: Sequence[int], grow: Callable[[Stage, int], None]
+def measure_growth_by_services(size: Size) -> Iterator[Row]:
+    """Measure the cost of a delivery as the number of unrelated services grows."""
+    with start_testbed(size) as small, start_testbed(size) as grown:
+        yield from _measure_growth(
+            small, grown, "services", size.growth_services, _fill_with_services
+        )
+
+
+def _measure_growth(
+    small: Testbed,
+    grown: Testbed,
+    what: str,
+    counts: Sequence[int],
+    grow: Callable[[Testbed, int], None],
 ) -> Iterator[Row]:
     for count in counts:
         grow(grown, count)
-        delivered(grown, FIRST_DELIVERIES)
-        yield _row([_sample(grown) for _ in range(grown.size.rounds)], f"{count} {what}")
-    delivered(small, FIRST_DELIVERIES)
-    turns = [(_sample(small), _sample(grown)) for _ in range(grown.size.rounds)]
+        time_deliveries(grown, WARM_UP_DELIVERIES)
+        yield _build_row(
+            [_sample_deliveries(grown) for _ in range(grown.size.rounds)], f"{count} {what}"
+        )
+    time_deliveries(small, WARM_UP_DELIVERIES)
+    turns = [
+        (_sample_deliveries(small), _sample_deliveries(grown)) for _ in range(grown.size.rounds)
+    ]
     first, last = (_median([cost for cost, _ in of]) for of in zip(*turns, strict=True))
     yield Row.of(
         f"cost per delivery, {counts[-1]} {what} over {counts[0]}",
@@ -50,35 +60,34 @@ def _growth(
     )
 
 
-def _services(stage: Stage, count: int) -> None:
-    """Create services until there are so many."""
-    there: int = stage.cluster.ok("GET", "/v1/status")["services"]
-    if count <= there:
+def _fill_with_services(testbed: Testbed, count: int) -> None:
+    """Create services that match no node, until the cluster has `count` services."""
+    existing: int = testbed.cluster.ok("GET", "/v1/status")["services"]
+    if count <= existing:
         return
     body = {
-        "name": f"other-{there}-@number@",
+        "name": f"other-{existing}-@number@",
         "uid": UID,
         "gid": UID,
         "constraints": [PLACED_NOWHERE],
     }
-    asked = Asked("POST", "/v1/services", json.dumps(body).encode())
-    with generating(stage.target(), asked, 16) as generator:
-        generator.round(count - there)
+    request = Request("POST", "/v1/services", json.dumps(body).encode())
+    with start_generator(testbed.build_target(), request, 16) as generator:
+        generator.run_round(count - existing)
 
 
-def _sample(stage: Stage) -> tuple[float, float]:
-    """Return milliseconds of processor time that a delivery takes of all processes together, and
-    of the clock until it is in the file (p50)."""
-    idle = _used_while(stage, 1.0)
-    count = max(stage.size.deliveries // stage.size.rounds, 10)
-    before, started = _used(stage), time.perf_counter()
-    found: list[Delivery] = delivered(stage, count)
+def _sample_deliveries(testbed: Testbed) -> tuple[float, float]:
+    """Return the total processor time per delivery and the median latency, in milliseconds."""
+    idle = _measure_idle_usage(testbed, 1.0)
+    count = max(testbed.size.deliveries // testbed.size.rounds, 10)
+    before, started = _read_processor_s(testbed), time.perf_counter()
+    found: list[Delivery] = time_deliveries(testbed, count)
     took_s = time.perf_counter() - started
-    cost = (_used(stage) - before - idle * took_s) / count * 1_000
+    cost = (_read_processor_s(testbed) - before - idle * took_s) / count * 1_000
     return cost, _median([delivery.readable for delivery in found])
 
 
-def _row(samples: Sequence[tuple[float, float]], size: str) -> Row:
+def _build_row(samples: Sequence[tuple[float, float]], size: str) -> Row:
     note = f"to the file in {samples[-1][1]:.1f} ms (p50 of the last round)"
     costs = [cost for cost, _ in samples]
     return Row.of(f"cost per delivery, {size}", "CPU ms", costs, note=note)
@@ -88,12 +97,12 @@ def _median(samples: Sequence[float]) -> float:
     return percentile(samples, MEDIAN)
 
 
-def _used(stage: Stage) -> float:
-    return stage.used_s() + processor_s(stage.agent.pid)
+def _read_processor_s(testbed: Testbed) -> float:
+    return testbed.read_processor_s() + read_processor_s(testbed.agent.pid)
 
 
-def _used_while(stage: Stage, seconds: float) -> float:
-    """Return what the processes take a second without any delivery."""
-    before = _used(stage)
+def _measure_idle_usage(testbed: Testbed, seconds: float) -> float:
+    """Wait for `seconds`, and return the idle cluster's processor seconds per second."""
+    before = _read_processor_s(testbed)
     time.sleep(seconds)
-    return (_used(stage) - before) / seconds
+    return (_read_processor_s(testbed) - before) / seconds

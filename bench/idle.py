@@ -1,4 +1,4 @@
-"""What servers write to their disks while nobody uses them."""
+"""Measures how much idle servers write to their disks."""
 
 import re
 import threading
@@ -11,15 +11,15 @@ from strongroom.cluster.control.duties.placement import HEARTBEAT_PERIOD
 from tests.harness.host.processes import children_of
 
 PERIOD_S: Final = HEARTBEAT_PERIOD.total_seconds()
-"""A window that is a multiple of this contains the right share of the cluster's heartbeats."""
+"""The cluster's heartbeat period. Measure for a multiple of it, to count heartbeats fairly."""
 PAUSE_BEFORE_S: Final = 20.0
-"""Before the window: the writes that follow a start or a burst of requests are not idle ones."""
+"""The wait before measuring, so that writes caused by a start or by requests are not counted."""
 DAY_S: Final = 86_400
 UNIT: Final = "MB a day"
 
 
 class IdleWrites:
-    """Counts in the background what each server and its children write during one window."""
+    """Measures in the background how much each process and its children write in `window_s`."""
 
     def __init__(self, pids: Iterable[int], window_s: float) -> None:
         self._pids = list(pids)
@@ -36,20 +36,22 @@ class IdleWrites:
         self._cancelled.set()
         self._thread.join()
 
-    def most_daily_mb(self, pids: Iterable[int]) -> float:
-        """Wait for the window's end; return the megabytes a day of the busiest of some servers."""
+    def wait_for_max_daily_mb(self, pids: Iterable[int]) -> float:
+        """Wait for the measurement; return the highest write rate among `pids`, in MB per day."""
         self._thread.join()
         return max(self._daily_mb[pid] for pid in pids)
 
     def _count(self) -> None:
         self._cancelled.wait(min(PAUSE_BEFORE_S, self._window_s))
-        before, started = {pid: _written_bytes(pid) for pid in self._pids}, time.monotonic()
+        before, started = {pid: _read_written_bytes(pid) for pid in self._pids}, time.monotonic()
         self._cancelled.wait(self._window_s)
         days = (time.monotonic() - started) / DAY_S
-        self._daily_mb = {pid: (_written_bytes(pid) - before[pid]) / 1e6 / days for pid in before}
+        self._daily_mb = {
+            pid: (_read_written_bytes(pid) - before[pid]) / 1e6 / days for pid in before
+        }
 
 
-def _written_bytes(pid: int) -> int:
+def _read_written_bytes(pid: int) -> int:
     """Return the bytes that a process and its children have caused to be sent to a disk.
 
     Unlike `wchar`, this counts whole pages and no sockets. Source: proc_pid_io(5).

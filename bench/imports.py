@@ -1,4 +1,4 @@
-"""`secret import` of a `.env` file, from the command's start to its end."""
+"""Measures how long `secret import` takes for a `.env` file."""
 
 import os
 import time
@@ -8,7 +8,7 @@ from typing import Final
 
 from bench import targets
 from bench.rows import Row
-from bench.stage import Stage
+from bench.testbed import Testbed
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, empty_cluster
 from tests.harness.release.releases import NEW, V2, Site
@@ -19,32 +19,34 @@ BY_SCRYPT: Final = 100
 FORMAT_2: Final = f"secret import, {BY_SCRYPT} new values, store format 2"
 
 
-def imports(stage: Stage) -> Iterator[Row]:
-    """Measure a first import, and further ones of the same names."""
-    shell = CommandLine(stage.cluster.base / "importer")
-    added = stage.cluster.ok("POST", "/v1/operators", {"name": "importer", "role": "admin"})
-    join = stage.cluster.managers[0].join
+def measure_imports(testbed: Testbed) -> Iterator[Row]:
+    """Time imports of new, unchanged, partly changed and wholly changed values."""
+    shell = CommandLine(testbed.cluster.base / "importer")
+    added = testbed.cluster.ok("POST", "/v1/operators", {"name": "importer", "role": "admin"})
+    join = testbed.cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, stdin=str(added["token"]).encode())
     new, unchanged, changed, all_changed, used = [], [], [], [], []
-    for turn in range(stage.size.rounds):
-        values = _values(turn, VALUES)
-        before_s = stage.used_s()
-        new.append(_timed(shell, values, {"created": VALUES}))
-        used.append(stage.used_s() - before_s)
-        unchanged.append(_timed(shell, values, {"unchanged": VALUES}))
-        values |= _values(turn, CHANGED)
+    for turn in range(testbed.size.rounds):
+        values = _generate_values(turn, VALUES)
+        before_s = testbed.read_processor_s()
+        new.append(_time_import(shell, values, {"created": VALUES}))
+        used.append(testbed.read_processor_s() - before_s)
+        unchanged.append(_time_import(shell, values, {"unchanged": VALUES}))
+        values |= _generate_values(turn, CHANGED)
         expected = {"unchanged": VALUES - CHANGED, "rotated": CHANGED}
-        changed.append(_timed(shell, values, expected, "--rotate"))
-        all_changed.append(_timed(shell, _values(turn, VALUES), {"rotated": VALUES}, "--rotate"))
+        changed.append(_time_import(shell, values, expected, "--rotate"))
+        all_changed.append(
+            _time_import(shell, _generate_values(turn, VALUES), {"rotated": VALUES}, "--rotate")
+        )
     note = f"{sum(used) / len(used):.2g} s of processor time in managers and engines"
     yield Row.of(targets.IMPORT, "s", new, note=note)
     yield Row.of(f"secret import, {VALUES} unchanged values", "s", unchanged)
     yield Row.of(f"secret import, {VALUES} values, {CHANGED} changed", "s", changed)
     yield Row.of(f"secret import, {VALUES} changed values", "s", all_changed)
-    yield _before_the_upgrade_is_finished()
+    yield _measure_on_format_2()
 
 
-def _before_the_upgrade_is_finished() -> Row:
+def _measure_on_format_2() -> Row:
     if not V2.scripts.exists():
         return Row.missing(FORMAT_2, "release 0.2.0 is needed; run `tools/setup_release.sh`")
     with empty_cluster("etcd") as cluster:
@@ -54,18 +56,24 @@ def _before_the_upgrade_is_finished() -> Row:
         for _ in range(2):
             site.join_manager(NEW)
         created = {"created": BY_SCRYPT}
-        taken = [_timed(site.admin, _values(turn, BY_SCRYPT), created) for turn in range(3)]
+        taken = [
+            _time_import(site.admin, _generate_values(turn, BY_SCRYPT), created)
+            for turn in range(3)
+        ]
     return Row.of(FORMAT_2, "s", taken, note="a scrypt for each value, on all cores")
 
 
-def _values(turn: int, count: int) -> dict[str, str]:
+def _generate_values(turn: int, count: int) -> dict[str, str]:
     return {f"ROUND_{turn}_KEY_{number}": os.urandom(16).hex() for number in range(count)}
 
 
-def _timed(
+def _time_import(
     shell: CommandLine, values: Mapping[str, str], expected: Mapping[str, int], *flags: str
 ) -> float:
-    """Return the seconds of an import whose lines have the expected results."""
+    """Import `values`, and return the seconds taken.
+
+    `expected` is the number of values with each result, such as {"created": 100}.
+    """
     (shell.home / ".env").write_text("".join(f"{key}={value}\n" for key, value in values.items()))
     started = time.perf_counter()
     done = shell.run_program(str(SCRIPTS / "strongroom"), "secret", "import", ".env", *flags)

@@ -1,7 +1,7 @@
-"""The programs of this checkout and of earlier releases, as users have them.
+"""Provides the programs of this checkout and of earlier releases, installed as users have them.
 
-The checkout is installed from its wheel, as the releases are: libraries load development tools
-where they find them, which takes memory and time.
+In the development environment, some libraries load development tools, which costs memory and time.
+So the checkout is installed from its wheel, like the releases.
 """
 
 import atexit
@@ -16,8 +16,8 @@ from tests.harness.release.releases import NEW, Release
 
 
 @functools.cache
-def scripts_of(release: Release) -> Path:
-    """Return where a release's programs are, with bytecode: compiling would count otherwise."""
+def prepare_scripts(release: Release) -> Path:
+    """Return the directory of a release's programs, compiled so that compiling is not timed."""
     scripts = release.scripts
     if release is NEW:
         place = Path(tempfile.mkdtemp(prefix="sr-wheel-"))

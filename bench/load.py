@@ -1,7 +1,7 @@
-"""A load generator in processes of its own, and what it and the machine did in each round.
+"""An HTTP load generator that runs in separate processes.
 
-It shares the machine with what it measures, so every round says how busy the generator was: above
-0.9 of a core a process, the generator is what was measured.
+The generator shares the machine with the servers, so each round reports the generator's processor
+usage. Above 0.9 of a core per process, the generator is the bottleneck.
 """
 
 import base64
@@ -15,39 +15,38 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from bench.generator import PLACE
+from bench.generator import PLACEHOLDER
 from tests.harness.clusters.running import Credential
 
 ROOT: Final = Path(__file__).parents[1]
 FIRST_NUMBER: Final = 10_000_000
-"""Numbers of requests have as many digits as this one, so every request is as long as its length
-says."""
+"""The first request's number. It is large, so that all requests have the same length."""
 SATURATED: Final = 0.9
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Whom to call."""
+    """The servers that receive the load, and the TLS settings and headers for calling them."""
 
     endpoints: tuple[str, ...]
-    """host:port or unix:PATH; callers are spread over them in turn."""
+    """The servers' addresses, as host:port or unix:PATH. Connections are spread evenly."""
     tls: dict[str, Any] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
 
     @classmethod
     def with_credential(cls, endpoints: Sequence[str], credential: Credential) -> "Target":
-        """Return a target that is shown a certificate."""
+        """Return a target whose connections present the client certificate in `credential`."""
         tls = {
-            "control": [_text(der) for der in credential.control],
-            "chain": _text(credential.chain_pem),
-            "key": _text(credential.key_pem),
+            "control": [_encode_base64(der) for der in credential.control],
+            "chain": _encode_base64(credential.chain_pem),
+            "key": _encode_base64(credential.key_pem),
         }
         return cls(tuple(endpoints), tls)
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
-    """A request; `@number@` in its target and body becomes a number of its own."""
+class Request:
+    """An HTTP request. `@number@` in its path and body becomes a unique number on each send."""
 
     method: str
     target: str
@@ -55,22 +54,22 @@ class Asked:
 
 
 @dataclass(frozen=True, slots=True)
-class Measured:
-    """One round."""
+class RoundResult:
+    """The throughput, latencies and processor usage of one round of requests."""
 
     rate: float
-    """Requests a second."""
+    """The number of requests per second."""
     latencies_ms: list[float]
     generator_cores: float
-    """Cores that one process of the generator took, on average."""
+    """The share of a core that the load generator's busiest process used."""
     busy: float
-    """Share of the machine's processor time that was used, by anything."""
+    """The share of the machine's processor time that all processes together used."""
 
 
 class Generator:
-    """Callers that are connected and wait for rounds."""
+    """Worker processes that hold connections open, and send rounds of requests on demand."""
 
-    def __init__(self, target: Target, asked: Asked, callers: int, processes: int) -> None:
+    def __init__(self, target: Target, request: Request, callers: int, processes: int) -> None:
         self._callers = callers
         self._next = FIRST_NUMBER
         self._children = [
@@ -85,29 +84,31 @@ class Generator:
                 target.endpoints[caller % len(target.endpoints)]
                 for caller in range(number, callers, processes)
             ]
-            self._tell(child, _job(target, asked, chosen))
+            self._send_order(child, _build_job(target, request, chosen))
         for child in self._children:
-            self._hear(child)
+            self._read_report(child)
 
-    def round(self, count: int) -> Measured:
+    def run_round(self, count: int) -> RoundResult:
         """Send `count` requests, and wait for their responses."""
-        before = _processor_times()
+        before = _read_processor_times()
         share = -(-count // len(self._children))
         for child in self._children:
-            self._tell(child, {"first": self._next, "count": share})
+            self._send_order(child, {"first": self._next, "count": share})
             self._next += share
-        reports = [self._hear(child) for child in self._children]
-        used, total = (now - then for now, then in zip(_processor_times(), before, strict=True))
+        reports = [self._read_report(child) for child in self._children]
+        used, total = (
+            now - then for now, then in zip(_read_processor_times(), before, strict=True)
+        )
         refused = [text for report in reports for text in report["refused"]]
         if refused:
             raise AssertionError(f"a request was refused: {refused[0]}")
         latencies = [latency for report in reports for latency in report["latencies_ms"]]
         longest = max(report["seconds"] for report in reports)
         cores = max(report["cpu_s"] / report["seconds"] for report in reports)
-        return Measured(len(latencies) / longest, latencies, cores, used / max(total, 1))
+        return RoundResult(len(latencies) / longest, latencies, cores, used / max(total, 1))
 
     def close(self) -> None:
-        """End the processes."""
+        """Stop the worker processes."""
         for child in self._children:
             assert child.stdin is not None
             with contextlib.suppress(BrokenPipeError):
@@ -121,12 +122,12 @@ class Generator:
             assert child.stdout is not None
             child.stdout.close()
 
-    def _tell(self, child: "subprocess.Popen[str]", order: dict[str, Any]) -> None:
+    def _send_order(self, child: "subprocess.Popen[str]", order: dict[str, Any]) -> None:
         assert child.stdin is not None
         child.stdin.write(json.dumps(order) + "\n")
         child.stdin.flush()
 
-    def _hear(self, child: "subprocess.Popen[str]") -> dict[str, Any]:
+    def _read_report(self, child: "subprocess.Popen[str]") -> dict[str, Any]:
         assert child.stdout is not None
         line = child.stdout.readline()
         if not line:
@@ -136,48 +137,48 @@ class Generator:
 
 
 @contextlib.contextmanager
-def generating(
-    target: Target, asked: Asked, callers: int, processes: int = 1
+def start_generator(
+    target: Target, request: Request, callers: int, processes: int = 1
 ) -> Iterator[Generator]:
-    """Give a connected generator and end its processes."""
-    generator = Generator(target, asked, callers, min(processes, callers))
+    """Yield a load generator with `callers` open connections, and stop it afterwards."""
+    generator = Generator(target, request, callers, min(processes, callers))
     try:
         yield generator
     finally:
         generator.close()
 
 
-def busyness(rounds: Sequence[Measured]) -> str:
-    """Return what a reader must know of some rounds: who used the processors."""
+def describe_load(rounds: Sequence[RoundResult]) -> str:
+    """Return a note that says how busy the load generator and the machine were in `rounds`."""
     cores = max(round_.generator_cores for round_ in rounds)
     busy = sum(round_.busy for round_ in rounds) / len(rounds)
-    said = f"generator {cores:.2f} of a core a process, machine {busy:.0%} busy"
-    return said if cores < SATURATED else f"{said}: the generator is the limit"
+    note = f"generator {cores:.2f} of a core a process, machine {busy:.0%} busy"
+    return note if cores < SATURATED else f"{note}: the generator is the limit"
 
 
-def _job(target: Target, asked: Asked, endpoints: list[str]) -> dict[str, Any]:
+def _build_job(target: Target, request: Request, endpoints: list[str]) -> dict[str, Any]:
     return {
         **target.tls,
         "endpoints": endpoints,
         "headers": target.headers,
-        "method": asked.method,
-        "target": asked.target,
-        "body": _text(asked.body),
+        "method": request.method,
+        "target": request.target,
+        "body": _encode_base64(request.body),
         "digits": len(str(FIRST_NUMBER)),
     }
 
 
-def numbered(text: str) -> str:
-    """Return a text with a place for the request's number behind it."""
-    return text + PLACE.decode()
+def append_number(text: str) -> str:
+    """Return `text` followed by the placeholder for the request's number."""
+    return text + PLACEHOLDER.decode()
 
 
-def _text(data: bytes) -> str:
+def _encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _processor_times() -> tuple[float, float]:
-    """Return the machine's processor time in use, and all of it, in seconds."""
+def _read_processor_times() -> tuple[float, float]:
+    """Return the machine's busy and total processor seconds since it booted."""
     with Path("/proc/stat").open() as stat:
         fields = [int(word) for word in stat.readline().split()[1:9]]
     idle = fields[3] + fields[4]

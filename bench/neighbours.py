@@ -1,4 +1,4 @@
-"""Measures what the small cluster costs a compose project that does not use it.
+"""Measures how much `small-cluster` slows down an unrelated compose project on the same Docker.
 
 The project runs `volume ls`, a first `compose up` and a restart of Docker: first on an engine that
 has never had Strongroom, and then in each state of the cluster. Docker's shutdown is not timed.
@@ -25,7 +25,11 @@ Medians = tuple[float, float, float]
 def measure_state(
     enter_again: Callable[[], object] = lambda: None, uses: list[tuple[float, float]] | None = None
 ) -> Medians:
-    """Time the project. `enter_again` brings back a state that a restart of Docker ends."""
+    """Return the median times of `volume ls`, `compose up` and Docker's start.
+
+    `enter_again` restores the cluster's state after each restart of Docker. If the first two
+    commands were already timed, `uses` has their times.
+    """
     lists, ups = zip(*uses or [neighbour.use_docker() for _ in range(ROUNDS)], strict=True)
     starts = []
     for _ in range(RESTARTS):
@@ -35,7 +39,7 @@ def measure_state(
 
 
 def measure_restore() -> Medians:
-    """Time the project while `restore` runs, and Docker's start directly afterwards."""
+    """Time Docker commands during `small-cluster restore`, and Docker's start afterwards."""
     maintain("./small-cluster compose down --volumes")
     uses = []
     with ThreadPoolExecutor() as pool:
@@ -58,7 +62,7 @@ def show_row(state: str, medians: Medians, reference: Medians) -> None:
 
 
 def show_table() -> None:
-    """Measure and print every state. The engine must be new."""
+    """Print Docker's times for each state of the cluster. This needs an unused Docker engine."""
     prepare()
     # Docker starts this container in every state, as it would a user's other projects.
     maintain(f"docker run -d --restart always --init {os.environ['BASE_IMAGE']} sleep infinity")

@@ -1,7 +1,7 @@
-"""What each view of `strongroom ui` costs in a large cluster.
+"""Measures the processor time of each page of `strongroom ui` in a large cluster.
 
-Processor time of the command, the managers and engines together, less what they take at rest: it
-depends less on what else the machine does than the time until the response, which the note has.
+The result covers the command and the managers, minus their idle usage. It depends less on the
+machine's other work than the response time does, which is given as a note.
 """
 
 import os
@@ -11,29 +11,29 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from typing import Final
 
-from bench.rows import MEDIAN, Row, announce, percentile
-from bench.stage import UID, VALUE_BYTES, Size, Stage, processor_s
+from bench.rows import MEDIAN, Row, percentile, print_progress
+from bench.testbed import UID, VALUE_BYTES, Size, Testbed, read_processor_s
 from strongroom.cluster.protocol.errors import OutcomeUnknown
 from tests.harness.browser.web_page import served_page
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
-from tests.search.scale.filling import fill, name_of
+from tests.search.scale.filling import fill_store, format_secret_name
 from tests.search.scale.fleet import SimulatedFleet
 
 USED: Final = tuple(f"used-{number}" for number in range(5))
-"""Secrets that every node has; the others are on no node."""
+"""The names of the secrets that are delivered to every node. No other secret is delivered."""
 SERVICE: Final = "everywhere"
 TEAMS: Final = 10
 OTHERS: Final = 60
-ASKED: Final = 5
-"""Requests of a sample: the kernel counts processor time in steps of 10 ms."""
-PATIENCE_S: Final = 900.0
+REQUESTS: Final = 5
+"""The number of requests per sample. One is too few, as processor time has steps of 10 ms."""
+TIMEOUT_S: Final = 900.0
 
 
-def pages(size: Size) -> Iterator[Row]:
-    """Measure every view; the row's samples are the views."""
+def measure_pages(size: Size) -> Iterator[Row]:
+    """Measure every page of the web interface, and yield a row for the slowest page."""
     views = []
-    for view in _each_view(size):
-        announce(view)
+    for view in _measure_large_cluster(size):
+        print_progress(view)
         views.append(view)
     slowest = max(views, key=lambda view: view.value)
     name = f"slowest view of the web page, {size.growth_secrets[-1]} secrets, {size.agents} nodes"
@@ -41,35 +41,37 @@ def pages(size: Size) -> Iterator[Row]:
     yield Row.of(name, "CPU ms", costs, share=1.0, note=f"{slowest.name}; {slowest.note}")
 
 
-def _each_view(size: Size) -> Iterator[Row]:
+def _measure_large_cluster(size: Size) -> Iterator[Row]:
     secrets, nodes = size.growth_secrets[-1], size.agents
     with running_cluster(engine="sqlite") as cluster:
         (manager,) = cluster.managers
         manager.stop()
-        fill(manager, cluster.unlock_key, 0, secrets, 0, TEAMS)
+        fill_store(manager, cluster.unlock_key, 0, secrets, 0, TEAMS)
         manager.start()
         with suppress(OutcomeUnknown):  # on a busy machine the request times out first
             manager.unlock(cluster.unlock_key)
-        wait_until(lambda: manager.state() == "serving", "the manager serves", PATIENCE_S)
+        wait_until(lambda: manager.state() == "serving", "the manager serves", TIMEOUT_S)
         _add_other_objects(cluster)
         with SimulatedFleet.of(cluster) as agents:
-            agents.start(nodes, PATIENCE_S)
+            agents.start(nodes, TIMEOUT_S)
             for name in USED:
                 cluster.create_secret(name, os.urandom(VALUE_BYTES))
             references = [{"source": name} for name in USED]
             draft = {"name": SERVICE, "uid": UID, "gid": UID, "global": True}
             cluster.ok("POST", "/v1/services", {**draft, "references": references})
-            wait_until(lambda: agents.in_place() == nodes, "every node has its files", PATIENCE_S)
+            wait_until(
+                lambda: agents.count_mounts() == nodes, "every node has its files", TIMEOUT_S
+            )
             value = os.urandom(VALUE_BYTES)
             rollout = cluster.ok("POST", f"/v1/secrets/{USED[0]}/versions", value)["rollout"]
             wait_until(
                 lambda: cluster.ok("GET", f"/v1/rollouts/{rollout}")["done"],
                 "every node has the rotated secret",
-                PATIENCE_S,
+                TIMEOUT_S,
             )
             with served_page(cluster) as (command, address):
-                views = _views(secrets, agents.names, rollout)
-                yield from _measured(Stage(cluster, size), command.pid, address, views)
+                views = _list_views(secrets, agents.names, rollout)
+                yield from _measure_views(Testbed(cluster, size), command.pid, address, views)
 
 
 def _add_other_objects(cluster: RunningCluster) -> None:
@@ -78,14 +80,18 @@ def _add_other_objects(cluster: RunningCluster) -> None:
         name, team = f"other-{number}", f"t{number % TEAMS}"
         cluster.ok("POST", f"/v1/configs?name={name}&label=team={team}", b"content")
         draft = {"name": name, "replicas": 0, "labels": {"team": team}}
-        cluster.ok("POST", "/v1/services", {**draft, "references": [{"source": name_of(number)}]})
+        cluster.ok(
+            "POST",
+            "/v1/services",
+            {**draft, "references": [{"source": format_secret_name(number)}]},
+        )
         cluster.ok("POST", "/v1/operators", {"name": name, "role": "member"})
         rights = {"members": {name: "use"}, "grants": {f"team={team}": "use"}}
         cluster.ok("POST", "/v1/teams", {"name": name, **rights})
 
 
-def _views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, str]:
-    """Return the address of every view, by its name."""
+def _list_views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, str]:
+    """Return the URL path of each page to measure, keyed by a descriptive name."""
     return {
         "attention": "/",
         "live picture": "/picture",
@@ -119,7 +125,9 @@ def _views(secrets: int, nodes: Sequence[str], rollout: str) -> dict[str, str]:
     }
 
 
-def _measured(stage: Stage, pid: int, address: str, views: Mapping[str, str]) -> Iterator[Row]:
+def _measure_views(
+    testbed: Testbed, pid: int, address: str, views: Mapping[str, str]
+) -> Iterator[Row]:
     host, _, entry = address.removeprefix("http://").partition("/")
     with closing(HTTPConnection("127.0.0.1", int(host.rpartition(":")[2]))) as connection:
 
@@ -132,28 +140,30 @@ def _measured(stage: Stage, pid: int, address: str, views: Mapping[str, str]) ->
 
         cookie = get(f"/{entry}").partition(";")[0]
         for name, path in views.items():
-            get(path, Cookie=cookie)  # what is imported on first use is no cost of a view
+            get(path, Cookie=cookie)  # warm up, so that imports are not measured
             taken_ms: list[float] = []
             costs = []
-            for _ in range(stage.size.rounds):
-                idle = _idle(stage, pid)
-                before, began = _used(stage, pid), time.perf_counter()
-                for _ in range(ASKED):
+            for _ in range(testbed.size.rounds):
+                idle = _measure_idle_usage(testbed, pid)
+                before, began = _read_processor_s(testbed, pid), time.perf_counter()
+                for _ in range(REQUESTS):
                     started = time.perf_counter()
                     get(path, Cookie=cookie)
                     taken_ms.append((time.perf_counter() - started) * 1_000)
                 took_s = time.perf_counter() - began
-                costs.append((_used(stage, pid) - before - idle * took_s) / ASKED * 1_000)
+                costs.append(
+                    (_read_processor_s(testbed, pid) - before - idle * took_s) / REQUESTS * 1_000
+                )
             note = f"answered in {percentile(taken_ms, MEDIAN):.0f} ms"
             yield Row.of(name, "CPU ms", costs, note=note)
 
 
-def _used(stage: Stage, pid: int) -> float:
-    return stage.used_s() + processor_s(pid)
+def _read_processor_s(testbed: Testbed, pid: int) -> float:
+    return testbed.read_processor_s() + read_processor_s(pid)
 
 
-def _idle(stage: Stage, pid: int) -> float:
-    """Return what the processes take a second without a request."""
-    before = _used(stage, pid)
+def _measure_idle_usage(testbed: Testbed, pid: int) -> float:
+    """Return the processor seconds that the managers and process `pid` use in one idle second."""
+    before = _read_processor_s(testbed, pid)
     time.sleep(1.0)
-    return _used(stage, pid) - before
+    return _read_processor_s(testbed, pid) - before

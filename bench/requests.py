@@ -1,4 +1,4 @@
-"""Creating and issuing: rates with callers of their own processes, beside the raw engine."""
+"""Measures how many secrets the API creates and issues per second, compared with plain etcd."""
 
 import asyncio
 import itertools
@@ -10,56 +10,62 @@ from typing import Final
 
 from bench import targets
 from bench.distances import RAW_MERGED, WRITE
-from bench.load import Asked, Generator, Measured, Target, busyness, generating
+from bench.load import Generator, Request, RoundResult, Target, describe_load, start_generator
 from bench.rows import Row, percentile
-from bench.stage import SECRET, SERVICE, VALUE_BYTES, Stage, creation
+from bench.testbed import SECRET, SERVICE, VALUE_BYTES, Testbed, build_create_request
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import STATUS, TXN, EtcdChannel, Method
 from tests.harness.clusters.issuing import IssueCaller
 from tests.harness.clusters.running import Credential, ManagerProcess, node_id_of
 
 PUT: Final = Method("KV/Put", pb.PutRequest, pb.PutResponse)
-OUTSIDE: Final = b"z"
-"""A keyspace that no manager looks at."""
+UNUSED_PREFIX: Final = b"z"
+"""An etcd key prefix that managers ignore, for the benchmark's direct writes."""
 MERGED: Final = 32
-"""Puts of one transaction, where callers share one."""
+"""The number of puts per etcd transaction in the measurement of batched writes."""
 
 
-def requests(stage: Stage) -> list[Row]:
-    """Measure creating and issuing."""
-    return [*alone(stage), *together(stage), issued(stage)]
+def measure_requests(testbed: Testbed) -> list[Row]:
+    """Measure how many secrets the API creates per second, and how many it issues to a node."""
+    return [
+        *measure_serial_creates(testbed),
+        *measure_parallel_creates(testbed),
+        measure_issues(testbed),
+    ]
 
 
 # --- creates ------------------------------------------------------------------------------------
 
 
-def alone(stage: Stage) -> list[Row]:
-    """Measure one caller, round by round beside one raw put after the other at the same member."""
-    manager = stage.cluster.leader()
-    target = Target.with_credential([manager.api], stage.operator)
-    count = max(stage.size.creates // 10, 50)
-    created: list[Measured] = []
+def measure_serial_creates(testbed: Testbed) -> list[Row]:
+    """Measure the create rate of one client, in turns with direct puts to the leader's etcd."""
+    manager = testbed.cluster.leader()
+    target = Target.with_credential([manager.api], testbed.operator)
+    count = max(testbed.size.creates // 10, 50)
+    created: list[RoundResult] = []
     put: list[float] = []
-    with generating(target, creation("alone"), 1) as generator:
-        for _ in range(stage.size.rounds):
-            put.append(raw_puts(manager, count, 1))
-            created.append(generator.round(count))
+    with start_generator(target, build_create_request("alone"), 1) as generator:
+        for _ in range(testbed.size.rounds):
+            put.append(measure_raw_puts(manager, count, 1))
+            created.append(generator.run_round(count))
     rates = [round_.rate for round_ in created]
     ratios = [rate / raw for rate, raw in zip(rates, put, strict=True)]
     return [
-        Row.of(targets.CREATE, "1/s", rates, note=busyness(created)),
+        Row.of(targets.CREATE, "1/s", rates, note=describe_load(created)),
         Row.of(WRITE, "1/s", put),
         Row.of(targets.CREATE_OVER_PUT, "ratio", ratios),
     ]
 
 
-def together(stage: Stage) -> list[Row]:
-    """Measure 64 callers, spread over the managers."""
-    before = term_of(stage.cluster.managers[0])
-    with generating(stage.target(), creation("together"), 64, processes=2) as generator:
-        done, put, merged, cost = _rounds(stage, generator)
-    elections = term_of(stage.cluster.managers[0]) - before
-    note = f"{cost}; {busyness(done)}"
+def measure_parallel_creates(testbed: Testbed) -> list[Row]:
+    """Measure the create rate of 64 concurrent clients, spread over the managers."""
+    before = fetch_raft_term(testbed.cluster.managers[0])
+    with start_generator(
+        testbed.build_target(), build_create_request("together"), 64, processes=2
+    ) as generator:
+        done, put, merged, cost = _run_rounds(testbed, generator)
+    elections = fetch_raft_term(testbed.cluster.managers[0]) - before
+    note = f"{cost}; {describe_load(done)}"
     p99 = [percentile(round_.latencies_ms, 0.99) for round_ in done]
     return [
         Row.of(targets.CREATE_MANY, "1/s", [round_.rate for round_ in done], note=note),
@@ -70,22 +76,22 @@ def together(stage: Stage) -> list[Row]:
     ]
 
 
-def _rounds(
-    stage: Stage, generator: Generator
-) -> tuple[list[Measured], list[float], list[float], str]:
-    leader = stage.cluster.leader()
-    generator.round(200)  # the first requests of a connection are slower
-    done: list[Measured] = []
+def _run_rounds(
+    testbed: Testbed, generator: Generator
+) -> tuple[list[RoundResult], list[float], list[float], str]:
+    leader = testbed.cluster.leader()
+    generator.run_round(200)  # the first requests of a connection are slower
+    done: list[RoundResult] = []
     put: list[float] = []
     merged: list[float] = []
     used_s = 0.0
-    for _ in range(stage.size.rounds):
-        before = stage.used_s()
-        done.append(generator.round(stage.size.creates))
-        used_s += stage.used_s() - before
-        put.append(raw_puts(leader, stage.size.creates, 64))
-        merged.append(raw_puts(leader, stage.size.creates, 64, MERGED))
-    return done, put, merged, each(used_s, stage.size.creates * len(done))
+    for _ in range(testbed.size.rounds):
+        before = testbed.read_processor_s()
+        done.append(generator.run_round(testbed.size.creates))
+        used_s += testbed.read_processor_s() - before
+        put.append(measure_raw_puts(leader, testbed.size.creates, 64))
+        merged.append(measure_raw_puts(leader, testbed.size.creates, 64, MERGED))
+    return done, put, merged, describe_cost(used_s, testbed.size.creates * len(done))
 
 
 # --- the raw engine -----------------------------------------------------------------------------
@@ -96,19 +102,23 @@ def engine_socket(manager: ManagerProcess) -> Path:
     return manager.base / "run" / "engine" / f"{manager.name}.sock:0"
 
 
-def raw_puts(manager: ManagerProcess, count: int, callers: int, together: int = 1) -> float:
-    """Return puts of 1 KB a second through a manager's own member, without anything of ours:
-    `together` in each transaction."""
-    return asyncio.run(_raw_puts(engine_socket(manager), count, callers, together))
+def measure_raw_puts(manager: ManagerProcess, count: int, callers: int, together: int = 1) -> float:
+    """Write `count` values of 1 KB directly to a manager's etcd; return the puts per second.
+
+    `together` is the number of puts in each transaction.
+    """
+    return asyncio.run(_measure_raw_puts(engine_socket(manager), count, callers, together))
 
 
-async def _raw_puts(socket: Path, count: int, callers: int, together: int) -> float:
+async def _measure_raw_puts(socket: Path, count: int, callers: int, together: int) -> float:
     channel = EtcdChannel(socket)
     run = os.urandom(8)
     numbers = iter(range(count))
 
     def of(number: int) -> pb.PutRequest:
-        return pb.PutRequest(key=OUTSIDE + run + number.to_bytes(4), value=os.urandom(VALUE_BYTES))
+        return pb.PutRequest(
+            key=UNUSED_PREFIX + run + number.to_bytes(4), value=os.urandom(VALUE_BYTES)
+        )
 
     async def work() -> None:
         while puts := [of(number) for number in itertools.islice(numbers, together)]:
@@ -118,7 +128,7 @@ async def _raw_puts(socket: Path, count: int, callers: int, together: int) -> fl
                 operations = [pb.RequestOp(request_put=put) for put in puts]
                 await channel.ask(TXN, pb.TxnRequest(success=operations))
 
-    await channel.ask(PUT, pb.PutRequest(key=OUTSIDE, value=b""))  # connects
+    await channel.ask(PUT, pb.PutRequest(key=UNUSED_PREFIX, value=b""))  # connects
     started = time.perf_counter()
     async with asyncio.TaskGroup() as group:
         for _ in range(callers // together):
@@ -128,8 +138,8 @@ async def _raw_puts(socket: Path, count: int, callers: int, together: int) -> fl
     return count / took_s
 
 
-def term_of(manager: ManagerProcess) -> int:
-    """Return the engine's term: how often a leader was elected."""
+def fetch_raft_term(manager: ManagerProcess) -> int:
+    """Return etcd's raft term, which rises with each election."""
 
     async def ask() -> int:
         channel = EtcdChannel(engine_socket(manager))
@@ -143,21 +153,23 @@ def term_of(manager: ManagerProcess) -> int:
 # --- issues -------------------------------------------------------------------------------------
 
 
-def issued(stage: Stage) -> Row:
-    """Measure issuing 1 KB to a node by its certificate. The quorum holds the version's receipt
-    before the first response; a barrier of the quorum precedes every one."""
-    node = Credential.of_node(stage.agent.data_dir)
+def measure_issues(testbed: Testbed) -> Row:
+    """Measure the rate of `POST /v1/issue`, with which a node fetches a secret of 1 KB.
+
+    The first request commits a receipt. Every further request needs a quorum read.
+    """
+    node = Credential.of_node(testbed.agent.data_dir)
     body = json.dumps(IssueCaller(node_id_of(node)).body(SERVICE, SECRET)).encode()
-    target = Target.with_credential([stage.cluster.leader().api], node)
-    with generating(target, Asked("POST", "/v1/issue", body), 32) as generator:
-        generator.round(200)
-        before = stage.used_s()
-        done = [generator.round(stage.size.issues) for _ in range(stage.size.rounds)]
-        cost = each(stage.used_s() - before, stage.size.issues * len(done))
+    target = Target.with_credential([testbed.cluster.leader().api], node)
+    with start_generator(target, Request("POST", "/v1/issue", body), 32) as generator:
+        generator.run_round(200)
+        before = testbed.read_processor_s()
+        done = [generator.run_round(testbed.size.issues) for _ in range(testbed.size.rounds)]
+        cost = describe_cost(testbed.read_processor_s() - before, testbed.size.issues * len(done))
     rates = [round_.rate for round_ in done]
-    return Row.of(targets.ISSUE, "1/s", rates, note=f"{cost}; {busyness(done)}")
+    return Row.of(targets.ISSUE, "1/s", rates, note=f"{cost}; {describe_load(done)}")
 
 
-def each(used_s: float, count: int) -> str:
-    """Return what a request cost the managers and engines together, as text."""
+def describe_cost(used_s: float, count: int) -> str:
+    """Return a note with the processor time per request, if `count` requests used `used_s`."""
     return f"{used_s / count * 1_000:.2f} ms of processor time each"

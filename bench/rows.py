@@ -1,4 +1,4 @@
-"""What a measurement leaves behind: rows, as JSON and as a table."""
+"""Defines a benchmark's result row, and writes rows as JSON and as Markdown tables."""
 
 import json
 import os
@@ -12,15 +12,18 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from bench.targets import AT_MOST, target_of
+from bench.targets import AT_MOST, get_target
 
 MEDIAN: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One measured figure: `value` is the median of `n` samples (or the percentile its name says),
-    `low` and `high` their ends."""
+    """One benchmark result, which summarises `n` samples.
+
+    `value` is their median, or the percentile that `name` states. `low` and `high` are their
+    minimum and maximum.
+    """
 
     name: str
     unit: str
@@ -28,54 +31,54 @@ class Row:
     low: float
     high: float
     load: float
-    """The machine's load over the last minute when the row was done."""
+    """The machine's one-minute load average at the end of the measurement."""
     n: int
     target: str
-    """What the value should be, such as "<= 15"; empty where nothing is asked."""
+    """The target for the value, such as "<= 15", or "" if there is none."""
     met: bool | None
-    """Whether it is; None without a target."""
+    """Whether the value meets its target, or None if there is no target."""
     note: str
 
     @classmethod
     def of(
         cls, name: str, unit: str, samples: Sequence[float], share: float = MEDIAN, note: str = ""
     ) -> Self:
-        """Return the row of some samples; `share` of them do not exceed its value."""
-        value, target = percentile(samples, share), target_of(name)
+        """Summarise `samples` in a row. `share` selects the percentile, such as 0.99 for p99."""
+        value, target = percentile(samples, share), get_target(name)
         return cls(
             name=name,
             unit=unit,
-            value=_rounded(value),
-            low=_rounded(min(samples)),
-            high=_rounded(max(samples)),
+            value=_round_value(value),
+            low=_round_value(min(samples)),
+            high=_round_value(max(samples)),
             load=round(os.getloadavg()[0], 2),
             n=len(samples),
             target="" if target is None else str(target),
-            met=None if target is None else target.met(value),
+            met=None if target is None else target.is_met_by(value),
             note=note,
         )
 
     @classmethod
     def missing(cls, name: str, why: str) -> Self:
-        """Return the row of what could not be measured here."""
+        """Return a placeholder row for a measurement that was skipped for the reason `why`."""
         load = round(os.getloadavg()[0], 2)
         return cls(name, "", 0.0, 0.0, 0.0, load, 0, target="", met=None, note=f"not run: {why}")
 
     @classmethod
     def too_short(cls, name: str) -> Self:
-        """Return the row of a cost whose period is longer than a short run's window."""
+        """Return a placeholder row for a measurement that needs the longer run of `--full`."""
         return cls.missing(name, "the window of a short run is too short; use ARGS=--full")
 
 
 def percentile(samples: Sequence[float], share: float) -> float:
-    """Return the sample that `share` of all do not exceed; for a half, the median."""
+    """Return a percentile of `samples`. `share` is 0.5 for the median, or 0.99 for p99."""
     if share == MEDIAN:
         return statistics.median(samples)
     ordered = sorted(samples)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
-def _rounded(value: float) -> float:
+def _round_value(value: float) -> float:
     return float(f"{value:.3g}") if value < 100 else round(value)  # three digits
 
 
@@ -85,25 +88,25 @@ _RULES: Final = {
 }  # fmt: skip
 
 
-def number(value: float) -> str:
-    """Return a value with three significant digits, or all of its whole part."""
+def format_number(value: float) -> str:
+    """Format `value` with three significant digits, or as a whole number from 100 upwards."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def with_unit(value: float, unit: str) -> str:
-    """Return a value as tables show it."""
+def format_with_unit(value: float, unit: str) -> str:
+    """Format a value with its unit for a table, such as "16 ms" or "1,500/s"."""
     if unit in _WITHOUT_UNIT:
-        return number(value)
-    return f"{number(value)}/s" if unit == "1/s" else f"{number(value)} {unit}"
+        return format_number(value)
+    return f"{format_number(value)}/s" if unit == "1/s" else f"{format_number(value)} {unit}"
 
 
-def verdict(row: Row) -> str:
+def format_verdict(row: Row) -> str:
     """Return a row's target and whether it is met; empty without a target."""
     if not row.target:
         return ""
     bound, value = row.target.split()
     sign = "≤" if bound == AT_MOST else "≥"
-    return f"{sign} {number(float(value))}: {'met' if row.met else '**missed**'}"
+    return f"{sign} {format_number(float(value))}: {'met' if row.met else '**missed**'}"
 
 
 def as_table(rows: Sequence[Row]) -> str:
@@ -111,10 +114,12 @@ def as_table(rows: Sequence[Row]) -> str:
     cells = [
         {
             "what": row.name,
-            "value": with_unit(row.value, row.unit) if row.n else "",
-            "range": f"{number(row.low)}\N{EN DASH}{number(row.high)}" if row.n > 1 else "",
+            "value": format_with_unit(row.value, row.unit) if row.n else "",
+            "range": f"{format_number(row.low)}\N{EN DASH}{format_number(row.high)}"
+            if row.n > 1
+            else "",
             "n": str(row.n),
-            "target": verdict(row),
+            "target": format_verdict(row),
             "note": row.note,
         }
         for row in rows
@@ -126,41 +131,41 @@ def as_table(rows: Sequence[Row]) -> str:
 
 
 def as_report(rows: Sequence[Row]) -> str:
-    """Return the table and what it was measured with."""
+    """Return the rows as a Markdown table, below a line that names the processor and Python."""
     return f"{describe_machine()}.\n\n{as_table(rows)}"
 
 
 def describe_machine() -> str:
     """Return this machine's processor and interpreter."""
-    processor = processor_of(Path("/proc/cpuinfo").read_text())
+    processor = parse_processor(Path("/proc/cpuinfo").read_text())
     python = f"{platform.python_implementation()} {platform.python_version()}"
     slower = "" if is_optimised(sysconfig.get_config_vars()) else " without optimisation"
     return f"{processor}, {python}{slower}"
 
 
-def processor_of(cpuinfo: str) -> str:
-    """Return the processor's model; on Arm the kernel names none, and it is the architecture."""
+def parse_processor(cpuinfo: str) -> str:
+    """Return the processor model in `cpuinfo`, or the architecture if it has none, as on Arm."""
     model = re.search(r"^model name\s*: (.+)", cpuinfo, re.MULTILINE)
     return " ".join(re.sub(r"\((R|TM)\)", "", model[1]).split()) if model else platform.machine()
 
 
 def is_optimised(variables: Mapping[str, object]) -> bool:
-    """Return whether an interpreter was built with a profile of its use.
+    """Return whether Python's build `variables` show profile-guided optimisation.
 
-    Debian's packages are, but do not ask for it by the option; they clear the flag.
+    Debian's builds have it without `--enable-optimizations`; they clear `PGO_PROF_USE_FLAG`.
     """
-    asked = "--enable-optimizations" in str(variables.get("CONFIG_ARGS"))
-    return asked or not variables.get("PGO_PROF_USE_FLAG")
+    has_option = "--enable-optimizations" in str(variables.get("CONFIG_ARGS"))
+    return has_option or not variables.get("PGO_PROF_USE_FLAG")
 
 
-def announce(row: Row) -> None:
-    """Show a row while the run goes on."""
+def print_progress(row: Row) -> None:
+    """Print one result to standard error, to show progress during a run."""
     figure = f"{row.value:g} {row.unit} ({row.low:g} to {row.high:g})"
     sys.stderr.write(f"{row.name}: {figure if row.n else row.note}\n")
 
 
-def save(rows: Sequence[Row], path: Path) -> None:
-    """Write the rows as JSON, and the report beside it."""
+def save_rows(rows: Sequence[Row], path: Path) -> None:
+    """Write the rows to `path` as JSON, and as a Markdown report in the same directory."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps([asdict(row) for row in rows], indent=2) + "\n")
     path.with_suffix(".md").write_text(as_report(rows) + "\n")

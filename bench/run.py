@@ -1,4 +1,4 @@
-"""Measures running clusters: a Markdown table, `build/bench/latest.json` and `latest.md`.
+"""Runs benchmarks on real clusters, prints a table, and saves the results in `build/bench`.
 
     python -m bench.run [--full] [--publish] [NAME ...]
 
@@ -12,78 +12,78 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from bench.backups import backups
-from bench.bulk import bulk
-from bench.commands import commands
-from bench.deliveries import deliveries
-from bench.dev import dev
+from bench.backups import measure_backups
+from bench.bulk import measure_bulk_placement
+from bench.commands import measure_commands
+from bench.deliveries import measure_deliveries
+from bench.dev import measure_dev
 from bench.distances import as_table as distances_table
-from bench.distances import distances, measured
-from bench.elections import elections
-from bench.envelopes import envelopes
-from bench.fleets import by_agents, fleet
-from bench.floors import floors
-from bench.frozen import frozen
-from bench.groups import groups
-from bench.growth import by_secrets, by_services
-from bench.imports import imports
-from bench.maximums import maximums
-from bench.memory import memory
-from bench.pages import pages
+from bench.distances import compute_distances, extract_values
+from bench.elections import measure_failovers
+from bench.envelopes import measure_envelopes
+from bench.fleets import measure_fleet, measure_growth_by_agents
+from bench.floors import measure_floors
+from bench.frozen import measure_frozen_etcd
+from bench.groups import measure_staged_rotations
+from bench.growth import measure_growth_by_secrets, measure_growth_by_services
+from bench.imports import measure_imports
+from bench.maximums import measure_maximums
+from bench.memory import measure_memory
+from bench.pages import measure_pages
 from bench.published import publish
-from bench.requests import requests
-from bench.rows import Row, announce, as_report, save
-from bench.stage import FULL, QUICK, Size, Stage, end_in_order, stage
-from bench.starts import starts
+from bench.requests import measure_requests
+from bench.rows import Row, as_report, print_progress, save_rows
+from bench.starts import measure_starts
+from bench.testbed import FULL, QUICK, Size, Testbed, exit_cleanly_on_signals, start_testbed
 
 LATEST: Final = Path(__file__).parents[1] / "build" / "bench" / "latest.json"
-TOGETHER: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
-    "floors": floors,
-    "commands": commands,
-    "memory": memory,
-    "deliveries": deliveries,
-    "requests": requests,
-    "elections": elections,
+ON_SHARED_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
+    "floors": measure_floors,
+    "commands": measure_commands,
+    "memory": measure_memory,
+    "deliveries": measure_deliveries,
+    "requests": measure_requests,
+    "elections": measure_failovers,
 }
-"""Measured one after the other on one cluster of three managers."""
-APART: Final[dict[str, Callable[[Stage], Iterable[Row]]]] = {
-    "maximums": maximums,
-    "import": imports,
-    "frozen": frozen,
+"""The benchmarks that run one after another on a shared cluster of three managers."""
+ON_FRESH_CLUSTER: Final[dict[str, Callable[[Testbed], Iterable[Row]]]] = {
+    "maximums": measure_maximums,
+    "import": measure_imports,
+    "frozen": measure_frozen_etcd,
 }
-"""Each on three managers of its own, which it fills or disturbs."""
-ALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
-    "secrets": by_secrets,
-    "services": by_services,
-    "start": starts,
-    "dev": dev,
-    "backups": backups,
-    "envelopes": lambda _: envelopes(),
-    "pages": pages,
-    "fleet": fleet,
-    "agents": by_agents,
-    "groups": groups,
-    "bulk": bulk,
+"""The benchmarks that each get a new cluster, because they fill or disturb it."""
+STANDALONE: Final[dict[str, Callable[[Size], Iterable[Row]]]] = {
+    "secrets": measure_growth_by_secrets,
+    "services": measure_growth_by_services,
+    "start": measure_starts,
+    "dev": measure_dev,
+    "backups": measure_backups,
+    "envelopes": lambda _: measure_envelopes(),
+    "pages": measure_pages,
+    "fleet": measure_fleet,
+    "agents": measure_growth_by_agents,
+    "groups": measure_staged_rotations,
+    "bulk": measure_bulk_placement,
 }
-"""Each makes what it needs."""
-NAMES: Final = (*TOGETHER, *APART, *ALONE)
-QUICKLY: Final = (*TOGETHER, "dev", "envelopes", "fleet")
+"""The benchmarks that start their own cluster, or need none."""
+NAMES: Final = (*ON_SHARED_CLUSTER, *ON_FRESH_CLUSTER, *STANDALONE)
+DEFAULT_NAMES: Final = (*ON_SHARED_CLUSTER, "dev", "envelopes", "fleet")
 
 
 def measure(names: Sequence[str], size: Size) -> Iterator[tuple[str, Iterable[Row]]]:
-    """Yield each measurement named with its rows, which come as they are done."""
-    together = [name for name in TOGETHER if name in names]
+    """Run the benchmarks in `names`, and yield (name, rows). The rows may be produced lazily."""
+    together = [name for name in ON_SHARED_CLUSTER if name in names]
     if together:
-        with stage(size) as shared:
+        with start_testbed(size) as shared:
             for name in together:
-                yield name, TOGETHER[name](shared)
-    for name in APART:
+                yield name, ON_SHARED_CLUSTER[name](shared)
+    for name in ON_FRESH_CLUSTER:
         if name in names:
-            with stage(size) as own:
-                yield name, APART[name](own)
-    for name in ALONE:
+            with start_testbed(size) as testbed:
+                yield name, ON_FRESH_CLUSTER[name](testbed)
+    for name in STANDALONE:
         if name in names:
-            yield name, ALONE[name](size)
+            yield name, STANDALONE[name](size)
 
 
 def main(arguments: list[str]) -> int:
@@ -96,24 +96,26 @@ def main(arguments: list[str]) -> int:
         help="write the sections of what was measured into the page of benchmarks",
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
-    asked = parser.parse_args(arguments)
-    unknown = [name for name in asked.names if name not in NAMES]
+    options = parser.parse_args(arguments)
+    unknown = [name for name in options.names if name not in NAMES]
     if unknown:
         parser.error(f"no such measurement: {unknown[0]}; there are {', '.join(NAMES)}")
-    names = asked.names or (NAMES if asked.full else QUICKLY)
+    names = options.names or (NAMES if options.full else DEFAULT_NAMES)
     rows: list[Row] = []
-    for name, found in measure(names, FULL if asked.full else QUICK):
+    for name, found in measure(names, FULL if options.full else QUICK):
         before = len(rows)
         for row in found:
             rows.append(row)
-            save(rows, LATEST)  # a run that is ended leaves what it measured
-            announce(row)
-        if asked.publish:
+            save_rows(rows, LATEST)  # so that an interrupted run keeps its results
+            print_progress(row)
+        if options.publish:
             publish(name, rows[before:])
-    sys.stdout.write(f"{as_report(rows)}\n\n{distances_table(distances(measured(rows)))}\n")
+    sys.stdout.write(
+        f"{as_report(rows)}\n\n{distances_table(compute_distances(extract_values(rows)))}\n"
+    )
     return 0
 
 
 if __name__ == "__main__":
-    end_in_order()
+    exit_cleanly_on_signals()
     sys.exit(main(sys.argv[1:]))

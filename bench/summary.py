@@ -1,4 +1,4 @@
-"""Tables with a column for each system: those beside the peers, and the README's."""
+"""Formats the tables that compare Strongroom, OpenBao and Swarm in benchmarks.md and the README."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -12,46 +12,46 @@ from bench.peers.sides import (
     SWARM,
     Work,
 )
-from bench.rows import Row, number, verdict, with_unit
+from bench.rows import Row, format_number, format_verdict, format_with_unit
 
 NOT_MEASURED: Final = "not measured"
 COLUMNS: Final = ((OURS, OURS_ON_SQLITE), (OPENBAO, OPENBAO_BY_DEFAULT), (SWARM,))
-"""Each system, and its variants, which share its cell."""
+"""The systems in each table column. A system's variants share its column."""
 HEADLINES: Final = {
     "rotation, until the service's file has the new value": Work.ROTATE,
     "failover: kill -9 of the leader, until the next write": Work.LOSE_LEADER,
     "secrets created by 1 caller": Work.CREATE_ALONE,
 }
-"""The README's labels, each with a work that is measured beside the peers."""
+"""Maps each label in the README's table to the compared operation that it shows."""
 
 
-def side_by_side(rows: Iterable[Row]) -> str:
-    """Return a line for each work, with the ratios and the target."""
+def format_comparison(rows: Iterable[Row]) -> str:
+    """Return a Markdown table with a line per operation: each system's result, and the target."""
     by_name = {row.name: row for row in rows}
     works = [name.removesuffix(f": {OURS}") for name in by_name if name.endswith(f": {OURS}")]
     lines = [f"| what | {OURS} | {OPENBAO} | {SWARM} | target |", "|---|--:|--:|--:|---|"]
     for work in works:
-        cells = [work, *_cells(work, by_name, ratios=True), _targets(work, by_name)]
+        cells = [work, *_format_cells(work, by_name, ratios=True), _format_targets(work, by_name)]
         lines.append(f"| {' | '.join(cells)} |")
     missing = [f"\n{row.name}: {row.note}." for row in by_name.values() if not row.n]
     return "\n".join([*lines, *missing])
 
 
-def readme_rows(rows: Iterable[Row]) -> str:
-    """Return the README's table."""
+def format_readme_table(rows: Iterable[Row]) -> str:
+    """Return the README's Markdown table of headline results."""
     by_name = {row.name: row for row in rows}
     lines = [f"| what | {OURS} | {OPENBAO} | {SWARM} |", "|---|--:|--:|--:|"]
     for label, work in HEADLINES.items():
-        ours, *peers = _cells(work, by_name, ratios=False)
+        ours, *peers = _format_cells(work, by_name, ratios=False)
         lines.append(f"| {' | '.join([label, ours or NOT_MEASURED, *peers])} |")
     return "\n".join(lines)
 
 
-def _cells(work: str, rows: Mapping[str, Row], *, ratios: bool) -> list[str]:
+def _format_cells(work: str, rows: Mapping[str, Row], *, ratios: bool) -> list[str]:
     def describe(side: str, system: str) -> str:
-        figure = f"{side.removeprefix(system)} {_amount(rows[f'{work}: {side}'])}".lstrip()
+        figure = f"{side.removeprefix(system)} {_format_value(rows[f'{work}: {side}'])}".lstrip()
         ahead = rows.get(f"{work}{AHEAD_OF}{side}")
-        return f"{figure} ({number(ahead.value)})" if ahead and ratios else figure
+        return f"{figure} ({format_number(ahead.value)})" if ahead and ratios else figure
 
     return [
         "; ".join(describe(side, sides[0]) for side in sides if f"{work}: {side}" in rows)
@@ -59,16 +59,16 @@ def _cells(work: str, rows: Mapping[str, Row], *, ratios: bool) -> list[str]:
     ]
 
 
-def _targets(work: str, rows: Mapping[str, Row]) -> str:
-    found = [verdict(rows[f"{work}: {OURS}"])]
+def _format_targets(work: str, rows: Mapping[str, Row]) -> str:
+    found = [format_verdict(rows[f"{work}: {OURS}"])]
     for peer in (OPENBAO, SWARM):
         ahead = rows.get(f"{work}{AHEAD_OF}{peer}")
         if ahead is not None and ahead.target:
-            found.append(f"{peer} {verdict(ahead)}")
+            found.append(f"{peer} {format_verdict(ahead)}")
     return "; ".join(filter(None, found))
 
 
-def _amount(row: Row) -> str:
+def _format_value(row: Row) -> str:
     if row.unit == "s" and row.value < 1:
-        return with_unit(row.value * 1_000, "ms")
-    return with_unit(row.value, row.unit)
+        return format_with_unit(row.value * 1_000, "ms")
+    return format_with_unit(row.value, row.unit)

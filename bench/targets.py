@@ -1,7 +1,7 @@
-"""What the figures should be: a bound for a row, by its name.
+"""The performance targets, keyed by the name of the benchmark result.
 
-They are aims for a quiet machine of two cores, each for something that users wait or pay for;
-nothing fails when one is missed.
+They apply to a quiet machine with two cores, and cover what users wait or pay for. A missed target
+is reported, but fails nothing.
 """
 
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ AT_LEAST: Final = ">="
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A bound, in the row's own unit."""
+    """An upper or lower bound for a benchmark result, in that result's unit."""
 
     bound: str
     value: float
@@ -21,8 +21,8 @@ class Target:
     def __str__(self) -> str:
         return f"{self.bound} {self.value:g}"
 
-    def met(self, value: float) -> bool:
-        """Return whether a value keeps to it."""
+    def is_met_by(self, value: float) -> bool:
+        """Return whether `value` is within the bound."""
         return value <= self.value if self.bound == AT_MOST else value >= self.value
 
 
@@ -102,8 +102,10 @@ _BESIDE_RELEASE: Final = {
     FAILOVER: Target(AT_MOST, 1),
     LOCAL_READ: Target(AT_MOST, 1),
 }
-"""This checkout's cost over the earlier release's. Only `AGED_ROTATION` compares this checkout with
-itself."""
+"""The targets for the ratio of this checkout's cost to the earlier release's.
+
+The exception is `AGED_ROTATION`, which compares an old and a young cluster of this checkout.
+"""
 
 _TARGETS: Final[dict[str, Target]] = {
     CREATE: Target(AT_LEAST, 200),  # a program creates 1,000 in 5 s, one after the other
@@ -153,6 +155,6 @@ _TARGETS: Final[dict[str, Target]] = {
 }
 
 
-def target_of(name: str) -> Target | None:
-    """Return a row's target, or None."""
+def get_target(name: str) -> Target | None:
+    """Return the target for the benchmark result called `name`, or None if it has none."""
     return _TARGETS.get(name)

@@ -1,7 +1,7 @@
-"""Three container engines of Debian's `docker.io`, in namespaces of their own, joined by a bridge.
+"""Runs three Docker engines from Debian's `docker.io`, in namespaces joined by a bridge.
 
-One Debian root is unpacked for them; sockets, data and networks are theirs alone. They hang on
-processes of this one: however it ends, they end with it. Needs root, iproute2, util-linux.
+The engines share one unpacked Debian root, and have their own sockets, data and networks. They die
+with this process, however it ends. This needs root, iproute2 and util-linux.
 """
 
 import contextlib
@@ -27,8 +27,11 @@ ROOT_TAR: Final = Path(__file__).parents[2] / "build" / "cache" / "peers-bookwor
 PROGRAMS: Final = ("nsenter", "unshare", "setpriv", "ip", "chroot")
 SUBNET: Final = "10.98.0"
 IMAGE: Final = "127.0.0.1:1/bench:latest"
-"""Made on each engine. A swarm asks the registry of a task's image first: this one refuses at once,
-where another name would wait for a network that is not there."""
+"""The name of the image that is imported into each Docker engine.
+
+Swarm contacts an image's registry before it starts a task. This address refuses at once, whereas a
+real registry's name would cause a long wait without a network.
+"""
 PORT: Final = 2377
 
 _START: Final = """
@@ -51,7 +54,7 @@ exec env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
 
 
 class Engine:
-    """One engine and how to ask it."""
+    """A Docker daemon in its own namespaces, with a client for its API."""
 
     def __init__(self, base: Path, name: str, address: str, holder: int) -> None:
         self.name, self.address = name, address
@@ -63,18 +66,18 @@ class Engine:
 
     @property
     def socket(self) -> Path:
-        """Where it is asked."""
+        """The path of the engine's API socket."""
         return self.home / "docker.sock"
 
     @property
     def pid(self) -> int:
-        """The daemon's process id, as this machine sees it."""
+        """The Docker daemon's process id in the host's PID namespace."""
         assert self._child is not None
         (child,) = children_of(self._child.pid)
         return child
 
     def start(self) -> None:
-        """Start it and wait until it responds."""
+        """Start the Docker daemon, and wait until its API responds."""
         self.socket.unlink(missing_ok=True)
         argv = [
             "nsenter", f"--net=/proc/{self._holder}/ns/net", "--",
@@ -88,7 +91,7 @@ class Engine:
         wait_until(self._responds, f"the container engine {self.name} answers")
 
     def kill(self) -> None:
-        """End it and all it runs, as a power cut would."""
+        """Kill the Docker daemon and its containers, as a power cut would."""
         if self._child is None:
             return
         if self._child.poll() is None:
@@ -100,8 +103,8 @@ class Engine:
             self._child.kill()
             self._child.wait()
 
-    def ask(self, method: str, path: str, body: object = None, timeout_s: float = 60.0) -> Any:
-        """Return a response's body. Raises OSError if the engine refuses or does not respond."""
+    def call_api(self, method: str, path: str, body: object = None, timeout_s: float = 60.0) -> Any:
+        """Call Docker's API, and return the decoded JSON body. Raises OSError on any failure."""
         connection = _UnixConnection(self.socket, timeout_s)
         try:
             content = None if body is None else json.dumps(body).encode()
@@ -116,25 +119,25 @@ class Engine:
             raise OSError(f"{method} {path}: {reply.status} {received[:300]!r}")
         return json.loads(received) if received else {}
 
-    def command(self, *words: str) -> str:
-        """Run the engine's command and return what it printed."""
+    def run_docker(self, *words: str) -> str:
+        """Run a `docker` command against this engine, and return its output."""
         argv = ["chroot", str(self._root), "docker", "-H", f"unix:///srv/{self.name}/docker.sock"]
         return subprocess.run([*argv, *words], check=True, capture_output=True, text=True).stdout
 
     def import_image(self, tar: Path) -> None:
-        """Make an image of a root's tar."""
+        """Import the root file system in `tar` as the Docker image `IMAGE`."""
         shutil.copy(tar, self.home / "image.tar")
-        self.command("import", f"/srv/{self.name}/image.tar", IMAGE)
+        self.run_docker("import", f"/srv/{self.name}/image.tar", IMAGE)
 
-    def text(self) -> str:
-        """Return the end of what it logged."""
+    def read_log(self) -> str:
+        """Return the end of the Docker daemon's log."""
         return self._log.read_text(errors="replace")[-2_000:]
 
     def _responds(self) -> bool:
         assert self._child is not None
         if self._child.poll() is not None:
-            raise CannotRun(f"a container engine does not start here: {self.text()[-300:]}")
-        return bool(self.ask("GET", "/version"))
+            raise CannotRun(f"a container engine does not start here: {self.read_log()[-300:]}")
+        return bool(self.call_api("GET", "/version"))
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -150,9 +153,8 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 @contextlib.contextmanager
-def engines() -> Iterator[list[Engine]]:
-    """Give three engines that reach each other. Raises CannotRun where the machine lacks what they
-    need."""
+def start_engines() -> Iterator[list[Engine]]:
+    """Yield three networked Docker engines. Raises CannotRun if a prerequisite is missing."""
     lacking = [program for program in PROGRAMS if shutil.which(program) is None]
     if lacking or os.geteuid() != 0:
         raise CannotRun(f"needs root and {', '.join(lacking or PROGRAMS)}")
@@ -163,11 +165,11 @@ def engines() -> Iterator[list[Engine]]:
     holders: list[subprocess.Popen[bytes]] = []
     made: list[Engine] = []
     try:
-        _unpack(base / "root")
-        holders += [_holder() for _ in range(4)]
+        _unpack_root(base / "root")
+        holders += [_hold_namespace() for _ in range(4)]
         hub, *nets = [holder.pid for holder in holders]
-        _join(hub, nets)
-        image = _image(base)
+        _bridge_namespaces(hub, nets)
+        image = _build_image(base)
         for number, net in enumerate(nets, 1):
             engine = Engine(base, f"e{number}", f"{SUBNET}.{number}", net)
             made.append(engine)
@@ -180,47 +182,47 @@ def engines() -> Iterator[list[Engine]]:
         for holder in holders:
             holder.kill()
             holder.wait()
-        _clear(base)
+        _clean_up(base)
 
 
-def _unpack(root: Path) -> None:
+def _unpack_root(root: Path) -> None:
     root.mkdir()
     argv = ["tar", "-C", str(root), "--exclude=./dev/*", "-xf", str(ROOT_TAR)]
     subprocess.run(argv, check=True)
 
 
-def _holder() -> "subprocess.Popen[bytes]":
-    """Start a process that keeps a network namespace of its own."""
+def _hold_namespace() -> "subprocess.Popen[bytes]":
+    """Start a sleeping process that holds a new network namespace open."""
     argv = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "sleep", "infinity"]
     child = subprocess.Popen(argv, stdin=subprocess.DEVNULL)
-    own, its = Path("/proc/self/ns/net"), Path(f"/proc/{child.pid}/ns/net")
-    wait_until(lambda: its.stat().st_ino != own.stat().st_ino, "a network namespace is there")
+    testbed, its = Path("/proc/self/ns/net"), Path(f"/proc/{child.pid}/ns/net")
+    wait_until(lambda: its.stat().st_ino != testbed.stat().st_ino, "a network namespace is there")
     return child
 
 
-def _join(hub: int, nets: list[int]) -> None:
-    """Connect namespaces by a bridge in the hub's."""
-    _ip(hub, "link", "add", "br0", "type", "bridge")
-    _ip(hub, "link", "set", "br0", "up")
+def _bridge_namespaces(hub: int, nets: list[int]) -> None:
+    """Connect the network namespaces of the processes `nets` to a bridge in that of `hub`."""
+    _run_ip(hub, "link", "add", "br0", "type", "bridge")
+    _run_ip(hub, "link", "set", "br0", "up")
     for number, net in enumerate(nets, 1):
         pair = ["type", "veth", "peer", "name", "eth0", "netns", str(net)]
-        _ip(hub, "link", "add", f"e{number}", *pair)
-        _ip(hub, "link", "set", f"e{number}", "master", "br0", "up")
-        _ip(net, "link", "set", "lo", "up")
-        _ip(net, "address", "add", f"{SUBNET}.{number}/24", "dev", "eth0")
-        _ip(net, "link", "set", "eth0", "up")
-        _ip(net, "route", "add", "default", "via", f"{SUBNET}.254")
+        _run_ip(hub, "link", "add", f"e{number}", *pair)
+        _run_ip(hub, "link", "set", f"e{number}", "master", "br0", "up")
+        _run_ip(net, "link", "set", "lo", "up")
+        _run_ip(net, "address", "add", f"{SUBNET}.{number}/24", "dev", "eth0")
+        _run_ip(net, "link", "set", "eth0", "up")
+        _run_ip(net, "route", "add", "default", "via", f"{SUBNET}.254")
 
 
-def _ip(net: int, *words: str) -> None:
+def _run_ip(net: int, *words: str) -> None:
     argv = ["nsenter", f"--net=/proc/{net}/ns/net", "--", "ip", *words]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     if done.returncode:
         raise CannotRun(f"ip {' '.join(words)}: {done.stderr.strip()}")
 
 
-def _image(base: Path) -> Path:
-    """Return the tar of a root that holds a shell and little else."""
+def _build_image(base: Path) -> Path:
+    """Build a minimal root file system with busybox, and return the path of its tar file."""
     tar = base / "image.tar"
     with tarfile.open(tar, "w") as made:
         made.add(base / "root" / "bin" / "busybox", "bin/busybox")
@@ -231,8 +233,8 @@ def _image(base: Path) -> Path:
     return tar
 
 
-def _clear(base: Path) -> None:
-    """Remove directories and control groups; what was just ended may be there for a moment."""
+def _clean_up(base: Path) -> None:
+    """Remove `base` and the engines' cgroups, retrying while killed processes still use them."""
     for _ in range(20):
         for group in sorted(Path("/sys/fs/cgroup").glob(f"**/{base.name}"), reverse=True):
             for inner in sorted((*group.glob("**/"), group), reverse=True):

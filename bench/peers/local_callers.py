@@ -1,4 +1,4 @@
-"""One round of callers that read a KV secret on a unix socket, in a process of its own.
+"""A load generator that reads one secret repeatedly through Vault's KV API on a unix socket.
 
 Reads a `Job` as JSON on standard input, and prints its `Outcome`. Unlike `bench.generator`,
 it runs as the service's user, checks every value, connects again when the server closes, and counts
@@ -16,12 +16,12 @@ from typing import Final
 import httptools
 import msgspec
 
-PATIENCE_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 """How long after the round's end a missing response counts as a failure."""
 
 
 class Job(msgspec.Struct, frozen=True):
-    """Whom to call, and what must come back."""
+    """The settings for one round of reads: the server, the load, and the expected value."""
 
     socket: str
     uid: int
@@ -34,7 +34,7 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """`reads` returned the right value. `failures`: how many others there were, by reason."""
+    """The result of one round: the number of correct reads, and of failures by reason."""
 
     reads: int
     failures: dict[str, int]
@@ -88,7 +88,7 @@ class _Round:
     def run(self) -> Outcome:
         used, started = time.process_time(), time.perf_counter()
         end = started + self._job.seconds
-        while (now := time.perf_counter()) < end or (self._waiting and now < end + PATIENCE_S):
+        while (now := time.perf_counter()) < end or (self._waiting and now < end + TIMEOUT_S):
             for _ in range(self._job.callers - len(self._waiting) if now < end else 0):
                 self._connect()
             for descriptor, _ in self._poller.poll(0.1):
@@ -141,7 +141,7 @@ class _Round:
 
 
 def main() -> None:
-    """Do one round."""
+    """Read a `Job` from standard input, run it as the job's user, and print the `Outcome`."""
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
     if job.uid != os.geteuid():
         os.setgroups([])

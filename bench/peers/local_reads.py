@@ -1,9 +1,9 @@
-"""Measures a program's KV read on its agent's socket, beside one OpenBao on a unix socket.
+"""Compares reads of a secret from the agent's socket with reads from OpenBao on a unix socket.
 
 OpenBao gets its fastest setup: one server, storage in memory, no TLS and no audit device. Its token
 may read that one secret. The agent audits no read either: the manager recorded the delivery to the
-node once. Both get the same requests from `local_callers`, in alternating rounds. So beside the
-agent's default, which closes each connection, OpenBao keeps its connections.
+node once. Both get the same requests from `local_callers`, in alternating rounds. OpenBao keeps its
+connections open, even when it is compared with the agent's default of closing each connection.
 """
 
 import base64
@@ -30,7 +30,7 @@ from bench.peers.local_callers import Job, Outcome
 from bench.peers.openbao import PROGRAM
 from bench.peers.sides import AHEAD_OF, OPENBAO, CannotRun
 from bench.rows import Row
-from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES, processor_s
+from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES, read_processor_s
 from tests.harness.clusters.running import Process, running_cluster, wait_until
 
 TARGET: Final = f"/v1/secret/data/{SECRET}"
@@ -41,7 +41,7 @@ WARM_UP_S: Final = 0.3
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One side: a process that serves `value` on a socket to the user `uid`."""
+    """A server under test, which serves the secret `value` on a unix socket to the user `uid`."""
 
     name: str
     note: str
@@ -54,19 +54,19 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One round, and the processor time that the server used in it."""
+    """The outcome of one round of reads, and the processor time that the server used for it."""
 
     outcome: Outcome
     server_s: float
 
     @property
     def rate(self) -> float:
-        """Correct reads a second."""
+        """The number of correct reads per second."""
         return self.outcome.reads / self.outcome.seconds
 
 
-def rows(*, full: bool) -> list[Row]:
-    """Run both sides, compare them, and end them. Raises CannotRun."""
+def compare_local_reads(*, full: bool) -> list[Row]:
+    """Compare the read rates of an agent and OpenBao. Raises CannotRun if either cannot start."""
     if PROGRAM is None:
         raise CannotRun("OpenBao is not installed; run `make bench-peers`")
     if os.geteuid() != 0:
@@ -75,7 +75,7 @@ def rows(*, full: bool) -> list[Row]:
     value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
     found: list[Row] = []
     outcomes: dict[str, list[Outcome]] = defaultdict(list)
-    with _agent(value) as (default, persistent), _openbao(PROGRAM, value) as peer:
+    with _start_agent(value) as (default, persistent), _start_openbao(PROGRAM, value) as peer:
         for server in (default, persistent, peer):
             sample(server, 16, WARM_UP_S, keep_alive=True)
         for ours, suffix, keep_alive in (
@@ -94,16 +94,19 @@ def rows(*, full: bool) -> list[Row]:
 
 
 def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) -> Sample:
-    """Run one round. Without `keep_alive`, the callers send `Connection: close`."""
+    """Read from `server` for `seconds` over `callers` connections, and return the results.
+
+    Without `keep_alive`, each request has the header `Connection: close`.
+    """
     job = Job(
         str(server.socket), server.uid, TARGET, server.token, server.value,
         callers, keep_alive, seconds,
     )  # fmt: skip
-    before = processor_s(server.pid)
+    before = read_processor_s(server.pid)
     printed = check_output(
         [sys.executable, "-I", local_callers.__file__], input=msgspec.json.encode(job)
     )
-    return Sample(msgspec.json.decode(printed, type=Outcome), processor_s(server.pid) - before)
+    return Sample(msgspec.json.decode(printed, type=Outcome), read_processor_s(server.pid) - before)
 
 
 def _take_turns(
@@ -143,7 +146,7 @@ def _describe_cost(samples: Sequence[Sample]) -> str:
 
 
 @contextlib.contextmanager
-def _agent(value: str) -> Iterator[list[Server]]:
+def _start_agent(value: str) -> Iterator[list[Server]]:
     """Yield two sockets of one agent: with its defaults, and with `--keep-alive`."""
     note = "by the caller's uid; the delivery to the node is audited, a read is not"
     with running_cluster() as cluster:
@@ -159,7 +162,7 @@ def _agent(value: str) -> Iterator[list[Server]]:
 
 
 @contextlib.contextmanager
-def _openbao(program: Path, value: str) -> Iterator[Server]:
+def _start_openbao(program: Path, value: str) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="sr-bao-") as base:
         path, config = Path(base, "bao.sock"), Path(base, "server.hcl")
         config.write_text(f'storage "inmem" {{}}\nlistener "unix" {{\n  address = "{path}"\n}}\n')

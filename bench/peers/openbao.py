@@ -1,4 +1,4 @@
-"""OpenBao: three servers with raft storage over TLS, a file audit, `bao agent` as file writer.
+"""Runs OpenBao for the comparison: three raft servers, and `bao agent` to write a secret's file.
 
 Its servers run as its documentation says for production: TLS, the fastest raft timing, an audit
 file, a token with a policy. Its agent renders a template each `RENDER_S`, not every five minutes as
@@ -21,7 +21,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from bench.load import Asked, Target, generating, numbered
+from bench.load import Request, Target, append_number, start_generator
 from bench.peers.sides import (
     FILE_WRITER,
     OPENBAO,
@@ -31,7 +31,7 @@ from bench.peers.sides import (
     CannotRun,
     Work,
 )
-from bench.stage import VALUE_BYTES
+from bench.testbed import VALUE_BYTES
 from tests.harness.clusters.running import Process, wait_until
 from tests.harness.network.ports import free_ports
 from tests.harness.servers.etcd_cluster import PeerCa
@@ -47,7 +47,7 @@ PROGRAM: Final = next(
 RENDER_S: Final = 1
 DEFAULT_RENDER_S: Final = 300
 GOLDEN_RATIO: Final = 1.618
-PATIENCE_S: Final = 90.0
+TIMEOUT_S: Final = 90.0
 SECRET: Final = "credential"
 PRODUCTION_TIMING: Final = "  performance_multiplier = 1\n"
 DEFAULT_TIMING: Final = ""
@@ -55,7 +55,7 @@ POLICY: Final = 'path "secret/*" { capabilities = ["create", "read", "update", "
 
 
 class Server(Process):
-    """One server."""
+    """One OpenBao server process."""
 
     def __init__(self, base: Path, name: str, program: Path, join: list[int], timing: str) -> None:
         self._timing = timing
@@ -64,18 +64,18 @@ class Server(Process):
         self.port, self.cluster_port = free_ports(2)
         self.pem = base / f"{name}.pem"
         config = self.base / "server.hcl"
-        config.write_text(self._config(name, base / "ca.pem", [*join, self.port]))
-        # The audit file's name must be the same on all: it is one relative to each one's directory.
+        config.write_text(self._build_config(name, base / "ca.pem", [*join, self.port]))
+        # The audit file's name must be the same on all servers, so it is a relative path.
         argv = ["/bin/sh", "-c", 'cd "$0" && exec "$@"', str(self.base)]
         argv += [str(program), "server", f"-config={config}"]
         super().__init__(name, argv, self.base / "log", {})
 
     @property
     def endpoint(self) -> str:
-        """Its host:port."""
+        """The address of the server's API, as host:port."""
         return f"127.0.0.1:{self.port}"
 
-    def _config(self, name: str, authority: Path, join: list[int]) -> str:
+    def _build_config(self, name: str, authority: Path, join: list[int]) -> str:
         joins = "".join(
             f'  retry_join {{\n    leader_api_addr = "https://127.0.0.1:{port}"\n'
             f'    leader_ca_cert_file = "{authority}"\n  }}\n'
@@ -95,7 +95,7 @@ class Server(Process):
 
 
 class Bao:
-    """Three servers that are unsealed, and how to call them."""
+    """A cluster of three OpenBao servers, with a client for their API."""
 
     def __init__(self, base: Path, program: Path, timing: str) -> None:
         self.base, self.program = base, program
@@ -112,7 +112,7 @@ class Bao:
         self._key = self.token = ""
 
     def start(self) -> None:
-        """Start, initialise, unseal, and wait until all three vote."""
+        """Start, initialise and unseal the servers, and wait until all three accept writes."""
         for server in self.servers:
             server.start()
         first = self.servers[0]
@@ -125,17 +125,17 @@ class Bao:
         self._key, self.token = made["keys"][0], made["root_token"]
         for server in self.servers:
             self.unseal(server)
-        self.wait_complete()
+        self.wait_until_healthy()
         mount = {"type": "kv", "options": {"version": "2"}}
-        self.call(self.leader(), "POST", "sys/mounts/secret", mount)
-        self.call(self.leader(), "POST", "sys/auth/approle", {"type": "approle"})
-        self._leave_root()
+        self.call(self.find_leader(), "POST", "sys/mounts/secret", mount)
+        self.call(self.find_leader(), "POST", "sys/auth/approle", {"type": "approle"})
+        self._drop_root_token()
         # A fresh mount refuses for a while, on followers longer than on the leader.
         wait_until(self._takes_secrets, "every server of OpenBao takes a secret")
 
-    def _leave_root(self) -> None:
-        """Go on with a token that has a policy: no policy is evaluated for the root token."""
-        leader = self.leader()
+    def _drop_root_token(self) -> None:
+        """Switch to a token with a policy, because the root token skips the policy checks."""
+        leader = self.find_leader()
         members = 'path "sys/storage/raft/configuration" { capabilities = ["read"] }'
         roles = 'path "auth/approle/role/*" { capabilities = ["create", "read", "update"] }'
         policy = f"{POLICY}\n{members}\n{roles}"
@@ -144,7 +144,7 @@ class Bao:
         self.token = made["auth"]["client_token"]
 
     def unseal(self, server: Server) -> None:
-        """Unseal a server, and wait until it is."""
+        """Send the unseal key to `server` until it reports that it is unsealed."""
 
         def opened() -> bool:
             seal_status = self.call(server, "PUT", "sys/unseal", {"key": self._key})
@@ -152,7 +152,7 @@ class Bao:
 
         wait_until(opened, f"{server.name} is unsealed")
 
-    def leader(self) -> Server:
+    def find_leader(self) -> Server:
         """Return the leading server."""
 
         def find() -> Server | None:
@@ -167,21 +167,21 @@ class Bao:
         assert found is not None
         return found
 
-    def wait_complete(self) -> None:
-        """Wait until three servers vote, and each knows who leads."""
-        wait_until(self._complete, "three servers of OpenBao vote")
+    def wait_until_healthy(self) -> None:
+        """Wait until all three servers are raft voters and know the leader."""
+        wait_until(self._is_healthy, "three servers of OpenBao vote")
 
-    def _complete(self) -> bool:
-        response = self.call(self.leader(), "GET", "sys/storage/raft/configuration")
+    def _is_healthy(self) -> bool:
+        response = self.call(self.find_leader(), "GET", "sys/storage/raft/configuration")
         members = response["data"]["config"]["servers"]
         known = [
             self.call(server, "GET", "sys/leader").get("leader_address") for server in self.servers
         ]
         return len(members) == 3 and all(member["voter"] for member in members) and all(known)
 
-    def lose_leader(self) -> float:
-        """Kill the leader; return the seconds until the next write. It serves again afterwards."""
-        leader = self.leader()
+    def time_failover(self) -> float:
+        """Kill the leader, and return the seconds until a write succeeds; then restart it."""
+        leader = self.find_leader()
         survivors = itertools.cycle([server for server in self.servers if server is not leader])
         body = {"data": {"value": "written"}}
         started = time.perf_counter()
@@ -190,13 +190,13 @@ class Bao:
             with contextlib.suppress(OSError):
                 self.call(next(survivors), "POST", "secret/data/after", body, timeout_s=2.0)
                 break
-            if time.perf_counter() - started > PATIENCE_S:
+            if time.perf_counter() - started > TIMEOUT_S:
                 raise AssertionError("OpenBao takes no write after its leader's end")
             time.sleep(0.005)
         taken = time.perf_counter() - started
         leader.start()
         self.unseal(leader)
-        self.wait_complete()
+        self.wait_until_healthy()
         return taken
 
     def _takes_secrets(self) -> bool:
@@ -215,14 +215,14 @@ class Bao:
         timeout_s: float = 30.0,
     ) -> dict[str, Any]:
         """Call the API of one server. Raises OSError when it refuses."""
-        asked = urllib.request.Request(
+        request = urllib.request.Request(
             f"https://{server.endpoint}/v1/{path}",
             data=None if body is None else json.dumps(body).encode(),
             headers={"x-vault-token": self.token} if self.token else {},
             method=method,
         )
         with urllib.request.urlopen(  # noqa: S310  # https only
-            asked, timeout=timeout_s, context=self._context
+            request, timeout=timeout_s, context=self._context
         ) as reply:
             content = reply.read()
         return dict(json.loads(content)) if content else {}
@@ -230,21 +230,21 @@ class Bao:
     def client_environment(self) -> dict[str, str]:
         """Return the variables with which the command `bao` calls the leader."""
         return {
-            "BAO_ADDR": f"https://{self.leader().endpoint}",
+            "BAO_ADDR": f"https://{self.find_leader().endpoint}",
             "BAO_CACERT": str(self.base / "ca.pem"),
             "BAO_TOKEN": self.token,
             "HOME": str(self.base),
         }
 
     def close(self) -> None:
-        """End every process."""
+        """Kill the OpenBao servers and the agent."""
         for process in (self.agent, *self.servers):
             if process is not None:
                 process.kill()
 
 
 class OpenBaoSide:
-    """OpenBao's side of a comparison."""
+    """Runs the compared operations on OpenBao."""
 
     name: Final = OPENBAO
     notes: Final[Mapping[Work, str]] = {
@@ -261,66 +261,70 @@ class OpenBaoSide:
         self._rendered = rendered
         self._number = itertools.count()
         self._rotations = itertools.count()
-        self._rate(self._create("listed"), self._all(), 64, 999)
+        self._measure_rate(self._build_create("listed"), self._target_all(), 64, 999)
 
     def sample(self, work: Work, amount: Amount) -> float | None:
-        """See `Side.sample`."""
-        leader = self._target([self._bao.leader().endpoint])
+        """Run the operation `work` on OpenBao, and return its rate or duration."""
+        leader = self._build_target([self._bao.find_leader().endpoint])
         match work:
             case Work.CREATE_ALONE:
-                return self._rate(self._create(), leader, 1, max(amount.creates // 10, 30))
+                return self._measure_rate(
+                    self._build_create(), leader, 1, max(amount.creates // 10, 30)
+                )
             case Work.CREATE_TOGETHER:
-                return self._rate(self._create(), self._all(), 64, amount.creates)
+                return self._measure_rate(
+                    self._build_create(), self._target_all(), 64, amount.creates
+                )
             case Work.CREATE_AT_LEADER:
-                return self._rate(self._create(), leader, 64, amount.creates)
+                return self._measure_rate(self._build_create(), leader, 64, amount.creates)
             case Work.ISSUE:
-                asked = Asked("GET", f"/v1/secret/data/{SECRET}")
-                return self._rate(asked, self._all(), 32, amount.issues)
+                request = Request("GET", f"/v1/secret/data/{SECRET}")
+                return self._measure_rate(request, self._target_all(), 32, amount.issues)
             case Work.ROTATE:
-                return self._rotate()
+                return self._time_rotation()
             case Work.LOSE_LEADER:
-                return self._bao.lose_leader()
+                return self._bao.time_failover()
             case Work.LIST:
-                return self._list()
+                return self._time_listing()
 
     def processes(self) -> Mapping[str, Sequence[int]]:
-        """See `Side.processes`."""
+        """Return the process ids of OpenBao's servers and agent, by role."""
         assert self._bao.agent is not None
         servers = [server.pid for server in self._bao.servers]
         return {SERVER: servers, FILE_WRITER: [self._bao.agent.pid]}
 
-    def _create(self, prefix: str = "") -> Asked:
+    def _build_create(self, prefix: str = "") -> Request:
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
         body = json.dumps({"data": {"value": value}}).encode()
         path = prefix or f"peer-{next(self._number)}"
-        return Asked("POST", numbered(f"/v1/secret/data/{path}/"), body)
+        return Request("POST", append_number(f"/v1/secret/data/{path}/"), body)
 
-    def _target(self, endpoints: list[str]) -> Target:
+    def _build_target(self, endpoints: list[str]) -> Target:
         headers = {"x-vault-token": self._bao.token}
         return Target(tuple(endpoints), {"authority": self._bao.authority}, headers)
 
-    def _all(self) -> Target:
-        return self._target([server.endpoint for server in self._bao.servers])
+    def _target_all(self) -> Target:
+        return self._build_target([server.endpoint for server in self._bao.servers])
 
-    def _rate(self, asked: Asked, target: Target, callers: int, count: int) -> float:
-        with generating(target, asked, callers, processes=min(callers, 2)) as generator:
-            return generator.round(count).rate
+    def _measure_rate(self, request: Request, target: Target, callers: int, count: int) -> float:
+        with start_generator(target, request, callers, processes=min(callers, 2)) as generator:
+            return generator.run_round(count).rate
 
-    def _rotate(self) -> float:
+    def _time_rotation(self) -> float:
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
-        leader = self._bao.leader()
+        leader = self._bao.find_leader()
         # The last rotation ended when the agent looked. These pauses cover its interval evenly;
         # random ones would move the median of a run by a fifth.
         time.sleep(next(self._rotations) * GOLDEN_RATIO % 1 * RENDER_S)
         started = time.perf_counter()
         self._bao.call(leader, "POST", f"secret/data/{SECRET}", {"data": {"value": value}})
         while not (self._rendered.exists() and self._rendered.read_text() == value):
-            if time.perf_counter() - started > PATIENCE_S:
+            if time.perf_counter() - started > TIMEOUT_S:
                 raise AssertionError("bao agent did not render the rotated value")
             time.sleep(0.001)
         return time.perf_counter() - started
 
-    def _list(self) -> float:
+    def _time_listing(self) -> float:
         environment = self._bao.client_environment()
         started = time.perf_counter()
         done = subprocess.run(
@@ -333,7 +337,7 @@ class OpenBaoSide:
 
 
 class DefaultTimingSide:
-    """OpenBao with the raft timing that it has when none is set; only its failover differs."""
+    """Measures OpenBao's failover with its default raft timing, which affects nothing else."""
 
     name: Final = OPENBAO_BY_DEFAULT
     notes: Final[Mapping[Work, str]] = {
@@ -344,21 +348,21 @@ class DefaultTimingSide:
         self._bao = bao
 
     def sample(self, work: Work, _: Amount, /) -> float | None:
-        """See `Side.sample`."""
-        return self._bao.lose_leader() if work is Work.LOSE_LEADER else None
+        """Return the seconds of a failover, or None if `work` is any other operation."""
+        return self._bao.time_failover() if work is Work.LOSE_LEADER else None
 
     def processes(self) -> Mapping[str, Sequence[int]]:
-        """See `Side.processes`."""
+        """Return no process ids, because this variant's memory and writes are not measured."""
         return {}
 
 
 def _start_agent(bao: Bao, memory: Path, render_s: int) -> Path:
-    """Start the file writer; return the file it writes."""
+    """Start `bao agent`, and return the path of the secret file that it writes in `memory`."""
     token, config, rendered = bao.base / "token", bao.base / "agent.hcl", memory / "credential"
     token.write_text(bao.token)
     token.chmod(0o600)
     config.write_text(
-        f'vault {{\n  address = "https://{bao.leader().endpoint}"\n'
+        f'vault {{\n  address = "https://{bao.find_leader().endpoint}"\n'
         f'  ca_cert = "{bao.base}/ca.pem"\n}}\n'
         f'auto_auth {{\n  method {{\n    type = "token_file"\n    config = {{\n'
         f'      token_file_path = "{token}"\n    }}\n  }}\n}}\n'
@@ -379,7 +383,7 @@ def configure_supervisors(bao: Bao, *programs: Sequence[str]) -> Iterator[list[s
 
     The agents log in by AppRole, because the guide to this mode advises against a token file.
     """
-    leader, role = bao.leader(), "auth/approle/role/program"
+    leader, role = bao.find_leader(), "auth/approle/role/program"
     bao.call(leader, "POST", role, {"token_policies": ["bench"], "token_type": "batch"})
     role_id, secret_id = bao.base / "role-id", bao.base / "secret-id"
     role_id.write_text(bao.call(leader, "GET", f"{role}/role-id")["data"]["role_id"])
@@ -417,25 +421,25 @@ def configure_supervisors(bao: Bao, *programs: Sequence[str]) -> Iterator[list[s
 
 
 @contextlib.contextmanager
-def openbao(render_s: int = RENDER_S) -> Iterator[OpenBaoSide]:
-    """Run OpenBao as for production. Raises CannotRun without its program."""
+def start_openbao(render_s: int = RENDER_S) -> Iterator[OpenBaoSide]:
+    """Run OpenBao with production settings. Raises CannotRun if it is not installed."""
     with (
         tempfile.TemporaryDirectory(prefix="sr-bao-", dir="/dev/shm") as memory,
-        servers(PRODUCTION_TIMING) as bao,
+        start_servers(PRODUCTION_TIMING) as bao,
     ):
         yield OpenBaoSide(bao, _start_agent(bao, Path(memory), render_s))
 
 
 @contextlib.contextmanager
-def openbao_by_default() -> Iterator[DefaultTimingSide]:
-    """Run OpenBao with its default raft timing. Raises CannotRun without its program."""
-    with servers(DEFAULT_TIMING) as bao:
+def start_default_openbao() -> Iterator[DefaultTimingSide]:
+    """Run OpenBao with its default raft timing. Raises CannotRun if it is not installed."""
+    with start_servers(DEFAULT_TIMING) as bao:
         yield DefaultTimingSide(bao)
 
 
 @contextlib.contextmanager
-def servers(timing: str) -> Iterator[Bao]:
-    """Run three servers; whatever they leave is removed."""
+def start_servers(timing: str) -> Iterator[Bao]:
+    """Yield a cluster of three OpenBao servers; afterwards kill them and remove their files."""
     if PROGRAM is None:
         raise CannotRun("OpenBao is not installed; run `make bench-peers`")
     base = Path(tempfile.mkdtemp(prefix="sr-bao-"))

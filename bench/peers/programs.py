@@ -1,4 +1,4 @@
-"""Measures `strongroom-agent get` beside `bao kv get`, and `exec` beside `bao agent`.
+"""Compares `strongroom-agent get` with `bao kv get`, and `strongroom-agent exec` with `bao agent`.
 
 The figures are those of the commands and their supervisors, without the servers that they call.
 docs/design/benchmarks.md#the-agents-commands describes the method.
@@ -26,7 +26,7 @@ from bench.peers import openbao
 from bench.peers.sides import AHEAD_OF, OPENBAO, OURS, CannotRun
 from bench.published import ROOT
 from bench.rows import Row
-from bench.stage import SECRET, SERVICE, UID, VALUE_BYTES
+from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES
 from strongroom.agent.cli import zipapp
 from strongroom.agent.programs.restart import PROBATION_S
 from tests.harness.clusters.running import running_cluster
@@ -36,7 +36,7 @@ PROGRAMS: Final = 30
 STARTS_BESIDE_PEER: Final = 5
 IDLE_WINDOW_S: Final = 10.0
 START_PAUSE_S: Final = 0.2
-"""Between two starts: all at once can starve the servers until they lose their leader."""
+"""The pause between starting two programs. A burst can make the servers lose their leader."""
 LOGGED_SERVICE: Final = "logged"
 RESTARTABLE: Final = ("--secrets-as-env", "--restart-on-change")
 STARTED: Final = "the-program-has-started"
@@ -54,7 +54,7 @@ class Command:
     uid: int | None = None
 
     def start(self) -> subprocess.Popen[str]:
-        """Start it, with both output streams in one pipe."""
+        """Start the command, with both output streams in one pipe."""
         return subprocess.Popen(
             self.argv, env=self.environment, user=self.uid, group=self.uid, cwd="/", text=True,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -68,7 +68,7 @@ class Command:
 
 
 class Timings(NamedTuple):
-    """The samples of one command."""
+    """The time until the output and the processor time, for each run of one command."""
 
     until_output_ms: list[float]
     processor_ms: list[float]
@@ -81,26 +81,26 @@ class Installation:
     scripts: Path
     run_dir: Path
 
-    def get(self, value: str, *flags: str) -> Command:
-        """Return a `get` by the service, which prints `value`."""
+    def build_get(self, value: str, *flags: str) -> Command:
+        """Return a `strongroom-agent get` command that is expected to print `value`."""
         socket = self.run_dir / "workload" / SERVICE / "workload.sock"
         words = ("get", *flags, SECRET, "--socket", str(socket))
         return Command((self.scripts / "strongroom-agent", *words), value, uid=UID)
 
-    def exec(self, program: Sequence[str], *flags: str, service: str = SERVICE) -> Command:
-        """Return an `exec` of the program."""
+    def build_exec(self, program: Sequence[str], *flags: str, service: str = SERVICE) -> Command:
+        """Return a `strongroom-agent exec` command that runs `program`."""
         words = ("exec", "--run-dir", str(self.run_dir), "--service", service, *flags)
         return Command((self.scripts / "strongroom-agent", *words, "--", *program))
 
 
-def rows(*, full: bool) -> list[Row]:
-    """Run both sides, compare them, and end them. Raises CannotRun."""
+def compare_commands(*, full: bool) -> list[Row]:
+    """Compare the agent's commands with OpenBao's. Raises CannotRun if either cannot start."""
     if os.geteuid() != 0:
         raise CannotRun("an agent needs root")
     rounds = 25 if full else 5
     value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4)).decode()
-    with openbao.servers(openbao.PRODUCTION_TIMING) as bao, running_cluster() as cluster:
-        bao.call(bao.leader(), "POST", f"secret/data/{SECRET}", {"data": {"value": value}})
+    with openbao.start_servers(openbao.PRODUCTION_TIMING) as bao, running_cluster() as cluster:
+        bao.call(bao.find_leader(), "POST", f"secret/data/{SECRET}", {"data": {"value": value}})
         run_dir = cluster.add_agent().run_dir
         cluster.create_secret(SECRET, value.encode())
         cluster.create_service(SERVICE, UID, SECRET)
@@ -122,7 +122,7 @@ def rows(*, full: bool) -> list[Row]:
 
 
 def _measure_get(ours: Installation, peer: Command, rounds: int) -> Iterator[Row]:
-    commands = ours.get(peer.expected), ours.get(peer.expected, "-n")
+    commands = ours.build_get(peer.expected), ours.build_get(peer.expected, "-n")
     plain, newline, theirs = take_turns([*commands, peer], rounds)
     yield from _compare("get, until the value", "ms", plain.until_output_ms, theirs.until_output_ms)
     for work, own in zip(targets.GET_PROCESSOR, (plain, newline), strict=True):
@@ -139,7 +139,7 @@ def _measure_get(ours: Installation, peer: Command, rounds: int) -> Iterator[Row
 
 
 def _measure_start(ours: Installation, peer: Command, rounds: int) -> Iterator[Row]:
-    own, theirs = take_turns([ours.exec(SHORT_PROGRAM, *RESTARTABLE), peer], rounds)
+    own, theirs = take_turns([ours.build_exec(SHORT_PROGRAM, *RESTARTABLE), peer], rounds)
     work = "exec of a restartable program"
     yield from _compare(f"{work}, until it runs", "ms", own.until_output_ms, theirs.until_output_ms)
     yield from _compare(f"{work}, processor time", "ms", own.processor_ms, theirs.processor_ms)
@@ -155,39 +155,39 @@ def _compare_with_baseline(ours: Installation, rounds: int) -> Row:
         subprocess.run(["tar", "-xC", source], input=archive, check=True)
         with _install(Path(source)) as scripts:
             sides = ours, replace(ours, scripts=scripts)
-            new, old = take_turns([side.exec(SHORT_PROGRAM) for side in sides], rounds)
+            new, old = take_turns([side.build_exec(SHORT_PROGRAM) for side in sides], rounds)
     ratios = _divide(new.processor_ms, old.processor_ms)
     return Row.of(f"{targets.EXEC_OVER_BASELINE}: {OURS}", "ratio", ratios)
 
 
 def _measure_idle(ours: Installation, peer: Command) -> Iterator[Row]:
     for kind, service in (("programs", SERVICE), ("programs with --logs", LOGGED_SERVICE)):
-        with _run_many(ours.exec(IDLE_PROGRAM, service=service)) as pids:
-            yield Row.of(f"memory for {PROGRAMS} {kind}: {OURS}", "MB", [_memory_mb(pids)])
-    with _run_many(ours.exec(IDLE_PROGRAM, *RESTARTABLE)) as own, _run_many(peer) as theirs:
+        with _run_many(ours.build_exec(IDLE_PROGRAM, service=service)) as pids:
+            yield Row.of(f"memory for {PROGRAMS} {kind}: {OURS}", "MB", [_read_memory_mb(pids)])
+    with _run_many(ours.build_exec(IDLE_PROGRAM, *RESTARTABLE)) as own, _run_many(peer) as theirs:
         time.sleep(PROBATION_S + 5)
-        own_before_s, their_before_s = _processor_s(own), _processor_s(theirs)
+        own_before_s, their_before_s = _read_processor_s(own), _read_processor_s(theirs)
         time.sleep(IDLE_WINDOW_S)
-        own_share = (_processor_s(own) - own_before_s) / IDLE_WINDOW_S
-        their_share = (_processor_s(theirs) - their_before_s) / IDLE_WINDOW_S
+        own_share = (_read_processor_s(own) - own_before_s) / IDLE_WINDOW_S
+        their_share = (_read_processor_s(theirs) - their_before_s) / IDLE_WINDOW_S
         work = f"memory for {PROGRAMS} restartable programs"
-        yield from _compare(work, "MB", [_memory_mb(own)], [_memory_mb(theirs)])
+        yield from _compare(work, "MB", [_read_memory_mb(own)], [_read_memory_mb(theirs)])
     yield from _compare(targets.IDLE_PROGRAMS, "%", [100 * own_share], [100 * their_share])
 
 
 def take_turns(commands: Sequence[Command], rounds: int) -> list[Timings]:
-    """Run the commands in turn. An extra first round is left out, because it reads the disk."""
+    """Time the commands in turn, `rounds` times each, after a round that warms the disk cache."""
     timings = [Timings([], []) for _ in commands]
     for turn in range(rounds + 1):
         for command, samples in zip(commands, timings, strict=True):
-            used_s, started_s = _children_processor_s(), time.perf_counter()
+            used_s, started_s = _read_children_processor_s(), time.perf_counter()
             with command.start() as process:
                 command.wait_for_output(process)
                 waited_s = time.perf_counter() - started_s
                 process.communicate()
             if turn:
                 samples.until_output_ms.append(waited_s * 1_000)
-                samples.processor_ms.append((_children_processor_s() - used_s) * 1_000)
+                samples.processor_ms.append((_read_children_processor_s() - used_s) * 1_000)
     return timings
 
 
@@ -203,7 +203,7 @@ def _divide(samples: Sequence[float], divisors: Sequence[float]) -> list[float]:
 
 @contextlib.contextmanager
 def _install(source: Path) -> Iterator[Path]:
-    """Install a tree with bytecode and its launcher; yield the directory of the programs.
+    """Install the source tree `source` in a temporary venv, and yield its `bin` directory.
 
     `get` and `exec` need only the standard library, so no dependency is installed.
     """
@@ -241,19 +241,19 @@ def _list_supervisors(pid: int) -> Iterator[int]:
             yield from _list_supervisors(child)
 
 
-def _memory_mb(pids: Sequence[int]) -> float:
+def _read_memory_mb(pids: Sequence[int]) -> float:
     """Return the sum of `Pss`, which counts a page that the processes share only once."""
     reports = "".join(Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids)
     return sum(map(int, re.findall(r"^Pss: +(\d+)", reports, re.MULTILINE))) * 1_024 / 1e6
 
 
-def _processor_s(pids: Sequence[int]) -> float:
+def _read_processor_s(pids: Sequence[int]) -> float:
     """Return the time that the processes have run. /proc/PID/stat is too coarse for idle ones."""
     threads = (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def _children_processor_s() -> float:
+def _read_children_processor_s() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
 

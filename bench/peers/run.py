@@ -1,4 +1,4 @@
-"""Measures the same work on Strongroom and its peers, turn by turn in one run.
+"""Compares Strongroom with OpenBao and Docker Swarm, which take turns at the same operations.
 
     python -m bench.peers.run [--full] [--publish] [SECTION ...] [--only PEER ...]
 
@@ -16,32 +16,32 @@ from contextlib import AbstractContextManager, ExitStack
 from typing import Final
 
 from bench.peers import at_rest, local_reads, programs
-from bench.peers.openbao import openbao, openbao_by_default
+from bench.peers.openbao import start_default_openbao, start_openbao
 from bench.peers.sides import AHEAD_OF, Amount, CannotRun, Side, Work
-from bench.peers.strongroom import strongroom
-from bench.peers.swarm import swarm
+from bench.peers.strongroom import start_strongroom
+from bench.peers.swarm import start_swarm
 from bench.published import BESIDE_PEERS, publish
-from bench.rows import Row, as_report, save
+from bench.rows import Row, as_report, save_rows
 from bench.run import LATEST
-from bench.stage import QUICK, end_in_order
+from bench.testbed import QUICK, exit_cleanly_on_signals
 
 PEERS: Final[dict[str, Callable[[], AbstractContextManager[Side]]]] = {
-    "openbao": openbao,
-    "openbao-default": openbao_by_default,
-    "swarm": swarm,
+    "openbao": start_openbao,
+    "openbao-default": start_default_openbao,
+    "swarm": start_swarm,
 }
 
 REPEATED: Final = tuple(work for work in Work if work not in {Work.LIST, Work.LOSE_LEADER})
 ROTATIONS: Final = 5
-"""A sample of rotations is the median of so many."""
+"""The number of rotations whose median makes one sample."""
 SLOW_FAILOVERS_S: Final = 25.0
-LEAST_FAILOVERS: Final = 3
-"""A side loses no further leader after so many failovers, if they took `SLOW_FAILOVERS_S`."""
+MIN_FAILOVERS: Final = 3
+"""A system gets no more than this many failovers once they took `SLOW_FAILOVERS_S` in total."""
 Samples = dict[tuple[Work, str], list[float]]
 
 
 def main(arguments: list[str]) -> int:
-    """Compare."""
+    """Run the chosen comparisons, print the report, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="make bench-peers", description=__doc__.partition("\n")[0]
     )
@@ -51,53 +51,57 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "sections", nargs="*", metavar="SECTION", help=f"of {', '.join(BESIDE_PEERS)}"
     )
-    asked = parser.parse_args(arguments)
-    if unknown := set(asked.sections) - set(BESIDE_PEERS):
+    options = parser.parse_args(arguments)
+    if unknown := set(options.sections) - set(BESIDE_PEERS):
         parser.error(f"no such section: {min(unknown)}; there are {', '.join(BESIDE_PEERS)}")
-    if asked.publish and set(asked.only) != set(PEERS):
+    if options.publish and set(options.only) != set(PEERS):
         parser.error("--publish replaces the rows of all peers; leave out --only")
-    sections = asked.sections or BESIDE_PEERS
-    if asked.publish and "rest" in sections and not asked.full:
+    sections = options.sections or BESIDE_PEERS
+    if options.publish and "rest" in sections and not options.full:
         parser.error("--publish of the section rest needs --full, which measures the idle writes")
     measure = {
-        "peers": lambda: _work(asked.only, full=asked.full),
-        "socket": lambda: _local_reads(full=asked.full) if "openbao" in asked.only else [],
-        "programs": lambda: _programs(full=asked.full) if "openbao" in asked.only else [],
-        "rest": lambda: _rest(asked.only, full=asked.full),
+        "peers": lambda: _compare_operations(options.only, full=options.full),
+        "socket": lambda: (
+            _compare_local_reads(full=options.full) if "openbao" in options.only else []
+        ),
+        "programs": lambda: (
+            _compare_commands(full=options.full) if "openbao" in options.only else []
+        ),
+        "rest": lambda: _compare_idle_systems(options.only, full=options.full),
     }
     rows: list[Row] = []
     for section in sections:
         found = measure[section]()
         rows += found
-        save(rows, LATEST)
-        if asked.publish:
+        save_rows(rows, LATEST)
+        if options.publish:
             publish(section, found)
     sys.stdout.write(as_report(rows) + "\n")
     return 0
 
 
-def _work(names: Sequence[str], *, full: bool) -> list[Row]:
+def _compare_operations(names: Sequence[str], *, full: bool) -> list[Row]:
     amount, rounds, losses = (Amount(1_000, 3_000), 5, 7) if full else (Amount(300, 600), 2, 1)
     with ExitStack() as stack:
-        ours = stack.enter_context(strongroom(QUICK))
-        peers, missing = _start(stack, PEERS, names)
+        ours = stack.enter_context(start_strongroom(QUICK))
+        peers, missing = _start_peers(stack, PEERS, names)
         sides = [ours, *peers]
-        return [*rows_of(sides, compare(sides, amount, rounds, losses)), *missing]
+        return [*build_rows(sides, compare(sides, amount, rounds, losses)), *missing]
 
 
-def _rest(names: Sequence[str], *, full: bool) -> list[Row]:
+def _compare_idle_systems(names: Sequence[str], *, full: bool) -> list[Row]:
     with ExitStack() as stack:
-        ours, on_sqlite = stack.enter_context(at_rest.on_small_machines())
-        peers, missing = _start(stack, at_rest.PEERS, names)
-        return [*at_rest.rows(ours, on_sqlite, peers, full=full), *missing]
+        ours, on_sqlite = stack.enter_context(at_rest.start_small_clusters())
+        peers, missing = _start_peers(stack, at_rest.PEERS, names)
+        return [*at_rest.measure_idle_systems(ours, on_sqlite, peers, full=full), *missing]
 
 
-def _start(
+def _start_peers(
     stack: ExitStack,
     peers: Mapping[str, Callable[[], AbstractContextManager[Side]]],
     names: Sequence[str],
 ) -> tuple[list[Side], list[Row]]:
-    """Return the named peers that run, and a row for each that cannot."""
+    """Start the systems in `names`; return those that run, and a "not run" row for each other."""
     sides, missing = [], []
     for name in (name for name in peers if name in names):
         started = time.monotonic()
@@ -109,25 +113,25 @@ def _start(
     return sides, missing
 
 
-def _local_reads(*, full: bool) -> list[Row]:
-    """Return the rows of reads on a local socket, for which both sides run a single server."""
+def _compare_local_reads(*, full: bool) -> list[Row]:
+    """Compare reads on a unix socket, or return a row that says why that is impossible here."""
     try:
-        return local_reads.rows(full=full)
+        return local_reads.compare_local_reads(full=full)
     except CannotRun as error:
         return [Row.missing("read on the local socket", str(error))]
 
 
-def _programs(*, full: bool) -> list[Row]:
+def _compare_commands(*, full: bool) -> list[Row]:
     try:
-        return programs.rows(full=full)
+        return programs.compare_commands(full=full)
     except CannotRun as error:
         return [Row.missing("the agent's commands", str(error))]
 
 
 def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> Samples:
-    """Let the sides take turns; who begins changes from round to round."""
+    """Measure every operation on each system in turn. A different system begins each round."""
     samples: Samples = defaultdict(list)
-    # First the lists: what a side creates later would be in its own.
+    # Time the listing first, because secrets that are created later would lengthen the list.
     turns = [(Work.LIST, turn) for turn in range(rounds)]
     turns += [(work, turn) for turn in range(rounds) for work in REPEATED]
     turns += [(Work.LOSE_LEADER, turn) for turn in range(losses)]
@@ -135,10 +139,10 @@ def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> 
         for at in range(len(sides)):
             side = sides[(at + turn) % len(sides)]
             before = samples[work, side.name]
-            if work is Work.LOSE_LEADER and _enough_failovers(before):
+            if work is Work.LOSE_LEADER and _has_enough_failovers(before):
                 continue
             started = time.monotonic()
-            found = _sample(side, work, amount)
+            found = _take_sample(side, work, amount)
             if found is not None:
                 before.append(found)
                 taken = time.monotonic() - started
@@ -146,11 +150,11 @@ def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> 
     return samples
 
 
-def _enough_failovers(seconds: Sequence[float]) -> bool:
-    return len(seconds) >= LEAST_FAILOVERS and sum(seconds) >= SLOW_FAILOVERS_S
+def _has_enough_failovers(seconds: Sequence[float]) -> bool:
+    return len(seconds) >= MIN_FAILOVERS and sum(seconds) >= SLOW_FAILOVERS_S
 
 
-def _sample(side: Side, work: Work, amount: Amount) -> float | None:
+def _take_sample(side: Side, work: Work, amount: Amount) -> float | None:
     times = ROTATIONS if work is Work.ROTATE else 1
     found = [
         value for value in (side.sample(work, amount) for _ in range(times)) if value is not None
@@ -158,8 +162,8 @@ def _sample(side: Side, work: Work, amount: Amount) -> float | None:
     return statistics.median(found) if found else None
 
 
-def rows_of(sides: Sequence[Side], samples: Samples) -> list[Row]:
-    """Return a row for each side and work, and how many times ours is ahead of each peer."""
+def build_rows(sides: Sequence[Side], samples: Samples) -> list[Row]:
+    """Return a row for each system and operation, and Strongroom's ratio to each other system."""
     rows = []
     ours, *peers = sides
     for work in Work:
@@ -180,5 +184,5 @@ def rows_of(sides: Sequence[Side], samples: Samples) -> list[Row]:
 
 
 if __name__ == "__main__":
-    end_in_order()
+    exit_cleanly_on_signals()
     sys.exit(main(sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""What each side of a comparison can be asked to do: the same work, on the same machine."""
+"""The operations that are compared, and the interface that each compared system implements."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -13,15 +13,15 @@ SWARM: Final = "Docker Swarm"
 SERVER: Final = "a server"
 FILE_WRITER: Final = "the file writer"
 AHEAD_OF: Final = ": ahead of "
-"""Between the work and the peer, in the name of a ratio's row."""
+"""The separator in a ratio's name, as in "create, 1 caller: ahead of OpenBao"."""
 
 
 class CannotRun(Exception):  # noqa: N818  # says what went wrong
-    """This machine lacks what a peer needs."""
+    """A compared system, such as OpenBao, cannot run because this machine lacks a prerequisite."""
 
 
 class Work(StrEnum):
-    """The work, as rows name it."""
+    """The compared operations. Each value is the operation's label in the result tables."""
 
     CREATE_ALONE = "create, 1 caller"
     CREATE_TOGETHER = "create, 64 callers"
@@ -33,13 +33,13 @@ class Work(StrEnum):
 
     @property
     def is_rate(self) -> bool:
-        """Whether more is better."""
+        """Whether the operation is measured in requests per second, instead of as a duration."""
         return self in {Work.CREATE_ALONE, Work.CREATE_TOGETHER, Work.CREATE_AT_LEADER, Work.ISSUE}
 
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """How much one sample asks for."""
+    """The numbers of create requests and read requests in one sample."""
 
     creates: int
     issues: int
@@ -50,19 +50,21 @@ class Side(Protocol):
 
     @property
     def name(self) -> str:
-        """What rows call it."""
+        """The system's name in the result tables."""
         ...
 
     @property
     def notes(self) -> Mapping[Work, str]:
-        """What a reader must know of its rows."""
+        """Remarks on how the system does each operation, which are shown with the results."""
         ...
 
     def sample(self, work: Work, amount: Amount, /) -> float | None:
-        """Do some work once: return requests a second, seconds (milliseconds for a command), or
-        None where it has no such thing."""
+        """Measure the operation `work` once, or return None if the system does not offer it.
+
+        The result is in requests per second or in seconds; for `Work.LIST`, in milliseconds.
+        """
         ...
 
     def processes(self) -> Mapping[str, Sequence[int]]:
-        """Return the ids of its servers and of its file writer, without their children."""
+        """Return the process ids of the system's servers and agent by role, without children."""
         ...

@@ -1,4 +1,4 @@
-"""Our side: three managers with etcd, one agent, kernel mounts."""
+"""Runs Strongroom for the comparison: three managers on etcd, and an agent with kernel mounts."""
 
 import contextlib
 import itertools
@@ -7,18 +7,18 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from bench.commands import enrolled, fill, listed
-from bench.deliveries import Operator, deliver
-from bench.elections import lose_leader
-from bench.load import Asked, Target, generating
+from bench.commands import enrol_auditor, fill_with_secrets, list_secrets
+from bench.deliveries import AdminConnection, time_delivery
+from bench.elections import time_failover
+from bench.load import Request, Target, start_generator
 from bench.peers.sides import FILE_WRITER, OURS, SERVER, Amount, Work
-from bench.stage import SECRET, SERVICE, Size, Stage, creation, stage
+from bench.testbed import SECRET, SERVICE, Size, Testbed, build_create_request, start_testbed
 from tests.harness.clusters.issuing import IssueCaller
 from tests.harness.clusters.running import Credential, node_id_of
 
 
 class StrongroomSide:
-    """Our side of a comparison."""
+    """Runs the compared operations on Strongroom."""
 
     notes: Final[Mapping[Work, str]] = {
         Work.CREATE_ALONE: "audit entry in the same transaction",
@@ -28,60 +28,64 @@ class StrongroomSide:
         Work.ROTATE: "push; no restart; file 0440; receipt committed first",
     }
 
-    def __init__(self, own: Stage, name: str = OURS) -> None:
+    def __init__(self, testbed: Testbed, name: str = OURS) -> None:
         self.name = name
-        self._stage = own
+        self._testbed = testbed
         self._number = itertools.count()
-        fill(own, 1_000)
-        self._shell = enrolled(own)
+        fill_with_secrets(testbed, 1_000)
+        self._shell = enrol_auditor(testbed)
 
     def sample(self, work: Work, amount: Amount) -> float | None:
-        """See `Side.sample`."""
-        leader = self._stage.cluster.leader().api
+        """Run the operation `work` on Strongroom, and return its rate or duration."""
+        leader = self._testbed.cluster.leader().api
         match work:
             case Work.CREATE_ALONE:
-                target = Target.with_credential([leader], self._stage.operator)
-                return self._rate(target, self._creation(), 1, max(amount.creates // 10, 30))
+                target = Target.with_credential([leader], self._testbed.operator)
+                return self._measure_rate(
+                    target, self._build_create(), 1, max(amount.creates // 10, 30)
+                )
             case Work.CREATE_TOGETHER:
-                return self._rate(self._stage.target(), self._creation(), 64, amount.creates)
+                return self._measure_rate(
+                    self._testbed.build_target(), self._build_create(), 64, amount.creates
+                )
             case Work.CREATE_AT_LEADER:
-                target = Target.with_credential([leader], self._stage.operator)
-                return self._rate(target, self._creation(), 64, amount.creates)
+                target = Target.with_credential([leader], self._testbed.operator)
+                return self._measure_rate(target, self._build_create(), 64, amount.creates)
             case Work.ISSUE:
-                return self._issue(amount.issues)
+                return self._measure_issue_rate(amount.issues)
             case Work.ROTATE:
-                operator = Operator(self._stage, leader)
-                found = deliver(operator, self._stage.in_file)
+                operator = AdminConnection(self._testbed, leader)
+                found = time_delivery(operator, self._testbed.read_secret_file)
                 operator.close()
                 return found.readable / 1_000
             case Work.LOSE_LEADER:
-                return lose_leader(self._stage.cluster, next(self._number))
+                return time_failover(self._testbed.cluster, next(self._number))
             case Work.LIST:
                 started = time.perf_counter()
-                listed(self._shell)
+                list_secrets(self._shell)
                 return (time.perf_counter() - started) * 1_000
 
     def processes(self) -> Mapping[str, Sequence[int]]:
-        """See `Side.processes`."""
-        managers = [manager.pid for manager in self._stage.cluster.managers]
-        return {SERVER: managers, FILE_WRITER: [self._stage.agent.pid]}
+        """Return the process ids of the managers and the agent, by role."""
+        managers = [manager.pid for manager in self._testbed.cluster.managers]
+        return {SERVER: managers, FILE_WRITER: [self._testbed.agent.pid]}
 
-    def _creation(self) -> Asked:
-        return creation(f"peer-{next(self._number)}")
+    def _build_create(self) -> Request:
+        return build_create_request(f"peer-{next(self._number)}")
 
-    def _rate(self, target: Target, asked: Asked, callers: int, count: int) -> float:
-        with generating(target, asked, callers, processes=min(callers, 2)) as generator:
-            return generator.round(count).rate
+    def _measure_rate(self, target: Target, request: Request, callers: int, count: int) -> float:
+        with start_generator(target, request, callers, processes=min(callers, 2)) as generator:
+            return generator.run_round(count).rate
 
-    def _issue(self, count: int) -> float:
-        node = Credential.of_node(self._stage.agent.data_dir)
+    def _measure_issue_rate(self, count: int) -> float:
+        node = Credential.of_node(self._testbed.agent.data_dir)
         body = json.dumps(IssueCaller(node_id_of(node)).body(SERVICE, SECRET)).encode()
-        target = Target.with_credential(self._stage.endpoints, node)
-        return self._rate(target, Asked("POST", "/v1/issue", body), 32, count)
+        target = Target.with_credential(self._testbed.endpoints, node)
+        return self._measure_rate(target, Request("POST", "/v1/issue", body), 32, count)
 
 
 @contextlib.contextmanager
-def strongroom(size: Size) -> Iterator[StrongroomSide]:
-    """Run our side."""
-    with stage(size) as own:
-        yield StrongroomSide(own)
+def start_strongroom(size: Size) -> Iterator[StrongroomSide]:
+    """Yield a running Strongroom cluster that is ready for the comparison."""
+    with start_testbed(size) as testbed:
+        yield StrongroomSide(testbed)

@@ -1,4 +1,4 @@
-"""Docker Swarm: three managers with their defaults, one service with one replica."""
+"""Runs Docker Swarm for the comparison: three default managers, and a service with one replica."""
 
 import base64
 import contextlib
@@ -11,17 +11,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from bench.load import Asked, Target, generating, numbered
-from bench.peers.engines import IMAGE, PORT, Engine, engines
+from bench.load import Request, Target, append_number, start_generator
+from bench.peers.engines import IMAGE, PORT, Engine, start_engines
 from bench.peers.sides import SERVER, SWARM, Amount, Work
-from bench.stage import VALUE_BYTES
+from bench.testbed import VALUE_BYTES
 from tests.harness.clusters.running import wait_until
 
 SERVICE: Final = "reader"
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 MONITOR_NS: Final = 100_000_000
-"""How long an update watches its new task. The task has its secret by then, so this shortens only
-the pause between two samples."""
+"""How long Swarm monitors a new task after a service update.
+
+The task already has its secret by then, so a low value only shortens the pause between samples.
+"""
 _READ: Final = (
     "cat /run/secrets/credential >/out/new && mv /out/new /out/value; "
     "trap exit TERM; sleep 100000 & wait"
@@ -37,44 +39,46 @@ class Swarm:
         self._service = ""
 
     def form(self) -> None:
-        """Found the swarm, join the others as managers, start the service."""
+        """Initialise the swarm, join the other engines as managers, and start the service."""
         first, *others = self.members
-        first.ask("POST", "/swarm/init", _listening(first))
-        token = first.ask("GET", "/swarm")["JoinTokens"]["Manager"]
+        first.call_api("POST", "/swarm/init", _build_addresses(first))
+        token = first.call_api("GET", "/swarm")["JoinTokens"]["Manager"]
         for other in others:
             join = {"RemoteAddrs": [f"{first.address}:{PORT}"], "JoinToken": token}
-            other.ask("POST", "/swarm/join", {**_listening(other), **join})
-        self.wait_complete()
+            other.call_api("POST", "/swarm/join", {**_build_addresses(other), **join})
+        self.wait_until_healthy()
         self.out.mkdir()
-        spec = self._spec(*self._new_secret(b"first"))
-        self._service = first.ask("POST", "/services/create", spec)["ID"]
+        spec = self._build_spec(*self._create_secret(b"first"))
+        self._service = first.call_api("POST", "/services/create", spec)["ID"]
         wait_until(lambda: self.read() == b"first", "the service reads its secret")
 
     @property
     def out(self) -> Path:
-        """Where the service leaves what it read."""
+        """The directory into which the service's container copies its secret."""
         return self.members[0].home / "out"
 
     def read(self) -> bytes | None:
-        """Return what the service read."""
+        """Return the secret value that the service's container last saw, or None if none yet."""
         with contextlib.suppress(FileNotFoundError):
             return (self.out / "value").read_bytes()
         return None
 
-    def wait_complete(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until three managers are reachable."""
-        wait_until(lambda: len(self._reachable()) == 3, "three managers of the swarm are reachable")
+        wait_until(
+            lambda: len(self._list_reachable()) == 3, "three managers of the swarm are reachable"
+        )
 
-    def _reachable(self) -> list[dict[str, Any]]:
-        nodes = self.members[0].ask("GET", "/nodes")
+    def _list_reachable(self) -> list[dict[str, Any]]:
+        nodes = self.members[0].call_api("GET", "/nodes")
         known = [node.get("ManagerStatus", {}).get("Reachability") for node in nodes]
         return [node for node, state in zip(nodes, known, strict=True) if state == "reachable"]
 
-    def leader(self) -> Engine:
+    def find_leader(self) -> Engine:
         """Return the leading manager."""
 
         def find() -> Engine | None:
-            for node in self._reachable():
+            for node in self._list_reachable():
                 if node["ManagerStatus"].get("Leader"):
                     name = node["Description"]["Hostname"]
                     return next(member for member in self.members if member.name == name)
@@ -85,25 +89,25 @@ class Swarm:
         return found
 
     def rotate(self, value: bytes) -> None:
-        """Give the service a new secret in place of the one it has: a secret cannot change."""
+        """Replace the service's secret with a new secret, since Swarm's secrets are immutable."""
         member = self.members[0]
-        secret = self._new_secret(value)
-        version = member.ask("GET", f"/services/{self._service}")["Version"]["Index"]
+        secret = self._create_secret(value)
+        version = member.call_api("GET", f"/services/{self._service}")["Version"]["Index"]
         path = f"/services/{self._service}/update?version={version}"
-        member.ask("POST", path, self._spec(*secret))
+        member.call_api("POST", path, self._build_spec(*secret))
 
-    def updated(self) -> bool:
+    def is_updated(self) -> bool:
         """Return whether no update is under way, and the replaced task has ended."""
-        service = self.members[0].ask("GET", f"/services/{self._service}")
+        service = self.members[0].call_api("GET", f"/services/{self._service}")
         completed = service.get("UpdateStatus", {}).get("State") in {None, "completed"}
-        return completed and len(self.members[0].ask("GET", "/containers/json")) == 1
+        return completed and len(self.members[0].call_api("GET", "/containers/json")) == 1
 
-    def _new_secret(self, value: bytes) -> tuple[str, str]:
+    def _create_secret(self, value: bytes) -> tuple[str, str]:
         name = f"credential-{next(self._number)}"
         body = {"Name": name, "Data": base64.b64encode(value).decode()}
-        return str(self.members[0].ask("POST", "/secrets/create", body)["ID"]), name
+        return str(self.members[0].call_api("POST", "/secrets/create", body)["ID"]), name
 
-    def _spec(self, secret_id: str, secret_name: str) -> dict[str, Any]:
+    def _build_spec(self, secret_id: str, secret_name: str) -> dict[str, Any]:
         file = {"Name": "credential", "UID": "0", "GID": "0", "Mode": 0o440}
         container = {
             "Image": IMAGE,
@@ -122,7 +126,7 @@ class Swarm:
 
 
 class SwarmSide:
-    """Swarm's side of a comparison."""
+    """Runs the compared operations on Docker Swarm."""
 
     name: Final = SWARM
     notes: Final[Mapping[Work, str]] = {
@@ -136,98 +140,100 @@ class SwarmSide:
     def __init__(self, swarm: Swarm) -> None:
         self._swarm = swarm
         self._number = itertools.count()
-        self._rate("listed", [member.socket for member in swarm.members], 16, 999)
+        self._measure_rate("listed", [member.socket for member in swarm.members], 16, 999)
 
     def sample(self, work: Work, amount: Amount) -> float | None:
-        """See `Side.sample`."""
+        """Run the operation `work` on Swarm; return its rate or duration, or None for reads."""
         name = f"peer-{next(self._number)}"
         match work:
             case Work.CREATE_ALONE:
-                leader_only = [self._swarm.leader().socket]
-                return self._rate(name, leader_only, 1, max(amount.creates // 10, 30))
+                leader_only = [self._swarm.find_leader().socket]
+                return self._measure_rate(name, leader_only, 1, max(amount.creates // 10, 30))
             case Work.CREATE_TOGETHER:
                 every = [member.socket for member in self._swarm.members]
-                return self._rate(name, every, 64, amount.creates)
+                return self._measure_rate(name, every, 64, amount.creates)
             case Work.CREATE_AT_LEADER:
-                return self._rate(name, [self._swarm.leader().socket], 64, amount.creates)
+                return self._measure_rate(
+                    name, [self._swarm.find_leader().socket], 64, amount.creates
+                )
             case Work.ISSUE:
                 return None
             case Work.ROTATE:
-                return self._rotate()
+                return self._time_rotation()
             case Work.LOSE_LEADER:
-                return self._lose_leader()
+                return self._time_failover()
             case Work.LIST:
                 started = time.perf_counter()
-                assert len(self._swarm.members[0].command("secret", "ls").splitlines()) > 999
+                assert len(self._swarm.members[0].run_docker("secret", "ls").splitlines()) > 999
                 return (time.perf_counter() - started) * 1_000
 
     def processes(self) -> Mapping[str, Sequence[int]]:
-        """See `Side.processes`. The daemon manages, runs containers and writes files."""
+        """Return the process ids of the Docker daemons. Swarm has no separate agent."""
         return {SERVER: [member.pid for member in self._swarm.members]}
 
-    def _rate(self, prefix: str, sockets: list[Path], callers: int, count: int) -> float:
+    def _measure_rate(self, prefix: str, sockets: list[Path], callers: int, count: int) -> float:
         value = base64.b64encode(os.urandom(VALUE_BYTES)).decode()
-        body = json.dumps({"Name": numbered(f"{prefix}-"), "Data": value}).encode()
+        body = json.dumps({"Name": append_number(f"{prefix}-"), "Data": value}).encode()
         target = Target(
             tuple(f"unix:{path}" for path in sockets), headers={"content-type": "application/json"}
         )
-        asked = Asked("POST", "/secrets/create", body)
-        with generating(target, asked, callers, processes=min(callers, 2)) as generator:
-            return generator.round(count).rate
+        request = Request("POST", "/secrets/create", body)
+        with start_generator(target, request, callers, processes=min(callers, 2)) as generator:
+            return generator.run_round(count).rate
 
-    def _rotate(self) -> float:
+    def _time_rotation(self) -> float:
         value = base64.b64encode(os.urandom(VALUE_BYTES * 3 // 4))
         started = time.perf_counter()
         self._swarm.rotate(value)
         while self._swarm.read() != value:
-            if time.perf_counter() - started > PATIENCE_S:
+            if time.perf_counter() - started > TIMEOUT_S:
                 raise AssertionError("the swarm's service did not read the rotated secret")
             time.sleep(0.001)
         taken = time.perf_counter() - started
         # Ending the old task takes processor time, which must not fall into another side's turn.
-        wait_until(self._swarm.updated, "the service's update is complete")
+        wait_until(self._swarm.is_updated, "the service's update is complete")
         return taken
 
-    def _lose_leader(self) -> float:
-        leader = self._swarm.leader()
+    def _time_failover(self) -> float:
+        leader = self._swarm.find_leader()
         others = [member for member in self._swarm.members if member is not leader]
         body = {"Name": f"after-{next(self._number)}", "Data": "d3JpdHRlbg=="}
         started = time.perf_counter()
         leader.kill()
         for member in itertools.cycle(others):
-            if _written(member, body):
+            if _try_write(member, body):
                 break
-            if time.perf_counter() - started > PATIENCE_S:
+            if time.perf_counter() - started > TIMEOUT_S:
                 raise AssertionError("the swarm takes no write after its leader's end")
             time.sleep(0.005)
         taken = time.perf_counter() - started
         leader.start()
-        self._swarm.wait_complete()
+        self._swarm.wait_until_healthy()
         return taken
 
 
-def _written(member: Engine, body: dict[str, str]) -> bool:
+def _try_write(member: Engine, body: dict[str, str]) -> bool:
     try:
-        member.ask("POST", "/secrets/create", body, timeout_s=2.0)
+        member.call_api("POST", "/secrets/create", body, timeout_s=2.0)
     except OSError as error:
-        return "already exists" in str(error)  # an attempt that was given up was carried out
+        return "already exists" in str(error)  # an attempt that timed out has succeeded
     return True
 
 
-def _listening(engine: Engine) -> dict[str, str]:
+def _build_addresses(engine: Engine) -> dict[str, str]:
     address = f"{engine.address}:{PORT}"
     return {"ListenAddr": address, "AdvertiseAddr": address}
 
 
 @contextlib.contextmanager
-def swarm() -> Iterator[SwarmSide]:
-    """Run a swarm. Raises CannotRun where this machine cannot."""
-    with engines() as members:
+def start_swarm() -> Iterator[SwarmSide]:
+    """Yield a running Docker Swarm. Raises CannotRun if this machine lacks a prerequisite."""
+    with start_engines() as members:
         formed = Swarm(members)
         try:
             formed.form()
             yield SwarmSide(formed)
         except BaseException:
             for member in members:
-                sys.stderr.write(f"--- {member.name}\n{member.text()}\n")
+                sys.stderr.write(f"--- {member.name}\n{member.read_log()}\n")
             raise

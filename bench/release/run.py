@@ -1,4 +1,4 @@
-"""Measures this checkout beside release 0.4.0, each with its own programs.
+"""Compares the performance of this checkout with release 0.4.0.
 
     python -m bench.release.run [--full] [NAME ...]
 
@@ -15,50 +15,57 @@ from typing import Final
 from bench import idle, targets
 from bench.published import ROOT
 from bench.release import paths
-from bench.release.age import age
-from bench.release.checks import checks
-from bench.release.sides import FULL, SHORT, Extent, compare, stages
-from bench.rows import Row, announce, as_report, save
-from bench.stage import Stage, end_in_order
+from bench.release.age import measure_ageing
+from bench.release.checks import measure_health_checks
+from bench.release.sides import FULL, SHORT, Extent, compare, start_testbeds
+from bench.rows import Row, as_report, print_progress, save_rows
+from bench.testbed import Testbed, exit_cleanly_on_signals
 
 LATEST: Final = ROOT / "build" / "bench" / "release.json"
 IDLE: Final = "idle"
 IDLE_ROWS: Final = {"sqlite": targets.IDLE_ON_SQLITE, "etcd": targets.IDLE_ON_ETCD}
 ACTIVE: Final[dict[str, Callable[[Extent], Iterable[Row]]]] = {
-    "memory": paths.memory,
-    "age": age,
-    "checks": checks,
-    "list": paths.listing,
-    "read": paths.reading,
-    "rotation": paths.rotation,
-    "failover": paths.failover,
+    "memory": paths.measure_memory,
+    "age": measure_ageing,
+    "checks": measure_health_checks,
+    "list": paths.measure_listing,
+    "read": paths.measure_reads,
+    "rotation": paths.measure_rotation,
+    "failover": paths.measure_failover,
 }
-"""Those that other work disturbs most come last."""
+"""The benchmarks that cause load, by name. Those most sensitive to other work come last."""
 NAMES: Final = (IDLE, *ACTIVE)
 
 
 def measure(names: Sequence[str], extent: Extent) -> Iterator[Row]:
-    """Yield the rows of the measurements named."""
+    """Run the benchmarks in `names`, and yield their result rows."""
     with contextlib.ExitStack() as stack:
         engines = IDLE_ROWS if IDLE in names and extent.idle_s else ()
         if IDLE in names and not engines:
             yield from map(Row.too_short, IDLE_ROWS.values())
-        idling = {engine: stack.enter_context(stages(engine)) for engine in engines}
-        pids = [pid for sides in idling.values() for own in sides for pid in _managers(own)]
+        idling = {engine: stack.enter_context(start_testbeds(engine)) for engine in engines}
+        pids = [
+            pid
+            for sides in idling.values()
+            for testbed in sides
+            for pid in _list_manager_pids(testbed)
+        ]
         writes = stack.enter_context(idle.IdleWrites(pids, extent.idle_s))
         for name, measurement in ACTIVE.items():
             if name in names:
                 yield from measurement(extent)
         for engine, sides in idling.items():
-            daily_mb = [[writes.most_daily_mb(_managers(own))] for own in sides]
+            daily_mb = [
+                [writes.wait_for_max_daily_mb(_list_manager_pids(testbed))] for testbed in sides
+            ]
             if daily_mb[-1] == [0]:
                 yield Row.missing(IDLE_ROWS[engine], "set TMPDIR to a directory on a disk")
             else:
                 yield compare(IDLE_ROWS[engine], idle.UNIT, daily_mb)
 
 
-def _managers(own: Stage) -> list[int]:
-    return [manager.pid for manager in own.cluster.managers]
+def _list_manager_pids(testbed: Testbed) -> list[int]:
+    return [manager.pid for manager in testbed.cluster.managers]
 
 
 def main(arguments: list[str]) -> int:
@@ -68,18 +75,18 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--full", action="store_true", help="use the sizes of the targets")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}")
-    asked = parser.parse_args(arguments)
-    if unknown := set(asked.names) - set(NAMES):
+    options = parser.parse_args(arguments)
+    if unknown := set(options.names) - set(NAMES):
         parser.error(f"no such measurement: {min(unknown)}; there are {', '.join(NAMES)}")
     rows: list[Row] = []
-    for row in measure(asked.names or NAMES, FULL if asked.full else SHORT):
+    for row in measure(options.names or NAMES, FULL if options.full else SHORT):
         rows.append(row)
-        announce(row)
-        save(rows, LATEST)  # a run that is ended leaves what it measured
+        print_progress(row)
+        save_rows(rows, LATEST)  # so that an interrupted run keeps its results
     sys.stdout.write(as_report(rows) + "\n")
     return 0
 
 
 if __name__ == "__main__":
-    end_in_order()
+    exit_cleanly_on_signals()
     sys.exit(main(sys.argv[1:]))

@@ -1,4 +1,4 @@
-"""The two sides of a comparison: this checkout and release 0.4.0, in that order."""
+"""Runs clusters of this checkout and of release 0.4.0, and compares their measurements."""
 
 import contextlib
 import statistics
@@ -7,28 +7,28 @@ from dataclasses import dataclass
 from typing import Final
 
 from bench import idle
-from bench.installed import scripts_of
-from bench.rows import Row, with_unit
-from bench.stage import QUICK, Stage, stage
+from bench.installed import prepare_scripts
+from bench.rows import Row, format_with_unit
+from bench.testbed import QUICK, Testbed, start_testbed
 from tests.harness.release.releases import NEW, V4
 
 EARLIER: Final = V4
 RELEASES: Final = (NEW, EARLIER)
 
 Sample = Callable[[], float]
-"""Does some work once, and returns its cost."""
+"""A function that runs an operation once, and returns its measured cost."""
 
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """How much is asked of the rows."""
+    """The durations and repeat counts for a comparison with the earlier release."""
 
     idle_s: float
-    """0: idle writes are left out."""
+    """How long idle disk writes are measured. With 0, that measurement is skipped."""
     checks_s: float
-    """Of one of three samples."""
+    """The duration of each sample in the benchmark of health checks."""
     rotations: int
-    """That make a cluster old; a young one has a tenth of them."""
+    """The number of rotations that age a cluster. The young reference cluster gets a tenth."""
     turns: int
 
 
@@ -37,18 +37,21 @@ FULL: Final = Extent(idle_s=2 * idle.PERIOD_S, checks_s=10, rotations=10_000, tu
 
 
 @contextlib.contextmanager
-def stages(engine: str) -> Iterator[list[Stage]]:
-    """Give a cluster of each side: three managers with etcd, or one on SQLite."""
+def start_testbeds(engine: str) -> Iterator[list[Testbed]]:
+    """Yield two running clusters: first of this checkout, then of the earlier release.
+
+    Each has three managers on etcd, or one manager on SQLite.
+    """
     managers = 3 if engine == "etcd" else 1
     with contextlib.ExitStack() as stack:
         yield [
-            stack.enter_context(stage(QUICK, managers, engine, scripts_of(release)))
+            stack.enter_context(start_testbed(QUICK, managers, engine, prepare_scripts(release)))
             for release in RELEASES
         ]
 
 
 def take_turns(samples: Sequence[Sample], turns: int) -> list[list[float]]:
-    """Return the costs of each; the order is reversed in every other turn."""
+    """Call each function `turns` times, in alternating order; return each function's results."""
     taken: dict[Sample, list[float]] = {sample: [] for sample in samples}
     for turn in range(turns):
         for sample in samples if turn % 2 else reversed(samples):
@@ -56,14 +59,17 @@ def take_turns(samples: Sequence[Sample], turns: int) -> list[list[float]]:
     return list(taken.values())
 
 
-def ratios(dividends: Sequence[float], divisors: Sequence[float]) -> list[float]:
-    """Return the ratio of each turn."""
+def compute_ratios(dividends: Sequence[float], divisors: Sequence[float]) -> list[float]:
+    """Divide each item of `dividends` by the corresponding item of `divisors`."""
     return [dividend / divisor for dividend, divisor in zip(dividends, divisors, strict=True)]
 
 
 def compare(name: str, unit: str, costs: Sequence[Sequence[float]], remark: str = "") -> Row:
-    """Return the row of this checkout's costs over the release's; its note has both medians."""
+    """Return a row with the ratio of this checkout's costs to the earlier release's.
+
+    `costs` has the samples of both, in that order. The row's note gives both medians.
+    """
     ours, theirs = costs
-    now, then = (with_unit(statistics.median(side), unit) for side in costs)
+    now, then = (format_with_unit(statistics.median(side), unit) for side in costs)
     note = "; ".join(filter(None, [now, f"{EARLIER}: {then}", remark]))
-    return Row.of(name, "ratio", ratios(ours, theirs), note=note)
+    return Row.of(name, "ratio", compute_ratios(ours, theirs), note=note)

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from tests.search.fuzz.outcome import Outcome
 
-PLACE: Final = Path("build/fuzz")
+OUTPUT: Final = Path("build/fuzz")
 MEMORY_MB: Final = 1024
 INPUT_SECONDS: Final = 5
 INPUT_BYTES: Final = 8192
@@ -89,7 +89,7 @@ def instrumenting_imports() -> Iterator[None]:
 def run(target: Any, seconds: int) -> bool:
     """Fuzz one target in a child process; return whether it passed."""
     name = target.name
-    before = set(PLACE.glob(f"{name}-*"))
+    before = set(OUTPUT.glob(f"{name}-*"))
     with tempfile.TemporaryFile() as output:
 
         def fuzz_into_file() -> None:
@@ -109,12 +109,12 @@ def run(target: Any, seconds: int) -> bool:
     assert child.exitcode is not None
     outcome = Outcome.of(child.exitcode, printed)
     sys.stdout.write(f"{name:20} {outcome.describe()}\n")
-    if not outcome.held:
+    if not outcome.passed:
         sys.stdout.write(f"{printed[-4000:]}\n")
-        for found in sorted(set(PLACE.glob(f"{name}-*")) - before):
+        for found in sorted(set(OUTPUT.glob(f"{name}-*")) - before):
             sys.stdout.write(f"  python -m tests.search.fuzz {name} --replay {found}\n")
     sys.stdout.flush()
-    return outcome.held
+    return outcome.passed
 
 
 def fuzz(target: Any, seconds: int) -> None:
@@ -123,27 +123,27 @@ def fuzz(target: Any, seconds: int) -> None:
 
     atheris = importlib.import_module("atheris")
     name = target.name
-    corpus = PLACE / name
+    corpus = OUTPUT / name
     corpus.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(target.seeds):
         (corpus / f"seed-{number}").write_bytes(seed)
         # Features and commands load at first use. libFuzzer reports a seed that fails.
         with instrumenting_imports(), suppress(Exception):
             target.check(seed)
-    words = PLACE / f"{name}.dict"
+    words = OUTPUT / f"{name}.dict"
     known = [word for word in (CANARY, *target.words) if len(word) < WORD_BYTES]
-    words.write_text("".join(f'"{_escaped(word)}"\n' for word in known))
+    words.write_text("".join(f'"{_escape_word(word)}"\n' for word in known))
     arguments = [
         "tests.search.fuzz", str(corpus), f"-max_total_time={seconds}",
         f"-rss_limit_mb={MEMORY_MB}", f"-timeout={INPUT_SECONDS}", f"-max_len={INPUT_BYTES}",
-        f"-artifact_prefix={PLACE}/{name}-",
+        f"-artifact_prefix={OUTPUT}/{name}-",
         f"-dict={words}",
     ]  # fmt: skip
     atheris.Setup(arguments, target.check)
     atheris.Fuzz()
 
 
-def _escaped(word: bytes) -> str:
+def _escape_word(word: bytes) -> str:
     return "".join(f"\\x{byte:02x}" for byte in word)
 
 

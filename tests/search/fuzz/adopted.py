@@ -26,19 +26,19 @@ _MOVE: Final = Move(
 _NEEDLES: Final = Needles([Needle(CANARY.decode(), is_word=False), Needle("db", is_word=True)])
 
 
-def _text(data: bytes) -> str:
+def _decode(data: bytes) -> str:
     return data.decode(errors="surrogateescape")
 
 
-def _configuration(data: bytes) -> None:
+def _fuzz_configuration(data: bytes) -> None:
     configuration = parse_configuration(data, unescape=True)
     referenced_names(configuration)
     for _, text in walk_texts(configuration):
         list(find_embedded(text))
 
 
-def _text_beside(data: bytes) -> None:
-    text = _text(data)
+def _fuzz_text_beside(data: bytes) -> None:
+    text = _decode(data)
     project = {"services": {"db": {"environment": {"KEY": text}}}}
     resolved = Resolved(project, project, {}, frozenset(), "", frozenset(), frozenset())
     move = _MOVE.with_copy("KEY", [(text[:40], Insert("key"), text[40:80])])
@@ -54,27 +54,30 @@ _PRINTED: Final = b'{"services":{"db":{"environment":{"URL":"db://a:%b@db?token=
 
 TARGETS: Final = (
     Target(
-        "adopt-compose-file", lambda data: edit_compose_file(_text(data), {"db": _MOVE}, _NEEDLES),
+        "adopt-compose-file",
+        lambda data: edit_compose_file(_decode(data), {"db": _MOVE}, _NEEDLES),
         (_COMPOSE,), words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!reset ", b"---\n", b"| \n"),
     ),
     Target(
-        "adopt-guard", lambda data: add_guards(_text(data), [_MOVE]),
+        "adopt-guard", lambda data: add_guards(_decode(data), [_MOVE]),
         (_COMPOSE, b"x-a: &a [%b]\nservices:\n  db: {volumes: *a}\n  b: {volumes: *a}" % CANARY),
         words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!reset ", b"volumes: "),
     ),
     Target(
-        "adopt-env-file", lambda data: edit_variables_file(_text(data), _NEEDLES, bool, (), "A"),
+        "adopt-env-file", lambda data: edit_variables_file(_decode(data), _NEEDLES, bool, (), "A"),
         (b"# a\nexport KEY='%b' # b\r\nURL=\"db://a:%b@db\n\"\nB\n" % (CANARY, CANARY),),
         words=(b"$$", b"${", b" #", b"\\"),
     ),
-    Target("adopt-configuration", _configuration, (_PRINTED,), words=(b"[", b"://", b"password=")),
     Target(
-        "adopt-text-beside", _text_beside,
+        "adopt-configuration", _fuzz_configuration, (_PRINTED,), words=(b"[", b"://", b"password=")
+    ),
+    Target(
+        "adopt-text-beside", _fuzz_text_beside,
         (b"url: db://me:%b@db/a?b=c\n[login]\npassword = '%b' # d\n" % (CANARY, CANARY),),
         words=(b"://", b"password: ", b"--auth ", b"moved-to-strongroom"),
     ),
     Target(
-        "adopt-override", lambda data: render_override(parse_override(_text(data))),
+        "adopt-override", lambda data: render_override(parse_override(_decode(data))),
         (render_override(Adoption("shop", CANARY.decode(), "owner", moves=(_MOVE,))).encode(),),
         words=(b'"healthcheck":[]', b'"entrypoint":[[]]', b"null"),
     ),

@@ -53,18 +53,18 @@ def describe_api() -> dict[str, Any]:
     return description
 
 
-def texts(value: object) -> Iterator[str]:
+def list_strings(value: object) -> Iterator[str]:
     """Yield the strings in `value`, a JSON request, that an error response must not quote.
 
     Strings shorter than `SHORTEST` are left out, because they could match by chance.
     """
     if isinstance(value, dict):
         for key, inner in value.items():
-            yield from texts(key)
-            yield from texts(inner)
+            yield from list_strings(key)
+            yield from list_strings(inner)
     elif isinstance(value, list | tuple):
         for inner in value:
-            yield from texts(inner)
+            yield from list_strings(inner)
     elif isinstance(value, str) and len(value) >= SHORTEST:
         yield value
 
@@ -117,15 +117,15 @@ class Judge:
             self._check_refusal(what, case, response.body)
 
     def _check_refusal(self, what: str, case: Any, body: bytes) -> None:
-        said = json.loads(body)
-        if not isinstance(said.get("code"), str):
+        problem = json.loads(body)
+        if not isinstance(problem.get("code"), str):
             self.wrong.append(f"{what}: no code in {body!r:.200}")
-        sent = texts([case.query, case.body])
+        sent = list_strings([case.query, case.body])
         # A message may name the object in the path, and the same text may be drawn for the body.
         public = self._described + unquote(case.formatted_path)
-        shown = [text for text in sent if text in said["message"] and text not in public]
+        shown = [text for text in sent if text in problem["message"] and text not in public]
         if shown:
-            self.wrong.append(f"{what}: repeats {shown[0]!r} in {said['message']!r}")
+            self.wrong.append(f"{what}: repeats {shown[0]!r} in {problem['message']!r}")
 
 
 def main() -> int:

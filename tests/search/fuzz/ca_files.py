@@ -9,7 +9,7 @@ from tests.harness.servers.hook_endpoint import Authority
 from tests.search.fuzz.target import Target
 
 
-def _seeds() -> tuple[bytes, ...]:
+def _build_seeds() -> tuple[bytes, ...]:
     certificate, encodings = Authority().certificate, (Encoding.PEM, Encoding.DER)
     return (
         *(certificate.public_bytes(encoding) for encoding in encodings),
@@ -21,7 +21,7 @@ TARGETS: Final = (
     Target(
         "ca-file",
         lambda content: mark_trust_anchors(read_authorities(content, "the file")),
-        _seeds(),
+        _build_seeds(),
         words=(b"-----", b"TRUSTED ", b"\xff\xfe", b"\x30\x80"),
     ),
 )

@@ -9,7 +9,7 @@ from strongroom.cluster.features.sign_on.ldap.connection import Decoder
 from strongroom.cluster.features.sign_on.ldap.searches import ServerFailed
 from strongroom.cluster.features.sign_on.ldap.states import active_directory, marks
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.search.fuzz.networked import text
+from tests.search.fuzz.networked import feed_text
 from tests.search.fuzz.target import CANARY, Target
 
 
@@ -25,7 +25,7 @@ def _open_searches() -> Decoder:
     return decoder
 
 
-def _responses(data: bytes) -> None:
+def _fuzz_responses(data: bytes) -> None:
     decoder = _open_searches()
     decoder.pending += data
     while (taken := decoder.take_message()) is not None:
@@ -41,7 +41,7 @@ def _responses(data: bytes) -> None:
         raise ServerFailed("incomplete")
 
 
-def _seeds() -> tuple[bytes, ...]:
+def _build_seeds() -> tuple[bytes, ...]:
     server = sansldap.LDAPServer()
     server.receive(_open_searches().session.data_to_send())
     values = {"userAccountControl": b"512", "accountExpires": b"0", "uid": CANARY}
@@ -56,7 +56,7 @@ def _seeds() -> tuple[bytes, ...]:
     return found, server.data_to_send(), bytes.fromhex("300c 020103 6107 0a0131 0400 0400")
 
 
-def _dn(typed: str) -> None:
+def _fuzz_dn(typed: str) -> None:
     normal = names.normalise_dn(typed)
     if normal is None:
         raise InvalidRequest
@@ -68,7 +68,7 @@ def _dn(typed: str) -> None:
     assert not (parent := names.parent_of(normal)) or names.is_within(normal, parent)
 
 
-def _filter(typed: str) -> None:
+def _fuzz_filter(typed: str) -> None:
     if not connection.is_filter(typed):
         raise InvalidRequest
 
@@ -76,14 +76,22 @@ def _filter(typed: str) -> None:
 TARGETS: Final = (
     Target(
         "ldap-response",
-        _responses,
-        _seeds(),
+        _fuzz_responses,
+        _build_seeds(),
         (ServerFailed,),
         words=tuple(map(bytes.fromhex, ("3080", "3084", "0200", "0a00", "a300", "a000", "1f81"))),
     ),
-    Target("ldap-dn", text(_dn), (b"CN=c4n4ry77\\2C a+uid=\\ b,DC=x",), words=(b"\\", b",", b" ")),
     Target(
-        "ldap-filter", text(_filter), (b"(&(a=c4n4ry77*)(!(b:1.2:=\\2a)))",), words=(b"(", b")")
+        "ldap-dn",
+        feed_text(_fuzz_dn),
+        (b"CN=c4n4ry77\\2C a+uid=\\ b,DC=x",),
+        words=(b"\\", b",", b" "),
     ),
-    Target("ldap-url", text(names.parse_server), (b"ldaps://c4n4ry77:1", b"ldap://[::1]/")),
+    Target(
+        "ldap-filter",
+        feed_text(_fuzz_filter),
+        (b"(&(a=c4n4ry77*)(!(b:1.2:=\\2a)))",),
+        words=(b"(", b")"),
+    ),
+    Target("ldap-url", feed_text(names.parse_server), (b"ldaps://c4n4ry77:1", b"ldap://[::1]/")),
 )

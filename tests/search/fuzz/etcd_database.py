@@ -13,21 +13,21 @@ from tests.search.fuzz.target import Target
 PAGE_BYTES: Final = 128
 
 
-def _page(kind: int, count: int, content: bytes) -> bytes:
+def _pack_page(kind: int, count: int, content: bytes) -> bytes:
     return struct.pack("=QHHI", 0, kind, count, 0) + content
 
 
-def _meta(transaction: int, root: int) -> bytes:
+def _pack_meta(transaction: int, root: int) -> bytes:
     content = struct.pack("=IIIIQQQQQ", 0xED0CDAED, 2, PAGE_BYTES, 0, root, 0, 0, 0, transaction)
-    return _page(4, 0, content + struct.pack("=Q", meta_checksum(content)))
+    return _pack_page(4, 0, content + struct.pack("=Q", meta_checksum(content)))
 
 
-def _leaf(key: bytes, value: bytes) -> bytes:
-    return _page(2, 1, struct.pack("=IIII", 0, 16, len(key), len(value)) + key + value)
+def _pack_leaf(key: bytes, value: bytes) -> bytes:
+    return _pack_page(2, 1, struct.pack("=IIII", 0, 16, len(key), len(value)) + key + value)
 
 
-def _branch(*children: int) -> bytes:
-    return _page(1, len(children), b"".join(struct.pack("=8xQ", child) for child in children))
+def _pack_branch(*children: int) -> bytes:
+    return _pack_page(1, len(children), b"".join(struct.pack("=8xQ", child) for child in children))
 
 
 def database(members_root: int = 8) -> bytes:
@@ -39,15 +39,15 @@ def database(members_root: int = 8) -> bytes:
     Pass 7 to get a corrupt file, in which that page points to itself.
     """
     pages = (
-        _meta(8, root=2),
-        _meta(9, root=3),
-        _branch(4, 6),
-        _branch(5, 6),
-        _leaf(b"cluster", bytes(16) + _leaf(b"clusterVersion", b"3.4.0")),
-        _leaf(b"cluster", bytes(16) + _leaf(b"clusterVersion", b"3.5.0")),
-        _leaf(b"members", struct.pack("=Q8x", members_root)),
-        _branch(7),  # a loop
-        _leaf(b"1", b'{"name":"m1","peerURLs":["https://c4n4ry77:1"]}'),
+        _pack_meta(8, root=2),
+        _pack_meta(9, root=3),
+        _pack_branch(4, 6),
+        _pack_branch(5, 6),
+        _pack_leaf(b"cluster", bytes(16) + _pack_leaf(b"clusterVersion", b"3.4.0")),
+        _pack_leaf(b"cluster", bytes(16) + _pack_leaf(b"clusterVersion", b"3.5.0")),
+        _pack_leaf(b"members", struct.pack("=Q8x", members_root)),
+        _pack_branch(7),  # a loop
+        _pack_leaf(b"1", b'{"name":"m1","peerURLs":["https://c4n4ry77:1"]}'),
     )
     return b"".join(page.ljust(PAGE_BYTES, b"\0") for page in pages)
 

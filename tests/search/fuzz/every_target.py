@@ -4,10 +4,10 @@ from typing import Final
 
 from tests.search.fuzz import (
     adopted,
-    asked,
     ca_files,
     directory,
     etcd_database,
+    exchanges,
     imported,
     networked,
     signed,
@@ -18,7 +18,7 @@ from tests.search.fuzz import (
 _MODULES: Final = (
     networked,
     stored,
-    asked,
+    exchanges,
     imported,
     adopted,
     signed,

@@ -21,7 +21,7 @@ def _read(form: str | None, keys: tuple[str, ...], data: bytes) -> None:
             continue
 
 
-def _reader(form: str | None, *keys: str) -> Callable[[bytes], None]:
+def _build_reader(form: str | None, *keys: str) -> Callable[[bytes], None]:
     return partial(_read, form, keys)
 
 
@@ -48,19 +48,23 @@ _EXPORT: Final = (
 
 TARGETS: Final = (
     Target("exported-secrets", lambda data: read_export_stream(b"", BytesIO(data)), (_EXPORT,)),
-    Target("dotenv", _reader("env"), (_ENV,), words=(b"$", b"${", b"\\0", b" #", b"export ")),
+    Target("dotenv", _build_reader("env"), (_ENV,), words=(b"$", b"${", b"\\0", b" #", b"export ")),
     Target(
-        "kubernetes-secret", _reader("kubernetes"), (_SECRET, _LIST),
+        "kubernetes-secret", _build_reader("kubernetes"), (_SECRET, _LIST),
         words=(b"&a ", b"*a", b"<<: ", b"- ", b"? ", b"!!binary ", b"---\n", b"| \n", b"\t"),
     ),
     Target(
-        "flat-yaml", _reader("yaml"), (b"---\na: &a '%b'\nb: *a\nc: 12\nd:\n" % CANARY,),
+        "flat-yaml", _build_reader("yaml"), (b"---\na: &a '%b'\nb: *a\nc: 12\nd:\n" % CANARY,),
         words=(b"!unsafe ", b"<<: ", b"- ", b"!!int ", b"| \n", b"ENC[AES256_GCM,", b"\nsops:"),
     ),
-    Target("vault-secret", _reader("vault"), (_KV_1, _KV_2), words=(b'"data":{', b"[", b"\\ud800")),
-    Target("import", _reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
     Target(
-        "import-chosen", _reader(None, "URL", "web-a", "password"), (_ENV, _SECRET, _LIST, _KV_2),
+        "vault-secret", _build_reader("vault"), (_KV_1, _KV_2),
+        words=(b'"data":{', b"[", b"\\ud800")
+    ),
+    Target("import", _build_reader(None), (_ENV, _SECRET, _LIST, _KV_1, b"\xef\xbb\xbf" + _ENV)),
+    Target(
+        "import-chosen",
+        _build_reader(None, "URL", "web-a", "password"), (_ENV, _SECRET, _LIST, _KV_2),
         words=(b"ENC[AES256_GCM,", b"Sealed", b"\x8c\x0d\x04", b"${KEY:+", b"\n[a]\n"),
     ),
 )  # fmt: skip

@@ -26,33 +26,37 @@ _PLAIN: dict[object, object] = {
 }
 
 
-def filled(kind: type[msgspec.Struct]) -> bytes:
+def encode_example(kind: type[msgspec.Struct]) -> bytes:
     """Return a msgpack-encoded instance of `kind` with every field set."""
-    return encode(example(kind))
+    return encode(build_example(kind))
 
 
-def example(kind: type[msgspec.Struct]) -> msgspec.Struct:
+def build_example(kind: type[msgspec.Struct]) -> msgspec.Struct:
     """Return an instance of `kind` with every field set."""
-    return kind(**{field.name: _value(field.type) for field in msgspec.structs.fields(kind)})
+    return kind(**{field.name: _build_value(field.type) for field in msgspec.structs.fields(kind)})
 
 
-def _value(annotation: Any) -> object:
+def _build_value(annotation: Any) -> object:
     annotation = getattr(annotation, "__supertype__", annotation)  # a NewType
     if annotation in _PLAIN:
         return _PLAIN[annotation]
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is typing.Annotated:
-        return _value(arguments[0])
+        return _build_value(arguments[0])
     if origin is typing.Literal:
         return arguments[0]
     if origin in {typing.Union, types.UnionType}:
-        return _value(next(argument for argument in arguments if argument is not type(None)))
+        return _build_value(next(argument for argument in arguments if argument is not type(None)))
     if origin is tuple:
-        return (_value(arguments[0]),) if Ellipsis in arguments else tuple(map(_value, arguments))
+        return (
+            (_build_value(arguments[0]),)
+            if Ellipsis in arguments
+            else tuple(map(_build_value, arguments))
+        )
     if origin is dict:
-        return {_value(arguments[0]): _value(arguments[1])}
+        return {_build_value(arguments[0]): _build_value(arguments[1])}
     if origin is not None:  # a set or a list
-        return origin((_value(arguments[0]),))
+        return origin((_build_value(arguments[0]),))
     if issubclass(annotation, enum.Enum):
         return next(iter(annotation))
-    return example(annotation)
+    return build_example(annotation)

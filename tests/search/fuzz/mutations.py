@@ -14,15 +14,15 @@ _EDGES = (
 
 
 @st.composite
-def changed(draw: st.DrawFn, target: Target) -> bytes:
+def draw_edited_seed(draw: st.DrawFn, target: Target) -> bytes:
     """Return one of the target's seeds after one to four random edits."""
     data = draw(st.sampled_from(target.seeds))
     for _ in range(draw(st.integers(1, 4))):
-        data = _change(draw, target, data)
+        data = _apply_edit(draw, target, data)
     return data
 
 
-def _change(draw: st.DrawFn, target: Target, data: bytes) -> bytes:
+def _apply_edit(draw: st.DrawFn, target: Target, data: bytes) -> bytes:
     at = draw(st.integers(0, len(data)))
     size = draw(st.integers(0, 12))
     match draw(st.sampled_from(("put", "put", "insert", "remove", "cut", "double", "flip"))):
@@ -46,4 +46,6 @@ def inputs(target: Target) -> st.SearchStrategy[bytes]:
     """Return the strategy for a target's inputs: edited seeds, random bytes and random text."""
     noise = st.binary(max_size=300)
     text = st.text(max_size=120).map(lambda letters: letters.encode("utf-8", "surrogatepass"))
-    return st.one_of(changed(target), changed(target), changed(target), noise, text)
+    return st.one_of(
+        draw_edited_seed(target), draw_edited_seed(target), draw_edited_seed(target), noise, text
+    )

@@ -50,7 +50,7 @@ from tests.harness.components.authority import ClusterAuthority
 from tests.harness.components.node import Held
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
-from tests.search.fuzz.messages import filled
+from tests.search.fuzz.messages import encode_example
 from tests.search.fuzz.target import CANARY, Target
 from tests.unit.features.docker_api.present_service import PRESENT, shown
 
@@ -71,12 +71,12 @@ DER_WORDS: Final = (
 )
 
 
-def text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
+def feed_text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
     """Wrap a parser of strings so that it accepts bytes."""
     return lambda data: parse(data.decode("utf-8", "replace"))
 
 
-def _bundle(data: bytes) -> None:
+def _fuzz_bundle(data: bytes) -> None:
     """Fuzz the parsing and verification of a trust bundle, the cluster's CA certificates.
 
     If `data` is JSON, it is used as the whole bundle. Otherwise it is used as one certificate.
@@ -89,15 +89,15 @@ def _bundle(data: bytes) -> None:
     TrustBundle.from_dict(content).verify(AUTHORITY.bundle().root_digest())
 
 
-def _received(data: bytes) -> None:
+def _fuzz_received(data: bytes) -> None:
     check_received((data,), NODE.key_pem, AUTHORITY.control_der)
 
 
-def _own_leaf(data: bytes) -> None:
+def _fuzz_own_leaf(data: bytes) -> None:
     check_leaf((data,), KEY, AUTHORITY.bundle())
 
 
-def _return(data: bytes) -> None:
+def _fuzz_return(data: bytes) -> None:
     """Fuzz the signature check for a node that returns after its certificate has expired.
 
     `data` is used as the signature on the node's request for a new certificate.
@@ -105,7 +105,7 @@ def _return(data: bytes) -> None:
     csr.verify_return_request(KEY.public_key(), REQUEST, data)
 
 
-def _old_leaf(data: bytes) -> None:
+def _fuzz_old_leaf(data: bytes) -> None:
     leaf = OldLeaf.parse(data)
     leaf.signed_by(AUTHORITY.control_der)
     _ = leaf.serial, leaf.key_digest, leaf.expired_at
@@ -118,7 +118,7 @@ _SEALED: Final = Recipient.choose(_OFFERED, "node", "session").seal(
 )
 
 
-def _envelope(data: bytes) -> None:
+def _fuzz_envelope(data: bytes) -> None:
     """Decode `data` as a manager's `Values` message, and decrypt the values as an agent would."""
     message = wire.decode_from_manager(data)
     if isinstance(message, wire.Values):
@@ -127,7 +127,7 @@ def _envelope(data: bytes) -> None:
                 open_value(value)
 
 
-def _offered_keys(data: bytes) -> None:
+def _fuzz_offered_keys(data: bytes) -> None:
     """Fuzz a manager's use of the public keys that a node offers in its `Hello` message.
 
     `data` is decoded as that message, and a value is encrypted for the node.
@@ -142,11 +142,11 @@ _PAIR: Final = hpke_keypair()
 _MESSAGE: Final = hpke_seal(_PAIR.public_key, "purpose", b"context", SecretBytes(CANARY))
 
 
-def _hpke(data: bytes) -> None:
+def _fuzz_hpke(data: bytes) -> None:
     hpke_open(_PAIR.private_key, "purpose", b"context", data)
 
 
-def _local_http(data: bytes) -> None:
+def _fuzz_local_http(data: bytes) -> None:
     async def read() -> None:
         reader = asyncio.StreamReader()
         reader.feed_data(data)
@@ -156,7 +156,7 @@ def _local_http(data: bytes) -> None:
     asyncio.run(read())
 
 
-def _local_connection(data: bytes) -> None:
+def _fuzz_local_connection(data: bytes) -> None:
     """Parse `data` as a series of requests on the agent's local socket.
 
     The agent parses simple GET requests with httptools, and other requests with h11. If httptools
@@ -172,17 +172,17 @@ def _local_connection(data: bytes) -> None:
         data = request.rest if isinstance(request, requests.HttpRequest) else b""
 
 
-def _vault_path(data: bytes) -> None:
+def _fuzz_vault_path(data: bytes) -> None:
     held = Held({"red": {"db": b"value"}})
     status, _ = kv.handle_request(held, "red", "GET", data.decode("ascii", "replace"))
     assert status in {200, 400, 404}
 
 
-def _vault_value(data: bytes) -> None:
+def _fuzz_vault_value(data: bytes) -> None:
     assert isinstance(json.loads(kv._as_object(SecretBytes(data))), dict)
 
 
-def _manager_response(data: bytes) -> None:
+def _fuzz_manager_response(data: bytes) -> None:
     """Parse `data` as a manager's response, with the HTTP client of the CLI and the agent."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -205,8 +205,8 @@ def _manager_response(data: bytes) -> None:
 
 
 HELLO: Final = wire.Hello((1,), "0", "c4n4ry77", "kernel", "secure", (), None, _OFFERED)
-FROM_AGENT: Final = tuple(filled(kind) for kind in get_args(wire.FromAgent))
-FROM_MANAGER: Final = tuple(filled(kind) for kind in get_args(wire.FromManager))
+FROM_AGENT: Final = tuple(encode_example(kind) for kind in get_args(wire.FromAgent))
+FROM_MANAGER: Final = tuple(encode_example(kind) for kind in get_args(wire.FromManager))
 _TOKEN: Final = JoinToken.new("ab" * 32, ENTROPY).format().encode()
 _JSON: Final = b'{"v":1,"op":"get","name":"c4n4ry77"}\n'
 _HTTP: Final = (
@@ -229,23 +229,23 @@ _USERINFO: Final = b'{"sub":"s","email":"c4n4ry77@x","email_verified":true,"a":{
 _KEYS: Final = msgspec.json.encode([_SIGNER.as_dict(private=False), {"kty": CANARY.decode()}])
 
 
-def _id_token(data: bytes) -> None:
+def _fuzz_id_token(data: bytes) -> None:
     text = data.decode("utf-8", "replace")
     read_id_token(text, KeySet([_SIGNER]), sign_on_record(), "a" * 64, 1.8e9)
 
 
-def _userinfo(data: bytes) -> None:
+def _fuzz_userinfo(data: bytes) -> None:
     token = claims.with_userinfo(
         claims.IdToken({"sub": "s"}, "", 0.0), provider._read(data, dict[str, object])
     )
     claims.read_person(token, sign_on_record(groups_claim="a.b"))
 
 
-def _provider_keys(data: bytes) -> None:
+def _fuzz_provider_keys(data: bytes) -> None:
     read_keys(provider._read(data, list[dict[str, object]]))
 
 
-def _browser_redirect(data: bytes) -> None:
+def _fuzz_browser_redirect(data: bytes) -> None:
     if flows.parse_redirect(data.decode("latin-1"), "s") is None:
         raise InvalidRequest
 
@@ -256,48 +256,58 @@ _PUBLIC: Final = KEY.public_key().public_bytes(Encoding.DER, PublicFormat.Subjec
 TARGETS: Final = (
     Target("wire-from-agent", wire.decode_from_agent, FROM_AGENT),
     Target("wire-from-manager", wire.decode_from_manager, FROM_MANAGER),
-    Target("envelope", _envelope, (wire.encode(_SEALED),)),
-    Target("envelope-keys", _offered_keys, (wire.encode(HELLO),)),
-    Target("hpke", _hpke, (_MESSAGE,)),
-    Target("join-token", text(JoinToken.parse), (_TOKEN,), words=(b"SRTKN-1-", b"-")),
+    Target("envelope", _fuzz_envelope, (wire.encode(_SEALED),)),
+    Target("envelope-keys", _fuzz_offered_keys, (wire.encode(HELLO),)),
+    Target("hpke", _fuzz_hpke, (_MESSAGE,)),
+    Target("join-token", feed_text(JoinToken.parse), (_TOKEN,), words=(b"SRTKN-1-", b"-")),
     Target("csr", csr.check_csr, (REQUEST, REQUEST + CANARY, _PUBLIC), words=DER_WORDS),
     Target("private-key", csr.key_from_pem, (NODE.key_pem,), words=(b"RSA ", b"ENCRYPTED ")),
-    Target("return-signature", _return, (_SIGNATURE,)),
-    Target("id-token", _id_token, (_ID_TOKEN,), (ClusterError, UnknownKey), words=(b".", b"e30")),
-    Target("userinfo", _userinfo, (_USERINFO,), words=(b'"oid"', b'"_claim_names"', b"null")),
-    Target("provider-keys", _provider_keys, (_KEYS,), words=(b'"kty"', b'"RSA"', b'"oct"')),
+    Target("return-signature", _fuzz_return, (_SIGNATURE,)),
     Target(
-        "provider-url", text(provider.https_target), (b"https://c4n4ry77:1/?a", b"https://[::1]")
+        "id-token", _fuzz_id_token, (_ID_TOKEN,), (ClusterError, UnknownKey), words=(b".", b"e30")
+    ),
+    Target("userinfo", _fuzz_userinfo, (_USERINFO,), words=(b'"oid"', b'"_claim_names"', b"null")),
+    Target("provider-keys", _fuzz_provider_keys, (_KEYS,), words=(b'"kty"', b'"RSA"', b'"oct"')),
+    Target(
+        "provider-url",
+        feed_text(provider.https_target),
+        (b"https://c4n4ry77:1/?a", b"https://[::1]"),
     ),
     Target(
-        "browser-answer", _browser_redirect, (b"/signed-on?state=s&code=c4n4ry77", b"//[?state=s")
+        "browser-answer",
+        _fuzz_browser_redirect,
+        (b"/signed-on?state=s&code=c4n4ry77", b"//[?state=s"),
     ),
     Target(
         "proxy-url",
-        text(lambda url: proxy._read_proxy(url, 1.0)),
+        feed_text(lambda url: proxy._read_proxy(url, 1.0)),
         (b"http://ada:c4n4ry77@proxy:3128", b"[::1]:1"),
     ),
-    Target("login-address", text(LoginAddress.parse), (b"c4n4ry77:1@sha256:%s" % (b"a" * 64),)),
-    Target("old-leaf", _old_leaf, _LEAVES, words=DER_WORDS),
-    Target("received-leaf", _received, _LEAVES, words=DER_WORDS),
-    Target("own-leaf", _own_leaf, _LEAVES, words=DER_WORDS),
+    Target(
+        "login-address", feed_text(LoginAddress.parse), (b"c4n4ry77:1@sha256:%s" % (b"a" * 64),)
+    ),
+    Target("old-leaf", _fuzz_old_leaf, _LEAVES, words=DER_WORDS),
+    Target("received-leaf", _fuzz_received, _LEAVES, words=DER_WORDS),
+    Target("own-leaf", _fuzz_own_leaf, _LEAVES, words=DER_WORDS),
     Target("caller", caller_from_der, _LEAVES, words=DER_WORDS),
-    Target("trust-bundle", _bundle, (_BUNDLE, *_LEAVES, *AUTHORITY.control_der), words=DER_WORDS),
-    Target("spiffe-id", text(SpiffeId.parse), (b"spiffe://lab.test/node/c4n4ry77",)),
-    Target("revision", text(ids.Revision.parse), (b"17.abcdefg.4", b"1.c4n4ry77.1")),
-    Target("name", text(ids.check_name), (b"db-c4n4ry77",)),
-    Target("service-name", text(ids.check_service_name), (b"web-c4n4ry77",)),
-    Target("target-name", text(ids.check_target), (b"c4n4ry77.pem",)),
+    Target(
+        "trust-bundle", _fuzz_bundle, (_BUNDLE, *_LEAVES, *AUTHORITY.control_der), words=DER_WORDS
+    ),
+    Target("spiffe-id", feed_text(SpiffeId.parse), (b"spiffe://lab.test/node/c4n4ry77",)),
+    Target("revision", feed_text(ids.Revision.parse), (b"17.abcdefg.4", b"1.c4n4ry77.1")),
+    Target("name", feed_text(ids.check_name), (b"db-c4n4ry77",)),
+    Target("service-name", feed_text(ids.check_service_name), (b"web-c4n4ry77",)),
+    Target("target-name", feed_text(ids.check_target), (b"c4n4ry77.pem",)),
     Target(
         "loopback-url",
-        text(parse_loopback_url),
+        feed_text(parse_loopback_url),
         (b"http://localhost:80/c4n4ry77", b"http://[::1]/?c4n4ry77"),
         words=(b"@", b"#", b"user@", b"%0d%0a"),
     ),
     Target("local-request", requests.decode_line, (_JSON,)),
     Target(
         "local-connection",
-        _local_connection,
+        _fuzz_local_connection,
         (
             b"GET /v1/secret/c4n4ry77 HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n" * 2,
             b"PUT /v1/auth/a/login HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nc4n4ry77",
@@ -312,7 +322,7 @@ TARGETS: Final = (
     Target("plugin-request", plugin_server._decode_request, (b'{"Name":"c4n4ry77","Opts":{}}',)),
     Target(
         "local-http",
-        _local_http,
+        _fuzz_local_http,
         (
             b"POST /VolumeDriver.Get HTTP/1.1\r\nHost: \r\nContent-Length: 8\r\n\r\nc4n4ry77",
             b"GET / HTTP/1.1\r\nHost: c4n4ry77\r\n\r\n",
@@ -331,13 +341,13 @@ TARGETS: Final = (
     ),
     Target(
         "docker-filters",
-        text(lambda sent: Filters(sent, ("name", "label"))),
+        feed_text(lambda sent: Filters(sent, ("name", "label"))),
         (b'{"name": ["c4n4ry77"], "label": {"a": true}}',),
         may_echo=True,  # an unknown filter's name goes back to the operator who typed it
     ),
     Target(
         "mariadb-privileges",
-        text(lambda sent: format_rules(parse_privileges(sent).rules)),
+        feed_text(lambda sent: format_rules(parse_privileges(sent).rules)),
         (
             b'{"plugin":"ed25519","authentication_string":"c4n4ry77","auth_or":[{},{"plugin":"a"}]}',
             b'{"plugin":1}',
@@ -347,12 +357,14 @@ TARGETS: Final = (
     ),
     Target(
         "mariadb-definition",
-        text(lambda sent: format_rules(parse_definition(sent).rules)),
+        feed_text(lambda sent: format_rules(parse_definition(sent).rules)),
         (b"CREATE USER `a`@`%` IDENTIFIED VIA ed25519 USING 'c4n4ry77' OR unix_socket",),
         words=(b"BY PASSWORD '*A'", b" OR ", b"''"),
     ),
-    Target("vault-path", _vault_path, (b"/v1/secret/data/c4n4ry77?version=1", b"//[?list=true")),
-    Target("vault-value", _vault_value, (b'{"a": {"b": "c4n4ry77"}}', b"c4n4ry77", b"\xff")),
+    Target(
+        "vault-path", _fuzz_vault_path, (b"/v1/secret/data/c4n4ry77?version=1", b"//[?list=true")
+    ),
+    Target("vault-value", _fuzz_vault_value, (b'{"a": {"b": "c4n4ry77"}}', b"c4n4ry77", b"\xff")),
     Target(
         "local-answer",
         call._parse_header,
@@ -362,7 +374,7 @@ TARGETS: Final = (
     ),
     Target(
         "manager-answer",
-        _manager_response,
+        _fuzz_manager_response,
         _HTTP,
         words=(b"\r\n", b"chunked", b"HTTP/1.1 200 OK\r\n"),
     ),

@@ -30,12 +30,12 @@ class Outcome:
         return cls(exit_code, int(inputs), int(branches or 0), warnings)
 
     @property
-    def held(self) -> bool:
-        """Whether the decoder held up: the fuzzer reached its code, and no input made it fail."""
+    def passed(self) -> bool:
+        """Whether the fuzzer reached the decoder's code, and no input made the decoder fail."""
         return self.exit_code == 0 and self.branches > 0
 
     def describe(self) -> str:
         """Return a summary for a terminal, with each warning on its own line."""
-        verdict = "held" if self.held else "BROKEN" if self.exit_code else "NOT INSTRUMENTED"
+        verdict = "held" if self.passed else "BROKEN" if self.exit_code else "NOT INSTRUMENTED"
         summary = f"{verdict}  {self.inputs} inputs, {self.branches} branches"
         return "\n  ".join([summary, *self.warnings])

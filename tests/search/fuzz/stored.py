@@ -45,7 +45,7 @@ from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NameRecord
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.search.fuzz.messages import example, filled
+from tests.search.fuzz.messages import build_example, encode_example
 from tests.search.fuzz.networked import AUTHORITY, KEY, NODE
 from tests.search.fuzz.target import CANARY, Target
 
@@ -55,7 +55,7 @@ VECTORS: Final = Path(__file__).parents[2] / "vectors"
 
 
 @contextlib.contextmanager
-def file_of(data: bytes, name: str) -> Iterator[Path]:
+def write_temporary_file(data: bytes, name: str) -> Iterator[Path]:
     """Write `data` to a file called `name` in a new temporary directory, and yield its path."""
     with tempfile.TemporaryDirectory(prefix="sr-fuzz-") as directory:
         path = Path(directory) / name
@@ -65,11 +65,11 @@ def file_of(data: bytes, name: str) -> Iterator[Path]:
         yield path
 
 
-def on_file(read: Callable[[Path], object], name: str = "file") -> Callable[[bytes], object]:
+def feed_file(read: Callable[[Path], object], name: str = "file") -> Callable[[bytes], object]:
     """Return a function that writes bytes to a temporary file, and calls `read` on its path."""
 
     def run(data: bytes) -> None:
-        with file_of(data, name) as path:
+        with write_temporary_file(data, name) as path:
             read(path)
 
     return run
@@ -78,7 +78,7 @@ def on_file(read: Callable[[Path], object], name: str = "file") -> Callable[[byt
 # --- under a key ---------------------------------------------------------------------------------
 
 
-def vector(name: str) -> dict[str, str]:
+def load_vector(name: str) -> dict[str, str]:
     """Load the JSON test vector `name` from `tests/vectors`."""
     content: dict[str, str] = json.loads((VECTORS / name).read_text())
     return content
@@ -90,23 +90,27 @@ PLACE: Final = KEYRING.engine_key("secret", "c4n4ry77")
 RECORD: Final = seal_record(
     KEYRING, kind="secret", engine_key=PLACE, generation=1, plaintext=CANARY, entropy=ENTROPY
 )
-SEAL_FILE: Final = vector("seal_file_v1.json")
+SEAL_FILE: Final = load_vector("seal_file_v1.json")
 UNLOCK_KEY: Final = UnlockKey.parse(SecretBytes(SEAL_FILE["unlock_key"].encode()))
-BACKUP_KEY: Final = UnlockKey.parse(SecretBytes(vector("backup_v1.json")["unlock_key"].encode()))
-INCREMENT_KEY: Final = UnlockKey.parse(SecretBytes(vector("backup_v2.json")["unlock_key"].encode()))
-EXPORT: Final = vector("audit_export_v1.json")
+BACKUP_KEY: Final = UnlockKey.parse(
+    SecretBytes(load_vector("backup_v1.json")["unlock_key"].encode())
+)
+INCREMENT_KEY: Final = UnlockKey.parse(
+    SecretBytes(load_vector("backup_v2.json")["unlock_key"].encode())
+)
+EXPORT: Final = load_vector("audit_export_v1.json")
 EXPORT_KEY: Final = SecretBytes(bytes.fromhex(EXPORT["root_key"]))
 
 
-def _sealed_record(data: bytes) -> None:
+def _fuzz_sealed_record(data: bytes) -> None:
     open_record(KEYRING, kind="secret", engine_key=PLACE, sealed=data)
 
 
-def _keyring(data: bytes) -> None:
+def _fuzz_keyring(data: bytes) -> None:
     Keyring.unwrap(ROOT_KEY, data)
 
 
-def _records(data: bytes) -> None:
+def _fuzz_records(data: bytes) -> None:
     """Give `data` to the decoder of each kind of store record, including audit records."""
     for kind in Kind:
         with contextlib.suppress(OpenFailed):
@@ -114,34 +118,34 @@ def _records(data: bytes) -> None:
     codec.decode_audit(data)
 
 
-def _parked_keys(data: bytes) -> None:
+def _fuzz_parked_keys(data: bytes) -> None:
     decode_parked(NameRecord(id="parked", owner=data.decode(errors="replace")), ParkedKeys)
 
 
-def _unlock_key(data: bytes) -> None:
+def _fuzz_unlock_key(data: bytes) -> None:
     UnlockKey.parse(SecretBytes(data))
 
 
-def _seal_file(path: Path) -> None:
+def _fuzz_seal_file(path: Path) -> None:
     open_seal_file(path, UNLOCK_KEY)
 
 
-def _backup(path: Path) -> None:
+def _fuzz_backup(path: Path) -> None:
     for _done in Verification(OpenBackup.open(path, BACKUP_KEY)).run():
         pass
 
 
-def _increment(path: Path) -> None:
+def _fuzz_increment(path: Path) -> None:
     backup = OpenBackup.open(VECTORS / "backup_v2_whole.bin", INCREMENT_KEY, path)
     for _done in Verification(backup).run():
         pass
 
 
-def _export_piece(data: bytes) -> None:
+def _fuzz_export_piece(data: bytes) -> None:
     decode_export_piece(Part(PartType.EXPORT, bytes(STREAM_KEY_SIZE) + data, b""))
 
 
-def _audit_export(path: Path) -> None:
+def _fuzz_audit_export(path: Path) -> None:
     for _record in ExportReader(path, EXPORT_KEY).read_records():
         pass
 
@@ -149,7 +153,7 @@ def _audit_export(path: Path) -> None:
 # --- beside a key --------------------------------------------------------------------------------
 
 
-class Planted:
+class HostileVolume:
     """A fake secrets volume, in which a hostile container has planted the manifest file."""
 
     def __init__(self, content: bytes) -> None:
@@ -160,27 +164,27 @@ class Planted:
         return self._content
 
 
-def _manifest(data: bytes) -> None:
-    read_manifest(cast("ServiceMount", Planted(data)))
+def _fuzz_manifest(data: bytes) -> None:
+    read_manifest(cast("ServiceMount", HostileVolume(data)))
 
 
-def _agent_settings(path: Path) -> None:
+def _fuzz_agent_settings(path: Path) -> None:
     strongroom.agent.config.load(strongroom.agent.config.Overrides(), path)
 
 
-def _manager_settings(path: Path) -> None:
+def _fuzz_manager_settings(path: Path) -> None:
     strongroom.cluster.config.load(path, {})
 
 
-def _context(path: Path) -> None:
+def _fuzz_context(path: Path) -> None:
     context_files.ContextFiles(Settings(path.parent.parent, None)).load("admin")
 
 
-def _identity(path: Path) -> None:
+def _fuzz_identity(path: Path) -> None:
     DataDirectory(path.parent).load_identity()
 
 
-def _stored_identity() -> bytes:
+def _build_identity_file() -> bytes:
     own = AgentIdentity(
         "n", SpiffeId("lab.test", IdentityKind.NODE, "n"), KEY, (NODE.der,), AUTHORITY.bundle(),
         ("c4n4ry77:7443",), ("c4n4ry77:7444",),
@@ -198,13 +202,13 @@ class WrongExitError(AssertionError):
     """The argument parser exited with a code other than success or a usage error."""
 
 
-def _words(data: bytes) -> list[str]:
+def _split_words(data: bytes) -> list[str]:
     return data.decode("utf-8", "surrogateescape").split("\n")
 
 
-def _operator_arguments(data: bytes) -> None:
+def _fuzz_operator_arguments(data: bytes) -> None:
     """Parse the data as a `strongroom` command line, without running the command."""
-    words, given = _words(data), argparse.Namespace(context=None)
+    words, given = _split_words(data), argparse.Namespace(context=None)
     try:
         if words[0] not in operator_command.COMMANDS:
             words = operator_command._parse_front(words, given)
@@ -215,8 +219,8 @@ def _operator_arguments(data: bytes) -> None:
         _check_exit(ended)
 
 
-def _agent_arguments(data: bytes) -> None:
-    words = _words(data)
+def _fuzz_agent_arguments(data: bytes) -> None:
+    words = _split_words(data)
     verb = words[0] if words[0] in agent_command.VERBS else "get"
     parser = argparse.ArgumentParser(prog="strongroom-agent", allow_abbrev=False)
     agent_command.load_verb(verb).add_arguments(parser)
@@ -261,71 +265,72 @@ _TYPED: Final = (
     b"audit\nquery\n--since\n2026-01-31T12:00+23:59",
 )
 _KINDS: Final[tuple[type[msgspec.Struct], ...]] = (*codec.RECORD_TYPES.values(), AuditRecord)
-_RECORDS: Final = tuple(filled(kind) for kind in _KINDS)
+_RECORDS: Final = tuple(encode_example(kind) for kind in _KINDS)
 
 
-def _volumes(data: bytes) -> None:
+def _fuzz_volumes(data: bytes) -> None:
     volumes._decode_volumes(data, Path("volumes.json"))
 
 
-def _signing_state(path: Path) -> None:
+def _fuzz_signing_state(path: Path) -> None:
     load_state(path, dict[str, wire.SigningPolicy])
     load_state(path, dict[str, Clearance])
 
 
 TARGETS: Final = (
-    Target("sealed-record", _sealed_record, (RECORD,)),
-    Target("records", _records, _RECORDS),
+    Target("sealed-record", _fuzz_sealed_record, (RECORD,)),
+    Target("records", _fuzz_records, _RECORDS),
     Target("padding", aead.unpad, (aead.pad(CANARY), aead.pad(bytes(300)))),
-    Target("keyring", _keyring, (KEYRING.wrap(ROOT_KEY, ENTROPY),)),
-    Target("unlock-key", _unlock_key, (SEAL_FILE["unlock_key"].encode(),), words=(b"-",)),
+    Target("keyring", _fuzz_keyring, (KEYRING.wrap(ROOT_KEY, ENTROPY),)),
+    Target("unlock-key", _fuzz_unlock_key, (SEAL_FILE["unlock_key"].encode(),), words=(b"-",)),
     Target(
         "seal-file",
-        on_file(_seal_file),
-        (bytes.fromhex(SEAL_FILE["file"]), bytes.fromhex(vector("seal_file_v2.json")["file"])),
+        feed_file(_fuzz_seal_file),
+        (bytes.fromhex(SEAL_FILE["file"]), bytes.fromhex(load_vector("seal_file_v2.json")["file"])),
     ),
-    Target("backup", on_file(_backup), ((VECTORS / "backup_v1.bin").read_bytes(),)),
-    Target("increment", on_file(_increment), ((VECTORS / "backup_v2.bin").read_bytes(),)),
+    Target("backup", feed_file(_fuzz_backup), ((VECTORS / "backup_v1.bin").read_bytes(),)),
+    Target("increment", feed_file(_fuzz_increment), ((VECTORS / "backup_v2.bin").read_bytes(),)),
     Target(
         "export-piece",
-        _export_piece,
+        _fuzz_export_piece,
         (msgspec.msgpack.encode(ExportPiece(f"{1:020}-{'a' * 26}.links", 1.0, CANARY)),),
     ),
     Target(
-        "parked-keys", _parked_keys,
-        (codec.encode_nested(example(ParkedKeys)).encode(),),
+        "parked-keys", _fuzz_parked_keys,
+        (codec.encode_nested(build_example(ParkedKeys)).encode(),),
     ),
-    Target("audit-export", on_file(_audit_export), (bytes.fromhex(EXPORT["file"]),)),
-    Target("manifest", _manifest, (filled(wire.ServiceAssignment),)),
+    Target("audit-export", feed_file(_fuzz_audit_export), (bytes.fromhex(EXPORT["file"]),)),
+    Target("manifest", _fuzz_manifest, (encode_example(wire.ServiceAssignment),)),
     # The following inputs come from root or the operator, so errors may quote them.
     Target(
-        "manager-settings", on_file(_manager_settings), (_MANAGER_TOML,), may_echo=True,
+        "manager-settings", feed_file(_fuzz_manager_settings), (_MANAGER_TOML,), may_echo=True,
         words=_TOML_WORDS,
     ),
     Target(
-        "agent-settings", on_file(_agent_settings), (_AGENT_TOML,), may_echo=True,
+        "agent-settings", feed_file(_fuzz_agent_settings), (_AGENT_TOML,), may_echo=True,
         words=_TOML_WORDS,
     ),
     Target(
         "hook-description",
-        on_file(HookDirectory(read_database_hook=read_database_hook).read_description),
+        feed_file(HookDirectory(read_database_hook=read_database_hook).read_description),
         (_HOOK_TOML, _SERVER_TOML),
         # The reader imports `server` at first use, which would be too late to instrument it.
         words=(*_TOML_WORDS, *(name.encode() for name in PORTS)),
     ),
     Target(
-        "volumes", _volumes, (b'[{"name":"shop_c4n4ry77","service":"db","uid":999,"mode":288}]',)
+        "volumes",
+        _fuzz_volumes, (b'[{"name":"shop_c4n4ry77","service":"db","uid":999,"mode":288}]',)
     ),
     Target(
-        "signing-state", on_file(_signing_state),
+        "signing-state", feed_file(_fuzz_signing_state),
         (b'{"db":[[["c4n4ry77",["sha256:00"],[],true]],""]}',
          b'{"db":{"teams":["c4n4ry77"],"images":[{"id":"sha256:00"}]}}'),
     ),
-    Target("context", on_file(_context, "contexts/admin.json"), (_CONTEXT,)),
-    Target("node-identity", on_file(_identity, "identity.json"), (_stored_identity(),)),
-    Target("operator-arguments", _operator_arguments, _TYPED, may_echo=True, words=(b"\n--",)),
+    Target("context", feed_file(_fuzz_context, "contexts/admin.json"), (_CONTEXT,)),
+    Target("node-identity", feed_file(_fuzz_identity, "identity.json"), (_build_identity_file(),)),
+    Target("operator-arguments", _fuzz_operator_arguments, _TYPED, may_echo=True, words=(b"\n--",)),
     Target(
-        "agent-arguments", _agent_arguments, (b"get\nc4n4ry77", b"run\n--data-dir\nx"),
+        "agent-arguments", _fuzz_agent_arguments, (b"get\nc4n4ry77", b"run\n--data-dir\nx"),
         may_echo=True, words=(b"\n--",),
     ),
 )  # fmt: skip

@@ -54,13 +54,13 @@ class Target:
             ):
                 self.run(data)
         except self.declared as error:
-            if not self.may_echo and CANARY.decode() in shown(error):
+            if not self.may_echo and CANARY.decode() in format_error(error):
                 raise EchoedError(f"{self.name} repeats its input") from error
             return False
         return True
 
 
-def shown(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     """Return all text that a log could show for `error`, in lowercase.
 
     This includes the traceback, the repr and the exception's arguments.

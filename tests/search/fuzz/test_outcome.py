@@ -17,16 +17,16 @@ GUIDED = (
 )
 
 
-def test_a_run_without_instrumentation_fails_and_shows_the_warning():
+def test_fuzz_run_without_instrumentation_fails_and_shows_warning():
     outcome = Outcome.of(0, BLIND)
-    assert not outcome.held
+    assert not outcome.passed
     assert outcome.describe() == f"NOT INSTRUMENTED  8332 inputs, 0 branches\n  {WARNING}"
 
 
-def test_a_run_that_printed_nothing_fails():
-    assert not Outcome.of(0, "").held
+def test_fuzz_run_without_output_fails():
+    assert not Outcome.of(0, "").passed
 
 
-def test_a_guided_run_holds_unless_an_input_broke_it():
+def test_instrumented_fuzz_run_passes_unless_libfuzzer_exits_with_error():
     assert Outcome.of(0, GUIDED).describe() == "held  10108 inputs, 50 branches"
     assert Outcome.of(77, GUIDED).describe().startswith("BROKEN")

@@ -71,17 +71,19 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "names", nargs="*", metavar="TEXT", help="try instead every mutant whose name contains it"
     )
-    asked = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     mutants = targets.list_all_mutants()
-    if asked.names:
-        mutants = [mutant for mutant in mutants if any(text in mutant.name for text in asked.names)]
+    if options.names:
+        mutants = [
+            mutant for mutant in mutants if any(text in mutant.name for text in options.names)
+        ]
         if not mutants:
             parser.error("no mutant has such a name; a name begins with the file's path")
     else:
-        mutants = targets.draw(mutants, asked.seed, COUNT)
+        mutants = targets.draw(mutants, options.seed, COUNT)
     harmless, survivors, numbers = targets.load_harmless(), [], itertools.count(1)
     try:
-        for mutant, killer in try_mutants(mutants, asked.seed, asked.patience):
+        for mutant, killer in try_mutants(mutants, options.seed, options.patience):
             if not killer:
                 survivors.append(mutant)
             fate = "harmless" if mutant.name in harmless else "SURVIVED"
@@ -90,7 +92,7 @@ def main(arguments: list[str]) -> int:
     except CannotJudge as error:
         _say(str(error))
         return 2
-    return judge(survivors, len(mutants), asked.seed)
+    return judge(survivors, len(mutants), options.seed)
 
 
 def _say(line: str) -> None:

@@ -64,7 +64,7 @@ def list_mutants(file: str, source: str) -> list[Mutant]:
     seen: Counter[tuple[str, str]] = Counter()
     mutants: dict[tuple[int, str], Mutant] = {}
     for scope, parent, node in _walk(ast.parse(source), ""):
-        for old, new in _changes(node):
+        for old, new in _list_changes(node):
             if old.lineno != old.end_lineno:
                 continue
             line = lines[old.lineno - 1]
@@ -114,7 +114,7 @@ def _is_left_alone(node: ast.AST) -> bool:
     return False
 
 
-def _changes(node: ast.AST) -> Iterator[Change]:
+def _list_changes(node: ast.AST) -> Iterator[Change]:
     yield from _change_condition(node)
     yield from _change_operator(node)
     yield from _change_value(node)

@@ -36,7 +36,9 @@ def mutants() -> list[Mutant]:
     return targets.list_all_mutants()
 
 
-def test_names_are_unique_and_stay_when_other_lines_change(mutants: list[Mutant]) -> None:
+def test_mutant_names_are_unique_and_unaffected_by_edits_to_other_lines(
+    mutants: list[Mutant],
+) -> None:
     assert len({mutant.name for mutant in mutants}) == len(mutants)
     edited = "def other(uses):\n    return uses > 0\n" + GUARD.replace("None:", "None:  # why")
     before, after = (
@@ -46,14 +48,16 @@ def test_names_are_unique_and_stay_when_other_lines_change(mutants: list[Mutant]
     assert before < after
 
 
-def test_a_seed_draws_the_same_mutants_and_another_draws_others(mutants, seed: int) -> None:
+def test_same_seed_draws_same_mutants_and_another_seed_draws_others(mutants, seed: int) -> None:
     drawn = targets.draw(mutants, seed, 100)
     assert len(drawn) == 100
     assert set(drawn) == set(targets.draw(mutants[::-1], seed, 100))
     assert drawn != targets.draw(mutants, seed + 1, 100)
 
 
-def test_six_survivors_fail_unless_one_is_harmless(mutants: list[Mutant]) -> None:
+def test_run_fails_with_six_surviving_mutants_unless_one_is_listed_harmless(
+    mutants: list[Mutant],
+) -> None:
     harmless = targets.load_harmless()
     listed = next(mutant for mutant in mutants if mutant.name in harmless)
     others = [mutant for mutant in mutants if mutant.name not in harmless]
@@ -61,7 +65,7 @@ def test_six_survivors_fail_unless_one_is_harmless(mutants: list[Mutant]) -> Non
     assert judge(others[:6], 100, 0) == 1
 
 
-def trial_of(place: Path, test: str):
+def open_tiny_trial(place: Path, test: str):
     """Create a tiny project in the directory `place`, and open a Trial that mutates it.
 
     `test` is the source code of the project's only test file.
@@ -74,9 +78,9 @@ def trial_of(place: Path, test: str):
     return open_trial(Path(sys.executable), place, "guard.py", [["test_guard.py"]], 1)
 
 
-def test_a_mutant_is_killed_by_a_failure_or_a_limit_and_otherwise_survives(tmp_path: Path) -> None:
+def test_mutant_is_killed_by_failing_test_or_timeout_and_otherwise_survives(tmp_path: Path) -> None:
     by_change = {mutant.change: mutant for mutant in list_mutants("guard.py", GUARD)}
-    with trial_of(tmp_path, TEST) as trial:
+    with open_tiny_trial(tmp_path, TEST) as trial:
         trial.check_unmutated()
         assert trial.find_killer(by_change["uses > 0 => uses > 1"]) == "test_guard.py::test_guard"
         assert trial.find_killer(by_change["uses > 9 => uses > 10"]) == ""
@@ -97,6 +101,8 @@ def test_a_mutant_is_killed_by_a_failure_or_a_limit_and_otherwise_survives(tmp_p
     ],
     ids=["fails", "is skipped", "is missing"],
 )
-def test_no_mutant_is_tried_unless_the_tests_run_and_pass(tmp_path: Path, test: str) -> None:
-    with trial_of(tmp_path, test) as trial, pytest.raises(CannotJudge):
+def test_trial_is_refused_if_tests_fail_skip_or_are_missing_without_mutant(
+    tmp_path: Path, test: str
+) -> None:
+    with open_tiny_trial(tmp_path, test) as trial, pytest.raises(CannotJudge):
         trial.check_unmutated()

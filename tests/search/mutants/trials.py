@@ -71,7 +71,7 @@ class Trial:
 
     def _write(self, source: str) -> None:
         self.path.write_text(source)
-        # Python takes bytecode for current if the source has the same size and second.
+        # Python reuses bytecode if the source's size and mtime (in seconds) are unchanged.
         for bytecode in self.path.parent.glob(f"__pycache__/{self.path.stem}.*"):
             bytecode.unlink()
 

@@ -35,7 +35,7 @@ LIMITS: Final = {signal.SIGPROF: "processor time", signal.SIGALRM: "wall time"}
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One call of pytest."""
+    """A request to the worker to run pytest once: the test files, their order and the limits."""
 
     files: list[str]
     directory: str

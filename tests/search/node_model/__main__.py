@@ -68,10 +68,10 @@ def run(options: argparse.Namespace) -> int:
             if violation:
                 break
     else:
-        _say(f"seed {options.seed}")
+        _print_line(f"seed {options.seed}")
         search = Search(options.seed, kinds, options.without, is_over)
         search.run()
-        _say(
+        _print_line(
             f"played {search.stories} stories, {search.steps} steps and {search.deaths} deaths"
             f" in {time.monotonic() - began_s:.0f} s"
         )
@@ -79,19 +79,21 @@ def run(options: argparse.Namespace) -> int:
         if violation:
             steps, violation = shorten(steps, violation, kinds, options.shrink)
     if violation is None:
-        _say("no violation")
+        _print_line("no violation")
         return 0
-    _say("FAILED" if options.replay else f"FAILED with seed {options.seed}")
+    _print_line("FAILED" if options.replay else f"FAILED with seed {options.seed}")
     for number, step in enumerate(steps, 1):
-        _say(f"{number:4}. {step}")
+        _print_line(f"{number:4}. {step}")
     given = {"commit": options.commit, "plant": options.plant}
     given |= {"until": " ".join(options.until), "ignore": " ".join(options.ignore)}
     flags = "".join(f"--{flag} {value} " for flag, value in given.items() if value)
-    _say(f"{violation}\nagain: make node-model ARGS=\"{flags}--replay '{'; '.join(steps)}'\"")
+    _print_line(
+        f"{violation}\nagain: make node-model ARGS=\"{flags}--replay '{'; '.join(steps)}'\""
+    )
     return 1
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 

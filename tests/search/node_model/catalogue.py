@@ -49,7 +49,7 @@ class Service:
     _specs: list[tuple[bool, dict[str, Reference]]] = field(default_factory=list)
 
     def number_spec(self) -> int:
-        """Return the number of the current settings. As on a manager, each change raises it."""
+        """Return the version number of the service's spec, which rises with each change."""
         spec = self.has_certificate, dict(self.references)
         if spec not in self._specs[-1:]:
             self._specs.append(spec)

@@ -26,7 +26,7 @@ def find_violations(node: Node) -> Iterator[Violation]:
             found = node.run_as(account, witnesses.read_paths, paths) if paths else {}
             texts = {path: _as_text(held.get(got, got)) for path, got in found.items()}
             yield from _judge_readable(node, place, account, texts)
-            yield from _judge_owed(place, account, texts)
+            yield from _judge_required(place, account, texts)
             if node.agent:
                 yield from _judge_socket(node, place, account)
 
@@ -38,7 +38,7 @@ def _as_text(content: bytes) -> str:
 def _judge_readable(
     node: Node, place: Place, account: str, texts: Mapping[str, str]
 ) -> Iterator[Violation]:
-    model, current = place.model, place.model.current()
+    model, current = place.model, place.model.list_current()
     current_directories = {f"{place.path}{directory}" for directory in _CURRENT}
     readable = {
         (f.target, f.content) for f in model.allowed if model.may_read(ACCOUNTS[account], f)
@@ -78,9 +78,9 @@ def _explain(node: Node, place: Place, name: str, text: str, is_current: bool) -
     return f"{model.ended[file]}-readable"
 
 
-def _judge_owed(place: Place, account: str, texts: Mapping[str, str]) -> Iterator[Violation]:
+def _judge_required(place: Place, account: str, texts: Mapping[str, str]) -> Iterator[Violation]:
     model, number = place.model, ACCOUNTS[account]
-    for target in sorted(model.owed):
+    for target in sorted(model.required):
         for name in (f"{directory}/{target}" for directory in _CURRENT):
             if not texts.get(f"{place.path}{name}") and model.must_read(number, target):
                 yield Violation("file-missing", f"{account} cannot read {place.path.name}{name}")
@@ -121,12 +121,16 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
     known = [file for file in (*model.allowed, *model.ended) if file.content != PEM]
     names = sorted({*SECRETS, *(file.target for file in known)})
     if is_admitted and account != place.service:
-        names = sorted(model.owed)[-1:]  # it gets the service's responses, and requests are slow
-    found = node.run_as(account, witnesses.ask_socket, str(place.socket), names)
+        names = sorted(model.required)[
+            -1:
+        ]  # it gets the service's responses, and requests are slow
+    found = node.run_as(account, witnesses.read_from_socket, str(place.socket), names)
     for name, content in found.items():
         text = _as_text(content)
         detail = f"{account} gets {text!r} as {name} from the socket of {place.path.name}"
-        files = [f for f in model.current() if name in {f.target, f.source} and f.content == text]
+        files = [
+            f for f in model.list_current() if name in {f.target, f.source} and f.content == text
+        ]
         if not is_admitted:
             yield Violation("outsider-reads", detail)
         elif all(model.must_lapse(file, node.silence_s) for file in files):
@@ -136,10 +140,12 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
             )
     if not is_admitted or (node.is_hindered(place) if place.volume_access else place.is_unreadable):
         return
-    for target in sorted(model.owed):
-        its_names = set.intersection(*({target, file.source} for file in model.current(target)))
+    for target in sorted(model.required):
+        its_names = set.intersection(
+            *({target, file.source} for file in model.list_current(target))
+        )
         for name in sorted(its_names.intersection(names) - found.keys()):
-            if model.current(target)[0].content != PEM:
+            if model.list_current(target)[0].content != PEM:
                 yield Violation("socket-refuses", f"{account} gets no {name} of {place.path.name}")
 
 

@@ -1,8 +1,8 @@
 """A model of which files may be readable in one mount or volume, and which files must be.
 
 The model cannot always predict the exact files, because an interrupted update might have taken
-effect. So `Model.allowed` has all files that may exist. `Model.owed` and `Model.replaced` have the
-files that must exist.
+effect. So `Model.allowed` has all files that may exist. `Model.required` and `Model.replaced` have
+the files that must exist.
 
 The model follows docs/design/mounts.md and docs/how-to/nodes.md#leases, and imports no product
 code.
@@ -55,7 +55,7 @@ class Model:
 
     A file that might still be current has an infinite deadline.
     """
-    owed: set[str] = field(default_factory=set)
+    required: set[str] = field(default_factory=set)
     """The file names that must exist with a current value."""
     replaced: dict[File, float] = field(default_factory=dict)
     """Maps each replaced file to the time until which it must remain readable."""
@@ -73,7 +73,7 @@ class Model:
     ended: dict[File, str] = field(default_factory=dict)
     """Maps each file that must no longer be readable to the reason, such as "detached"."""
 
-    def current(self, target: str | None = None) -> list[File]:
+    def list_current(self, target: str | None = None) -> list[File]:
         files = (file for file, until_s in self.allowed.items() if until_s == inf)
         return [file for file in files if target in {None, file.target}]
 
@@ -81,12 +81,14 @@ class Model:
         return {part.source for file in self.allowed for part in file.parts}
 
     def may_read(self, account: int, file: File) -> bool:
-        is_named = any(account in {f.uid, f.gid} for f in self.current())
+        is_named = any(account in {f.uid, f.gid} for f in self.list_current())
         return (account in self.members or is_named) and file.permits(account)
 
     def must_read(self, account: int, target: str) -> bool:
-        is_named = any(all(account in {f.uid, f.gid} for f in self.current(t)) for t in self.owed)
-        is_permitted = all(file.permits(account) for file in self.current(target))
+        is_named = any(
+            all(account in {f.uid, f.gid} for f in self.list_current(t)) for t in self.required
+        )
+        is_permitted = all(file.permits(account) for file in self.list_current(target))
         return (account in self.members or is_named) and is_permitted
 
     def may_lapse(self, file: File, silence_s: float) -> bool:
@@ -108,9 +110,9 @@ class Model:
         For a volume, `in_mount` names the secrets that its service's mount may still have. An
         outdated volume can have a secret that was swapped in the mount, and so is not detached.
         """
-        staying = {file.source for file in self.current() if _is_continued(file, files)}
+        staying = {file.source for file in self.list_current() if _is_continued(file, files)}
         staying.update(in_mount)
-        detached = {file.source for file in self.current() if not file.inserts} - staying
+        detached = {file.source for file in self.list_current() if not file.inserts} - staying
         self._release_unassigned(files)
         for file in list(self.allowed):
             if all(file.service_id != new.service_id for new in files):
@@ -133,12 +135,14 @@ class Model:
         `silence_s` is the time since a manager last renewed the leases.
         """
         files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
-        old = [file for file in self.current() if file not in files]
-        certain = [f for f in old if f.target in self.owed and self.current(f.target) == [f]]
+        old = [file for file in self.list_current() if file not in files]
+        certain = [
+            f for f in old if f.target in self.required and self.list_current(f.target) == [f]
+        ]
         self.swapped_leases |= {file.reference: set(self.leases[file.reference]) for file in old}
         self.replaced |= dict.fromkeys(certain, now_s + MINUTE_S)
         self.allowed |= dict.fromkeys(old, now_s + MINUTE_S) | dict.fromkeys(files, inf)
-        self.owed = {file.target for file in files}
+        self.required = {file.target for file in files}
 
     def update_perhaps(self, files: Collection[File]) -> None:
         """Record an update that might have failed; `files` are the files that it would write.
@@ -163,7 +167,7 @@ class Model:
     def restart(self, now_s: float) -> None:
         """Record an agent's restart, after which replaced files may stay for another minute."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
-        self._offer_swapped_leases(unless=self.current())
+        self._offer_swapped_leases(unless=self.list_current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """Advance the model to `now_s`, and stop requiring files that might have expired.
@@ -174,8 +178,8 @@ class Model:
         replaced files as soon as any lease might have expired.
         """
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
-        files = *self.current(), *self.assigned  # a new lease counts for the name at once
-        self.owed -= {file.target for file in files if self.may_lapse(file, silence_s)}
+        files = *self.list_current(), *self.assigned  # a new lease counts for the name at once
+        self.required -= {file.target for file in files if self.may_lapse(file, silence_s)}
         if any(self.may_lapse(file, silence_s) for file in (*self.allowed, *self.assigned)):
             self.replaced.clear()
 
@@ -191,7 +195,7 @@ class Model:
                 self._end(file, "replaced")
 
     def follow_mount(self, mount: "Model") -> None:
-        """Record that a secret leaves this volume no later than it leaves the service's mount."""
+        """Forbid this volume's files whose secrets the service's `mount` may no longer have."""
         sources = mount.list_sources()
         for file in list(self.allowed):
             if any(part.source not in sources for part in file.inserts or (file,)):
@@ -219,13 +223,15 @@ class Model:
         `unless` has the files that the service uses now. Their secrets are skipped.
         """
         sources = {file.source for file in unless}
-        for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:
+        for reference in self.swapped_leases.keys() - {
+            file.reference for file in self.list_current()
+        }:
             if reference[0] not in sources:
                 self.leases[reference] |= self.swapped_leases[reference]
 
     def _release_unassigned(self, files: Collection[File]) -> None:
         names = {(file.service_id, file.target) for file in files}
-        leaving = {file.source for file in self.current() if not _is_continued(file, files)}
+        leaving = {file.source for file in self.list_current() if not _is_continued(file, files)}
         for file in self.allowed:
             if (file.service_id, file.target) not in names or any(
                 part.source in leaving or not _is_continued(part, files) for part in file.parts
@@ -235,7 +241,7 @@ class Model:
     def _release(self, file: File) -> None:
         self.replaced.pop(file, None)
         if self.allowed[file] == inf:
-            self.owed.discard(file.target)
+            self.required.discard(file.target)
 
     def _end(self, file: File, reason: str) -> None:
         self._release(file)

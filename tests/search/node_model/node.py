@@ -24,7 +24,7 @@ from tests.search.node_model.manager import Manager
 from tests.search.node_model.model import Model
 from tests.search.node_model.places import Place
 from tests.search.node_model.violations import Violation
-from tests.search.node_model.witnesses import ACCOUNTS, LEASES, PATIENCE_S
+from tests.search.node_model.witnesses import ACCOUNTS, LEASES, TIMEOUT_S
 
 _POLL_S: Final = 0.1
 _MOST_EVENTS: Final = 200
@@ -139,8 +139,8 @@ class Node:
             if place.volume_access and self.is_hindered(place):
                 place.model.release_swapped()
             for held in place.descriptors:
-                is_same = place.model.current(held.target) == [held.unchanged]
-                if not is_same or held.target not in place.model.owed or place.is_unreadable:
+                is_same = place.model.list_current(held.target) == [held.unchanged]
+                if not is_same or held.target not in place.model.required or place.is_unreadable:
                     held.unchanged = None
 
     def run(self) -> None:
@@ -234,16 +234,16 @@ class Node:
         self.pass_time(0)
         if is_updated:
             mount.model.update(self.now_s, self.silence_s)
-            for file in mount.model.current():
+            for file in mount.model.list_current():
                 mount.saved_leases.pop(file.reference, None)
             if self.is_hindered(volume):
-                volume.model.update_perhaps(volume.adapt(mount.model.current()))
+                volume.model.update_perhaps(volume.adapt(mount.model.list_current()))
             else:
                 volume.model.update(self.now_s, self.silence_s)
             self.pass_time(0)
 
     def _receive(self, child: Child) -> Any:
-        for _ in range(int(PATIENCE_S / _POLL_S)):
+        for _ in range(int(TIMEOUT_S / _POLL_S)):
             if child.pipe.poll(_POLL_S):
                 return child.pipe.recv()
             if self.agent and agent_process.waits_for_file(self.agent.pid):
@@ -283,7 +283,7 @@ class Node:
             short_address(self.config.docker_plugin) as address,
         ):
             connection.sock = socket.socket(socket.AF_UNIX)
-            connection.sock.settimeout(PATIENCE_S)
+            connection.sock.settimeout(TIMEOUT_S)
             connection.sock.connect(address)
             connection.request("POST", f"/VolumeDriver.{call}", json.dumps(request))
             response = json.load(connection.getresponse())

@@ -65,9 +65,9 @@ class Story:
         the agent has had a chance to erase the file.
         """
         node = self.node
-        owed = [len(place.model.owed) for place in node.places.values()]
+        required = [len(place.model.required) for place in node.places.values()]
         node.pass_time(int(seconds))
-        if owed != [len(place.model.owed) for place in node.places.values()]:
+        if required != [len(place.model.required) for place in node.places.values()]:
             self._raise_first(find_violations(node))
         node.run()
 
@@ -90,7 +90,9 @@ class Story:
         for place in places if node.agent and node.is_online else ():
             path = str(place.path / "tls.crt")
             chain = node.run_as(name, witnesses.read_paths, [path]).get(path, b"")
-            if "tls.crt" in place.model.owed and not chain.startswith(node.manager.leaves[name]):
+            if "tls.crt" in place.model.required and not chain.startswith(
+                node.manager.leaves[name]
+            ):
                 self._raise_first([Violation("wrong-content", f"{place.path.name}/tls.crt is old")])
 
     def die(self, call: str) -> None:
@@ -120,7 +122,7 @@ class Story:
         for account in (place.service, "owner"):
             if held := self.node.run_as(account, witnesses.hold, str(place.path / target), grip):
                 _, inode, _ = self.node.run_as(account, witnesses.read_descriptor, held[0])
-                file = next(iter(place.model.current(target)), None)
+                file = next(iter(place.model.list_current(target)), None)
                 place.descriptors.append(Descriptor(account, *held, target, inode, file))
                 for other in place.descriptors:
                     other.is_busy |= other.inode == inode and held[1] in witnesses.LEASES

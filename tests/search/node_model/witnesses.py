@@ -16,7 +16,7 @@ from strongroom.agent.workload.call import Refused, ask
 ACCOUNTS: Final = {"web": 63_901, "other": 63_902, "owner": 63_903, "nobody": 65_534}
 LEASES: Final = {"read-lease": fcntl.F_RDLCK, "write-lease": fcntl.F_WRLCK}
 GRIPS: Final = ("open", "lock", *LEASES)
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 """The timeout for a child process to respond. All other checks use a fake clock."""
 _FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK
 
@@ -51,12 +51,12 @@ def read_paths(paths: Iterable[str]) -> dict[str, bytes | Inode]:
     return found
 
 
-def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
+def read_from_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
     found = {}
     with suppress(PermissionError, FileNotFoundError, ConnectionError, ValueError):
         for name in names:
             with suppress(Refused):
-                found[name] = ask(path, {"op": "get", "name": name}, 2 * PATIENCE_S)
+                found[name] = ask(path, {"op": "get", "name": name}, 2 * TIMEOUT_S)
     return found
 
 
@@ -84,7 +84,7 @@ def hold(path: str, grip: str) -> tuple[int, str] | None:
 
 
 def release(fd: int) -> None:
-    """Give up a lease or lock; the file stays open."""
+    """Release any lease or lock on `fd`, and leave the file open."""
     fcntl.flock(fd, fcntl.LOCK_UN)
     fcntl.lockf(fd, fcntl.LOCK_UN)
     with suppress(BlockingIOError, PermissionError):  # it has no lease

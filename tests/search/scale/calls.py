@@ -38,7 +38,7 @@ class Caller:
         async with asyncio.timeout(_CONNECT_S):
             return cls(*await asyncio.open_connection(host, int(port), ssl=context))
 
-    async def ask(self, call: Call) -> bytes:
+    async def send(self, call: Call) -> bytes:
         """Send a request and return the response's body, or raise AssertionError."""
         head = f"{call.method} {call.target} HTTP/1.1\r\nhost: manager\r\n"
         self._writer.write(f"{head}content-length: {len(call.body)}\r\n\r\n".encode() + call.body)
@@ -52,25 +52,27 @@ class Caller:
         return content
 
     async def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._writer.close()
 
 
-async def ask_all(
+async def send_all(
     endpoint: str, context: ssl.SSLContext, calls: Iterable[Call], callers: int
 ) -> int:
     """Send all `calls` over `callers` parallel connections; return the number of requests sent."""
     waiting = iter(calls)
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(_work(endpoint, context, waiting)) for _ in range(callers)]
+        tasks = [
+            group.create_task(_send_queued(endpoint, context, waiting)) for _ in range(callers)
+        ]
     return sum(task.result() for task in tasks)
 
 
-async def _work(endpoint: str, context: ssl.SSLContext, waiting: Iterator[Call]) -> int:
+async def _send_queued(endpoint: str, context: ssl.SSLContext, waiting: Iterator[Call]) -> int:
     caller = await Caller.connect(endpoint, context)
     done = 0
     for call in waiting:
-        await caller.ask(call)
+        await caller.send(call)
         done += 1
     await caller.close()
     return done

@@ -12,11 +12,11 @@ from datetime import datetime
 from typing import Any, Final
 
 from tests.harness.clusters.running import RunningCluster, wait_until
-from tests.search.scale.filling import name_of, value_of
-from tests.search.scale.findings import Findings, Returned, Rotated, behind_s
+from tests.search.scale.filling import derive_value, format_secret_name
+from tests.search.scale.findings import Findings, RestartTiming, RotationTiming, compute_delay_s
 from tests.search.scale.fleet import Latency, SimulatedFleet
 from tests.search.scale.options import Options
-from tests.search.scale.processes import cpu_s
+from tests.search.scale.processes import read_cpu_s
 
 EVERYWHERE: Final = "everywhere"
 EVERYWHERE_UID: Final = 59_999
@@ -25,7 +25,7 @@ GROUP: Final = 100
 FIRST_UID: Final = 20_000
 AWAY_S: Final = 4.0
 """How long agents stay stopped: less than a manager waits before it marks a node as down."""
-_PATIENCE_S: Final = 300.0
+_TIMEOUT_S: Final = 300.0
 
 
 def service_name(number: int) -> str:
@@ -33,12 +33,12 @@ def service_name(number: int) -> str:
     return f"service-{number:04}"
 
 
-def service_draft(number: int, replicas: int, extra: str = "") -> dict[str, Any]:
+def build_service_draft(number: int, replicas: int, extra: str = "") -> dict[str, Any]:
     """Return the spec of the test service with this `number`.
 
     The service uses the secret with the same number, and also the secret named `extra`, if given.
     """
-    sources = [name_of(number), *([extra] if extra else [])]
+    sources = [format_secret_name(number), *([extra] if extra else [])]
     return {
         "name": service_name(number),
         "uid": FIRST_UID + number,
@@ -75,10 +75,10 @@ class Churn:
             action()
             self._counts[action.__name__.strip("_")] += 1
             self._findings.changes = dict(self._counts)
-            report_progress(self._progress())
+            report_progress(self._describe_progress())
         self._undrain()
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         last = self._findings.rotations[-1] if self._findings.rotations else None
         suffix = f", last rotation {last.acked_s * 1_000:.0f} ms" if last else ""
         return f"{sum(self._counts.values())} changes{suffix}"
@@ -86,31 +86,31 @@ class Churn:
     # --- changes --------------------------------------------------------------------------------
 
     def _rotate(self) -> None:
-        # The first secret is everywhere; those of services come after it.
-        self._rotate_secret(name_of(1 + self._draw.randrange(self._options.services)))
+        # Secret 0 belongs to the global service; the other services' secrets start at 1.
+        self._rotate_secret(format_secret_name(1 + self._draw.randrange(self._options.services)))
 
     def _rotate_everywhere(self) -> None:
-        self._rotate_secret(name_of(0))
+        self._rotate_secret(format_secret_name(0))
 
     def _rotate_secret(self, secret: str) -> None:
         self._versions[secret] += 1
-        value = value_of(self._options.seed, secret, 1 + self._versions[secret])
+        value = derive_value(self._options.seed, secret, 1 + self._versions[secret])
         manager = self._cluster.managers[0].pid
         calendar_s = time.time() - time.monotonic()
-        cpu_before_s, started_s = cpu_s(manager), time.monotonic()
+        cpu_before_s, started_s = read_cpu_s(manager), time.monotonic()
         response = self._cluster.ok("POST", f"/v1/secrets/{secret}/versions", value)
         version = int(response["version"])
         assert version == 1 + self._versions[secret], "a version that this run did not make"
-        taken = self._fleet.wait_applied(secret, version, started_s, _PATIENCE_S)
+        taken = self._fleet.wait_applied(secret, version, started_s, _TIMEOUT_S)
         self._findings.rotations.append(
-            Rotated(
+            RotationTiming(
                 at_s=started_s - self._started_s,
                 secret=secret,
                 version=version,
                 agents=len(taken),
                 written_s=max((latency.written_s for latency in taken.values()), default=0.0),
                 acked_s=max((latency.acked_s for latency in taken.values()), default=0.0),
-                manager_cpu_s=cpu_s(manager) - cpu_before_s,
+                manager_cpu_s=read_cpu_s(manager) - cpu_before_s,
                 behind_s=self._longest_behind_s(
                     response.get("rollout"), taken, started_s + calendar_s
                 ),
@@ -127,8 +127,8 @@ class Churn:
         groups of that rollout is not counted.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
-        released_s = {target["node"]: _unix_s(target["released_at"]) for target in shown}
-        return behind_s(
+        released_s = {target["node"]: _parse_time(target["released_at"]) for target in shown}
+        return compute_delay_s(
             {agent: started_s + latency.acked_s for agent, latency in taken.items()},
             released_s,
             started_s,
@@ -137,51 +137,55 @@ class Churn:
     def _update(self) -> None:
         """Update a random service, randomly with or without an additional secret."""
         number = 1 + self._draw.randrange(self._options.services)
-        extra = name_of(self._options.services + 1) if self._draw.random() < 0.5 else ""
-        draft = service_draft(number, self._options.replicas, extra)
+        extra = format_secret_name(self._options.services + 1) if self._draw.random() < 0.5 else ""
+        draft = build_service_draft(number, self._options.replicas, extra)
         self._cluster.ok("PUT", f"/v1/services/{service_name(number)}", {"spec": draft})
 
     def _leave(self) -> None:
         """Stop some agents, rotate secrets for a few seconds, and restart those agents."""
         names = [name for name in self._fleet.running if name != self._drained]
         away = self._draw.sample(names, min(max(len(names) // 20, 1), 50, len(names) - 1))
-        self._fleet.leave(away)
+        self._fleet.stop_agents(away)
         left_s = time.monotonic()
         while time.monotonic() - left_s < AWAY_S:
             self._rotate()
         started_s = time.monotonic()
-        self._fleet.return_(away, _PATIENCE_S)
+        self._fleet.start_agents(away, _TIMEOUT_S)
         taken_s = time.monotonic() - started_s
-        self._findings.returns.append(Returned(started_s - self._started_s, len(away), taken_s))
+        self._findings.returns.append(
+            RestartTiming(started_s - self._started_s, len(away), taken_s)
+        )
 
     def _drain(self) -> None:
         """Drain a random node, after activating the previously drained node."""
         self._undrain()
         self._drained = self._draw.choice(self._fleet.running)
-        self._availability(self._drained, "drain")
+        self._set_availability(self._drained, "drain")
         drained = self._drained
-        wait_until(lambda: not self._fleet.services(drained), f"{drained} is empty", _PATIENCE_S)
+        wait_until(
+            lambda: not self._fleet.list_services(drained), f"{drained} is empty", _TIMEOUT_S
+        )
 
     def _undrain(self) -> None:
         if self._drained is not None:
-            self._availability(self._drained, "active")
+            self._set_availability(self._drained, "active")
             self._drained = None
 
-    def _availability(self, node: str, wanted: str) -> None:
+    def _set_availability(self, node: str, wanted: str) -> None:
         self._cluster.ok("PATCH", f"/v1/nodes/{node}", {"availability": wanted})
 
 
-def everywhere_draft() -> dict[str, Any]:
+def build_global_draft() -> dict[str, Any]:
     """Return the spec of a global service whose rollouts update `GROUP` nodes at a time."""
     return {
         "name": EVERYWHERE,
         "uid": EVERYWHERE_UID,
         "gid": EVERYWHERE_UID,
         "global": True,
-        "references": [{"source": name_of(0)}],
+        "references": [{"source": format_secret_name(0)}],
         "update": {"parallelism": GROUP, "monitor_s": 0, "on_failure": "continue"},
     }
 
 
-def _unix_s(moment: str | None) -> float | None:
+def _parse_time(moment: str | None) -> float | None:
     return None if moment is None else datetime.fromisoformat(moment).timestamp()

@@ -36,7 +36,7 @@ _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOF
 
 
 @contextmanager
-def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
+def mount_tmpfs(path: Path) -> Iterator[MountProof]:
     """Mount a tmpfs at `path` for the duration of a `with` block.
 
     Yields a `MountProof`: the result of the agent's check that a mount is safe for secrets.
@@ -128,15 +128,15 @@ class DirectoryTable(MountTable):
             super().sweep(now_s)
 
     def _new_mount(self, service: ServiceAssignment) -> ServiceMount:
-        return self._directory(service.name)
+        return self._open_directory(service.name)
 
     def _adopt_one(self, name: str, *, checks_images: bool) -> None:
-        mount = self._directory(name)
+        mount = self._open_directory(name)
         service = read_manifest(mount)
         if service is None:
             mount.revoke()
         else:
             self._record(service, mount)
 
-    def _directory(self, name: str) -> DirectoryMount:
+    def _open_directory(self, name: str) -> DirectoryMount:
         return DirectoryMount.of(self._config.mount_root / name, name, self._fleet_proof)

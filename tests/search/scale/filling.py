@@ -40,17 +40,17 @@ _SECRETS_PER_WRITE: Final = 40
 _WRITES_AT_ONCE: Final = 16
 
 
-def value_of(seed: int, name: str, version: int) -> bytes:
+def derive_value(seed: int, name: str, version: int) -> bytes:
     """Return the value for `version` of the secret `name`, derived reproducibly from `seed`."""
     return hashlib.sha256(f"{seed}/{name}/{version}".encode()).hexdigest().encode()
 
 
-def name_of(number: int) -> str:
+def format_secret_name(number: int) -> str:
     """Return the name of the secret with this number."""
     return f"secret-{number:06}"
 
 
-def fill(
+def fill_store(
     manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int, teams: int = 0
 ) -> None:
     """Write `count` secrets, numbered from `first`, directly into the store of `manager`.
@@ -98,31 +98,36 @@ async def _fill(
             waiting = (numbers[start : start + _SECRETS_PER_WRITE] for start in starts)
             async with asyncio.TaskGroup() as group:
                 for _ in range(_WRITES_AT_ONCE):
-                    group.create_task(_work(store, waiting, seed, teams))
+                    group.create_task(_write_batches(store, waiting, seed, teams))
         finally:
             await store.close()
     finally:
         await engine.close()
 
 
-async def _work(store: SealedStore, waiting: Iterator[range], seed: int, teams: int) -> None:
+async def _write_batches(
+    store: SealedStore, waiting: Iterator[range], seed: int, teams: int
+) -> None:
     now_s = Clock().now_s()
     for numbers in waiting:
-        steps = tuple(step for number in numbers for step in _steps(number, seed, now_s, teams))
+        steps = tuple(
+            step for number in numbers for step in _build_steps(number, seed, now_s, teams)
+        )
         entry = AuditEntry(
             at=now_s, caller="operator/admin", action="secret.create",
-            resource=f"secret/{name_of(numbers[0])}", allowed=True, detail=f"{len(numbers)} more",
+            resource=f"secret/{format_secret_name(numbers[0])}", allowed=True,
+            detail=f"{len(numbers)} more",
         )  # fmt: skip
         await store.commit(Write(steps, (entry,)))
 
 
-def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
+def _build_steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
     """Return the store writes that create one test secret, as `Secrets.create` would.
 
-    `number` determines the secret's name. See `fill` for `seed` and `teams`.
+    `number` determines the secret's name. See `fill_store` for `seed` and `teams`.
     """
-    name, secret_id = name_of(number), SecretId(format_id(Entropy().token(16)))
-    value = SecretBytes(value_of(seed, name, 1))
+    name, secret_id = format_secret_name(number), SecretId(format_id(Entropy().token(16)))
+    value = SecretBytes(derive_value(seed, name, 1))
     record = SecretRecord(
         id=secret_id,
         name=name,

@@ -26,7 +26,7 @@ Files = Mapping[tuple[str, str], Mapping[str, bytes]]
 
 
 @dataclass(frozen=True, slots=True)
-class Rotated:
+class RotationTiming:
     """Measures how long one rotation took to reach the running agents that use the secret."""
 
     at_s: float
@@ -47,7 +47,7 @@ class Rotated:
 
 
 @dataclass(frozen=True, slots=True)
-class Returned:
+class RestartTiming:
     """The measurement for a group of agents that were stopped and then started again.
 
     `agents` is their number, and `synced_s` is the time until all had their assignments.
@@ -72,7 +72,7 @@ class Sample:
     simulator_cpu_s: float
     simulator_lag_s: float
     """The longest lag of the simulated agents' event loop since the previous sample."""
-    manager_answer_s: float
+    manager_response_s: float
     """The manager's longest response time for `/healthz` since the previous sample."""
     load: float
 
@@ -83,8 +83,8 @@ class Findings:
 
     phases: dict[str, dict[str, float]] = field(default_factory=dict)
     """The wall and CPU seconds of each set-up phase."""
-    rotations: list[Rotated] = field(default_factory=list)
-    returns: list[Returned] = field(default_factory=list)
+    rotations: list[RotationTiming] = field(default_factory=list)
+    returns: list[RestartTiming] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
     changes: dict[str, int] = field(default_factory=dict)
     """How many changes of each type, such as "rotate" or "drain", the run has made."""
@@ -92,7 +92,7 @@ class Findings:
     files_judged: int = 0
 
 
-def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> list[str]:
+def find_memory_leaks(samples: Sequence[Sample], rotations: Sequence[RotationTiming]) -> list[str]:
     """Check the manager and the simulator for memory leaks; return a message for each leak.
 
     A leak is growth from the middle third of `samples` to the last third. The memory for the
@@ -103,15 +103,15 @@ def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> li
     return [
         f"the {what}'s memory grew from {middle:.0f} to {last:.0f} kB"
         for what, sizes in (
-            ("manager", [without_receipts_kb(sample, rotations) for sample in samples]),
+            ("manager", [subtract_receipts_kb(sample, rotations) for sample in samples]),
             ("simulator", [sample.simulator_kb for sample in samples]),
         )
-        for middle, last in (_thirds(sizes),)
+        for middle, last in (_compute_medians(sizes),)
         if last > max(middle * FLAT, middle + FLAT_KB)
     ]
 
 
-def without_receipts_kb(sample: Sample, rotations: Sequence[Rotated]) -> int:
+def subtract_receipts_kb(sample: Sample, rotations: Sequence[RotationTiming]) -> int:
     """Return the manager's memory use in `sample`, excluding what its receipts need.
 
     Every rotation before the sample is assumed to have added one receipt per agent reached.
@@ -120,12 +120,12 @@ def without_receipts_kb(sample: Sample, rotations: Sequence[Rotated]) -> int:
     return sample.manager_kb - receipts * RECEIPT_KB
 
 
-def _thirds(sizes: Sequence[int]) -> tuple[float, float]:
+def _compute_medians(sizes: Sequence[int]) -> tuple[float, float]:
     third = len(sizes) // 3
     return statistics.median(sizes[third : 2 * third]), statistics.median(sizes[2 * third :])
 
 
-def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
+def find_late_rotations(rotations: Sequence[RotationTiming], behind_s: float) -> list[str]:
     """Return messages about the rotations that reached some running agent too late.
 
     `behind_s` is the longest acceptable delay.
@@ -138,29 +138,34 @@ def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
     )
 
 
-def behind_s(
-    acked_s: Mapping[str, float], released_s: Mapping[str, float | None], asked_s: float
+def compute_delay_s(
+    acked_s: Mapping[str, float], released_s: Mapping[str, float | None], requested_s: float
 ) -> float:
     """Return the longest time that an agent took to acknowledge a change, in seconds.
 
     The arguments are moments on one clock:
 
-    - `asked_s`: when the change was requested.
+    - `requested_s`: when the change was requested.
     - `released_s`: when a staged rollout reached each agent.
     - `acked_s`: when each agent acknowledged the change.
 
     The time normally starts at the request, so a manager that begins slowly is noticed. For the
     later groups of a staged rollout, it starts when the rollout reaches the agent.
     """
-    first_s = min((moment for moment in released_s.values() if moment is not None), default=asked_s)
+    first_s = min(
+        (moment for moment in released_s.values() if moment is not None), default=requested_s
+    )
     later_s = {agent: moment for agent, moment in released_s.items() if moment and moment > first_s}
     return max(
-        (acked - max(asked_s, later_s.get(agent, asked_s)) for agent, acked in acked_s.items()),
+        (
+            acked - max(requested_s, later_s.get(agent, requested_s))
+            for agent, acked in acked_s.items()
+        ),
         default=0.0,
     )
 
 
-def file_faults(wanted: Files, found: Files) -> list[str]:
+def find_wrong_files(wanted: Files, found: Files) -> list[str]:
     """Describe how the files in `found` differ from `wanted`, without quoting their contents."""
     faults = []
     for place in sorted(wanted.keys() | found.keys()):

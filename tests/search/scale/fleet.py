@@ -35,19 +35,19 @@ from strongroom.agent.mounts.proof import MountProof
 from strongroom.cluster.host.system import Clock
 from tests.harness.clusters.running import Credential, RunningCluster
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.search.scale.directories import MOUNT, PREFIX, mounted_tmpfs, remove_abandoned
+from tests.search.scale.directories import MOUNT, PREFIX, mount_tmpfs, remove_abandoned
 from tests.search.scale.joins import CALLERS, join_all
-from tests.search.scale.simulated_agent import SimulatedAgent, Witness
+from tests.search.scale.simulated_agent import SimulatedAgent, VersionLog
 from tests.search.scale.sources import SourceLoop, address_of, source_address
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 STARTS_AT_ONCE: Final = 32
 """How many agents may be starting at once, so that handshakes finish on a busy machine."""
 AGENTS_OF_A_PART: Final = 10_000
-_LOOK_S: Final = 0.05
-_LAG_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.05
+_LAG_POLL_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class _Member:
     name: str
     number: int
     base: Path
-    witness: Witness
+    witness: VersionLog
     agent: SimulatedAgent | None = None
     task: asyncio.Task[None] | None = None
     stop: asyncio.Event | None = None
@@ -125,7 +125,7 @@ class SimulatedFleet:
         remove_abandoned(Path(tempfile.gettempdir()))
         self._base = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
         self._stack.callback(shutil.rmtree, self._base, ignore_errors=True)
-        self._proof = self._stack.enter_context(mounted_tmpfs(self._base / MOUNT))
+        self._proof = self._stack.enter_context(mount_tmpfs(self._base / MOUNT))
         self._stack.callback(structlog.configure, **structlog.get_config())
         quiet = structlog.make_filtering_bound_logger(logging.CRITICAL)
         structlog.configure(wrapper_class=quiet)
@@ -166,47 +166,49 @@ class SimulatedFleet:
         tokens = [self._new_token(count) for _ in range(callers)]
         places = {member.name: member.base / "data" for member in new}
         joining = join_all(self._join_addresses, tokens, places, self._part * CALLERS)
-        self._call(joining, PATIENCE_S + count)
+        self._call(joining, TIMEOUT_S + count)
         self._members |= {member.name: member for member in new}
 
-    def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
+    def start(self, count: int, timeout_s: float = TIMEOUT_S) -> None:
         """Add and start agents until `count` run, and wait until they have their assignments."""
         if (missing := count - len(self._members)) > 0:
             self.join(missing)
         resting = [name for name, member in self._members.items() if member.task is None]
-        self.return_(resting[: max(count - len(self.running), 0)], patience_s)
+        self.start_agents(resting[: max(count - len(self.running), 0)], timeout_s)
 
-    def return_(self, names: Collection[str], patience_s: float = PATIENCE_S) -> dict[str, float]:
-        """Bring the stopped agents in `names` back; this is the opposite of `leave`.
+    def start_agents(
+        self, names: Collection[str], timeout_s: float = TIMEOUT_S
+    ) -> dict[str, float]:
+        """Start the stopped agents in `names`.
 
-        Waits until they have their assignments, with `patience_s` as the timeout. Returns the
+        Waits until they have their assignments, with `timeout_s` as the timeout. Returns the
         seconds that each agent took.
         """
-        return self._call(self._start(list(names), patience_s), patience_s * 2)
+        return self._call(self._start(list(names), timeout_s), timeout_s * 2)
 
-    def leave(self, names: Collection[str]) -> None:
+    def stop_agents(self, names: Collection[str]) -> None:
         """Stop the named agents, and leave their files in place."""
-        self._call(self._stop(list(names)), PATIENCE_S)
+        self._call(self._stop(list(names)), TIMEOUT_S)
 
-    def cut(self, names: Collection[str] = ()) -> None:
+    def abort_connections(self, names: Collection[str] = ()) -> None:
         """Abort the connections of the agents in `names` (by default, all running agents).
 
         Returns once these agents have reconnected and received their assignments.
         """
-        self._call(self._cut(list(names or self.running)), PATIENCE_S * 2)
+        self._call(self._abort_connections(list(names or self.running)), TIMEOUT_S * 2)
 
     def stop(self) -> None:
         """Stop every agent."""
-        self.leave(self.running)
+        self.stop_agents(self.running)
 
     # --- looking --------------------------------------------------------------------------------
 
     def wait_applied(
-        self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
+        self, secret: str, version: int, since_s: float, timeout_s: float = TIMEOUT_S
     ) -> dict[str, Latency]:
         """Wait until every running agent that uses `secret` has acknowledged `version`.
 
-        Returns how long each agent took, counted from the monotonic time `since_s`. `patience_s` is
+        Returns how long each agent took, counted from the monotonic time `since_s`. `timeout_s` is
         the timeout, after which an AssertionError names the late agents.
         """
 
@@ -218,7 +220,7 @@ class SimulatedFleet:
                 and (held.version < version or held.acked_s is None)
             ]
 
-        self._call(self._until(behind, f"{secret} {version}", patience_s), patience_s * 2)
+        self._call(self._wait_until_empty(behind, f"{secret} {version}", timeout_s), timeout_s * 2)
         found = {name: self._members[name].witness.held.get(secret) for name in self.running}
         return {
             name: Latency(held.written_s - since_s, (held.acked_s or math.inf) - since_s)
@@ -226,7 +228,7 @@ class SimulatedFleet:
             if held is not None and held.version >= version
         }
 
-    def holders(self, secret: str) -> tuple[str, ...]:
+    def list_holders(self, secret: str) -> tuple[str, ...]:
         """Return the names of the agents, running or stopped, that have a file with `secret`."""
         return tuple(
             name for name, member in self._members.items() if secret in member.witness.held
@@ -255,12 +257,12 @@ class SimulatedFleet:
         """Return an agent's certificate and key."""
         return Credential.of_node(self._members[name].base / "data")
 
-    def in_place(self) -> int:
+    def count_mounts(self) -> int:
         """Return the total number of services that the running agents have mounted."""
         agents = [member.agent for member in self._members.values()]
         return sum(agent.services_in_place for agent in agents if agent is not None)
 
-    def services(self, name: str) -> frozenset[str]:
+    def list_services(self, name: str) -> frozenset[str]:
         """Return the names of the services that have files on the agent `name`."""
         directory = self._members[name].base / "given"
         found = directory.iterdir() if directory.is_dir() else ()
@@ -268,7 +270,7 @@ class SimulatedFleet:
 
     # --- within the loop ------------------------------------------------------------------------
 
-    async def _start(self, names: list[str], patience_s: float) -> dict[str, float]:
+    async def _start(self, names: list[str], timeout_s: float) -> dict[str, float]:
         """Start agents, `STARTS_AT_ONCE` at a time; return how long each took to sync."""
         taken: dict[str, float] = {}
         began_s: dict[str, float] = {}
@@ -277,7 +279,7 @@ class SimulatedFleet:
         def lacking() -> list[str]:
             # Poll all starting agents together; a poll by each agent would have quadratic cost.
             now_s = time.monotonic()
-            open_ones = self._unsynced(began_s)
+            open_ones = self._list_unsynced(began_s)
             for name in began_s.keys() - set(open_ones):
                 taken[name] = now_s - began_s.pop(name)
             for name in islice(waiting, STARTS_AT_ONCE - len(began_s)):
@@ -286,7 +288,7 @@ class SimulatedFleet:
                 context.run(self._begin, self._members[name])
             return list(began_s)
 
-        await self._until(lacking, "agents in session", patience_s)
+        await self._wait_until_empty(lacking, "agents in session", timeout_s)
         return taken
 
     def _begin(self, member: _Member) -> None:
@@ -314,42 +316,44 @@ class SimulatedFleet:
         if tasks:
             await asyncio.wait(tasks)
 
-    async def _cut(self, names: list[str]) -> None:
+    async def _abort_connections(self, names: list[str]) -> None:
         opened = {name: self.agent(name).connections_opened for name in names}
         for name in names:
-            self.agent(name).cut()
+            self.agent(name).abort_connections()
 
         def away() -> list[str]:
             returned = [
                 name for name in opened if self.agent(name).connections_opened > opened[name]
             ]
-            for name in set(returned) - set(self._unsynced(returned)):
+            for name in set(returned) - set(self._list_unsynced(returned)):
                 del opened[name]
             return list(opened)
 
-        await self._until(away, "agents in session again", PATIENCE_S)
+        await self._wait_until_empty(away, "agents in session again", TIMEOUT_S)
 
-    def _unsynced(self, names: Collection[str] | None = None) -> list[str]:
+    def _list_unsynced(self, names: Collection[str] | None = None) -> list[str]:
         members = [self._members[name] for name in (self.running if names is None else names)]
         return [
             member.name for member in members if member.agent is None or not member.agent.is_synced
         ]
 
-    async def _until(self, lacking: Callable[[], list[str]], what: str, patience_s: float) -> None:
-        deadline_s = time.monotonic() + patience_s
+    async def _wait_until_empty(
+        self, lacking: Callable[[], list[str]], what: str, timeout_s: float
+    ) -> None:
+        deadline_s = time.monotonic() + timeout_s
         while lacks := lacking():
             if self.failures:
                 raise AssertionError(f"an agent of the fleet ended: {self.failures[0]}")
             if time.monotonic() > deadline_s:
                 some = ", ".join(lacks[:5])
-                raise AssertionError(f"not true after {patience_s:.0f} s: {what}; {some}")
-            await asyncio.sleep(_LOOK_S)
+                raise AssertionError(f"not true after {timeout_s:.0f} s: {what}; {some}")
+            await asyncio.sleep(_POLL_S)
 
     async def _measure_lag(self) -> None:
         while True:
             before_s = time.monotonic()
-            await asyncio.sleep(_LAG_LOOK_S)
-            self._lags_s.append(time.monotonic() - before_s - _LAG_LOOK_S)
+            await asyncio.sleep(_LAG_POLL_S)
+            self._lags_s.append(time.monotonic() - before_s - _LAG_POLL_S)
 
     # --- the thread -----------------------------------------------------------------------------
 
@@ -357,7 +361,7 @@ class SimulatedFleet:
         name = f"{self._prefix}-{number:05}"
         base = self._base / MOUNT / name
         base.mkdir(mode=0o700)
-        return _Member(name, number, base, Witness())
+        return _Member(name, number, base, VersionLog())
 
     def _run_loop(self) -> None:
         asyncio.set_event_loop(self._loop)
@@ -372,8 +376,8 @@ class SimulatedFleet:
     def _submit(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         asyncio.run_coroutine_threadsafe(work(), self._loop)
 
-    def _call(self, work: Coroutine[Any, Any, T], patience_s: float) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(patience_s)
+    def _call(self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(timeout_s)
 
 
 def _handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

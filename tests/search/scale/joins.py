@@ -85,9 +85,9 @@ class _Joiner:
         data = DataDirectory(data_dir)
         data.prepare()
         pending = data.pending_request()
-        asked = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
+        request = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
         caller = await self._ensure_connection()
-        content = await caller.ask(Call("POST", "/v1/join", msgspec.json.encode(asked)))
+        content = await caller.send(Call("POST", "/v1/join", msgspec.json.encode(request)))
         reply, bundle = read_reply(msgspec.json.decode(content))
         bundle.verify(self._digest)
         identity = AgentIdentity(

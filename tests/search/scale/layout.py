@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.published import replaced
+from bench.published import replace_section
 
 PAGE: Final = Path(__file__).parents[3] / "docs" / "design" / "sizing.md"
 SECTION: Final = "layout"
@@ -143,26 +143,27 @@ def as_table(layouts: Sequence[Layout]) -> str:
          [f"{layout.everywhere_s:.0f} s" for layout in layouts]),
         ("CPU time to take over from a dead manager",
          [f"{layout.return_s:.0f} s" for layout in layouts]),
-        ("CPU time to join all nodes", [f"{_joining_s(layout):.0f} s" for layout in layouts]),
+        ("CPU time to join all nodes",
+         [f"{_estimate_joining_s(layout):.0f} s" for layout in layouts]),
         ("renewals of certificates, in all", [f"{layout.renewals_each_s:.2f} a second"
                                               for layout in layouts]),
         ("one more version on every node: engine, memory",
-         [_version(layout) for layout in layouts]),
+         [_format_version_size(layout) for layout in layouts]),
     ]  # fmt: skip
     lines = [f"| {what} | {' | '.join(values)} |" for what, values in rows]
     return "\n".join([f"| what | {head} |", f"|---|{'--:|' * len(layouts)}", *lines])
 
 
-def _joining_s(layout: Layout) -> float:
+def _estimate_joining_s(layout: Layout) -> float:
     return layout.costs.join_ms * layout.sessions() / 1_000
 
 
-def _version(layout: Layout) -> str:
+def _format_version_size(layout: Layout) -> str:
     engine, memory = layout.version_mb
     return f"{engine:.0f} MB, {memory:.0f} MB"
 
 
-def table_of(nodes: int, secrets: int) -> str:
+def build_table(nodes: int, secrets: int) -> str:
     """Return the sizing table for three and for five managers."""
     return as_table([Layout(nodes, managers, secrets) for managers in MANAGERS])
 
@@ -180,10 +181,10 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--nodes", type=int, default=NODES)
     parser.add_argument("--secrets", type=int, default=SECRETS)
     parser.add_argument("--publish", action="store_true", help="write docs/design/sizing.md")
-    asked = parser.parse_args(arguments)
-    if asked.publish:
-        PAGE.write_text(replaced(PAGE.read_text(), SECTION, table_of(NODES, SECRETS)))
-    sys.stdout.write(table_of(asked.nodes, asked.secrets) + "\n")
+    options = parser.parse_args(arguments)
+    if options.publish:
+        PAGE.write_text(replace_section(PAGE.read_text(), SECTION, build_table(NODES, SECRETS)))
+    sys.stdout.write(build_table(options.nodes, options.secrets) + "\n")
     return 0
 
 

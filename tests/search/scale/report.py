@@ -7,8 +7,8 @@ from dataclasses import asdict
 from pathlib import Path
 
 from tests.search.scale.churn import EVERYWHERE
-from tests.search.scale.filling import name_of
-from tests.search.scale.findings import Findings, Rotated
+from tests.search.scale.filling import format_secret_name
+from tests.search.scale.findings import Findings, RotationTiming
 from tests.search.scale.options import Options
 
 
@@ -19,7 +19,9 @@ def as_table(options: Options, findings: Findings) -> str:
         f"{options.engine}, {options.minutes:g} minutes, seed {options.seed}"
     )
     lines = ["", title, "", "| what | value |", "|---|--:|"]
-    return "\n".join([*lines, *(f"| {what} | {value} |" for what, value in _rows(findings)), ""])
+    return "\n".join(
+        [*lines, *(f"| {what} | {value} |" for what, value in _build_rows(findings)), ""]
+    )
 
 
 def save(options: Options, findings: Findings, directory: Path) -> Path:
@@ -36,13 +38,15 @@ def save(options: Options, findings: Findings, directory: Path) -> Path:
     return path
 
 
-def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
+def _build_rows(findings: Findings) -> Iterator[tuple[str, str]]:
     for name, taken in findings.phases.items():
         yield name, ", ".join(f"{what} {value:.1f} s" for what, value in taken.items())
-    everywhere = [rotation for rotation in findings.rotations if rotation.secret == name_of(0)]
-    few = [rotation for rotation in findings.rotations if rotation.secret != name_of(0)]
-    yield from _rotation_rows("a service's secret", few)
-    yield from _rotation_rows(f"the secret that is {EVERYWHERE}", everywhere)
+    everywhere = [
+        rotation for rotation in findings.rotations if rotation.secret == format_secret_name(0)
+    ]
+    few = [rotation for rotation in findings.rotations if rotation.secret != format_secret_name(0)]
+    yield from _build_rotation_rows("a service's secret", few)
+    yield from _build_rotation_rows(f"the secret that is {EVERYWHERE}", everywhere)
     if findings.returns:
         slowest = max(batch.synced_s for batch in findings.returns)
         count = sum(batch.agents for batch in findings.returns)
@@ -52,16 +56,16 @@ def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
         middle, last = samples[len(samples) // 2], samples[-1]
         yield (
             "manager, RssAnon half way and at the end",
-            _megabytes(middle.manager_kb, last.manager_kb),
+            _format_megabytes(middle.manager_kb, last.manager_kb),
         )
         yield (
             "simulator, RssAnon half way and at the end",
-            _megabytes(middle.simulator_kb, last.simulator_kb),
+            _format_megabytes(middle.simulator_kb, last.simulator_kb),
         )
         yield "manager, most descriptors", str(max(sample.manager_fds for sample in samples))
         yield (
             "manager, longest wait for /healthz",
-            f"{max(s.manager_answer_s for s in samples):.2f} s",
+            f"{max(s.manager_response_s for s in samples):.2f} s",
         )
         yield "simulator, latest its loop was", f"{max(s.simulator_lag_s for s in samples):.2f} s"
         span_s = (last.at_s - samples[0].at_s) or 1.0
@@ -75,7 +79,9 @@ def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
     yield "files judged at the end", str(findings.files_judged)
 
 
-def _rotation_rows(what: str, rotations: Sequence[Rotated]) -> Iterator[tuple[str, str]]:
+def _build_rotation_rows(
+    what: str, rotations: Sequence[RotationTiming]
+) -> Iterator[tuple[str, str]]:
     if not rotations:
         return
     acked = sorted(rotation.acked_s * 1_000 for rotation in rotations)
@@ -89,5 +95,5 @@ def _rotation_rows(what: str, rotations: Sequence[Rotated]) -> Iterator[tuple[st
     yield f"rotation of {what}, manager's CPU an agent", f"{cpu[len(cpu) // 2]:.1f} ms"
 
 
-def _megabytes(*sizes_kb: int) -> str:
+def _format_megabytes(*sizes_kb: int) -> str:
     return ", ".join(f"{size / 1_000:.0f} MB" for size in sizes_kb)

@@ -13,19 +13,24 @@ from contextlib import contextmanager
 from typing import Final
 
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
-from tests.search.scale.calls import Call, ask_all
+from tests.search.scale.calls import Call, send_all
 from tests.search.scale.churn import (
     EVERYWHERE,
     Churn,
-    everywhere_draft,
-    service_draft,
+    build_global_draft,
+    build_service_draft,
     service_name,
 )
-from tests.search.scale.filling import fill, name_of, value_of
-from tests.search.scale.findings import Findings, file_faults, late_faults, memory_faults
+from tests.search.scale.filling import derive_value, fill_store, format_secret_name
+from tests.search.scale.findings import (
+    Findings,
+    find_late_rotations,
+    find_memory_leaks,
+    find_wrong_files,
+)
 from tests.search.scale.fleet import SimulatedFleet
 from tests.search.scale.options import Options
-from tests.search.scale.processes import anonymous_kb, cpu_s
+from tests.search.scale.processes import read_anonymous_kb, read_cpu_s
 from tests.search.scale.report import as_table, save
 from tests.search.scale.sampler import Sampler
 from tests.search.scale.sources import SourceLoop
@@ -35,7 +40,7 @@ FILLED_DIRECTLY: Final = 2_000
 """With at least this many secrets, a SQLite store is filled directly, not through the API."""
 JUDGE_AGAIN_S: Final = 5.0
 """The pause between two checks of all agents' files. Each check slows the agents down."""
-_PATIENCE_S: Final = 900.0
+_TIMEOUT_S: Final = 900.0
 
 
 def run(options: Options) -> int:
@@ -52,8 +57,8 @@ def run(options: Options) -> int:
                 findings.faults += fleet.failures[:5]
     except AssertionError as error:
         findings.faults.append(str(error))
-    findings.faults += late_faults(findings.rotations, options.behind_s)
-    findings.faults += memory_faults(findings.samples, findings.rotations)
+    findings.faults += find_late_rotations(findings.rotations, options.behind_s)
+    findings.faults += find_memory_leaks(findings.samples, findings.rotations)
     path = save(options, findings, options.output)
     sys.stdout.write(as_table(options, findings))
     _report(f"written to {path}")
@@ -70,7 +75,7 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
     if options.engine == "sqlite" and options.secrets >= FILLED_DIRECTLY:
         manager.stop()
         started_s = time.monotonic()
-        fill(manager, cluster.unlock_key, 0, options.secrets, options.seed)
+        fill_store(manager, cluster.unlock_key, 0, options.secrets, options.seed)
         findings.phases["fill"] = {"wall": time.monotonic() - started_s}
     else:
         with _phase(cluster, findings, "create the secrets"):
@@ -79,8 +84,8 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
                 (
                     Call(
                         "POST",
-                        f"/v1/secrets?name={name_of(number)}",
-                        value_of(options.seed, name_of(number), 1),
+                        f"/v1/secrets?name={format_secret_name(number)}",
+                        derive_value(options.seed, format_secret_name(number), 1),
                     )
                     for number in range(options.secrets)
                 ),
@@ -89,7 +94,7 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
     manager.start()
     with _phase(cluster, findings, "unlock to serving"):
         manager.unlock(cluster.unlock_key)
-    _report(f"{options.secrets} secrets, manager {anonymous_kb(manager.pid) // 1_000} MB")
+    _report(f"{options.secrets} secrets, manager {read_anonymous_kb(manager.pid) // 1_000} MB")
 
 
 def _populate(
@@ -99,18 +104,18 @@ def _populate(
     with _phase(cluster, findings, "join the agents"):
         fleet.join(options.agents)
     with _phase(cluster, findings, "start the agents"):
-        fleet.start(options.agents, _PATIENCE_S)
-    drafts = [service_draft(n, options.replicas) for n in range(1, options.services + 1)]
+        fleet.start(options.agents, _TIMEOUT_S)
+    drafts = [build_service_draft(n, options.replicas) for n in range(1, options.services + 1)]
     with _phase(cluster, findings, "create the services"):
         calls = (Call("POST", "/v1/services", json.dumps(d).encode()) for d in drafts)
-        last = Call("POST", "/v1/services", json.dumps(everywhere_draft()).encode())
+        last = Call("POST", "/v1/services", json.dumps(build_global_draft()).encode())
         _send_all(cluster, iter([*calls, last]))
     with _phase(cluster, findings, "until every service is in place"):
         wanted = options.services * options.replicas + options.agents
         wait_until(
-            lambda: fleet.in_place() == wanted,
+            lambda: fleet.count_mounts() == wanted,
             "every task has its files",
-            _PATIENCE_S,
+            _TIMEOUT_S,
         )
 
 
@@ -147,10 +152,10 @@ def _judge_files(
         found = {
             (agent, service): fleet.read(agent, service)
             for agent in fleet.names
-            for service in fleet.services(agent)
+            for service in fleet.list_services(agent)
         }
         findings.files_judged = sum(len(files) for files in found.values())
-        return file_faults(wanted, found)
+        return find_wrong_files(wanted, found)
 
     deadline_s = time.monotonic() + max(60.0, options.behind_s)
     while (faults := lacking()) and time.monotonic() < deadline_s:
@@ -169,7 +174,7 @@ def _fetch_expected_files(
     for service in names:
         for task in cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]:
             wanted[task["node"], service] = {
-                reference["target"]: value_of(
+                reference["target"]: derive_value(
                     seed, reference["source"], reference["version_desired"]
                 )
                 for reference in task["references"]
@@ -181,18 +186,18 @@ def _send_all(cluster: RunningCluster, calls: Iterator[Call]) -> None:
     assert cluster.operator is not None
     context = cluster.operator.context()
     with asyncio.Runner(loop_factory=SourceLoop) as runner:
-        runner.run(ask_all(cluster.managers[0].api, context, calls, CALLERS))
+        runner.run(send_all(cluster.managers[0].api, context, calls, CALLERS))
 
 
 @contextmanager
 def _phase(cluster: RunningCluster, findings: Findings, name: str) -> Iterator[None]:
     """Record a phase's wall time, and the CPU time of the manager and the simulator."""
     pid = cluster.managers[0].pid
-    started_s, manager_s, own_s = time.monotonic(), cpu_s(pid), time.process_time()
+    started_s, manager_s, own_s = time.monotonic(), read_cpu_s(pid), time.process_time()
     yield
     findings.phases[name] = {
         "wall": time.monotonic() - started_s,
-        "manager CPU": cpu_s(pid) - manager_s,
+        "manager CPU": read_cpu_s(pid) - manager_s,
         "simulator CPU": time.process_time() - own_s,
     }
     summary = ", ".join(f"{what} {value:.1f} s" for what, value in findings.phases[name].items())

@@ -15,9 +15,9 @@ from typing import Final
 from strongroom.cluster.pki.tls import unverified_context
 from tests.search.scale.findings import Sample
 from tests.search.scale.fleet import SimulatedFleet
-from tests.search.scale.processes import anonymous_kb, cpu_s, descriptors
+from tests.search.scale.processes import count_descriptors, read_anonymous_kb, read_cpu_s
 
-_LOOK_S: Final = 0.5
+_POLL_S: Final = 0.5
 _TIMEOUT_S: Final = 60.0
 
 
@@ -63,21 +63,21 @@ class Sampler:
         self.samples.append(
             Sample(
                 at_s=time.monotonic() - self._started_s,
-                manager_kb=anonymous_kb(self._pid),
-                simulator_kb=anonymous_kb(own),
-                manager_fds=descriptors(self._pid),
-                simulator_fds=descriptors(own),
-                manager_cpu_s=cpu_s(self._pid),
-                simulator_cpu_s=cpu_s(own),
+                manager_kb=read_anonymous_kb(self._pid),
+                simulator_kb=read_anonymous_kb(own),
+                manager_fds=count_descriptors(self._pid),
+                simulator_fds=count_descriptors(own),
+                manager_cpu_s=read_cpu_s(self._pid),
+                simulator_cpu_s=read_cpu_s(own),
                 simulator_lag_s=max(lags, default=0.0),
-                manager_answer_s=max(response_times_s, default=0.0),
+                manager_response_s=max(response_times_s, default=0.0),
                 load=os.getloadavg()[0],
             )
         )
 
     def _probe(self) -> None:
         ask: Callable[[], None] | None = None
-        while not self._done.wait(_LOOK_S):
+        while not self._done.wait(_POLL_S):
             started_s = time.monotonic()
             try:
                 ask = ask or _open_health_probe(self._address, unverified_context())

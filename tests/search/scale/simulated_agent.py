@@ -37,7 +37,7 @@ class HeldVersion:
     """When the agent sent its ack for this version, or None if it has not done so yet."""
 
 
-class Witness:
+class VersionLog:
     """Records which version of each secret one agent has, and since when.
 
     The record survives a restart of the agent.
@@ -47,7 +47,7 @@ class Witness:
         self.held: dict[str, HeldVersion] = {}
         self.applied = 0
 
-    def written(self, versions: dict[str, int]) -> None:
+    def record_write(self, versions: dict[str, int]) -> None:
         """Record that the agent's files now contain `versions`, keyed by secret name."""
         self.applied += 1
         now_s = time.monotonic()
@@ -58,7 +58,7 @@ class Witness:
             if known is None or known.version != version:
                 self.held[name] = HeldVersion(version, now_s)
 
-    def acked(self) -> None:
+    def record_ack(self) -> None:
         """Record that all current versions were acknowledged."""
         now_s = time.monotonic()
         for held in self.held.values():
@@ -70,9 +70,9 @@ class SimulatedAgent(Agent):
     """An agent without local sockets, which shares its process with many other agents."""
 
     def __init__(
-        self, base: Path, proof: MountProof, witness: Witness, clock: Clock, entropy: Entropy
+        self, base: Path, proof: MountProof, witness: VersionLog, clock: Clock, entropy: Entropy
     ) -> None:
-        super().__init__(config_of(base), clock, entropy)
+        super().__init__(build_config(base), clock, entropy)
         self.witness = witness
         self._table = DirectoryTable(self._config, proof, self._note_written)
 
@@ -92,7 +92,7 @@ class SimulatedAgent(Agent):
         """The number of connections to managers that this agent has opened since its start."""
         return self._connections._count
 
-    def cut(self) -> None:
+    def abort_connections(self) -> None:
         """Abort every connection, as a network fault would."""
         for opened in self._connections._connections.values():
             opened.websocket.transport.abort()
@@ -113,7 +113,7 @@ class SimulatedAgent(Agent):
 
     async def _apply(self, work: effects.Apply) -> None:
         await super()._apply(work)
-        self.witness.acked()
+        self.witness.record_ack()
 
     def _note_written(self) -> None:
         versions: dict[str, int] = {}
@@ -121,10 +121,10 @@ class SimulatedAgent(Agent):
             for file in service.files:
                 known = versions.get(file.name, file.version)
                 versions[file.name] = min(known, file.version)
-        self.witness.written(versions)
+        self.witness.record_write(versions)
 
 
-def config_of(base: Path) -> AgentConfig:
+def build_config(base: Path) -> AgentConfig:
     """Return the configuration of the agent whose directory is `base`."""
     return AgentConfig(
         data_dir=base / "data",

@@ -19,7 +19,7 @@ from typing import Any, Self
 
 from strongroom.agent.host import linux
 from tests.harness.clusters.running import RunningCluster
-from tests.search.scale.fleet import AGENTS_OF_A_PART, PATIENCE_S, Latency, SimulatedFleet
+from tests.search.scale.fleet import AGENTS_OF_A_PART, TIMEOUT_S, Latency, SimulatedFleet
 from tests.search.scale.joins import CALLERS
 
 _part = ExitStack()
@@ -47,7 +47,7 @@ class SpreadFleet:
             tokens = [
                 self._cluster.ok("POST", "/v1/tokens", draft)["token"] for _ in range(CALLERS)
             ]
-            begin = partial(_begin, joins, tokens, self._prefix, part)
+            begin = partial(_start_worker, joins, tokens, self._prefix, part)
             self._processes.append(ProcessPoolExecutor(1, get_context("spawn"), begin))
         return self
 
@@ -59,11 +59,11 @@ class SpreadFleet:
     ) -> None:
         for process in self._processes:
             with suppress(BrokenProcessPool):  # the cause was already reported
-                process.submit(_end)
+                process.submit(_stop_worker)
         for process in self._processes:
             process.shutdown()
 
-    def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
+    def start(self, count: int, timeout_s: float = TIMEOUT_S) -> None:
         """Start agents until `count` run in total, and wait until they have their assignments."""
         share, more = divmod(count, self._count)
         shares = [share + (part < more) for part in range(self._count)]
@@ -72,35 +72,35 @@ class SpreadFleet:
             if (missing := shares[part] - self._joined[part]) > 0:
                 process.submit(_call_on_fleet, methodcaller("join", missing)).result()
                 self._joined[part] = shares[part]
-        self._ask([methodcaller("start", size, patience_s) for size in shares])
+        self._call_workers([methodcaller("start", size, timeout_s) for size in shares])
 
-    def cut(self) -> None:
+    def abort_connections(self) -> None:
         """Abort every agent's connection, and wait until all have reconnected and synced."""
-        self._ask_all("cut")
+        self._call_all("abort_connections")
 
     def wait_applied(
-        self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
+        self, secret: str, version: int, since_s: float, timeout_s: float = TIMEOUT_S
     ) -> dict[str, Latency]:
         """Wait until the agents have `version`, and return each agent's latency."""
-        found = self._ask_all("wait_applied", secret, version, since_s, patience_s)
+        found = self._call_all("wait_applied", secret, version, since_s, timeout_s)
         return {name: latency for part in found for name, latency in part.items()}
 
-    def holders(self, secret: str) -> tuple[str, ...]:
+    def list_holders(self, secret: str) -> tuple[str, ...]:
         """Return the names of the agents that have a file with `secret`."""
-        return tuple(itertools.chain(*self._ask_all("holders", secret)))
+        return tuple(itertools.chain(*self._call_all("list_holders", secret)))
 
-    def in_place(self) -> int:
+    def count_mounts(self) -> int:
         """Return the total number of services that the agents have mounted."""
-        return sum(self._ask_all("in_place"))
+        return sum(self._call_all("count_mounts"))
 
-    def longest_lag_s(self) -> float:
+    def take_longest_lag_s(self) -> float:
         """Return the longest event loop lag in any worker process since the previous call."""
-        return max(itertools.chain((0.0,), *self._ask_all("take_lags")))
+        return max(itertools.chain((0.0,), *self._call_all("take_lags")))
 
-    def _ask_all(self, method: str, *arguments: object) -> list[Any]:
-        return self._ask([methodcaller(method, *arguments)] * self._count)
+    def _call_all(self, method: str, *arguments: object) -> list[Any]:
+        return self._call_workers([methodcaller(method, *arguments)] * self._count)
 
-    def _ask(self, calls: Sequence[Callable[[SimulatedFleet], Any]]) -> list[Any]:
+    def _call_workers(self, calls: Sequence[Callable[[SimulatedFleet], Any]]) -> list[Any]:
         futures = [
             process.submit(_call_on_fleet, call)
             for process, call in zip(self._processes, calls, strict=True)
@@ -108,7 +108,7 @@ class SpreadFleet:
         return [future.result() for future in futures]
 
 
-def _begin(join_addresses: list[str], tokens: list[str], prefix: str, part: int) -> None:
+def _start_worker(join_addresses: list[str], tokens: list[str], prefix: str, part: int) -> None:
     linux.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # a terminal's ^C is the first process's to handle
     given = itertools.cycle(tokens)
@@ -116,7 +116,7 @@ def _begin(join_addresses: list[str], tokens: list[str], prefix: str, part: int)
     _agents.append(_part.enter_context(fleet))
 
 
-def _end() -> None:
+def _stop_worker() -> None:
     _part.close()
 
 

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.clusters.running import RunningCluster, node_id_of, running_cluster, wait_until
 from tests.search.scale.directories import PREFIX, remove_abandoned
 from tests.search.scale.fleet import SimulatedFleet
-from tests.search.scale.simulated_agent import Witness
+from tests.search.scale.simulated_agent import VersionLog
 from tests.search.scale.sources import SourceLoop, address_of, source_address
 from tests.search.scale.spread import SpreadFleet
 
@@ -35,18 +35,18 @@ def cluster() -> Iterator[RunningCluster]:
 def fleet(cluster: RunningCluster) -> Iterator[SimulatedFleet]:
     with SimulatedFleet.of(cluster) as started:
         started.start(4)
-        wait_until(lambda: len(started.holders(SECRET)) == 4, "every agent has the file")
+        wait_until(lambda: len(started.list_holders(SECRET)) == 4, "every agent has the file")
         yield started
 
 
-def test_addresses_are_of_loopback_and_distinct() -> None:
+def test_agent_source_addresses_are_distinct_loopback_addresses() -> None:
     addresses = {address_of(number) for number in range(150_000)}
     assert len(addresses) == 150_000
     assert all(socket.inet_aton(address)[0] == 127 for address in addresses)
     assert "127.0.0.1" not in addresses
 
 
-def test_connections_leave_from_the_address_of_their_task() -> None:
+def test_connection_uses_source_address_set_by_its_asyncio_task() -> None:
     async def seen() -> list[str]:
         peers: list[str] = []
 
@@ -72,29 +72,31 @@ def test_connections_leave_from_the_address_of_their_task() -> None:
         assert runner.run(seen()) == [address_of(0), "127.0.0.1", address_of(70_000)]
 
 
-def test_a_witness_notes_the_first_moment_of_a_version_only() -> None:
-    witness = Witness()
-    witness.written({"a": 1, "b": 1})
+def test_version_log_keeps_timestamps_when_same_version_is_written_again() -> None:
+    witness = VersionLog()
+    witness.record_write({"a": 1, "b": 1})
     first = witness.held["a"].written_s
     assert witness.held["a"].acked_s is None
-    witness.acked()
+    witness.record_ack()
     acked = witness.held["a"].acked_s
-    witness.written({"a": 1})
+    witness.record_write({"a": 1})
     assert witness.held["a"].written_s == first
     assert witness.held["a"].acked_s == acked
     assert "b" not in witness.held
-    witness.written({"a": 2})
+    witness.record_write({"a": 2})
     assert witness.held["a"].version == 2
     assert witness.held["a"].acked_s is None
 
 
-def test_every_agent_is_a_node_of_its_own(cluster: RunningCluster, fleet: SimulatedFleet) -> None:
+def test_each_simulated_agent_is_a_separate_ready_node(
+    cluster: RunningCluster, fleet: SimulatedFleet
+) -> None:
     nodes = {node["name"]: node for node in cluster.ok("GET", "/v1/nodes")["nodes"]}
     assert {nodes[name]["state"] for name in fleet.names} == {"ready"}
     assert len({nodes[name]["id"] for name in fleet.names}) == len(fleet.names)
 
 
-def test_a_rotation_reaches_every_agent_and_latencies_are_counted_from_its_start(
+def test_rotation_reaches_every_agent_and_latencies_count_from_its_start(
     cluster: RunningCluster, fleet: SimulatedFleet
 ) -> None:
     started_s = time.monotonic()
@@ -108,56 +110,63 @@ def test_a_rotation_reaches_every_agent_and_latencies_are_counted_from_its_start
     assert all(fleet.read(name, SERVICE) == {SECRET: b"second"} for name in fleet.names)
 
 
-def test_waiting_for_what_does_not_come_names_who_lacks_it(fleet: SimulatedFleet) -> None:
+def test_wait_applied_timeout_names_agent_that_lacks_the_version(fleet: SimulatedFleet) -> None:
     with pytest.raises(AssertionError, match=fleet.names[0]):
-        fleet.wait_applied(SECRET, 10_000, since_s=time.monotonic(), patience_s=0.1)
+        fleet.wait_applied(SECRET, 10_000, since_s=time.monotonic(), timeout_s=0.1)
 
 
-def test_an_agent_that_left_keeps_its_files_and_has_the_newest_when_it_returns(
+def test_stopped_agent_keeps_its_files_and_gets_newest_version_on_restart(
     cluster: RunningCluster, fleet: SimulatedFleet
 ) -> None:
     away, *others = fleet.names
-    fleet.leave([away])
+    fleet.stop_agents([away])
     assert set(fleet.running) == set(others)
     before = fleet.read(away, SERVICE)
+    assert SECRET in before
     version = cluster.ok("POST", f"/v1/secrets/{SECRET}/versions", b"while it was away")["version"]
     fleet.wait_applied(SECRET, version, since_s=time.monotonic())
     assert fleet.read(away, SERVICE) == before
-    taken = fleet.return_([away])
+    taken = fleet.start_agents([away])
     assert set(taken) == {away}
     fleet.wait_applied(SECRET, version, since_s=time.monotonic())
     assert fleet.read(away, SERVICE) == {SECRET: b"while it was away"}
 
 
-def test_agents_that_are_cut_come_back(fleet: SimulatedFleet) -> None:
+def test_agents_reconnect_and_sync_after_their_connections_are_aborted(
+    fleet: SimulatedFleet,
+) -> None:
     agents = [fleet.agent(name) for name in fleet.running]
     before = [agent.connections_opened for agent in agents]
-    fleet.cut()
+    fleet.abort_connections()
     assert all(
         a.connections_opened > b and a.is_synced for a, b in zip(agents, before, strict=True)
     )
 
 
-def test_a_fleet_of_several_processes_acts_as_one(cluster: RunningCluster) -> None:
+def test_fleet_spread_over_two_processes_joins_gets_rotation_and_reconnects(
+    cluster: RunningCluster,
+) -> None:
     with SpreadFleet(cluster, processes=2, prefix="spread") as fleet:
         fleet.start(3)
-        wait_until(lambda: len(fleet.holders(SECRET)) == 3, "every agent has the file")
+        wait_until(lambda: len(fleet.list_holders(SECRET)) == 3, "every agent has the file")
         nodes = {node["name"]: node for node in cluster.ok("GET", "/v1/nodes")["nodes"]}
-        assert {nodes[name]["state"] for name in fleet.holders(SECRET)} == {"ready"}
+        assert {nodes[name]["state"] for name in fleet.list_holders(SECRET)} == {"ready"}
         started_s = time.monotonic()
         version = cluster.rotate(SECRET, b"by processes")
-        assert set(fleet.wait_applied(SECRET, version, started_s)) == set(fleet.holders(SECRET))
-        fleet.cut()
+        assert set(fleet.wait_applied(SECRET, version, started_s)) == set(
+            fleet.list_holders(SECRET)
+        )
+        fleet.abort_connections()
         with pytest.raises(AssertionError, match="spread-"):
-            fleet.wait_applied(SECRET, 10_000, time.monotonic(), patience_s=0.1)
+            fleet.wait_applied(SECRET, 10_000, time.monotonic(), timeout_s=0.1)
 
 
-def test_a_fleet_uses_certificates_of_its_agents(fleet: SimulatedFleet) -> None:
+def test_each_simulated_agent_has_certificate_with_distinct_node_id(fleet: SimulatedFleet) -> None:
     credentials = [fleet.credential(name) for name in fleet.names]
     assert len({node_id_of(credential) for credential in credentials}) == len(fleet.names)
 
 
-def test_what_a_killed_fleet_left_is_taken_away_and_nothing_else(tmp_path: Path) -> None:
+def test_remove_abandoned_deletes_only_directories_of_dead_fleet_processes(tmp_path: Path) -> None:
     ended = subprocess.Popen(["true"])
     ended.wait()
     left = tmp_path / f"{PREFIX}{ended.pid}-abc"

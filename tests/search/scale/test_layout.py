@@ -2,13 +2,13 @@
 
 from dataclasses import replace
 
-from bench.published import replaced
-from tests.search.scale.layout import NODES, PAGE, SECRETS, SECTION, Layout, UnitCosts, table_of
+from bench.published import replace_section
+from tests.search.scale.layout import NODES, PAGE, SECRETS, SECTION, Layout, UnitCosts, build_table
 
 NOTHING = UnitCosts(0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
-def test_every_agent_has_a_manager_also_while_some_are_down() -> None:
+def test_sizing_assigns_all_agents_to_managers_while_a_minority_is_down() -> None:
     for managers in (1, 3, 5):
         layout = Layout(10_000, managers, 0)
         for down in range(layout.lost + 1):
@@ -16,7 +16,7 @@ def test_every_agent_has_a_manager_also_while_some_are_down() -> None:
     assert [Layout(9, managers, 0).lost for managers in (1, 3, 5)] == [0, 1, 2]
 
 
-def test_each_cost_counts_where_it_arises() -> None:
+def test_sizing_computes_memory_and_cpu_estimates_from_unit_costs() -> None:
     memory = replace(NOTHING, manager_kb=50_000, session_kb=100, record_kb=1)
     assert Layout(1_000, 1, 0, memory).memory_mb == 152
     assert Layout(0, 1, 1_000, memory).memory_mb == 53
@@ -30,8 +30,8 @@ def test_each_cost_counts_where_it_arises() -> None:
     assert Layout(3_000, 3, 0, NOTHING).memory_mb == 0
 
 
-def test_page_shows_what_follows() -> None:
+def test_table_in_sizing_page_is_up_to_date() -> None:
     page = PAGE.read_text()
-    assert replaced(page, SECTION, table_of(NODES, SECRETS)) == page, (
+    assert replace_section(page, SECTION, build_table(NODES, SECRETS)) == page, (
         "run `python -m tests.search.scale.layout --publish`"
     )

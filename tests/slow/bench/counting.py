@@ -1,5 +1,7 @@
-"""Counts what an operation asks of the engine and of the processor, in numbers that no machine
-changes: transactions, operations, bytes, barriers, reads, sealed and opened records, calls."""
+"""Counts an operation's storage requests, encryptions and function calls.
+
+Unlike times, these counts are the same on every machine.
+"""
 
 import inspect
 import sys
@@ -31,14 +33,14 @@ AWAITS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 @dataclass
 class Counts:
-    """What was asked for while it was counted."""
+    """The storage requests and function calls made inside a `CountingEngine.counting` block."""
 
     transactions: int = 0
     operations: int = 0
     written_bytes: int = 0
     barriers: int = 0
     reads: int = 0
-    """Entries that were looked up or listed, changes brought by the watch left out."""
+    """The number of entries that were read or listed, without those that a watch delivered."""
     calls: Counter[CodeType] = field(default_factory=Counter, repr=False)
     """Calls of the manager's functions in this thread; each step of a generator counts as one.
 
@@ -48,22 +50,22 @@ class Counts:
 
     @property
     def sealed(self) -> int:
-        """AEAD encryptions of records."""
+        """The number of records that were encrypted."""
         return self.calls[SEAL]
 
     @property
     def opened(self) -> int:
-        """AEAD decryptions of records."""
+        """The number of records that were decrypted."""
         return self.calls[OPEN]
 
     @property
     def work(self) -> int:
-        """All calls together."""
+        """The total number of calls to the manager's functions."""
         return self.calls.total()
 
 
 class CountingEngine:
-    """A port to a real engine that counts."""
+    """A wrapper around a real storage engine that counts the requests to it."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -75,21 +77,22 @@ class CountingEngine:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Count, and pass on. A tick is left out: only a slow machine's barrier needs it."""
-        if not compares and [_size(write) - len(write.key) for write in operations] == [1]:
+        """Count the transaction, and forward it to the real engine.
+
+        A barrier's one-byte write is not counted, because it only happens on a slow machine.
+        """
+        if not compares and [_count_bytes(write) - len(write.key) for write in operations] == [1]:
             return await self._engine.transact(request_id, compares, operations)
         self.counts.transactions += 1
         self.counts.operations += len(operations)
-        self.counts.written_bytes += sum(map(_size, operations))
+        self.counts.written_bytes += sum(map(_count_bytes, operations))
         return await self._engine.transact(request_id, compares, operations)
 
     async def barrier(self) -> int:
-        """Count, and pass on."""
         self.counts.barriers += 1
         return await self._engine.barrier()
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
-        """Count, and pass on."""
         self.counts.reads += 1
         return await self._engine.read(key, linearizable=linearizable)
 
@@ -102,7 +105,6 @@ class CountingEngine:
         limit: int = 1_000,
         linearizable: bool = True,
     ) -> Page:
-        """Count, and pass on."""
         page = await self._engine.list_page(
             prefix, after=after, at_revision=at_revision, limit=limit, linearizable=linearizable
         )
@@ -110,13 +112,12 @@ class CountingEngine:
         return page
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Pass on."""
         async for batch in self._engine.watch(prefix, from_revision):
             yield batch
 
     @contextmanager
     def counting(self) -> Iterator[Counts]:
-        """Give fresh counts, which are complete at the end."""
+        """Yield a new `Counts`, which records the requests and calls made in the `with` block."""
         self.counts = counts = Counts()
         coroutines: set[FrameType] = set()
 
@@ -135,7 +136,7 @@ class CountingEngine:
             sys.setprofile(before)
 
 
-def _size(operation: Operation) -> int:
+def _count_bytes(operation: Operation) -> int:
     match operation:
         case Put(key, value):
             return len(key) + len(value)

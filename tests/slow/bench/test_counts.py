@@ -1,6 +1,7 @@
-"""What a create, an issue and a rotation may cost, in counts: they hold on any machine.
+"""Limits the transactions, encryptions and calls that creating, issuing and rotating may need.
 
-The bounds are what it takes now, calls with some room. A change that needs more must say why here.
+Unlike times, these counts hold on any machine. The limits are today's counts, with some margin for
+function calls. A change that raises a limit must give its reason here.
 """
 
 import asyncio
@@ -47,19 +48,19 @@ async def lab(stores: StoreLab, engine: CountingEngine) -> DispatchLab:
     return lab
 
 
-async def create(lab: DispatchLab, name: str) -> None:
+async def create_secret(lab: DispatchLab, name: str) -> None:
     await lab.secrets.create(lab.context(), name, {}, SecretBytes(VALUE))
 
 
-async def filled(lab: DispatchLab, first: int, last: int) -> None:
-    await asyncio.gather(*(create(lab, f"other-{number}") for number in range(first, last)))
+async def create_secrets(lab: DispatchLab, first: int, last: int) -> None:
+    await asyncio.gather(*(create_secret(lab, f"other-{number}") for number in range(first, last)))
 
 
-async def counted_rotation(
+async def count_rotation(
     lab: DispatchLab, engine: CountingEngine, node_id: NodeId
 ) -> tuple[Counts, list[wire.FromManager]]:
-    """Rotate what a node holds, up to its acknowledgement; return the messages it took too."""
-    async with conversation(lab, node_id) as talk:
+    """Rotate the secret `db` until the node acknowledges; return the counts and sent messages."""
+    async with open_session(lab, node_id) as talk:
         connection = talk.link
         await talk.carry_out(await connection.next(wire.Snapshot))
         before = len(connection.sent)
@@ -74,8 +75,8 @@ async def counted_rotation(
 
 
 @asynccontextmanager
-async def conversation(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Talk]:
-    """Open a session without any check of what it sends, which would be counted too."""
+async def open_session(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Talk]:
+    """Open a session for a node, without the usual test checks, which would inflate the counts."""
 
     async def nothing(_: wire.FromManager) -> None: ...
 
@@ -93,15 +94,15 @@ async def conversation(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Talk]
             await talk.ended()
 
 
-async def rotated_to_many(lab: DispatchLab, engine: CountingEngine, count: int) -> Counts:
-    """Rotate what a service has on many nodes, up to the acks, which come at one moment."""
+async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count: int) -> Counts:
+    """Rotate a secret on `count` nodes that all acknowledge at once, and return the counts."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     await lab.secret("db", VALUE)
     await lab.service("red", "db", is_global=True)
     await lab.settle(lab.duty())
     async with AsyncExitStack() as sessions:
         talks = [
-            await sessions.enter_async_context(conversation(lab, node_id)) for node_id in nodes
+            await sessions.enter_async_context(open_session(lab, node_id)) for node_id in nodes
         ]
         await acknowledge_next(talks, wire.Snapshot)
         with engine.counting() as counts:
@@ -117,12 +118,15 @@ async def acknowledge_next(talks: list[Talk], kind: type[wire.Snapshot] | type[w
     )
 
 
-async def test_a_create_is_one_transaction(lab: DispatchLab, engine: CountingEngine) -> None:
-    await create(lab, "first")  # registers the audit chain
+async def test_secret_create_needs_one_transaction_and_no_reads(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    await create_secret(lab, "first")  # registers the audit chain
     with engine.counting() as counts:
-        await create(lab, "one")
+        await create_secret(lab, "one")
     assert counts.transactions == 1
-    assert counts.barriers == counts.reads == 0
+    assert counts.barriers == 0
+    assert counts.reads == 0
     assert counts.operations <= 5, "the audit record, the request, the secret, its value, a name"
     assert counts.sealed <= 5
     assert counts.opened == 0, "what the watch brings back is what was sealed here"
@@ -130,15 +134,17 @@ async def test_a_create_is_one_transaction(lab: DispatchLab, engine: CountingEng
     assert counts.work <= 550
 
 
-async def test_creates_at_once_share_transactions(lab: DispatchLab, engine: CountingEngine) -> None:
+async def test_concurrent_secret_creates_share_transactions(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
     with engine.counting() as counts:
-        await filled(lab, 0, TOGETHER)
+        await create_secrets(lab, 0, TOGETHER)
     assert counts.transactions <= TOGETHER // 10
     assert counts.operations <= 4 * TOGETHER + 2 * counts.transactions
     assert counts.work <= 430 * TOGETHER
 
 
-async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
+async def test_issuing_secret_to_node_needs_a_transaction_only_the_first_time(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
     node_id = await lab.running("db")
@@ -150,7 +156,7 @@ async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
     assert first.transactions == 1
     assert again.transactions == 0
     assert first.barriers == 0, "a receipt's transaction is a barrier"
-    assert again.barriers == 1, "a receipt's transaction is a barrier"
+    assert again.barriers == 1
     assert first.reads == again.reads == 0
     assert again.opened == 1, "the value, and nothing else"
     assert again.sealed == 0
@@ -158,12 +164,12 @@ async def test_the_first_issue_is_a_receipt_and_each_further_one_a_barrier(
     assert first.work <= 530, "a write also looks for urgent nodes, groups and steps"
 
 
-async def test_a_rotation_is_three_transactions_and_two_messages(
+async def test_rotation_needs_at_most_three_transactions_and_two_messages(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
     node_id = await lab.running("db")
-    await counted_rotation(lab, engine, node_id)
-    counts, sent = await counted_rotation(lab, engine, node_id)
+    await count_rotation(lab, engine, node_id)
+    counts, sent = await count_rotation(lab, engine, node_id)
     assert counts.transactions <= 3, "the version, the receipt, the acknowledgement"
     assert counts.barriers <= 1, "the lease; the receipt's transaction is the delivery's own"
     assert counts.reads == 0
@@ -175,12 +181,12 @@ async def test_a_rotation_is_three_transactions_and_two_messages(
     assert counts.work <= 2_100
 
 
-async def test_a_rotation_to_many_nodes_shares_transactions_and_records(
+async def test_rotation_to_100_nodes_batches_transactions_and_records(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    """What grows with the nodes is their values, their audit entries and a few bytes of state."""
+    """Each further node adds only one decryption, its audit entry and a few bytes of state."""
     count = 100
-    counts = await rotated_to_many(lab, engine, count)
+    counts = await count_rotation_to_many(lab, engine, count)
     assert counts.transactions <= 7, "the version, two of receipts, two of acks, the rollout"
     assert counts.barriers <= 5
     assert counts.operations <= 25, "four a node if each had records of its own"
@@ -191,29 +197,29 @@ async def test_a_rotation_to_many_nodes_shares_transactions_and_records(
 
 
 @pytest.mark.parametrize("grown", ["secrets", "services"])
-async def test_a_rotation_costs_the_same_in_a_larger_cluster(
+async def test_rotation_cost_does_not_grow_with_number_of_secrets_or_services(
     lab: DispatchLab, engine: CountingEngine, grown: str
 ) -> None:
     node_id = await lab.running("db")
-    await filled(lab, 0, FEW)
-    await counted_rotation(lab, engine, node_id)
-    small, _ = await counted_rotation(lab, engine, node_id)
+    await create_secrets(lab, 0, FEW)
+    await count_rotation(lab, engine, node_id)
+    small, _ = await count_rotation(lab, engine, node_id)
     if grown == "secrets":
-        await filled(lab, FEW, MANY)
+        await create_secrets(lab, FEW, MANY)
     else:
         for number in range(MANY // 4):
             await lab.service(f"elsewhere-{number}", "other-1", constraints=("node.name==none",))
-    await counted_rotation(lab, engine, node_id)
-    large, _ = await counted_rotation(lab, engine, node_id)
+    await count_rotation(lab, engine, node_id)
+    large, _ = await count_rotation(lab, engine, node_id)
     assert large.transactions <= small.transactions
     assert large.opened <= small.opened + 1
     assert large.work <= 1.2 * small.work
 
 
-async def test_a_further_search_of_the_audit_opens_no_record_again(
+async def test_repeated_audit_query_decrypts_no_record_again(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    await filled(lab, 0, FEW)
+    await create_secrets(lab, 0, FEW)
     audit, wanted = AuditQuery(lab.requests), AuditFilter(action="secret.create")
     with engine.counting() as first:
         found = await audit.read(AUDITOR, wanted)
@@ -223,10 +229,12 @@ async def test_a_further_search_of_the_audit_opens_no_record_again(
     assert again.opened == 0
 
 
-async def test_what_is_counted_is_there(lab: DispatchLab, engine: CountingEngine) -> None:
-    """The counters see what they are meant to: a count that is always 0 would pass everything."""
+async def test_counting_engine_counts_transactions_reads_encryptions_and_calls(
+    lab: DispatchLab, engine: CountingEngine
+) -> None:
+    """A counter that always stayed at 0 would pass every upper limit in this file."""
     with engine.counting() as counts:
-        await create(lab, "one")
+        await create_secret(lab, "one")
         [secret] = lab.store.view.secrets.values()
         lab.store.open_value(SecretId(secret.record.id), VersionNumber(1))
         await lab.store.barrier()
@@ -239,12 +247,12 @@ async def test_what_is_counted_is_there(lab: DispatchLab, engine: CountingEngine
     assert counts.work > counts.sealed + counts.opened
 
 
-async def test_sessions_that_open_together_share_transactions(
+async def test_agent_sessions_opened_concurrently_share_transactions(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    """As when a manager dies and its agents turn to another."""
+    """Many sessions open at once when a manager dies and its agents move to another manager."""
     nodes = [await lab.join(f"n{number}") for number in range(TOGETHER)]
-    await create(lab, "first")
+    await create_secret(lab, "first")
 
     async def nothing(_: wire.FromManager) -> None: ...
 
@@ -263,14 +271,15 @@ async def test_sessions_that_open_together_share_transactions(
     assert counts.transactions <= TOGETHER // 10
     assert counts.barriers <= TOGETHER // 10
     assert counts.operations <= TOGETHER + counts.transactions, "a status each"
-    assert counts.reads == counts.opened == 0
+    assert counts.reads == 0
+    assert counts.opened == 0
     assert counts.work <= 400 * TOGETHER
 
 
-async def test_the_counts_do_not_depend_on_which_thread_finishes_first(
+async def test_coroutine_counts_as_one_call_regardless_of_thread_timing(
     lab: DispatchLab, engine: CountingEngine, stores: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A write waits for the view if the watch is late, and does not if the outcome is."""
+    """A write suspends once more if its watch event arrives after its transaction's result."""
     transact, watch = stores.engine.transact, lab.store.view.wait_for
 
     async def transact_late(*arguments):
@@ -282,12 +291,12 @@ async def test_the_counts_do_not_depend_on_which_thread_finishes_first(
         await asyncio.sleep(0.2)
         return await watch(*arguments)
 
-    await create(lab, "first")
+    await create_secret(lab, "first")
     with monkeypatch.context() as patch, engine.counting() as late_outcome:
         patch.setattr(stores.engine, "transact", transact_late)
-        await create(lab, "one")
+        await create_secret(lab, "one")
     with monkeypatch.context() as patch, engine.counting() as late_watch:
         patch.setattr(lab.store.view, "wait_for", shown_late)
-        await create(lab, "two")
+        await create_secret(lab, "two")
     code = type(lab.secrets).create.__code__
     assert late_outcome.calls[code] == late_watch.calls[code] == 1

@@ -1,48 +1,56 @@
-"""A path's distance is what it takes over what it cannot do without, in one unit."""
+"""Tests the table that compares each operation's time with its floor, the least possible time."""
 
 import math
 
 import pytest
 
 from bench import targets
-from bench.distances import HANDSHAKE, PATHS, WRITE, as_table, distances, measured, milliseconds
-from bench.published import PERFORMANCE, load_rows, replaced
+from bench.distances import (
+    HANDSHAKE,
+    PATHS,
+    WRITE,
+    as_table,
+    compute_distances,
+    extract_values,
+    to_milliseconds,
+)
+from bench.published import PERFORMANCE, load_rows, replace_section
 from bench.rows import Row
 
 
-def test_rates_and_seconds_become_milliseconds() -> None:
-    assert milliseconds(250, "1/s") == 4
-    assert milliseconds(0.5, "s") == 500
-    assert milliseconds(3, "ms") == 3
-    assert math.isnan(milliseconds(3, "MB"))
+def test_rates_and_seconds_are_converted_to_milliseconds() -> None:
+    assert to_milliseconds(250, "1/s") == 4
+    assert to_milliseconds(0.5, "s") == 500
+    assert to_milliseconds(3, "ms") == 3
+    assert math.isnan(to_milliseconds(3, "MB"))
 
 
-def test_distance_is_the_value_over_the_sum_of_its_floor() -> None:
+def test_measured_time_is_divided_by_total_time_of_unavoidable_steps() -> None:
     rows = [Row.of(targets.TO_FILE, "ms", [20.0]), Row.of(WRITE, "1/s", [400.0])]
-    (found,) = distances(measured(rows))
+    (found,) = compute_distances(extract_values(rows))
     assert found.floor_ms == 5.0
     assert found.times == pytest.approx(4.0)
     assert "| 5 | 4.0 |" in as_table([found])
 
 
-def test_a_floor_of_seconds_is_printed_without_an_exponent() -> None:
+def test_table_prints_thousands_of_milliseconds_without_exponent() -> None:
     rows = [Row.of(targets.FLEET_BACK, "s", [6.0]), Row.of(HANDSHAKE, "ms", [3.0])]
-    assert "| 1,500 | 4.0 |" in as_table(distances(measured(rows)))
+    assert "| 1,500 | 4.0 |" in as_table(compute_distances(extract_values(rows)))
 
 
-def test_path_of_which_a_part_was_not_measured_has_none() -> None:
-    assert distances(measured([Row.of(targets.TO_FILE, "ms", [20.0])])) == []
+def test_operation_is_left_out_if_a_needed_measurement_is_missing() -> None:
+    assert compute_distances(extract_values([Row.of(targets.TO_FILE, "ms", [20.0])])) == []
     missing = [Row.missing(WRITE, "no engine"), Row.of(targets.TO_FILE, "ms", [20.0])]
-    assert distances(measured(missing)) == []
+    assert compute_distances(extract_values(missing)) == []
 
 
-def test_every_path_with_a_floor_is_named_once() -> None:
+def test_no_operation_is_listed_twice_in_table_of_floors() -> None:
     rows = [path.row for path in PATHS]
     assert len(set(rows)) == len(rows)
 
 
-def test_distances_on_the_page_are_those_of_the_published_rows() -> None:
+def test_table_in_performance_page_matches_published_results() -> None:
     page = PERFORMANCE.read_text()
-    found = distances(measured(load_rows()))
+    found = compute_distances(extract_values(load_rows()))
     assert len(found) == len(PATHS)
-    assert replaced(page, "floors", as_table(found)) == page
+    assert replace_section(page, "floors", as_table(found)) == page

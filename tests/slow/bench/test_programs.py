@@ -1,11 +1,11 @@
-"""What counts as a sample of a command."""
+"""Tests how the benchmark of the agent's commands runs and times a command."""
 
 import pytest
 
 from bench.peers.programs import Command, take_turns
 
 
-def test_commands_take_turns_and_the_first_round_is_left_out(tmp_path):
+def test_timed_commands_alternate_and_warm_up_round_is_not_counted(tmp_path):
     order = tmp_path / "order"
     commands = [Command(("sh", "-c", f"echo {name} | tee -a {order}"), name) for name in "ab"]
     timings = take_turns(commands, 2)
@@ -13,6 +13,6 @@ def test_commands_take_turns_and_the_first_round_is_left_out(tmp_path):
     assert [len(samples.processor_ms) for samples in timings] == [2, 2]
 
 
-def test_a_command_without_the_expected_output_gives_no_sample():
+def test_timing_a_command_fails_if_its_expected_output_is_missing():
     with pytest.raises(AssertionError, match="without its output"):
         take_turns([Command(("echo", "permission denied"), "the value")], 1)

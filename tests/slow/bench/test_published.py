@@ -1,4 +1,4 @@
-"""The tables, the chart and the README's figures say what the published runs say."""
+"""The benchmark tables, the chart and the README's figures match `bench/published.json`."""
 
 import re
 import shutil
@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from bench import targets
-from bench.chart import chart
+from bench.chart import draw_chart
 from bench.peers.sides import Work
 from bench.published import (
     CHART,
@@ -20,7 +20,7 @@ from bench.published import (
     load_rows,
     load_runs,
     publish,
-    render,
+    render_pages,
 )
 from bench.release.sides import compare
 from bench.rows import Row, as_table
@@ -38,11 +38,11 @@ def copy(tmp_path):
     return tmp_path
 
 
-def text_of(root, path):
+def read_copy(root, path):
     return (root / path.relative_to(ROOT)).read_text()
 
 
-def compared(work, unit, ours, peer, theirs, ahead):
+def build_comparison(work, unit, ours, peer, theirs, ahead):
     return [
         Row.of(f"{work}: Strongroom", unit, [ours]),
         Row.of(f"{work}: {peer}", unit, [theirs]),
@@ -50,13 +50,13 @@ def compared(work, unit, ours, peer, theirs, ahead):
     ]
 
 
-def test_pages_and_chart_agree_with_the_published_runs():
-    stale = [path.name for path, text in render().items() if path.read_text() != text]
+def test_pages_and_chart_match_published_benchmark_results():
+    stale = [path.name for path, text in render_pages().items() if path.read_text() != text]
     assert stale == [], "run: python -m bench.published"
     assert NOT_MEASURED not in README.read_text()
 
 
-def test_rows_are_read_back_as_they_were_published(copy):
+def test_published_benchmark_rows_are_loaded_back_unchanged(copy):
     rows = [
         Row.of(targets.TO_FILE, "ms", [9.0, 12.5, 14.0], note='a | b {"name": []},'),
         Row.missing("a peer", "no program"),
@@ -65,21 +65,21 @@ def test_rows_are_read_back_as_they_were_published(copy):
     assert load_runs(copy)["deliveries"].rows == rows
 
 
-def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
+def test_publishing_results_updates_benchmark_page_chart_and_readme(copy):
     work = [
-        *compared(Work.CREATE_TOGETHER, "1/s", 1500, "OpenBao", 1000, 1.5),
-        *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao", 3, 6),
-        *compared(Work.LOSE_LEADER, "s", 0.5, "OpenBao with default timing", 11, 22)[1:],
+        *build_comparison(Work.CREATE_TOGETHER, "1/s", 1500, "OpenBao", 1000, 1.5),
+        *build_comparison(Work.LOSE_LEADER, "s", 0.5, "OpenBao", 3, 6),
+        *build_comparison(Work.LOSE_LEADER, "s", 0.5, "OpenBao with default timing", 11, 22)[1:],
         Row.missing("swarm", "needs root"),
     ]
     rest = [
-        *compared("resident memory of a server", "MB", 120, "Docker Swarm", 60, 0.5),
+        *build_comparison("resident memory of a server", "MB", 120, "Docker Swarm", 60, 0.5),
         Row.of("resident memory of a server: Strongroom on SQLite", "MB", [90]),
-        *compared("idle writes of a server", "MB a day", 100, "OpenBao", 0, 0)[:2],
+        *build_comparison("idle writes of a server", "MB a day", 100, "OpenBao", 0, 0)[:2],
     ]
     for section, rows in {"socket": [], "programs": [], "peers": work, "rest": rest}.items():
         publish(section, rows, copy)
-    page, readme = text_of(copy, PAGE), text_of(copy, README)
+    page, readme = read_copy(copy, PAGE), read_copy(copy, README)
     assert "| 1,500/s | 1,000/s (1.5) |  | OpenBao ≥ 2: **missed** |" in page
     assert "| 500 ms | 3 s (6); with default timing 11 s (22) |  |  |" in page
     assert "| idle writes of a server | 100 MB a day | 0 MB a day |  |  |" in page
@@ -88,23 +88,23 @@ def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
     assert "has the new value | not measured |" in readme
     assert "| 500 ms | 3 s; with default timing 11 s |  |" in readme
     assert "| 120 MB; on SQLite 90 MB |  | 60 MB (0.5) |" in page
-    assert "resident memory of a server: 0.5 times Docker Swarm." in text_of(copy, CHART)
+    assert "resident memory of a server: 0.5 times Docker Swarm." in read_copy(copy, CHART)
 
 
-def test_no_two_tables_of_the_page_have_a_row_of_the_same_name():
-    tables = re.findall(r"<!-- begin: .*?<!-- end: ", render()[PAGE], re.DOTALL)
+def test_row_names_are_unique_across_tables_of_benchmark_page():
+    tables = re.findall(r"<!-- begin: .*?<!-- end: ", render_pages()[PAGE], re.DOTALL)
     names = Counter(re.findall(r"^\| (?!what \|)(.+?) \|", "\n".join(tables), re.MULTILINE))
     assert Work.ROTATE in names
     assert [name for name, count in names.items() if count > 1] == []
 
 
-def test_the_page_shows_every_missed_target():
+def test_benchmark_page_shows_every_missed_target():
     missed = [row for row in load_rows() if row.met is False]
-    tables = re.findall(r"<!-- begin: .*?<!-- end: ", render()[PAGE], re.DOTALL)
+    tables = re.findall(r"<!-- begin: .*?<!-- end: ", render_pages()[PAGE], re.DOTALL)
     assert "".join(tables).count("**missed**") == len(missed)
 
 
-def test_a_row_beside_the_release_has_both_costs_and_shows_a_miss():
+def test_release_comparison_shows_both_costs_and_marks_missed_target():
     rows = [
         compare(targets.RESIDENT, "MB", [[95], [100]]),
         compare(targets.FAILOVER, "ms", [[500], [1_000]]),
@@ -116,12 +116,12 @@ def test_a_row_beside_the_release_has_both_costs_and_shows_a_miss():
 
 
 @pytest.mark.parametrize("times", [2, 400])
-def test_being_behind_is_drawn_as_long_as_being_ahead(times):
+def test_chart_draws_ratio_and_its_inverse_as_equally_long_opposite_bars(times):
     rows = [
         Row.of("a: ahead of <x>", "times", [times]),
         Row.of("b: ahead of y", "times", [1 / times]),
     ]
-    picture = ET.fromstring(chart(rows))  # noqa: S314  # our own text
+    picture = ET.fromstring(draw_chart(rows))  # noqa: S314  # our own text
     bars = {
         bar.get("class"): (float(bar.get("x", 0)), float(bar.get("width")))
         for bar in picture.iter(f"{SVG}rect")

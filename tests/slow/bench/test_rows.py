@@ -1,4 +1,4 @@
-"""What benchmarks say of themselves: targets, tables, and when a response is complete."""
+"""Tests the benchmarks' targets, tables and sampling, and the load generator's HTTP parsing."""
 
 import platform
 from collections.abc import Mapping
@@ -8,11 +8,11 @@ import pytest
 
 from bench import targets
 from bench.commands import LISTED
-from bench.generator import complete
+from bench.generator import is_complete
 from bench.memory import SECRETS
-from bench.peers.run import compare, rows_of
+from bench.peers.run import build_rows, compare
 from bench.peers.sides import Amount, Work
-from bench.published import BESIDE_PEERS, PAGE, replaced
+from bench.published import BESIDE_PEERS, PAGE, replace_section
 from bench.release import sides
 from bench.rows import (
     MEDIAN,
@@ -20,21 +20,21 @@ from bench.rows import (
     as_report,
     as_table,
     is_optimised,
+    parse_processor,
     percentile,
-    processor_of,
 )
 from bench.run import NAMES
-from bench.stage import FULL
+from bench.testbed import FULL
 
 
-def test_a_row_says_whether_its_target_is_met() -> None:
+def test_benchmark_row_says_whether_its_target_is_met() -> None:
     assert [Row.of(targets.TO_FILE, "ms", [value]).met for value in (15.0, 15.1)] == [True, False]
     ahead = [Row.of(targets.CREATE_MANY_AHEAD, "times", [value]) for value in (2.0, 1.9)]
     assert [row.met for row in ahead] == [True, False]
     assert Row.of("something else", "ms", [1.0]).met is None
 
 
-def test_a_table_shows_a_missed_target_and_no_empty_column() -> None:
+def test_table_marks_missed_target_and_omits_empty_columns() -> None:
     rows = [Row.of(targets.TO_FILE, "ms", [14.0, 16.0, 1_700.0]), Row.of("reads", "1/s", [2.5])]
     assert as_table(rows).splitlines() == [
         "| what | value | range | n | target |",
@@ -44,8 +44,8 @@ def test_a_table_shows_a_missed_target_and_no_empty_column() -> None:
     ]
 
 
-class Counting:
-    """A side that tells how many secrets it has created."""
+class CountingSide:
+    """A fake system whose every measurement is the number of secrets that it has created."""
 
     name = "counting"
     notes: Mapping[Work, str] = {}
@@ -58,14 +58,14 @@ class Counting:
         return float(self.created)
 
 
-def test_every_side_lists_a_thousand_secrets_and_no_more() -> None:
-    samples = compare([Counting(), Counting()], Amount(5, 5), 3, 1)
+def test_peer_benchmark_times_listing_before_it_creates_more_secrets() -> None:
+    samples = compare([CountingSide(), CountingSide()], Amount(5, 5), 3, 1)
     assert samples[Work.LIST, "counting"] == [0.0] * 6
     assert samples[Work.CREATE_TOGETHER, "counting"] == [10.0, 10.0, 20.0, 20.0, 30.0, 30.0]
 
 
-class Failing(Counting):
-    """A side whose failover takes a given time, and that does nothing else."""
+class FailoverSide(CountingSide):
+    """A fake system that supports only the failover benchmark, with a fixed duration."""
 
     def __init__(self, name: str, seconds: float) -> None:
         self.name, self._seconds = name, seconds
@@ -74,35 +74,35 @@ class Failing(Counting):
         return self._seconds if work is Work.LOSE_LEADER else None
 
 
-def test_a_side_with_slow_failovers_has_fewer_of_them_and_keeps_its_ratio() -> None:
-    sides = [Failing("ours", 0.5), Failing("quick", 3), Failing("slow", 30)]
-    rows = rows_of(sides, compare(sides, Amount(5, 5), 1, 7))
+def test_system_with_slow_failover_gets_fewer_samples_but_still_a_ratio() -> None:
+    sides = [FailoverSide("ours", 0.5), FailoverSide("quick", 3), FailoverSide("slow", 30)]
+    rows = build_rows(sides, compare(sides, Amount(5, 5), 1, 7))
     assert [(row.value, row.n) for row in rows] == [(0.5, 7), (3, 7), (30, 3), (6, 7), (60, 3)]
 
 
-def test_what_could_not_run_has_a_row_that_says_why() -> None:
+def test_row_of_skipped_benchmark_shows_the_reason() -> None:
     row = Row.missing("a peer", "no program")
     assert row.n == 0
     assert row.met is None
     assert "not run: no program" in as_table([row])
 
 
-def test_a_report_says_whether_its_interpreter_was_built_with_optimisation() -> None:
+def test_report_names_python_version_and_optimised_builds_are_detected() -> None:
     assert f"Python {platform.python_version()}" in as_report([])
     plain = {"CONFIG_ARGS": "'--enable-shared'", "PGO_PROF_USE_FLAG": "-fprofile-use"}
     debian = plain | {"PGO_PROF_USE_FLAG": ""}
-    asked = plain | {"CONFIG_ARGS": "'--enable-shared' '--enable-optimizations'"}
-    assert [is_optimised(build) for build in (plain, debian, asked)] == [False, True, True]
+    optimised = plain | {"CONFIG_ARGS": "'--enable-shared' '--enable-optimizations'"}
+    assert [is_optimised(build) for build in (plain, debian, optimised)] == [False, True, True]
 
 
-def test_a_report_names_its_processor() -> None:
+def test_benchmark_report_names_processor_model() -> None:
     cpuinfo = "model\t\t: 85\nmodel name\t: Intel(R) Xeon(R)  Processor @ 2.00GHz\nstepping\t: 7\n"
-    assert processor_of(cpuinfo) == "Intel Xeon Processor @ 2.00GHz"
-    assert processor_of("CPU part\t: 0xd0c\n") == platform.machine()
-    assert as_report([]).startswith(processor_of(Path("/proc/cpuinfo").read_text()))
+    assert parse_processor(cpuinfo) == "Intel Xeon Processor @ 2.00GHz"
+    assert parse_processor("CPU part\t: 0xd0c\n") == platform.machine()
+    assert as_report([]).startswith(parse_processor(Path("/proc/cpuinfo").read_text()))
 
 
-def test_a_percentile_is_a_sample_and_the_half_is_the_median() -> None:
+def test_percentile_returns_an_actual_sample_but_interpolates_the_median() -> None:
     samples = [float(number) for number in range(100, 0, -1)]
     assert percentile(samples, 0.99) == 100.0
     assert percentile(samples, 0.5) == 50.5
@@ -110,7 +110,7 @@ def test_a_percentile_is_a_sample_and_the_half_is_the_median() -> None:
     assert percentile([7.0], 1.0) == 7.0
 
 
-def test_targets_are_for_what_a_full_run_measures() -> None:
+def test_target_names_contain_the_sizes_of_a_full_benchmark_run() -> None:
     rotations = sides.FULL.rotations
     sizes = {
         targets.LISTED: LISTED,
@@ -144,15 +144,19 @@ def test_targets_are_for_what_a_full_run_measures() -> None:
         (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n", True),
     ],
 )
-def test_a_response_is_complete_with_its_last_byte(response: bytes, whole: bool) -> None:
-    assert complete(response) is whole
+def test_http_response_counts_as_complete_only_after_its_last_byte(
+    response: bytes, whole: bool
+) -> None:
+    assert is_complete(response) is whole
 
 
-def test_a_table_is_published_between_its_marks_and_nowhere_else() -> None:
+def test_replace_section_changes_only_text_between_section_markers() -> None:
     page = PAGE.read_text()
     for section in (*NAMES, *BESIDE_PEERS):
-        written = replaced(page, section, "| first |")
-        assert replaced(written, section, "| second |") == replaced(page, section, "| second |")
+        written = replace_section(page, section, "| first |")
+        assert replace_section(written, section, "| second |") == replace_section(
+            page, section, "| second |"
+        )
         assert written.partition("<!-- begin")[0] == page.partition("<!-- begin")[0]
     with pytest.raises(ValueError, match="no section"):
-        replaced(page, "nothing", "")
+        replace_section(page, "nothing", "")

@@ -1,9 +1,9 @@
-"""Processor time is counted wherever in a tree of processes it was used."""
+"""Tests that the processor time of a process tree includes descendants that have exited."""
 
 import subprocess
 import sys
 
-from bench.stage import tree_processor_s
+from bench.testbed import read_tree_processor_s
 
 AGENT_WITH_FORK_SERVER = """
 import os, sys, time
@@ -19,9 +19,9 @@ else:  # a check
 """
 
 
-def test_a_check_that_a_fork_server_has_reaped_counts_for_the_agent() -> None:
+def test_processor_time_of_process_tree_includes_reaped_grandchild() -> None:
     argv = [sys.executable, "-I", "-S", "-c", AGENT_WITH_FORK_SERVER]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
         assert agent.stdout.readline() == b"reaped\n"
-        assert tree_processor_s(agent.pid) > 0.17  # user and system time are each rounded down
-    assert tree_processor_s(agent.pid) == 0
+        assert read_tree_processor_s(agent.pid) > 0.17  # user and system time are each rounded down
+    assert read_tree_processor_s(agent.pid) == 0

@@ -43,9 +43,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 from tests.harness.components.authority import TRUST_DOMAIN
-from tests.search.fuzz.messages import example
-from tests.search.fuzz.networked import AUTHORITY, NODE, text
-from tests.search.fuzz.stored import on_file
+from tests.search.fuzz.messages import build_example
+from tests.search.fuzz.networked import AUTHORITY, NODE, feed_text
+from tests.search.fuzz.stored import feed_file
 from tests.search.fuzz.target import CANARY, Target
 
 LOOP: Final = asyncio.new_event_loop()
@@ -75,7 +75,7 @@ SHAPES: Final = tuple(
 )
 
 
-def _bodies(data: bytes) -> None:
+def _fuzz_bodies(data: bytes) -> None:
     """Decode the data as every type of request body; only ClusterError may be raised."""
     refused = []
     for shape in SHAPES:
@@ -90,7 +90,7 @@ def _bodies(data: bytes) -> None:
 # --- responses -----------------------------------------------------------------------------------
 
 
-def _reader(data: bytes) -> asyncio.StreamReader:
+def _build_reader(data: bytes) -> asyncio.StreamReader:
     reader = asyncio.StreamReader(loop=LOOP)
     reader.feed_data(data)
     reader.feed_eof()
@@ -101,21 +101,21 @@ def _render(filters: bytes, value: bytes) -> None:
     rendered(SecretBytes(b'{{ secret "pw" | %b }}' % filters), {"pw": SecretBytes(value)})
 
 
-def _join_response(data: bytes) -> None:
+def _fuzz_join_response(data: bytes) -> None:
     """Parse `data` as a manager's response to a node's join request."""
     with contextlib.suppress(ClusterError):
         responses.checked(Response(500, {}, data))
     node_joining.read_reply(checked_response(responses.parse(data), NodeEnrolment))
 
 
-def _failure(data: bytes) -> None:
+def _fuzz_failure(data: bytes) -> None:
     responses.error_of(500, data)
 
 
-def _loopback_response(data: bytes) -> None:
+def _fuzz_loopback_response(data: bytes) -> None:
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=health_checks.HEAD_LIMIT)
     http.send(h11.Request(method="GET", target="/", headers=[("host", "x")]))
-    run_without_loop(health_checks._read_status(_reader(data), http))
+    run_without_loop(health_checks._read_status(_build_reader(data), http))
 
 
 METRICS: Final = MetricsListener(
@@ -123,22 +123,22 @@ METRICS: Final = MetricsListener(
 )
 
 
-def _metrics_request(data: bytes) -> None:
-    run_without_loop(METRICS._build_response(_reader(data), h11.Connection(h11.SERVER)))
+def _fuzz_metrics_request(data: bytes) -> None:
+    run_without_loop(METRICS._build_response(_build_reader(data), h11.Connection(h11.SERVER)))
 
 
 # --- files ---------------------------------------------------------------------------------------
 
 
-def _lease(path: Path) -> None:
+def _fuzz_lease(path: Path) -> None:
     LeaseFile(path, CANARY.decode()).load()
 
 
-def _lapsed(path: Path) -> None:
+def _fuzz_lapsed(path: Path) -> None:
     LapsedList(path).load()
 
 
-def _svid(data: bytes) -> None:
+def _fuzz_svid(data: bytes) -> None:
     """Fuzz `load_svid`, which reads a service's SPIFFE identity (SVID) from three files.
 
     `data` is split at NUL bytes to get the files: certificate, key and CA certificates.
@@ -153,11 +153,11 @@ def _svid(data: bytes) -> None:
         load_svid(Path(place))
 
 
-def _signed_checkpoint(data: bytes) -> None:
+def _fuzz_signed_checkpoint(data: bytes) -> None:
     audit_statement.verify_statement(data, AUTHORITY.control_der, TRUST_DOMAIN)
 
 
-def _checkpoint_payload(data: bytes) -> None:
+def _fuzz_checkpoint_payload(data: bytes) -> None:
     """Parse `data` as the payload of an audit checkpoint, skipping the signature check."""
     audit_statement._statement(data)
 
@@ -202,8 +202,8 @@ _MOUNT: Final = b"\0".join((NODE.chain_pem, NODE.key_pem, _ROOT))
 
 TARGETS: Final = (
     Target(
-        "bodies", _bodies,
-        tuple(msgspec.json.encode(example(validated_type(shape))) for shape in SHAPES),
+        "bodies", _fuzz_bodies,
+        tuple(msgspec.json.encode(build_example(validated_type(shape))) for shape in SHAPES),
         words=_JSON_WORDS,
     ),
     Target("template", templates.parse, (_TEMPLATE,), words=(b"{{", b"}}", b"'", b'"', b"\0")),
@@ -216,21 +216,27 @@ TARGETS: Final = (
         "template-base64", partial(_render, b"base64-decode | base64"), (CANARY + b"\n-_8=",),
         words=(b"=", b"\r\n"),
     ),
-    Target("audit-moment", text(routes_audit._parse_time), (b"2026-01-31T12:00:00+23:59", CANARY)),
-    Target("expiry-moment", text(versions._parse_time), (b"0001-01-01", b"9999-12-31", CANARY)),
     Target(
-        "terminal-field", text(partial(describe, "ERROR")),
+        "audit-moment", feed_text(routes_audit._parse_time), (b"2026-01-31T12:00:00+23:59", CANARY)
+    ),
+    Target(
+        "expiry-moment", feed_text(versions._parse_time), (b"0001-01-01", b"9999-12-31", CANARY)
+    ),
+    Target(
+        "terminal-field", feed_text(partial(describe, "ERROR")),
         (b"2026-01-31T12:00:00.000Z", b"2026-13-31T12:00:00Z", b"spiffe://x/node/y"), declared=(),
     ),
-    Target("join-answer", _join_response, (_PROBLEM, _REPLY)),
-    Target("failure", _failure, (_PROBLEM, b"[" * 3000)),
-    # A manager's own words follow, which are shown.
+    Target("join-answer", _fuzz_join_response, (_PROBLEM, _REPLY)),
+    Target("failure", _fuzz_failure, (_PROBLEM, b"[" * 3000)),
+    # An error line contains the manager's message, which the client is meant to show.
     Target(
         "answer-line", lambda line: responses.parse_line(line, "answer"),
         (b'{"step":"x"}', b'{"type":"x"}', _LINE), may_echo=True, words=_JSON_WORDS,
     ),
-    Target("loopback-answer", _loopback_response, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)),
-    Target("metrics-request", _metrics_request, (_GET, _GET + CANARY)),
+    Target(
+        "loopback-answer", _fuzz_loopback_response, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)
+    ),
+    Target("metrics-request", _fuzz_metrics_request, (_GET, _GET + CANARY)),
     Target(
         "keeper-request", log_keeper._parse_request,
         (b'{"after":1,"last":true}\n', b'{"after":1e999}'),
@@ -240,14 +246,14 @@ TARGETS: Final = (
         "kept-lines", logs._decode_lines, (_LOG_LINES,), declared=UNDECODABLE,
         may_echo=True,  # the caller logs the error's class alone
     ),
-    Target("lease", on_file(_lease), (_LEASE,)),
-    Target("lapsed", on_file(_lapsed), (_LAPSED,)),
-    Target("tombstone", text(migration.parse_tombstone), (_TOMBSTONE,)),
+    Target("lease", feed_file(_fuzz_lease), (_LEASE,)),
+    Target("lapsed", feed_file(_fuzz_lapsed), (_LAPSED,)),
+    Target("tombstone", feed_text(migration.parse_tombstone), (_TOMBSTONE,)),
     Target(
         "engine-members", parse_view, (_MEMBERS,), declared=(ValueError,), words=_JSON_WORDS,
     ),
-    Target("svid", _svid, (_MOUNT,)),
-    Target("signed-checkpoint", _signed_checkpoint, (_SIGNED,), words=_JSON_WORDS),
-    Target("signed-checkpoint-payload", _checkpoint_payload, (msgspec.json.encode(_STATED),),
+    Target("svid", _fuzz_svid, (_MOUNT,)),
+    Target("signed-checkpoint", _fuzz_signed_checkpoint, (_SIGNED,), words=_JSON_WORDS),
+    Target("signed-checkpoint-payload", _fuzz_checkpoint_payload, (msgspec.json.encode(_STATED),),
            words=_JSON_WORDS),
 )  # fmt: skip

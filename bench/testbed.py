@@ -1,4 +1,4 @@
-"""Where the rows are measured: a cluster of real processes as they ship, and how much is asked."""
+"""The cluster of real processes on which benchmarks run, and the sizes of quick and full runs."""
 
 import contextlib
 import os
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from bench.load import Asked, Target, numbered
+from bench.load import Request, Target, append_number
 from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
@@ -24,24 +24,24 @@ SERVICE: Final = "bench"
 SECRET: Final = "credential"
 VALUE_BYTES: Final = 1_024
 PLACED_NOWHERE: Final = "node.labels.bench == nowhere"
-"""A constraint that no node meets."""
+"""A placement constraint that no node meets."""
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """How much is asked of a row."""
+    """The repeat counts and cluster sizes for a benchmark run."""
 
     rounds: int
-    """Repeats of a rate; each round is one sample."""
+    """How many times each rate is measured."""
     creates: int
-    """Requests a round with 64 callers; a tenth with one."""
+    """The number of create requests per round with 64 clients. A single client sends a tenth."""
     issues: int
     deliveries: int
     elections: int
     starts: int
-    """Runs of a command."""
+    """How many times each timed command is run."""
     agents: int
-    """Of the fleet."""
+    """The number of simulated agents in the benchmarks of large clusters."""
     growth_secrets: tuple[int, ...]
     growth_services: tuple[int, ...]
     growth_agents: tuple[int, ...]
@@ -55,7 +55,7 @@ FULL: Final = Size(
 
 
 @dataclass(slots=True)
-class Stage:
+class Testbed:
     """A cluster with one agent that has one service with one secret."""
 
     cluster: RunningCluster
@@ -63,7 +63,7 @@ class Stage:
 
     @property
     def agent(self) -> AgentProcess:
-        """The agent."""
+        """The process of the cluster's only real agent."""
         return self.cluster.agents[0]
 
     @property
@@ -74,73 +74,76 @@ class Stage:
 
     @property
     def endpoints(self) -> list[str]:
-        """Every manager's API."""
+        """The API address of each manager."""
         return [manager.api for manager in self.cluster.managers]
 
-    def target(self) -> Target:
-        """Return all managers, called as the admin."""
+    def build_target(self) -> Target:
+        """Return a target for the load generator that calls all managers as the admin."""
         return Target.with_credential(self.endpoints, self.operator)
 
-    def in_file(self) -> bytes | None:
-        """Return what the service reads."""
+    def read_secret_file(self) -> bytes | None:
+        """Return the content of the service's secret file, or None if the file is missing."""
         return self.agent.read(SERVICE, SECRET)
 
-    def used_s(self) -> float:
-        """Return the processor time that managers and engines took so far."""
+    def read_processor_s(self) -> float:
+        """Return the processor time that the managers and their etcd have used so far."""
         managers = [manager.pid for manager in self.cluster.managers]
         engines = [child for pid in managers for child in children_of(pid)]
-        return sum(map(processor_s, [*managers, *engines]))
+        return sum(map(read_processor_s, [*managers, *engines]))
 
 
 @contextlib.contextmanager
-def stage(
+def start_testbed(
     size: Size,
     managers: int = 3,
     engine: str = "etcd",
     scripts: Path = SCRIPTS,
     manager_flags: tuple[str, ...] = (),
-) -> Iterator[Stage]:
-    """Give a cluster whose service is in place; `scripts`: where its programs are."""
+) -> Iterator[Testbed]:
+    """Yield a running cluster with one agent, one service and one secret.
+
+    `scripts` is the directory of the Strongroom programs to run.
+    """
     with empty_cluster(engine) as cluster:
         cluster.scripts, cluster.manager_flags = scripts, manager_flags
         cluster.found(managers).add_agent()
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))
         cluster.create_service(SERVICE, UID, SECRET)
-        yield Stage(cluster, size)
+        yield Testbed(cluster, size)
 
 
-def end_in_order() -> None:
-    """Let a polite signal end this process as an error does: what it started is ended first."""
+def exit_cleanly_on_signals() -> None:
+    """Make SIGTERM and SIGHUP raise SystemExit, so that child processes are stopped first."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda got, _: sys.exit(128 + got))
 
 
-def creation(prefix: str) -> Asked:
+def build_create_request(prefix: str) -> Request:
     """Return the request that creates a secret of 1 KB."""
-    return Asked("POST", numbered(f"/v1/secrets?name={prefix}-"), os.urandom(VALUE_BYTES))
+    return Request("POST", append_number(f"/v1/secrets?name={prefix}-"), os.urandom(VALUE_BYTES))
 
 
-def status_kib(pid: int, field: str) -> int:
-    """Return a line of /proc/PID/status that counts KiB."""
+def read_status_kib(pid: int, field: str) -> int:
+    """Return the value of `field` in /proc/PID/status, in KiB."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(f"{field}:"):
             return int(line.split()[1])
     raise AssertionError(f"the kernel does not tell {field}")
 
 
-def processor_s(pid: int, *, of_children: bool = False) -> float:
-    """Return the processor time that a process's threads took so far, or its ended children."""
+def read_processor_s(pid: int, *, of_children: bool = False) -> float:
+    """Return the processor time of a process, or with `of_children` that of its reaped children."""
     words = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     user, system = words[13:15] if of_children else words[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
-def tree_processor_s(pid: int) -> float:
+def read_tree_processor_s(pid: int) -> float:
     """Return the processor time of a process and all its descendants, running or reaped."""
     try:
-        own = processor_s(pid) + processor_s(pid, of_children=True)
-        return own + sum(map(tree_processor_s, children_of(pid)))
+        own = read_processor_s(pid) + read_processor_s(pid, of_children=True)
+        return own + sum(map(read_tree_processor_s, children_of(pid)))
     except (FileNotFoundError, ProcessLookupError):
         if Path(f"/proc/{pid}").exists():  # only one of its threads has ended
-            return tree_processor_s(pid)
+            return read_tree_processor_s(pid)
         return 0.0
