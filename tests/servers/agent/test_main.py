@@ -39,7 +39,7 @@ async def manager() -> AsyncIterator[TlsPeer]:
         yield running
 
 
-def content(config: AgentConfig, target: str, name: str = "red") -> bytes | None:
+def read_secret(config: AgentConfig, target: str, name: str = "red") -> bytes | None:
     try:
         return (config.mount_root / name / target).read_bytes()
     except FileNotFoundError:
@@ -52,7 +52,7 @@ async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
     enrol(config, manager)
     async with running(config):
         await until(lambda: bool(manager.acks))
-        assert content(config, "a") == b"value of a version 1"
+        assert read_secret(config, "a") == b"value of a version 1"
         found = (config.mount_root / "red" / "a").stat()
         assert found.st_uid == 61001
         assert stat.S_IMODE(found.st_mode) == 0o440
@@ -61,7 +61,7 @@ async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
         assert len(result.mounted) == 2
 
 
-async def test_rotated_secret_is_swapped_without_sending_the_other(
+async def test_rotation_updates_one_secret_and_keeps_the_other(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol(config, manager)
@@ -69,8 +69,8 @@ async def test_rotated_secret_is_swapped_without_sending_the_other(
         await until(lambda: bool(manager.acks))
         await manager.push(service("red", ("a", 2), ("b", 1), uid=61001))
         await until(lambda: len(manager.acks) == 2)
-        assert content(config, "a") == b"value of a version 2"
-        assert content(config, "b") == b"value of b version 1"
+        assert read_secret(config, "a") == b"value of a version 2"
+        assert read_secret(config, "b") == b"value of b version 1"
 
 
 async def test_removed_service_loses_its_files(config: AgentConfig, manager: TlsPeer) -> None:
@@ -80,8 +80,8 @@ async def test_removed_service_loses_its_files(config: AgentConfig, manager: Tls
         # The value of a is in red's mount only, and red goes as blue comes.
         await manager.push(service("blue", ("a", 1), uid=61002))
         await until(lambda: len(manager.acks) == 2)
-        assert content(config, "a") is None
-        assert content(config, "a", "blue") == b"value of a version 1"
+        assert read_secret(config, "a") is None
+        assert read_secret(config, "a", "blue") == b"value of a version 1"
         assert manager.acks[-1].dropped == (RED,)
 
 
@@ -101,20 +101,20 @@ async def test_restarted_agent_adopts_its_mounts_and_asks_for_no_value(
     assert [m.values for m in manager.sent if isinstance(m, wire.Values)] == [()]
 
 
-async def test_files_stay_when_the_managers_go(config: AgentConfig, manager: TlsPeer) -> None:
+async def test_files_stay_when_manager_connection_is_lost(config: AgentConfig, manager: TlsPeer):
     enrol(config, manager)
     async with running(config):
         await until(lambda: bool(manager.acks))
         await manager.cut()
         await until(lambda: len(manager.peers) == 2)
-        assert content(config, "a") == b"value of a version 1"
+        assert read_secret(config, "a") == b"value of a version 1"
 
 
-async def test_wipe_takes_everything_away_before_it_is_acknowledged(
+async def test_eviction_wipes_files_before_it_is_acknowledged(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     enrol(config, manager)
-    async with running(config) as told:
+    async with running(config) as messages:
         await until(lambda: bool(manager.acks))
         left: list[bool] = []
         receive = manager.receive
@@ -128,7 +128,7 @@ async def test_wipe_takes_everything_away_before_it_is_acknowledged(
         await manager.tell(wire.Wipe("evicted"))
         await until(lambda: bool(left))
         assert left == [False]
-        (advice,) = told
+        (advice,) = messages
         assert f"delete {config.data_dir}, run `strongroom-agent join`" in advice
 
 
@@ -148,10 +148,10 @@ async def test_renewal_moves_to_a_second_session_with_the_new_certificate(
     assert manager.renewals == 1
     assert manager.peers[0] != manager.peers[1]
     assert new.key.private_numbers() != old.key.private_numbers()
-    assert content(config, "a") == b"value of a version 1"
+    assert read_secret(config, "a") == b"value of a version 1"
 
 
-async def test_expired_node_comes_back_by_its_old_key(
+async def test_node_with_expired_certificate_rejoins_using_its_old_key(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
@@ -165,16 +165,16 @@ async def test_expired_node_comes_back_by_its_old_key(
 async def test_removed_node_wipes_although_its_certificate_has_expired(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """It was away for longer than the certificate lasts, as a stolen one."""
+    """The node was offline for longer than its certificate lasts, as a stolen machine might be."""
     clock = ManualClock(Clock().now())
     enrol(config, manager)
     async with running(config, clock):
-        await until(lambda: content(config, "a") is not None)
-    assert content(config, "a") is not None
+        await until(lambda: read_secret(config, "a") is not None)
+    assert read_secret(config, "a") is not None
     manager.has_removed = True
     clock.advance(timedelta(days=9))
     async with running(config, clock):
-        await until(lambda: content(config, "a") is None)
+        await until(lambda: read_secret(config, "a") is None)
 
 
 async def test_node_posing_as_a_manager_gets_no_session(config: AgentConfig) -> None:
@@ -185,90 +185,87 @@ async def test_node_posing_as_a_manager_gets_no_session(config: AgentConfig) -> 
         async with running(config):
             await until(lambda: len(manager.peers) >= 3)
             assert not manager.acks
-            assert content(config, "a") is None
+            assert read_secret(config, "a") is None
 
 
-async def test_lapsed_lease_wipes_and_a_new_one_restores(config: AgentConfig) -> None:
+async def test_expired_lease_wipes_file_and_new_lease_restores_it(config: AgentConfig) -> None:
     assigned = service("red", ("a", 1), uid=61001, wipe=True)
     clock = ManualClock(Clock().now())
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            await until(lambda: content(config, "a") is not None)
+            await until(lambda: read_secret(config, "a") is not None)
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: content(config, "a") is None)
+            await until(lambda: read_secret(config, "a") is None)
             manager.grants_leases = True
             clock.advance(25.0)
-            await until(lambda: content(config, "a") == b"value of a version 1")
+            await until(lambda: read_secret(config, "a") == b"value of a version 1")
 
 
 @pytest.mark.threat("T-33")
-async def test_calendar_has_no_say_in_a_lease(config: AgentConfig) -> None:
-    """The wall clock goes back a year: the lease ends all the same, and not before its time."""
+async def test_wall_clock_jump_does_not_change_lease_expiry(config: AgentConfig) -> None:
     assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": 30.0})
     clock = ManualClock(Clock().now())
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            await until(lambda: content(config, "a") is not None)
+            await until(lambda: read_secret(config, "a") is not None)
             await until((config.run_dir / "lease.json").exists)
             manager.grants_leases = False
             clock.jump(clock.now() - timedelta(days=365))
             clock.advance(29.0)
             await asyncio.sleep(2 * TICK_S)
-            assert content(config, "a") is not None
+            assert read_secret(config, "a") is not None
             clock.advance(1.0)
-            await until(lambda: content(config, "a") is None)
-            assert content(config, "b") is not None
+            await until(lambda: read_secret(config, "a") is None)
+            assert read_secret(config, "b") is not None
 
 
 @pytest.mark.threat("T-33")
-async def test_restarted_agent_wipes_what_its_own_lease_no_longer_covers(
-    config: AgentConfig,
-) -> None:
+async def test_restarted_agent_wipes_only_files_whose_lease_expired(config: AgentConfig) -> None:
     leases = {"a": 30.0, "b": 120.0}
     assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases=leases)
     clock = ManualClock(Clock().now())
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            await until(lambda: content(config, "a") is not None)
+            await until(lambda: read_secret(config, "a") is not None)
             await until((config.run_dir / "lease.json").exists)
-    assert content(config, "a") is not None
+    assert read_secret(config, "a") is not None
     clock.advance(60.0, asleep=True)
     async with running(config, clock):
-        await until(lambda: content(config, "a") is None)
-        assert content(config, "b") == b"value of b version 1"
+        await until(lambda: read_secret(config, "a") is None)
+        assert read_secret(config, "b") == b"value of b version 1"
 
 
-async def test_agent_stopped_over_its_lease_wipes_when_it_starts_without_managers(
-    config: AgentConfig,
-) -> None:
+async def test_agent_started_after_lease_expiry_wipes_files_without_manager(config: AgentConfig):
     assigned = service("red", ("a", 1), ("b", 1), uid=61001, wipe=True)
     clock = ManualClock(Clock().now())
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            await until(lambda: content(config, "a") is not None)
-    assert content(config, "a") is not None
+            await until(lambda: read_secret(config, "a") is not None)
+    assert read_secret(config, "a") is not None
     clock.advance(3600.0, asleep=True)
     async with running(config, clock):
-        await until(lambda: content(config, "a") is None)
+        await until(lambda: read_secret(config, "a") is None)
 
 
-async def test_local_sockets_answer(config: AgentConfig, manager: TlsPeer) -> None:
+async def test_control_socket_reports_service_and_agent_status(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
     enrol(config, manager)
     async with running(config):
         await until(lambda: bool(manager.acks))
         control = config.run_dir / "control.sock"
-        answer = await asyncio.to_thread(call.call, control, "service", "red")
-        assert b'"mounted": true' in answer
+        response = await asyncio.to_thread(call.call, control, "service", "red")
+        assert b'"mounted": true' in response
         status = await asyncio.to_thread(call.call, control, "status")
         assert b'"synced": true' in status
 
 
-async def test_agent_that_never_joined_says_how(config: AgentConfig) -> None:
+async def test_agent_that_never_joined_advises_join_command(config: AgentConfig) -> None:
     with pytest.raises(NotFound, match="strongroom-agent join"):
         await Agent(config, Clock(), Entropy()).run(asyncio.Event())
 

@@ -1,4 +1,4 @@
-"""A node's own certificate while a manager's clock, or the node's, is wrong."""
+"""Tests the renewal of a node's certificate when the manager's or the node's clock is wrong."""
 
 import asyncio
 import tempfile
@@ -20,12 +20,12 @@ from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.tls_peer import TlsPeer, served
 
 
-def clock_ahead(hours):
+def build_clock_ahead(hours):
     return ManualClock(Clock().now() + timedelta(hours=hours))
 
 
-def identity_from(manager, hours):
-    manager.issues_at = clock_ahead(hours)
+def issue_identity(manager, hours):
+    manager.issues_at = build_clock_ahead(hours)
     identity, manager.issues_at = manager.identity(), Clock()
     return identity
 
@@ -46,20 +46,22 @@ async def managers():
 
 
 async def connect(identity, directory, clock, attempts=1):
-    """Return the last attempt's event, and the links."""
+    """Try to connect to a manager, and return the last event and the `ManagerConnections`."""
     async with asyncio.TaskGroup() as group:
-        links = ManagerConnections(
+        connections = ManagerConnections(
             identity, DataDirectory(directory), (), clock, Entropy(), group, print
         )
         for _ in range(attempts):
-            links.open()
-            event = await links.events.get()
-        await links.close_all()
-    return event, links
+            connections.open()
+            event = await connections.events.get()
+        await connections.close_all()
+    return event, connections
 
 
 @pytest.mark.parametrize("hours", [2, -14 * 24])
-async def test_another_manager_renews_it(config, managers, hours):
+async def test_node_renews_certificate_at_second_manager_if_first_has_wrong_clock(
+    config, managers, hours
+):
     config = replace(config, managers=tuple(manager.address for manager in managers))
     enrol(config, managers[0])
     data = DataDirectory(config.data_dir)
@@ -67,7 +69,7 @@ async def test_another_manager_renews_it(config, managers, hours):
     async with running(config):
         await until(lambda: any(manager.acks for manager in managers))
         right, wrong = sorted(managers, key=lambda manager: len(manager.acks))
-        wrong.issues_at = clock_ahead(hours)
+        wrong.issues_at = build_clock_ahead(hours)
         await wrong.tell(wire.RenewEarly((), node=True))
         await until(lambda: data.fetch_identity().chain != before)
     assert wrong.renewals == 1
@@ -76,11 +78,11 @@ async def test_another_manager_renews_it(config, managers, hours):
     assert right.joins == []
 
 
-async def test_a_node_that_is_behind_renews_when_a_rotation_waits(config, managers):
+async def test_node_with_slow_clock_renews_certificate_early_on_request(config, managers):
     manager, data = managers[0], DataDirectory(config.data_dir)
     data.prepare()
-    data.save_identity(before := identity_from(manager, -0.3))
-    async with running(config, clock_ahead(-0.2)):
+    data.save_identity(before := issue_identity(manager, -0.3))
+    async with running(config, build_clock_ahead(-0.2)):
         await until(lambda: bool(manager.acks))
         await manager.tell(wire.RenewEarly((), node=True))
         await until(lambda: data.fetch_identity().chain != before.chain)
@@ -88,49 +90,53 @@ async def test_a_node_that_is_behind_renews_when_a_rotation_waits(config, manage
 
 
 @pytest.mark.parametrize("hours", [2, -14 * 24])
-async def test_an_expired_node_returns_by_another_manager(managers, tmp_path, hours):
+async def test_expired_node_rejoins_at_second_manager_if_first_has_wrong_clock(
+    managers, tmp_path, hours
+):
     identity = replace(
-        identity_from(managers[0], -3),
+        issue_identity(managers[0], -3),
         managers=tuple(manager.address for manager in managers),
         join_addresses=tuple(manager.join_address for manager in managers),
     )
-    managers[0].issues_at = clock_ahead(hours)
+    managers[0].issues_at = build_clock_ahead(hours)
     event, _ = await connect(identity, tmp_path, Clock())
     assert isinstance(event, Connected)
     assert [len(manager.joins) for manager in managers] == [1, 1]
 
 
-async def test_it_takes_no_older_certificate_and_pauses_longer(managers, tmp_path, monkeypatch):
-    identity, pauses, sleep = identity_from(managers[0], -3), [], asyncio.sleep
-    managers[0].issues_at = clock_ahead(-14 * 24)
+async def test_node_rejects_backdated_certificate_and_backs_off(managers, tmp_path, monkeypatch):
+    identity, pauses, sleep = issue_identity(managers[0], -3), [], asyncio.sleep
+    managers[0].issues_at = build_clock_ahead(-14 * 24)
     monkeypatch.setattr(asyncio, "sleep", lambda seconds: pauses.append(seconds) or sleep(0))
-    event, links = await connect(identity, tmp_path, Clock(), attempts=5)
+    event, connections = await connect(identity, tmp_path, Clock(), attempts=5)
     assert event == Closed(None)
-    assert links.identity == identity
+    assert connections.identity == identity
     assert list(filter(None, pauses)) == [1, 3, 6, 6]
-    assert "this machine's time is" in links.failure
+    assert "this machine's time is" in connections.failure
 
 
 @pytest.mark.parametrize("own_hours", [0, 48], ids=["session", "return"])
-async def test_a_node_with_an_old_date_logs_the_managers_dates(tmp_path, own_hours):
+async def test_node_with_slow_clock_logs_validity_of_manager_certificate(tmp_path, own_hours):
     manager = TlsPeer()
-    shown = manager.authority.issue(Kind.MANAGER, "m1", clock=clock_ahead(48))
+    shown = manager.authority.issue(Kind.MANAGER, "m1", clock=build_clock_ahead(48))
     async with served(manager, shown):
-        _, links = await connect(identity_from(manager, own_hours), tmp_path, Clock())
-    assert f"valid from {shown.certificate.not_valid_before_utc:%FT%TZ}" in links.failure
-    assert links.failure.endswith("check the clocks of both machines")
+        _, connections = await connect(issue_identity(manager, own_hours), tmp_path, Clock())
+    assert f"valid from {shown.certificate.not_valid_before_utc:%FT%TZ}" in connections.failure
+    assert connections.failure.endswith("check the clocks of both machines")
 
 
-async def test_a_node_that_a_late_manager_refuses_logs_its_own_dates(managers, tmp_path):
-    identity = identity_from(managers[0], 48)
+async def test_node_refused_by_manager_with_slow_clock_logs_own_certificate_dates(
+    managers, tmp_path
+):
+    identity = issue_identity(managers[0], 48)
     with capture_logs() as logged:
-        await connect(identity, tmp_path, clock_ahead(48), attempts=10)
+        await connect(identity, tmp_path, build_clock_ahead(48), attempts=10)
     (line,) = logged
     assert f"valid from {identity.validity[0]:%FT%TZ}" in line["reason"]
 
 
 class ManagerWeeksAhead(TlsPeer):
-    """By its clock, the time to return is over."""
+    """A manager whose clock is so far ahead that it refuses to renew any expired certificate."""
 
     async def answer_http(self, reader, writer):
         await reader.readuntil(b"}")
@@ -138,11 +144,11 @@ class ManagerWeeksAhead(TlsPeer):
         writer.close()
 
 
-async def test_one_managers_refusal_does_not_end_a_return(managers, tmp_path):
+async def test_expired_node_tries_next_manager_after_refusal(managers, tmp_path):
     right = managers[0]
     async with served(ManagerWeeksAhead(authority=right.authority)) as wrong:
         identity = replace(
-            identity_from(right, -3),
+            issue_identity(right, -3),
             managers=(wrong.address, right.address),
             join_addresses=(wrong.join_address, right.join_address),
         )

@@ -50,20 +50,20 @@ def data(config):
     return DataDirectory(config.data_dir)
 
 
-def fill(directory, *, spare_bytes=0):
+def fill_disk(directory, *, spare_bytes=0):
     filler = directory / "filler"
     filler.write_bytes(bytes(shutil.disk_usage(directory).free - spare_bytes))
     return filler
 
 
-def content(config):
+def read_secret(config):
     with suppress(FileNotFoundError):
         return (config.mount_root / "red" / "a").read_bytes()
     return None
 
 
 async def wait_for_status(config, field, text):
-    """Wait until a field of the agent's status has the text; without a text, until it is empty."""
+    """Wait until a field of the agent's status contains `text`, or is empty if `text` is empty."""
     async with asyncio.timeout(30):
         while True:
             with suppress(OSError):  # it does not listen yet
@@ -81,33 +81,35 @@ async def free_space(config, filler, clock):
 
 
 @pytest.mark.parametrize("directory", ["data_dir", "run_dir"])
-async def test_files_are_delivered_and_withdrawn(config, manager, clock, directory):
-    filler = fill(getattr(config, directory))
+async def test_secrets_are_delivered_and_removed_while_disk_is_full(
+    config, manager, clock, directory
+):
+    filler = fill_disk(getattr(config, directory))
     async with running(config, clock):
-        await until(lambda: content(config) == b"value of a version 1")
+        await until(lambda: read_secret(config) == b"value of a version 1")
         await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: content(config) == b"value of a version 2")
+        await until(lambda: read_secret(config) == b"value of a version 2")
         await manager.push()
-        await until(lambda: content(config) is None)
+        await until(lambda: read_secret(config) is None)
         await wait_for_status(config, "write_failure", f"{filler.parent} is full")
         await free_space(config, filler, clock)
     assert DataDirectory(config.data_dir).load_highest() == manager.acks[-1].revision
     assert (config.run_dir / "lease.json").exists()
 
 
-async def test_next_process_still_knows_the_highest_revision(config, manager, data):
+async def test_highest_revision_is_saved_although_disk_is_full(config, manager, data):
     async with running(config):
         await until(lambda: len(manager.acks) == 1)
-        fill(config.data_dir)
+        fill_disk(config.data_dir)
         await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: len(manager.acks) == 2)
     assert data.load_highest() == manager.acks[1].revision != manager.acks[0].revision
 
 
-async def test_new_addresses_are_saved_once_there_is_space(config, manager, clock, data):
+async def test_new_manager_addresses_are_saved_once_disk_has_space(config, manager, clock, data):
     async with running(config, clock):
         await until(lambda: bool(manager.acks))
-        filler = fill(config.data_dir)
+        filler = fill_disk(config.data_dir)
         await manager.tell(wire.Managers(("127.0.0.2:7443",), ("127.0.0.2:7444",)))
         await wait_for_status(config, "write_failure", "is full")
         await free_space(config, filler, clock)
@@ -115,15 +117,17 @@ async def test_new_addresses_are_saved_once_there_is_space(config, manager, cloc
 
 
 @pytest.mark.parametrize(("spare_bytes", "issued"), [(0, 0), (4096, 1)], ids=["key", "certificate"])
-async def test_renewal_waits_for_space(config, manager, clock, data, spare_bytes, issued):
+async def test_certificate_renewal_waits_for_disk_space(
+    config, manager, clock, data, spare_bytes, issued
+):
     old = data.fetch_identity().chain
     async with running(config, clock):
         await until(lambda: bool(manager.acks))
-        filler = fill(config.data_dir, spare_bytes=spare_bytes)
+        filler = fill_disk(config.data_dir, spare_bytes=spare_bytes)
         clock.advance(timedelta(minutes=55))
         await wait_for_status(config, "write_failure", "is full")
         await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: content(config) == b"value of a version 2")
+        await until(lambda: read_secret(config) == b"value of a version 2")
         assert manager.renewals == issued
         assert data.fetch_identity().chain == old
         await free_space(config, filler, clock)
@@ -131,25 +135,27 @@ async def test_renewal_waits_for_space(config, manager, clock, data, spare_bytes
     assert manager.renewals == 1
 
 
-async def test_expired_node_names_the_disk_and_returns_with_space(config, manager):
+async def test_expired_node_reports_full_disk_and_rejoins_once_space_is_freed(config, manager):
     manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
     enrol(config, manager)
     manager.issues_at = Clock()
-    filler = fill(config.data_dir)
+    filler = fill_disk(config.data_dir)
     async with running(config):
         await wait_for_status(config, "last_error", f"{config.data_dir} is full")
         filler.unlink()
-        await until(lambda: content(config) is not None)
+        await until(lambda: read_secret(config) is not None)
 
 
-async def test_trusted_identity_is_installed_once_there_is_space(config, manager, clock, data):
+async def test_identity_from_trust_command_is_installed_once_disk_has_space(
+    config, manager, clock, data
+):
     trusted, handover = manager.identity(), DataDirectory(config.data_dir / "trust")
     handover.prepare()
     handover.save_highest(wire.RevisionPair(0, "", 0))
     handover.save_identity(trusted)
-    filler = fill(config.data_dir)
+    filler = fill_disk(config.data_dir)
     async with running(config, clock):
-        await until(lambda: content(config) is not None)
+        await until(lambda: read_secret(config) is not None)
         assert TrustHandover(data).is_pending
         await free_space(config, filler, clock)
     assert data.fetch_identity().chain == trusted.chain

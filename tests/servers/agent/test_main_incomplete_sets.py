@@ -38,7 +38,7 @@ async def try_exec(run_dir: Path, name: str = "red", wait: str = "0") -> str:
     return done.stdout or done.stderr
 
 
-async def swarm_error(config: AgentConfig, secret: str) -> str:
+async def fetch_swarm_error(config: AgentConfig, secret: str) -> str:
     request = {"SecretName": secret, "ServiceName": "red"}
     response = await call(config.docker_plugin, "SecretProvider.GetSecret", **request)
     assert bool(response["Err"]) != bool(response.get("Value"))
@@ -60,7 +60,7 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
             clock.advance(120.0)
             await until(lambda: not leased.exists())
             assert "lease has ended" in await try_exec(run_dir)
-            assert await swarm_error(config, "a")
+            assert await fetch_swarm_error(config, "a")
         # The next agent finds a mount with `b` alone, and a manager that still grants no lease.
         acknowledged = len(manager.acks)
         async with running(config, clock):
@@ -70,22 +70,22 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
             clock.advance(25.0)
             await until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
-            assert not await swarm_error(config, "a")
+            assert not await fetch_swarm_error(config, "a")
             manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not leased.exists())
     async with running(config, clock):  # without any manager
         await until((run_dir / "control.sock").exists)
-        said = await try_exec(run_dir, wait="0.3")
-        assert said.count("lease has ended") == 2, "when the wait begins, and when it ends"
+        stderr = await try_exec(run_dir, wait="0.3")
+        assert stderr.count("lease has ended") == 2, "when the wait begins, and when it ends"
     subprocess.run(["umount", leased.parent], check=True)  # noqa: ASYNC221  # a reboot
     async with running(config, clock):
         await until((run_dir / "control.sock").exists)
         assert "see `strongroom service ps " in await try_exec(run_dir)
-        assert await swarm_error(config, "b")
+        assert await fetch_swarm_error(config, "b")
 
 
-async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_dir, tmp_path):
+async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run_dir, tmp_path):
     """A unit that binds the service's directory would start if an empty one were there."""
     config = AgentConfig(
         data_dir=tmp_path / "data",
@@ -99,11 +99,11 @@ async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_d
             await until(lambda: any(ack.services[0].error for ack in manager.acks))
             assert not (config.mount_root / "red").exists()
             failure = manager.acks[-1].services[0].error
-            said = await try_exec(run_dir, wait="0.3")
-            assert "see `strongroom service ps " in said
-            assert said.count(failure) == 2, "when the wait begins, and when it ends"
+            stderr = await try_exec(run_dir, wait="0.3")
+            assert "see `strongroom service ps " in stderr
+            assert stderr.count(failure) == 2, "when the wait begins, and when it ends"
             assert "is not placed" in await try_exec(run_dir, "rde")
-            assert failure in await swarm_error(config, "a")
+            assert failure in await fetch_swarm_error(config, "a")
             export = await start_agent_command("export", "red", "--run-dir", str(run_dir))
             done = await finished(export)
             assert done.code == 3
@@ -111,7 +111,7 @@ async def test_service_that_fails_on_the_node_leaves_nothing_to_start_with(run_d
 
 
 async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
-    """Start `ls` behind when_ready.sh, and return once that says that it waits."""
+    """Start `ls` through when_ready.sh, and return once the script prints that it is waiting."""
     pipe = subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         "sh", WHEN_READY, file, "ls", volume, stdin=pipe, stdout=pipe, stderr=pipe
@@ -120,7 +120,7 @@ async def start_waiting(file: Path, volume: Path) -> asyncio.subprocess.Process:
     return process
 
 
-async def test_program_on_a_given_volume_waits_for_the_whole_set(run_dir, tmp_path):
+async def test_when_ready_script_waits_for_all_files_of_given_volume(run_dir, tmp_path):
     root = run_dir / "given"
     volume = root / "red"
     mount_filesystem(volume, "tmpfs", "size=1m,nr_inodes=64,mode=2750,nosuid,nodev,noexec,noswap")

@@ -1,4 +1,6 @@
-"""The reminder after a change is for file watchers only: nothing else takes it for a change."""
+"""The agent touches changed files a second time to remind file watchers. This reminder must not
+trigger another signal, command or restart.
+"""
 
 import asyncio
 import sys
@@ -19,7 +21,7 @@ from tests.harness.components.running_agent import enrol, running, until
 from tests.harness.fakes.scripted_peer import service
 from tests.harness.fakes.tls_peer import TlsPeer, served
 from tests.harness.host.mounts import mounts_taken_away, reachable_directory
-from tests.servers.agent.features.volume_plugin.mounted_volumes import mounted
+from tests.servers.agent.features.volume_plugin.mounted_volumes import mount_volume
 
 pytestmark = pytest.mark.needs_root
 
@@ -43,7 +45,7 @@ def config(tmp_path: Path, monkeypatch) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 def log() -> Iterator[Path]:
-    """A file to which every program adds what happens to it."""
+    """A shared file in which the test's programs record their starts and signals."""
     with reachable_directory() as directory:
         file = directory / "log"
         file.touch()
@@ -77,7 +79,7 @@ async def serve_engine(socket: Path, log: Path) -> asyncio.Server:
 
 
 @asynccontextmanager
-async def started(command: list[str | Path], stop_signal: int) -> AsyncIterator[None]:
+async def run_process(command: list[str | Path], stop_signal: int) -> AsyncIterator[None]:
     process = await asyncio.create_subprocess_exec(*command)
     try:
         yield
@@ -91,17 +93,17 @@ async def start_programs(stack: AsyncExitStack, config: AgentConfig, log: Path) 
     for name, flags in {"red": [], "blue": ["--restart-on-change"]}.items():
         command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", name]
         command += ["--run-dir", config.run_dir, *flags, "--", "sh", "-c", PROGRAM, log, name]
-        await stack.enter_async_context(started(command, SIGTERM))
+        await stack.enter_async_context(run_process(command, SIGTERM))
     volumes = []
     for option, value in {"signal": "USR1", "on-change-restart": "true"}.items():
-        volumes.append(await mounted(config, option, service="blue", **{option: value}))
+        volumes.append(await mount_volume(config, option, service="blue", **{option: value}))
         command = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
         command += ["sh", "-c", CONTAINER, log, option, volumes[-1]]
-        await stack.enter_async_context(started(command, SIGKILL))
+        await stack.enter_async_context(run_process(command, SIGKILL))
     return volumes
 
 
-async def test_reminder_repeats_no_signal_command_or_restart(config, log):
+async def test_file_watcher_reminder_repeats_no_signal_command_or_restart(config, log):
     def load_lines() -> list[str]:
         return sorted(log.read_text().splitlines())
 
@@ -121,5 +123,5 @@ async def test_reminder_repeats_no_signal_command_or_restart(config, log):
 
 
 def was_reminded(mount: Path) -> bool:
-    """Return whether a file had an event a second or more after its generation was written."""
+    """Return whether file `a` was touched again a second or more after it was published."""
     return (mount / "a").stat().st_ctime >= (mount / "..data").stat().st_mtime + 1

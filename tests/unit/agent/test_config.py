@@ -1,4 +1,4 @@
-"""The agent's configuration file: read as people save it, and refused with the setting's name."""
+"""Tests the loading of agent.toml, and that each error names the invalid setting."""
 
 from pathlib import Path
 
@@ -8,24 +8,24 @@ from strongroom.agent.config import Overrides, load
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-def loaded(tmp_path: Path, content: str) -> object:
+def load_config(tmp_path: Path, content: str) -> object:
     file = tmp_path / "agent.toml"
     file.write_text(content, encoding="utf-8-sig")
     return load(Overrides(), file)
 
 
-def test_managers_have_the_port_of_sessions(tmp_path: Path) -> None:
-    config = loaded(tmp_path, 'managers = ["10.0.0.1", "m2:1"]\nrun_dir = "/r"\n')
+def test_manager_address_defaults_to_port_7443(tmp_path: Path) -> None:
+    config = load_config(tmp_path, 'managers = ["10.0.0.1", "m2:1"]\nrun_dir = "/r"\n')
     assert config == load(Overrides(managers=("10.0.0.1:7443", "m2:1"), run_dir=Path("/r")))
 
 
 def test_keep_alive_flags_replace_the_list_of_the_file(tmp_path):
-    assert loaded(tmp_path, 'keep_alive = ["web", "db"]').keep_alive == ("web", "db")
+    assert load_config(tmp_path, 'keep_alive = ["web", "db"]').keep_alive == ("web", "db")
     assert load(Overrides(keep_alive=("api",)), tmp_path / "agent.toml").keep_alive == ("api",)
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         ('run_dir = ""', "run_dir takes a path"),
         ('data_dir = "$HOME/srv"', "data_dir takes a path; the variable"),
@@ -37,6 +37,6 @@ def test_keep_alive_flags_replace_the_list_of_the_file(tmp_path):
         ("run_dir = x", "line 1"),
     ],
 )
-def test_refusal_names_the_setting(tmp_path: Path, content: str, said: str) -> None:
-    with pytest.raises(InvalidRequest, match=said):
-        loaded(tmp_path, content)
+def test_config_error_names_invalid_setting(tmp_path: Path, content: str, message: str) -> None:
+    with pytest.raises(InvalidRequest, match=message):
+        load_config(tmp_path, content)

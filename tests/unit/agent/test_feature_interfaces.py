@@ -1,4 +1,4 @@
-"""An agent that lacks a feature promises nothing of it, and leaves no value unattended."""
+"""An agent without an optional feature refuses its settings, and wipes secrets the feature left."""
 
 import socket
 from dataclasses import replace
@@ -18,7 +18,7 @@ from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_2,
     config,
     manager,
-    mounted,
+    mount_volume,
 )
 
 __all__ = ["config", "manager"]  # fixtures
@@ -33,16 +33,16 @@ def test_setting_of_a_missing_feature_is_refused(tmp_path, setting):
         Agent(replace(plain, **{setting: value}), Clock(), Entropy(), features=Features())
 
 
-def test_supervisors_socket_is_refused_without_the_plugin(tmp_path):
+def test_activation_socket_is_refused_without_volume_plugin_feature(tmp_path):
     plain = AgentConfig(tmp_path, tmp_path, engine_socket=tmp_path / "engine.sock")
     with socket.socket(socket.AF_UNIX) as passed, pytest.raises(InvalidRequest):
         Agent(plain, Clock(), Entropy(), plugin_socket=passed, features=Features())
 
 
 @pytest.mark.needs_root
-async def test_earlier_volumes_are_wiped_without_the_plugin(config, manager):
+async def test_existing_volumes_are_wiped_if_agent_lacks_volume_plugin_feature(config, manager):
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
     with (path / "a").open("rb", buffering=0) as in_a_container:
         assert in_a_container.read() == A_1
         async with running(replace(config, docker_plugin=None), features=Features()):
@@ -52,9 +52,9 @@ async def test_earlier_volumes_are_wiped_without_the_plugin(config, manager):
 
 
 @pytest.mark.needs_root
-async def test_earlier_volumes_are_updated_with_the_plugin_turned_off(config, manager):
+async def test_existing_volumes_are_updated_if_plugin_is_only_turned_off(config, manager):
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
     await manager.push(service("red", ("a", 2), uid=61001))
     async with running(replace(config, docker_plugin=None)):
         await until(lambda: (path / "a").read_bytes() == A_2)

@@ -1,7 +1,7 @@
-"""No command gives a core dump, and that changes no limit of a user's program.
+"""No command can dump core, and this protection changes no limit of a user's program.
 
-A test may not set the machine's crash handler. So these tests read what the kernel decides by: a
-piped handler gets the dump of each dumpable process whose limit is not exactly 1 (core(5)).
+A test must not set the machine's crash handler, so these tests read the settings that the kernel
+uses: a piped handler gets the dump of each dumpable process whose limit is not exactly 1 (core(5)).
 """
 
 import resource
@@ -54,7 +54,7 @@ dumps.forbid_dumps = lambda *_, **__: None
         "lab/compose/bootstrap.py --help",
     ],
 )
-def test_command_gives_no_dump_to_a_crash_handler(tmp_path, command, limits):
+def test_command_cannot_dump_core_to_crash_handler(tmp_path, command, limits):
     script, *words = command.split()
 
     def probe(source):
@@ -74,7 +74,9 @@ def test_command_gives_no_dump_to_a_crash_handler(tmp_path, command, limits):
         (ORDINARY, "4096:8192", "0 1", "0 1"),
     ],
 )
-def test_limits_of_users_programs_stay_as_released(user, prefix, limits, of_shell, of_program):
+def test_dev_and_exec_give_programs_same_core_limits_as_earlier_releases(
+    user, prefix, limits, of_shell, of_program
+):
     show = "prlimit --core --raw --noheadings --output SOFT,HARD"
     script = f"""
         strongroom secret create db --generate password >&2

@@ -1,4 +1,4 @@
-"""Kernels that lack something, and user namespaces: what the agent's commands say there."""
+"""Tests the agent's messages on kernels that lack a feature, and in user namespaces."""
 
 import asyncio
 import errno
@@ -55,10 +55,10 @@ except MountRefused as error:
 IN_USER_NAMESPACE = ("unshare", "--user", "--map-root-user", "--mount")
 
 
-async def test_kernel_without_mount_setattr_is_refused_with_a_remedy(
+async def test_run_refuses_kernel_without_mount_setattr_and_advises_given_mounts(
     tmp_path: Path, entropy: SeededEntropy
 ) -> None:
-    """Linux 5.2 to 5.11 creates a tmpfs, but no service's files could be attached."""
+    """Linux 5.2 to 5.11 can create a tmpfs, but lacks the call to attach it for a service."""
     require_mounting()
     data = ("--data-dir", str(tmp_path / "data"))
     async with served(TlsPeer()) as manager:
@@ -74,8 +74,8 @@ async def test_kernel_without_mount_setattr_is_refused_with_a_remedy(
     assert ".py" not in done.stderr, "an unexpected error names source files"
 
 
-def test_kernel_without_swap_and_core_dumps_has_none(tmp_path: Path) -> None:
-    """/proc/swaps and /proc/sys/kernel/core_pattern are missing there, as in gVisor."""
+def test_doctor_accepts_kernel_built_without_swap_and_core_dumps(tmp_path: Path) -> None:
+    """Such a kernel, for example gVisor, has no /proc/swaps or /proc/sys/kernel/core_pattern."""
     require_mounting()
     done = run_in_private_mounts(WITHOUT_SWAPS, str(tmp_path))
     lines = [line.split() for line in done.stdout.splitlines()]
@@ -84,8 +84,8 @@ def test_kernel_without_swap_and_core_dumps_has_none(tmp_path: Path) -> None:
     assert ["secure", "swap", "none"] in lines, done.stderr
 
 
-def test_manager_checks_work_for_a_command_that_an_engine_starts() -> None:
-    """Like `docker exec`: the command's parent is outside its namespace, and has the number 0."""
+def test_machine_checks_work_when_parent_is_outside_pid_namespace() -> None:
+    """Under `docker exec`, the parent is in another pid namespace, so its pid reads as 0."""
     script = (
         "from strongroom.cluster.features.doctor.machine import machine_checks;"
         "print(*(check.name for check in machine_checks()), sep=',')"
@@ -95,8 +95,8 @@ def test_manager_checks_work_for_a_command_that_an_engine_starts() -> None:
     assert done.stdout == "swap,memory lock,core dumps,clock\n", done.stderr
 
 
-def test_doctor_in_a_user_namespace_passes_on_what_the_kernel_says() -> None:
-    """A rootless engine's root has capabilities in its own namespace only."""
+def test_doctor_in_user_namespace_shows_why_kernel_refuses_noswap() -> None:
+    """In a rootless container, root has capabilities only within its own user namespace."""
     doctor = (*IN_USER_NAMESPACE, f"{SCRIPTS}/strongroom-agent", "doctor", "--format", "json")
     command = ["sh", "-c", 'ulimit -l 64; exec "$@"', "sh", *doctor]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -107,7 +107,7 @@ def test_doctor_in_a_user_namespace_passes_on_what_the_kernel_says() -> None:
 
 
 def test_mount_in_a_user_namespace_is_refused_with_the_kernels_reason(tmp_path: Path) -> None:
-    """A newer kernel would not help there."""
+    """The error must not advise a newer kernel, which would not help in a user namespace."""
     swaps = tmp_path / "swaps"
     swaps.write_text("Filename Type Size Used Priority\n/swapfile file 1 0 -2\n")
     words = [*IN_USER_NAMESPACE, sys.executable, "-c", SWAP_ACTIVE, str(swaps), str(tmp_path)]
@@ -127,7 +127,7 @@ print(mount.proof.strength, ServiceMount.adopt(root, "red", allow_swap=True).pro
 """
 
 
-def test_allowed_swap_makes_a_kernel_mount_weak_also_after_a_restart(tmp_path: Path) -> None:
+def test_mount_with_allow_swap_is_rated_weak_before_and_after_restart(tmp_path: Path) -> None:
     words = [*without_noswap(tmp_path, has_swap=True), sys.executable, "-c", SWAP_ALLOWED]
     done = subprocess.run([*words, tmp_path], capture_output=True, text=True, check=False)
     assert done.stdout.endswith("weak weak\n"), done.stderr

@@ -45,8 +45,8 @@ def token(manager: TlsPeer, entropy: SeededEntropy) -> str:
 
 
 @asynccontextmanager
-async def running(data: Path, run_dir: Path) -> AsyncIterator[list[Done]]:
-    """Run the agent's process while the block lasts; the list gets its end."""
+async def run_agent(data: Path, run_dir: Path) -> AsyncIterator[list[Done]]:
+    """Run the agent's process during the block. The yielded list gets its result after it exits."""
     process = await start_agent_command("run", "--data-dir", str(data), "--run-dir", str(run_dir))
     ended: list[Done] = []
     try:
@@ -78,9 +78,7 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
     assert stat.S_IMODE((tmp_path / "data").stat().st_mode) == 0o700
 
 
-async def test_join_at_the_port_of_the_api_names_the_other_port(
-    manager: TlsPeer, tmp_path: Path, token: str
-) -> None:
+async def test_join_at_api_port_advises_join_port(manager: TlsPeer, tmp_path: Path, token: str):
     arguments = ["--manager", manager.address, "--data-dir", str(tmp_path / "data")]
     done = await finished(
         await start_agent_command("join", "--name", "n", *arguments), token.encode() + b"\n"
@@ -90,7 +88,7 @@ async def test_join_at_the_port_of_the_api_names_the_other_port(
     assert "give the manager's join address, whose port is 7444 by default" in done.stderr
 
 
-async def test_join_refuses_what_is_no_token_without_showing_it(
+async def test_join_refuses_malformed_token_without_printing_it(
     manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     done = await join(manager, tmp_path / "data", token[:-1])
@@ -100,7 +98,7 @@ async def test_join_refuses_what_is_no_token_without_showing_it(
     assert token[-20:-1] not in done.stderr
 
 
-async def test_join_takes_a_token_as_people_save_it(
+async def test_join_accepts_token_in_utf16_or_with_line_breaks(
     manager: TlsPeer, tmp_path: Path, token: str
 ) -> None:
     file = tmp_path / "token"
@@ -122,7 +120,7 @@ async def test_join_takes_a_token_as_people_save_it(
     "words",
     [("--token", "SRTKN-1-x"), ("SRTKN-1-x",), ("--token=SRTKN-1-x",), ("--name", "\x1b[31m")],
 )
-async def test_errors_repeat_no_argument_and_control_no_terminal(
+async def test_join_errors_print_no_token_or_terminal_escape(
     tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     flags = ["--manager", "127.0.0.1:1", "--token-file", "/dev/null", "--data-dir", str(tmp_path)]
@@ -132,7 +130,7 @@ async def test_errors_repeat_no_argument_and_control_no_terminal(
     assert "\x1b" not in done.stderr
 
 
-async def test_run_before_join_says_what_to_do(tmp_path: Path, run_dir: Path) -> None:
+async def test_run_before_join_advises_join(tmp_path: Path, run_dir: Path) -> None:
     arguments = ["--data-dir", str(tmp_path / "data"), "--run-dir", str(run_dir)]
     done = await finished(await start_agent_command("run", *arguments))
     assert done.code == 1
@@ -143,7 +141,7 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
     manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
     await join(manager, tmp_path / "data", token)
-    async with running(tmp_path / "data", run_dir) as ended:
+    async with run_agent(tmp_path / "data", run_dir) as ended:
         await until(lambda: bool(manager.acks))
         status = json.loads(await asyncio.to_thread(call.call, run_dir / "control.sock", "status"))
     assert status["name"] == "node-one"
@@ -158,7 +156,7 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
 async def test_command_on_change_works_from_a_hardened_agent(
     manager: TlsPeer, tmp_path: Path, run_dir: Path, token: str
 ) -> None:
-    """The agent's own limits do not keep the service's command from running."""
+    """The resource limits that the agent sets on itself must not break the service's command."""
     await join(manager, tmp_path / "data", token)
     with reachable_directory() as shared:
         shared.chmod(0o777)
@@ -167,7 +165,7 @@ async def test_command_on_change_works_from_a_hardened_agent(
             service("red", ("a", 1), uid=61_001), on_change_command=("touch", str(seen))
         )
         manager.assign(red)
-        async with running(tmp_path / "data", run_dir) as ended:
+        async with run_agent(tmp_path / "data", run_dir) as ended:
             await until(lambda: bool(manager.acks))
             files = service("red", ("a", 2), uid=61_001).files
             await manager.push(msgspec.structs.replace(red, files=files))

@@ -32,7 +32,7 @@ sys.setprofile(trace)
 main()
 """
 WITHOUT_EVENTS = "import fcntl; fcntl.F_NOTIFY = -1"
-"""The kernel refuses this with EINVAL, as one without the feature does."""
+"""Python code that makes F_NOTIFY fail with EINVAL, as on a kernel without dnotify."""
 PROGRAM = ("sh", "-c", "cat /run/secrets/db; echo; read line")
 BOTH = ("--restart-on-change", "--secrets-as-env")
 
@@ -44,7 +44,7 @@ async def node(tmp_path):
 
 
 @asynccontextmanager
-async def traced_exec(node, *flags, prelude=""):
+async def run_traced_exec(node, *flags, prelude=""):
     words = ("exec", f"--run-dir={node.run_directory}", "--service=red", *flags, "--", *PROGRAM)
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
     process = await asyncio.create_subprocess_exec(
@@ -61,7 +61,7 @@ async def traced_exec(node, *flags, prelude=""):
 
 
 async def becomes_idle(process, periods=40):
-    """Return whether the files are left unchecked for a whole period of the mount's watch."""
+    """Return whether `exec` stops polling its files for a whole period of its `MountWatch`."""
     await process.stderr.readuntil(b"MountWatch\n")
     for _ in range(periods):
         checks = await process.stderr.readuntil(b"MountWatch\n")
@@ -74,8 +74,8 @@ def publish(node, value):
     node.mounts["red"].publish([File("db", SecretBytes(value))])
 
 
-async def test_idle_program_is_restarted_at_each_change_without_the_agents_sockets(node):
-    async with traced_exec(node, *BOTH) as process:
+async def test_idle_exec_restarts_program_on_change_even_if_agent_is_down(node):
+    async with run_traced_exec(node, *BOTH) as process:
         await node.stop()
         for value in (b"two", b"three"):
             assert await becomes_idle(process)
@@ -84,21 +84,21 @@ async def test_idle_program_is_restarted_at_each_change_without_the_agents_socke
 
 
 async def test_change_is_noticed_after_an_event_that_changed_nothing(node):
-    async with traced_exec(node, "--restart-on-change") as process:
+    async with run_traced_exec(node, "--restart-on-change") as process:
         for value in (b"red-value", b"two"):
             assert await becomes_idle(process)
             publish(node, value)
         assert await process.stdout.readline() == b"two\n"
 
 
-async def test_files_are_polled_if_the_kernel_refuses_events(node):
-    async with traced_exec(node, *BOTH, prelude=WITHOUT_EVENTS) as process:
+async def test_exec_polls_files_if_kernel_lacks_directory_notifications(node):
+    async with run_traced_exec(node, *BOTH, prelude=WITHOUT_EVENTS) as process:
         assert not await becomes_idle(process, periods=2)
         publish(node, b"two")
         assert await process.stdout.readline() == b"two\n"
 
 
-def test_woken_watch_runs_when_it_would_have_run_without_the_pause(monkeypatch):
+def test_idle_watch_resumes_on_its_original_schedule(monkeypatch):
     now_s = 0.0
     monkeypatch.setattr(supervision, "_now_s", lambda: now_s)
     supervisor = supervision._Supervisor(0, [Mock(period_s=0.2, is_idle=True)], Mock())
@@ -127,8 +127,8 @@ def unmount(mount):
 
 
 @pytest.mark.parametrize("take_files", [end_lease, mark_incomplete_in_place, unmount])
-async def test_idle_program_with_variables_ends_when_it_loses_its_files(node, take_files):
-    async with traced_exec(node, "--secrets-as-env") as process:
+async def test_idle_exec_with_secrets_as_env_exits_when_files_are_removed(node, take_files):
+    async with run_traced_exec(node, "--secrets-as-env") as process:
         assert await becomes_idle(process)
         take_files(node.mounts["red"])
         assert await process.wait() == REPLACED

@@ -1,4 +1,4 @@
-"""Certificates beside secrets, on real mounts: one set, whole or not at all, whatever fails."""
+"""The agent installs a service's certificate together with its secrets, atomically."""
 
 import asyncio
 import stat
@@ -38,16 +38,16 @@ LIFE_S = 3_600.0
 
 
 class CertifyingManager(TlsPeer):
-    """A scripted peer that signs for services, or refuses to."""
+    """A fake manager that issues service certificates, or refuses with the code in `refuses`."""
 
     refuses: str = ""
-    asked: int = 0
+    request_count: int = 0
     services_clock: Clock | None = None
 
     def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
         if not isinstance(message, wire.ServiceSigningRequest):
             return super().receive(link, message)
-        self.asked += 1
+        self.request_count += 1
         if self.refuses:
             return [wire.ServiceCertificateRefused(message.service_id, self.refuses)]
         signer = self.authority.workload
@@ -60,12 +60,14 @@ class CertifyingManager(TlsPeer):
             self.authority.entropy,
         )
         anchor = trust_anchor(signer, self.authority.entropy)
-        chain = tuple(one.public_bytes(Encoding.DER) for one in (leaf, signer.certificate))
+        chain = tuple(cert.public_bytes(Encoding.DER) for cert in (leaf, signer.certificate))
         anchors = (anchor.public_bytes(Encoding.DER),)
         return [wire.ServiceCertificate(message.service_id, chain, anchors, LIFE_S)]
 
 
-def red(*files: tuple[str, int], uid: int = 61001, **fields: object) -> wire.ServiceAssignment:
+def build_red(
+    *files: tuple[str, int], uid: int = 61001, **fields: object
+) -> wire.ServiceAssignment:
     made = service("red", *files, uid=uid)
     return msgspec.structs.replace(made, **{"certificate": True, **fields})
 
@@ -83,7 +85,7 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 async def manager(config: AgentConfig) -> AsyncIterator[CertifyingManager]:
-    made = CertifyingManager(red(("a", 1)))
+    made = CertifyingManager(build_red(("a", 1)))
     made.lease_s = 86_400.0
     async with served(made):
         enrol(config, made)
@@ -97,55 +99,56 @@ def read(config: AgentConfig, target: str) -> bytes | None:
         return None
 
 
-def result(manager: TlsPeer) -> wire.ServiceResult | None:
-    """Return what the agent reported last of red."""
+def find_last_result(manager: TlsPeer) -> wire.ServiceResult | None:
+    """Return the agent's latest acknowledged result for the service `red`."""
     for ack in reversed(manager.acks):
-        for one in ack.services:
-            if one.service_id == RED:
-                return one
+        for result in ack.services:
+            if result.service_id == RED:
+                return result
     return None
 
 
-async def status(config: AgentConfig) -> bytes:
-    """Return what the agent tells root."""
+async def fetch_status(config: AgentConfig) -> bytes:
+    """Return the agent's status from its control socket."""
     return await asyncio.to_thread(call.call, config.run_dir / "control.sock", "status")
 
 
-async def until_status(config: AgentConfig, true: Callable[[bytes], bool]) -> None:
-    """Wait until what the agent tells root is so."""
+async def wait_for_status(config: AgentConfig, predicate: Callable[[bytes], bool]) -> None:
+    """Poll the agent's status until it satisfies the predicate."""
     async with asyncio.timeout(30):
-        while not true(await status(config)):  # noqa: ASYNC110  # it tells who asks
+        while not predicate(await fetch_status(config)):  # noqa: ASYNC110  # it must be polled
             await asyncio.sleep(0.05)
 
 
-async def pass_until(clock: ManualClock, true: Callable[[], bool]) -> None:
-    """Let time pass, a few seconds at a glance, until something holds."""
+async def advance_until(clock: ManualClock, predicate: Callable[[], bool]) -> None:
+    """Advance the clock in steps of five seconds until the predicate is true."""
     async with asyncio.timeout(30):
-        while not true():
+        while not predicate():
             clock.advance(5.0)
             await asyncio.sleep(0.05)
 
 
-async def mounted(config: AgentConfig, manager: TlsPeer) -> None:
-    await until(lambda: (found := result(manager)) is not None and found.error == "")
+async def wait_for_mount(config: AgentConfig, manager: TlsPeer) -> None:
+    await until(lambda: (found := find_last_result(manager)) is not None and found.error == "")
     assert read(config, "tls.key")
 
 
-async def test_first_set_waits_for_its_certificate(
+async def test_first_mount_waits_for_service_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    """Nothing is there before; the managers hear why once it lasts."""
+    """No file appears before the certificate, and a lasting refusal is reported to the manager."""
     manager.refuses = "conflict"
     async with running(config, clock):
-        await until(lambda: manager.asked == 1)
+        await until(lambda: manager.request_count == 1)
         assert read(config, "a") is None
-        await pass_until(
-            clock, lambda: (found := result(manager)) is not None and "conflict" in found.error
+        await advance_until(
+            clock,
+            lambda: (found := find_last_result(manager)) is not None and "conflict" in found.error,
         )
         assert read(config, "a") is None
         manager.refuses = ""
-        await pass_until(clock, lambda: read(config, "tls.key") is not None)
-        await mounted(config, manager)
+        await advance_until(clock, lambda: read(config, "tls.key") is not None)
+        await wait_for_mount(config, manager)
         assert read(config, "a") == b"value of a version 1"
 
 
@@ -154,7 +157,7 @@ async def test_key_is_readable_by_the_service_alone(
 ) -> None:
     """PostgreSQL and its clients refuse a key that a group can read."""
     async with running(config):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         modes = {
             target: stat.S_IMODE((config.mount_root / "red" / target).stat().st_mode)
             for target in wire.CERTIFICATE_TARGETS
@@ -162,36 +165,36 @@ async def test_key_is_readable_by_the_service_alone(
     assert modes == {"tls.crt": 0o440, "tls.key": 0o400, "ca.crt": 0o440}
 
 
-async def test_failed_renewal_leaves_the_set_and_is_made_up_for(
+async def test_failed_certificate_renewal_keeps_files_and_is_retried(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         first = read(config, "tls.key")
         manager.refuses, manager.services_clock = "unavailable", clock
         clock.advance(0.9 * LIFE_S)
-        await pass_until(clock, lambda: manager.asked >= 4)
+        await advance_until(clock, lambda: manager.request_count >= 4)
         assert read(config, "tls.key") == first
-        # On a busy machine an answer may come after the seconds that it had on this clock.
+        # On a busy machine a response may arrive after its timeout on the manual clock.
         async with asyncio.timeout(30):
-            while b"no certificate for service red: unavailable" not in await status(config):
+            while b"no certificate for service red: unavailable" not in await fetch_status(config):
                 clock.advance(5.0)
                 await asyncio.sleep(0.2)
         assert read(config, "tls.key") == first
         manager.refuses = ""
-        await pass_until(clock, lambda: read(config, "tls.key") != first)
-        assert b"no certificate" not in await status(config)
+        await advance_until(clock, lambda: read(config, "tls.key") != first)
+        assert b"no certificate" not in await fetch_status(config)
         assert read(config, "a") == b"value of a version 1"
 
 
 async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(config, manager, clock):
     command = ("exec", "--run-dir", str(config.run_dir), "--service", "red", "--", "echo", "runs")
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         assert (await finished(await start_agent_command(*command))).stderr == ""
         manager.refuses = "unavailable"
         clock.jump(clock.now() + timedelta(hours=2))
-        await until_status(config, lambda told: b"the present certificate" in told)
+        await wait_for_status(config, lambda reported: b"the present certificate" in reported)
         done = await finished(await start_agent_command(*command))
     assert done.code == 0
     assert done.stdout == "runs\n"
@@ -199,88 +202,92 @@ async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(confi
     assert f"{clock.now():%FT%TZ}" in done.stderr
 
 
-async def test_no_fault_is_left_of_a_service_that_wants_no_certificate_any_more(
+async def test_certificate_fault_clears_when_service_disables_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         manager.refuses = "permission_denied"
         clock.advance(0.9 * LIFE_S)
-        await pass_until(clock, lambda: manager.asked >= 4)
-        await until_status(config, lambda told: b"no certificate for service red" in told)
-        await manager.push(red(("a", 1), spec_number=2, certificate=False))
+        await advance_until(clock, lambda: manager.request_count >= 4)
+        await wait_for_status(
+            config, lambda reported: b"no certificate for service red" in reported
+        )
+        await manager.push(build_red(("a", 1), spec_number=2, certificate=False))
         await until(lambda: read(config, "tls.key") is None)
-        await until_status(config, lambda told: b"no certificate" not in told)
+        await wait_for_status(config, lambda reported: b"no certificate" not in reported)
 
 
-async def test_silence_is_a_fault_too_until_the_node_is_wiped(config: AgentConfig) -> None:
-    """Requests that no manager answers are counted as those that one refuses."""
+async def test_certificate_request_timeouts_are_reported_until_node_is_wiped(config: AgentConfig):
+    """A request that gets no response counts as a failure, like a refused request."""
     table = MountTable(config)
     installer = CertificateInstaller("lab.example", table, lambda: 0.0, config.run_dir)
-    installer.follow([red(("a", 1))], 0.0)
+    installer.follow([build_red(("a", 1))], 0.0)
     found = []
     for now_s in (0.0, 100.0, 200.0):
         assert len(installer.due(now_s)) == 1
         found.append(list(table.certificate_faults.values()))
-    told = "no certificate for service red: no manager answers; the agent asks again"
-    assert found == [[], [], [told]]
+    reported = "no certificate for service red: no manager answers; the agent asks again"
+    assert found == [[], [], [reported]]
     table.wipe_all()
     assert table.certificate_faults == {}
 
 
-async def test_rotation_beside_it_leaves_the_certificate(
+async def test_secret_rotation_leaves_certificate_unchanged(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         before = [read(config, target) for target in wire.CERTIFICATE_TARGETS]
-        await manager.push(red(("a", 2)))
+        await manager.push(build_red(("a", 2)))
         await until(lambda: read(config, "a") == b"value of a version 2")
         assert [read(config, target) for target in wire.CERTIFICATE_TARGETS] == before
 
 
-async def test_service_that_gets_one_keeps_its_files_until_it_is_here(
+async def test_service_enabling_certificate_keeps_old_files_until_it_is_issued(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     manager.refuses = "unavailable"
-    manager.assign(red(("a", 1), certificate=False))
+    manager.assign(build_red(("a", 1), certificate=False))
     async with running(config, clock):
         await until(lambda: read(config, "a") is not None)
-        await manager.push(red(("a", 2), spec_number=2))
-        await until(lambda: manager.asked == 1)
+        await manager.push(build_red(("a", 2), spec_number=2))
+        await until(lambda: manager.request_count == 1)
         assert read(config, "a") == b"value of a version 1"
-        told = result(manager)
-        assert told is not None
-        assert told.spec_number == 1, "the change is not carried out yet"
+        reported = find_last_result(manager)
+        assert reported is not None
+        assert reported.spec_number == 1, "the change is not carried out yet"
         manager.refuses = ""
-        await pass_until(clock, lambda: read(config, "a") == b"value of a version 2")
-        await until(lambda: (found := result(manager)) is not None and found.spec_number == 2)
+        await advance_until(clock, lambda: read(config, "a") == b"value of a version 2")
+        await until(
+            lambda: (found := find_last_result(manager)) is not None and found.spec_number == 2
+        )
         assert read(config, "tls.crt")
-        await manager.push(red(("a", 2), spec_number=3, certificate=False))
+        await manager.push(build_red(("a", 2), spec_number=3, certificate=False))
         await until(lambda: read(config, "tls.key") is None)
 
 
-async def test_set_moves_to_another_owner(
+async def test_uid_change_reuses_certificate_under_new_owner(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         before = read(config, "tls.key")
-        await manager.push(red(("a", 1), uid=61009))
+        await manager.push(build_red(("a", 1), uid=61009))
         path = config.mount_root / "red" / "tls.key"
         await until(lambda: path.exists() and path.stat().st_uid == 61009)
         assert read(config, "tls.key") == before
-    assert manager.asked == 1
+    assert manager.request_count == 1
 
 
-async def test_lapsed_lease_takes_secrets_that_say_so_and_leaves_the_certificate(
+async def test_lease_expiry_wipes_leased_secret_but_keeps_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     leased = service("red", ("a", 1), uid=61001, wipe=True)
     manager.assign(msgspec.structs.replace(leased, certificate=True))
     manager.lease_s = 60.0
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         before = read(config, "tls.key")
         manager.grants_leases = False
         clock.advance(120.0)
@@ -288,40 +295,42 @@ async def test_lapsed_lease_takes_secrets_that_say_so_and_leaves_the_certificate
         assert read(config, "tls.key") == before
 
 
-async def test_wipe_takes_the_key_too(
+async def test_eviction_removes_mount_with_private_key(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
         await manager.tell(wire.Wipe("evicted"))
         await until(lambda: not (config.mount_root / "red").exists())
 
 
-async def test_restarted_agent_keeps_the_set_and_asks_for_a_new_key(
+async def test_restarted_agent_keeps_certificate_until_it_gets_a_new_one(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     async with running(config, clock):
-        await mounted(config, manager)
+        await wait_for_mount(config, manager)
     before = read(config, "tls.key")
     manager.refuses = "unavailable"
     async with running(config, clock):
-        await until(lambda: manager.asked == 2)
+        await until(lambda: manager.request_count == 2)
         assert read(config, "tls.key") == before
         manager.refuses = ""
-        await pass_until(clock, lambda: read(config, "tls.key") != before)
+        await advance_until(clock, lambda: read(config, "tls.key") != before)
 
 
 @pytest.mark.threat("T-15")
-async def test_node_refuses_a_secret_in_the_certificates_place(
+async def test_secret_named_tls_key_is_refused_if_service_has_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    manager.assign(red(("tls.key", 1)))
+    manager.assign(build_red(("tls.key", 1)))
     async with running(config, clock):
-        await until(lambda: (found := result(manager)) is not None and "target" in found.error)
+        await until(
+            lambda: (found := find_last_result(manager)) is not None and "target" in found.error
+        )
         assert read(config, "tls.key") is None
 
 
-async def test_set_in_a_given_volume_is_the_volumes_groups(
+async def test_private_key_in_given_volume_is_readable_by_volume_group(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     options = f"{MEMORY_ONLY},mode=2750,gid=61002"
@@ -331,12 +340,12 @@ async def test_set_in_a_given_volume_is_the_volumes_groups(
             data_dir=tmp_path / "data", run_dir=base / "run", mounts=MountKind.GIVEN,
             given_root=root,
         )  # fmt: skip
-        made = CertifyingManager(red(("a", 1)))
+        made = CertifyingManager(build_red(("a", 1)))
         made.lease_s = 86_400.0
         async with served(made):
             enrol(config, made)
             async with running(config, clock):
-                await mounted(config, made)
+                await wait_for_mount(config, made)
                 first = read(config, "tls.key")
                 clock.advance(0.9 * LIFE_S)
                 await until(lambda: read(config, "tls.key") != first)

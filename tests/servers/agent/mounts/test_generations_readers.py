@@ -1,4 +1,4 @@
-"""Programs that follow their files end with the current value.
+"""Programs that watch their secret files end up with the current value after rotations.
 
 `tests/systems/applications/test_readers.py` does the same with all readers and 500 changes.
 """
@@ -36,5 +36,5 @@ SELECTED = (
 @pytest.mark.parametrize(
     ("styles", "mounts"), [(SELECTED, 7), (CHOKIDAR_ALONE, 42)], ids=["selected", "chokidar"]
 )
-def test_every_reader_ends_with_the_current_value(styles, mounts, seed):
+def test_every_file_watcher_sees_latest_value_after_rotations(styles, mounts, seed):
     assert count_faults(find_misses(mounts, rounds=2, seed=seed, styles=styles)) == {}

@@ -1,4 +1,4 @@
-"""Services whose commands and health checks the agent runs."""
+"""Fixtures and helpers for tests of health checks and on-change commands on a running agent."""
 
 import asyncio
 import sys
@@ -43,7 +43,7 @@ def shell(script: str, timeout_s: float = 10.0, retries: int = 1) -> HealthCheck
     return HealthCheck("exec", ("/bin/sh", "-c", script), "", 0.5, timeout_s, retries)
 
 
-def red(check: HealthCheck, version: int = 1, **changes: object) -> ServiceAssignment:
+def build_red(check: HealthCheck, version: int = 1, **changes: object) -> ServiceAssignment:
     plain = service("red", ("a", version), uid=UID)
     return msgspec.structs.replace(plain, health=check, **changes)
 
@@ -73,11 +73,11 @@ def verdict(report: HealthReport) -> tuple[bool, str]:
 
 
 async def found_by(check: HealthCheck) -> tuple[bool, str]:
-    """Return what one check comes to on a node that can run nothing as a service."""
+    """Run one health check on a node that cannot run commands, and return (healthy, detail)."""
     clock = ManualClock(datetime(2026, 1, 1, tzinfo=UTC))
     async with asyncio.TaskGroup() as group:
         checks = HealthChecks(None, Path, clock, group)
-        checks.follow([red(check)])
+        checks.follow([build_red(check)])
         clock.advance(1.0)
         checks.begin_due()
         reports: tuple[HealthReport, ...] = ()
@@ -88,7 +88,7 @@ async def found_by(check: HealthCheck) -> tuple[bool, str]:
     return verdict(reports[0])
 
 
-async def start(config: AgentConfig, *command: str) -> asyncio.subprocess.Process:
+async def start_exec(config: AgentConfig, *command: str) -> asyncio.subprocess.Process:
     pipe = asyncio.subprocess.PIPE
     program = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
     program += ["--run-dir", str(config.run_dir), "--", *command]

@@ -1,4 +1,4 @@
-"""A service opens /dev/stdin from a FIFO that a group uses. The kernel judges who else can."""
+"""A service can open /dev/stdin when it is a group's FIFO, and other accounts gain no access."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from tests.harness.components.node import EXEC_TIMEOUT_S, running_node
 
 pytestmark = pytest.mark.needs_root
 
-MEMBER, STRANGER = 1500, 1501
+MEMBER, OUTSIDER = 1500, 1501
 RIGHTS = "(: </dev/stdin) 2>&- && printf r; (: >/dev/stdin) 2>&- && printf w; echo"
 
 
@@ -23,7 +23,7 @@ async def node(tmp_path):
 
 
 @contextmanager
-def group_fifo(directory, mode, file_system="tmpfs"):
+def open_group_fifo(directory, mode, file_system="tmpfs"):
     directory.mkdir()
     subprocess.run(["mount", "-t", file_system, "none", directory], check=True)
     try:
@@ -37,12 +37,12 @@ def group_fifo(directory, mode, file_system="tmpfs"):
 
 
 def find_rights(fifo):
-    """Return how a member of the FIFO's group and a stranger can open it."""
+    """Return the FIFO's access rights ("r", "w") for a member of its group and for a non-member."""
     return [
         subprocess.check_output(
             ["/bin/sh", "-c", RIGHTS], stdin=fifo, user=uid, group=uid, extra_groups=[], cwd="/"
         ).strip()
-        for uid in (MEMBER, STRANGER)
+        for uid in (MEMBER, OUTSIDER)
     ]
 
 
@@ -59,9 +59,11 @@ async def run(words, fifo, script):
 
 
 @pytest.mark.parametrize(("mode", "of_group"), [(0o660, b"rw"), (0o620, b"w")])
-async def test_overlapping_loans_change_nothing_for_others(node, tmp_path, mode, of_group):
+async def test_two_services_can_open_stdin_fifo_without_changing_rights_of_others(
+    node, tmp_path, mode, of_group
+):
     script = f"trap '{RIGHTS}; exit' TERM; {RIGHTS}; while sleep .05; do :; done"
-    with group_fifo(tmp_path / "fifos", mode) as fifo:
+    with open_group_fifo(tmp_path / "fifos", mode) as fifo:
         os.write(fifo, b"unread")
         running, opened, others = [], [], []
         for service in ("red", "blue"):
@@ -80,9 +82,11 @@ async def test_overlapping_loans_change_nothing_for_others(node, tmp_path, mode,
 
 
 @pytest.mark.parametrize(("mask", "opened"), [(0o6, b"r\n"), (0o2, b"\n")])
-async def test_callers_acl_stays_and_its_mask_holds(node, tmp_path, mask, opened):
-    entries = acl.from_mode(0o660) | {(acl.USER, STRANGER): 0o6, (acl.MASK, acl.NO_ID): mask}
-    with group_fifo(tmp_path / "fifos", 0o660) as fifo:
+async def test_exec_keeps_existing_acl_of_stdin_fifo_and_respects_its_mask(
+    node, tmp_path, mask, opened
+):
+    entries = acl.from_mode(0o660) | {(acl.USER, OUTSIDER): 0o6, (acl.MASK, acl.NO_ID): mask}
+    with open_group_fifo(tmp_path / "fifos", 0o660) as fifo:
         acl.store(fifo, entries)
         out, err = await run(node.exec_words("red"), fifo, RIGHTS)
         assert out == opened
@@ -90,8 +94,8 @@ async def test_callers_acl_stays_and_its_mask_holds(node, tmp_path, mask, opened
         assert acl.load(fifo) == entries
 
 
-async def test_without_acls_the_program_runs_and_a_pipe_is_advised(node, tmp_path):
-    with group_fifo(tmp_path / "fifos", 0o660, "ramfs") as fifo:
+async def test_exec_runs_and_advises_pipe_if_stdin_fifo_supports_no_acl(node, tmp_path):
+    with open_group_fifo(tmp_path / "fifos", 0o660, "ramfs") as fifo:
         os.write(fifo, b"line\n")
         out, err = await run(node.exec_words("red"), fifo, "head -n 1")
         assert out == b"line\n"

@@ -1,4 +1,4 @@
-"""`exec`: the program gets its secrets and no right; signals and exit codes pass through."""
+"""`exec` gives a program its secrets and no privileges, and forwards signals and exit codes."""
 
 import asyncio
 import json
@@ -37,7 +37,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
-    """Uid, gid, no groups, five empty capability sets, no new privileges, a filter, no dumps."""
+    """The program has no groups, capabilities or core dumps, and runs under a seccomp filter."""
     done = await node.run_exec("red", "cat", "/proc/self/status", "/proc/self/limits")
     fields = dict(line.split(":", 1) for line in done.stdout.splitlines() if ":" in line)
     found = {name: value.split() for name, value in fields.items()}
@@ -51,7 +51,7 @@ async def test_service_runs_with_its_uid_and_no_rights(node: Node) -> None:
     assert limit.split()[4] == "1"
 
 
-async def test_program_that_cannot_start_in_the_current_directory_is_told_so(
+async def test_exec_warns_and_uses_root_directory_if_cwd_is_inaccessible(
     node: Node, tmp_path: Path
 ) -> None:
     (tmp_path / "of-root").mkdir(mode=0o700)
@@ -65,7 +65,6 @@ async def test_program_that_cannot_start_in_the_current_directory_is_told_so(
 
 
 async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
-    """A supervisor in groups 7 and 8 starts a service in none."""
     command = [
         "setpriv",
         "--groups",
@@ -84,7 +83,7 @@ async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
 
 
 async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> None:
-    """/run/secrets is the service's tmpfs with every flag, and its files are readable."""
+    """/run/secrets is mounted ro, nosuid, nodev, noexec and noswap, and /proc with hidepid."""
     done = await node.run_exec("red", "cat", "/proc/self/mountinfo", "/run/secrets/db")
     assert done.stdout.endswith("red-value")
     (line,) = [li for li in done.stdout.splitlines() if " /run/secrets " in li]
@@ -95,7 +94,6 @@ async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> No
 
 
 async def test_host_sees_nothing_of_the_service_mounts(node: Node) -> None:
-    """The view is private: no mount leaks out of the namespace."""
     process = await node.start_exec("red", "sh", "-c", "echo ready; exec sleep 60")
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
@@ -108,7 +106,7 @@ async def test_host_sees_nothing_of_the_service_mounts(node: Node) -> None:
 
 
 async def test_rotation_reaches_a_running_service(node: Node) -> None:
-    """The service's view is the same filesystem: a new set appears in place."""
+    """The program sees the agent's own tmpfs, so new files appear without a remount."""
     wait = (
         "import time\n"
         "while open('/run/secrets/db').read() == 'red-value': time.sleep(0.01)\n"
@@ -119,8 +117,8 @@ async def test_rotation_reaches_a_running_service(node: Node) -> None:
     assert (await finished(process)).stdout == "rotated\n"
 
 
-async def test_revocation_empties_a_running_service(node: Node) -> None:
-    """The service's own copy of the mount cannot be taken away, so its content is."""
+async def test_revoking_mount_empties_files_of_running_program(node: Node) -> None:
+    """The agent cannot unmount inside the program's namespace, so it erases the files instead."""
     script = (
         "import os, sys\n"
         "held = open('/run/secrets/db', 'rb', buffering=0)\n"
@@ -137,7 +135,7 @@ async def test_revocation_empties_a_running_service(node: Node) -> None:
 
 
 async def test_program_ends_when_its_service_gets_a_new_mount(node: Node) -> None:
-    """Drained and activated: it would see no file again. Its supervisor starts it with them."""
+    """After a drain and reactivation, the old mount stays empty, so a restart is needed."""
     process = await node.start_exec("red", "sh", "-c", "trap 'exit 0' TERM; echo ready; read x")
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
@@ -148,8 +146,7 @@ async def test_program_ends_when_its_service_gets_a_new_mount(node: Node) -> Non
     assert (await node.run_exec("red", "cat", "/run/secrets/db")).stdout == "again"
 
 
-async def test_ordinary_programs_run_unchanged_under_the_filter(node: Node) -> None:
-    """Threads, child processes, pipes and a socket still work."""
+async def test_seccomp_filter_allows_threads_subprocesses_and_sockets(node: Node) -> None:
     script = (
         "import socket, subprocess, threading\n"
         "t = threading.Thread(target=print, args=('thread',)); t.start(); t.join()\n"
@@ -172,14 +169,14 @@ async def test_ordinary_programs_run_unchanged_under_the_filter(node: Node) -> N
         (("/",), 126),
     ],
 )
-async def test_exit_codes_pass_through(node: Node, command: tuple[str, ...], code: int) -> None:
-    """As a shell and docker report them."""
+async def test_exec_returns_exit_code_of_program(node: Node, command: tuple[str, ...], code: int):
+    """The codes for signals and failed starts are the same as in a shell or Docker."""
     assert (await node.run_exec("red", *command)).code == code
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGINT])
-async def test_signals_reach_the_service(node: Node, number: signal.Signals) -> None:
-    """Forwarded through the supervisor and pid 1, which would ignore most of them."""
+async def test_exec_forwards_signals_to_program(node: Node, number: signal.Signals) -> None:
+    """Each signal must pass the supervisor and pid 1, which ignores most signals by default."""
     script = (
         "import signal, sys\n"
         "signal.pthread_sigmask(signal.SIG_BLOCK, [int(sys.argv[1])])\n"
@@ -196,7 +193,7 @@ async def test_signals_reach_the_service(node: Node, number: signal.Signals) -> 
     assert done.stdout == f"{int(number)}\n"
 
 
-async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node) -> None:
+async def test_program_not_found_error_shows_search_path_and_env_flag(node: Node) -> None:
     searched = (await node.run_exec("red", "printenv", "PATH")).stdout.strip()
     done = await node.run_exec("red", "no-such-program")
     assert done.code == 127
@@ -210,8 +207,8 @@ async def test_program_that_is_not_found_names_the_path_and_the_flag(node: Node)
     assert "its interpreter was not found" in done.stderr
 
 
-async def test_program_in_a_private_home_names_the_directory(node: Node) -> None:
-    """Directly, by a virtual environment's link and script, and on the PATH."""
+async def test_exec_error_names_inaccessible_directory_of_program(node: Node) -> None:
+    """The program is started by its path, by a symlink, as a script's interpreter, and via PATH."""
     with reachable_directory() as directory:
         home, link, script = (directory / name for name in ("home", "link", "script"))
         python = home / "bin/python"
@@ -236,8 +233,8 @@ async def test_program_in_a_private_home_names_the_directory(node: Node) -> None
         assert "may not execute it;" in (await node.run_exec("red", str(script))).stderr
 
 
-async def test_closed_directory_gets_only_advice_that_works(node: Node) -> None:
-    """No service runs as root. A relative path from inside the directory gets the same advice."""
+async def test_exec_advises_account_flag_only_if_directory_owner_is_not_root(node: Node) -> None:
+    """No service may run as root, so for root's directory the advice is to move the program."""
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "./app")
     with reachable_directory() as directory:
         home = directory / "home"
@@ -270,8 +267,7 @@ async def test_service_ends_with_its_supervisor(node: Node) -> None:
     await process.wait()
 
 
-async def test_service_outlives_the_agent_and_meets_its_successor(node: Node) -> None:
-    """The agent stops and starts again: the service kept running, and its socket works again."""
+async def test_program_can_use_workload_socket_after_agent_restart(node: Node) -> None:
     script = (
         "import socket, sys\n"
         "def ask():\n"
@@ -290,14 +286,13 @@ async def test_service_outlives_the_agent_and_meets_its_successor(node: Node) ->
     assert done.stdout == "red-value\n"
 
 
-async def test_orphans_are_reaped_and_do_not_hold_the_exit(node: Node) -> None:
-    """A daemonised grandchild ends with the service."""
+async def test_orphaned_background_process_does_not_delay_exec_exit(node: Node) -> None:
     done = await node.run_exec("red", "sh", "-c", "(sleep 60 &) ; exit 3")
     assert done.code == 3
 
 
 async def test_environment_of_root_is_not_inherited(node: Node) -> None:
-    """Root's environment may hold credentials; what is passed is named."""
+    """Root's environment may hold credentials, so only explicitly named variables are passed."""
     done = await node.run_python("red", "import json, os; print(json.dumps(dict(os.environ)))")
     assert set(json.loads(done.stdout)) <= {"PATH", "HOME", "TERM", "LANG", "LC_ALL", "TZ"} | {
         "LC_CTYPE",
@@ -308,7 +303,7 @@ async def test_environment_of_root_is_not_inherited(node: Node) -> None:
     assert "B" not in default_environment({"A": "1", "B": "2"}, ["A"])
 
 
-async def test_variables_are_set_or_passed_by_name(node: Node) -> None:
+async def test_exec_env_flag_sets_variables_and_refuses_empty_name(node: Node) -> None:
     arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red"]
     arguments += ["--env", "LEVEL=a=b", "--env", "HOME=/tmp", "--", "sh", "-c", "echo $LEVEL $HOME"]
     assert (await finished(await start_agent_command(*arguments))).stdout == "a=b /tmp\n"
@@ -320,8 +315,8 @@ async def test_variables_are_set_or_passed_by_name(node: Node) -> None:
     assert "s3cret" not in refused.stderr
 
 
-async def test_streams_can_be_opened_by_name(node: Node) -> None:
-    """As programs made for containers do: nginx, php-fpm, httpd."""
+async def test_program_can_open_stdout_and_stderr_by_path(node: Node) -> None:
+    """Container images of nginx, php-fpm and httpd log by opening /dev/stdout."""
     for logged in (False, True):
         if logged:
             node.logged.add("red")
@@ -333,16 +328,16 @@ async def test_streams_can_be_opened_by_name(node: Node) -> None:
         assert done.stderr == "b\n"
 
 
-async def test_program_that_goes_to_the_background_is_told_so(node: Node) -> None:
-    """Its processes end with `exec`, and nothing else would say why."""
+async def test_exec_warns_when_program_daemonizes(node: Node) -> None:
+    """Background processes are killed when `exec` exits, and only this warning explains why."""
     done = await node.run_exec("red", "sh", "-c", "sleep 60 </dev/null >/dev/null 2>&1 &")
     assert done.code == 0
     assert "run it in the foreground" in done.stderr
     assert (await node.run_exec("red", "true")).stderr == ""
 
 
-async def test_sockets_of_systemd_reach_the_program(node: Node, tmp_path: Path) -> None:
-    """So a service can listen on port 443 without a right to."""
+async def test_exec_passes_systemd_activation_sockets_to_program(node: Node, tmp_path: Path):
+    """Socket activation lets an unprivileged service listen on port 443."""
     script = (
         "import os, socket; assert os.environ['LISTEN_PID'] == str(os.getpid())\n"
         "print(os.environ['LISTEN_FDS'], socket.socket(fileno=3).getsockname()[1])"
@@ -374,10 +369,12 @@ async def test_sockets_of_systemd_reach_the_program(node: Node, tmp_path: Path) 
     assert "descriptor 3 of LISTEN_FDS is no socket" in refused.stderr
 
 
-async def test_account_gives_its_home_and_groups_but_not_to_the_agents_commands(
+async def test_account_home_and_groups_apply_to_exec_but_not_to_agent_commands(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As systemd's `User=`. Operators choose the agent's commands, and a group may be `docker`."""
+    """`exec` acts like systemd's `User=`. Remote operators choose the agent's commands, so those
+    must not get a group such as `docker`.
+    """
     account = pwd.getpwnam("games")
     node.uids["red"] = account.pw_uid
     done = await node.run_exec("red", "sh", "-c", "echo $HOME $USER")
@@ -400,7 +397,7 @@ async def test_missing_service_is_reported_while_exec_still_waits(node):
 
 
 @pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
-async def test_name_is_not_blamed_just_after_a_manager_is_reached(
+async def test_exec_delays_not_placed_warning_just_after_agent_connects(
     tmp_path, monkeypatch, capfd, polls, is_blamed
 ):
     monkeypatch.setattr(exec_, "_POLL_PERIOD_S", 0.001)
@@ -421,8 +418,7 @@ async def test_name_is_not_blamed_just_after_a_manager_is_reached(
     assert printed.count("is not placed") == is_blamed
 
 
-async def test_unknown_or_unmounted_service_times_out(node: Node) -> None:
-    """Exit 4 and what was missing."""
+async def test_exec_times_out_with_exit_4_for_unknown_or_unmounted_service(node: Node) -> None:
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "1s"]
     done = await finished(await start_agent_command(*arguments, "--service", "gone", "--", "true"))
     assert done.code == 4
@@ -434,8 +430,8 @@ async def test_unknown_or_unmounted_service_times_out(node: Node) -> None:
 
 
 @pytest.mark.threat("T-57")
-async def test_the_agents_own_command_is_for_one_service_and_waits_for_none(node: Node) -> None:
-    """By its id; whoever has the name now is refused at once, and so is a name that nobody has."""
+async def test_exec_with_service_id_fails_at_once_for_other_or_missing_service(node: Node) -> None:
+    """The agent passes `--service-id`, so its commands never run in a successor service."""
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "300s"]
 
     async def run_as(service: str, service_id: str) -> tuple[int, str]:
@@ -448,13 +444,13 @@ async def test_the_agents_own_command_is_for_one_service_and_waits_for_none(node
     assert await run_as("gone", node.ids["red"]) == (3, "")
 
 
-async def test_agent_that_has_no_time_is_asked_again(node: Node) -> None:
-    """As when all units of a machine start at once."""
-    answers = iter([TooManyRequests(), TooManyRequests()])
+async def test_exec_retries_when_agent_is_busy(node: Node) -> None:
+    """The agent can be overloaded when all systemd units of a machine start at once."""
+    responses = iter([TooManyRequests(), TooManyRequests()])
     describe = node.describe
 
     def busy(service: str) -> ServiceDescription | None:
-        if (refusal := next(answers, None)) is not None:
+        if (refusal := next(responses, None)) is not None:
             raise refusal
         return describe(service)
 
@@ -464,13 +460,13 @@ async def test_agent_that_has_no_time_is_asked_again(node: Node) -> None:
 
 @pytest.mark.threat("T-57")
 async def test_program_does_not_start_when_its_service_was_replaced_meanwhile(node: Node) -> None:
-    """Between the agent's answer and the opening of the paths it named."""
-    answers = iter([node.ids["red"], "x" * 26])
+    """The service is replaced after the agent describes it, but before `exec` opens its paths."""
+    responses = iter([node.ids["red"], "x" * 26])
     describe = node.describe
 
     def replaced(service: str) -> ServiceDescription | None:
         found = describe(service)
-        return found and replace(found, service_id=next(answers))
+        return found and replace(found, service_id=next(responses))
 
     node.control._describe = replaced  # nothing else comes between the two
     done = await node.run_exec("red", "id", "-u")
@@ -489,12 +485,12 @@ class Closed:
 sys.meta_path.insert(0, Closed())
 sys.exit(main(sys.argv[1:]))
 """
-"""The agent's command in root's home, where the service's user cannot read its modules."""
+"""A script that runs the agent's CLI as if only root could read its installed modules."""
 
 
 @pytest.mark.threat("T-58")
 async def test_workload_api_ends_when_its_service_is_replaced() -> None:
-    """It has the old one's mount, and never looks at what is at the path by then."""
+    """The SPIFFE server holds the old service's mount, and must never read the new service's."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
             arguments = ["spiffe", "--service", "red", "--run-dir", str(node.run_directory)]
@@ -514,14 +510,13 @@ async def test_workload_api_ends_when_its_service_is_replaced() -> None:
     assert "mounted again" in done.stderr
 
 
-def test_root_is_never_a_service(tmp_path: Path) -> None:
-    """Uid 0 would own its own cage."""
+def test_exec_refuses_to_run_service_as_root(tmp_path: Path) -> None:
+    """A program with uid 0 could undo its own confinement."""
     with pytest.raises(ValueError, match="never runs as root"):
         exec_service(Launch(tmp_path, tmp_path / "w", 0, 5, ("true",)))
 
 
-def test_filters_exist_for_both_architectures() -> None:
-    """Same shape; an unknown machine has none, and that is said."""
+def test_seccomp_filter_exists_for_x86_64_and_aarch64_but_not_riscv64() -> None:
     assert len(seccomp.build_filter("x86_64")) == len(seccomp.build_filter("aarch64")) + 16
     with pytest.raises(KeyError):
         seccomp.build_filter("riscv64")

@@ -1,4 +1,4 @@
-"""`exec` of a service that keeps a log: output goes where it went, and can be asked for."""
+"""With service logs enabled, `exec` passes output through and serves a redacted copy of it."""
 
 import asyncio
 import fcntl
@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.clusters.command_line import Done
 from tests.harness.components.node import Node, finished, running_node, start_agent_command
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SAYS = "echo out; echo err >&2; "
 WAITS = "echo ready; read x; "
 
@@ -43,109 +43,109 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
         yield running
 
 
-def sockets(node: Node, service: str = "red") -> list[Path]:
+def list_sockets(node: Node, service: str = "red") -> list[Path]:
     return sorted((node.run_directory / "logs" / node.ids[service]).glob("*.sock"))
 
 
-async def lines(node: Node, after_s: float = 0.0) -> list[dict[str, Any]]:
-    """Return what the one keeper of red has."""
-    (path,) = sockets(node)
+async def fetch_lines(node: Node, after_s: float = 0.0) -> list[dict[str, Any]]:
+    """Return the lines stored by the only log keeper of the service `red`."""
+    (path,) = list_sockets(node)
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": False}
     return list(json.loads(await asyncio.to_thread(ask, path, fields)))
 
 
-async def texts(node: Node, *, until: str) -> list[str]:
-    """Return the text of the lines once one reads `until`."""
-    async with asyncio.timeout(PATIENCE_S):
+async def wait_for_line(node: Node, *, until: str) -> list[str]:
+    """Wait until the log contains the line `until`, and return the texts of all lines."""
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
-            found = [line["text"] for line in await lines(node)] if sockets(node) else []
+            found = [line["text"] for line in await fetch_lines(node)] if list_sockets(node) else []
             if until in found:
                 return found
             await asyncio.sleep(0.01)
 
 
-async def started(node: Node, script: str) -> asyncio.subprocess.Process:
-    """Start a script that waits for a line of input, and let it come that far."""
+async def start_script(node: Node, script: str) -> asyncio.subprocess.Process:
+    """Start a shell script under `exec`, and wait until it prints "ready"."""
     process = await node.start_exec("red", "sh", "-c", script)
     assert process.stdout is not None
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while await process.stdout.readline() != b"ready\n":
             pass
     return process
 
 
-async def gone(node: Node) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while sockets(node):  # noqa: ASYNC110  # what another process does sets no event here
+async def wait_for_keeper_exit(node: Node) -> None:
+    async with asyncio.timeout(TIMEOUT_S):
+        while list_sockets(node):  # noqa: ASYNC110  # what another process does sets no event here
             await asyncio.sleep(0.01)
 
 
 async def test_output_and_exit_code_pass_through(node: Node) -> None:
     done = await node.run_exec("red", "sh", "-c", SAYS + "printf unended; exit 7")
     assert done == Done(7, "out\nunended", "err\n")
-    assert sockets(node) == []
+    assert list_sockets(node) == []
 
 
-async def test_much_output_arrives_whole_and_in_order(node: Node) -> None:
+async def test_large_output_passes_through_complete_and_in_order(node: Node) -> None:
     done = await node.run_exec("red", "seq", "1", "60000")
     assert done.stdout.split() == [str(number) for number in range(1, 60_001)]
 
 
-async def test_lines_can_be_asked_for_while_it_runs(node: Node) -> None:
-    process = await started(node, SAYS + WAITS + "echo later; read y")
-    await texts(node, until="err")  # a pipe of its own, which may be read after the other
-    first = await texts(node, until="ready")
+async def test_log_lines_can_be_fetched_while_program_runs(node: Node) -> None:
+    process = await start_script(node, SAYS + WAITS + "echo later; read y")
+    await wait_for_line(node, until="err")  # a pipe of its own, which may be read after the other
+    first = await wait_for_line(node, until="ready")
     assert sorted(first) == ["err", "out", "ready"]
-    by_text = {line["text"]: line for line in await lines(node)}
+    by_text = {line["text"]: line for line in await fetch_lines(node)}
     assert by_text["out"]["stream"] == "stdout"
     assert by_text["err"]["stream"] == "stderr"
     assert process.stdin is not None
     process.stdin.write(b"\n")
-    await texts(node, until="later")
+    await wait_for_line(node, until="later")
     after_s = max(line["at_s"] for line in by_text.values())
-    assert [line["text"] for line in await lines(node, after_s)] == ["later"]
+    assert [line["text"] for line in await fetch_lines(node, after_s)] == ["later"]
     await finished(process)
-    await gone(node)
+    await wait_for_keeper_exit(node)
 
 
 @pytest.mark.threat("T-54")
-async def test_values_are_taken_out_of_what_is_kept_and_of_nothing_else(node: Node) -> None:
-    """The program's own output goes where it went, as it is: that is not ours to change."""
-    process = await started(node, "cat /run/secrets/db; echo; echo x-red-value-y; " + WAITS)
-    kept = await texts(node, until="ready")
+async def test_secret_values_are_redacted_in_stored_log(node: Node) -> None:
+    """Only the stored copy is redacted; Strongroom does not change the program's own output."""
+    process = await start_script(node, "cat /run/secrets/db; echo; echo x-red-value-y; " + WAITS)
+    kept = await wait_for_line(node, until="ready")
     assert kept == ["[redacted]", "x-[redacted]-y", "ready"]
     assert (await finished(process)).code in {0, 1}
 
 
 @pytest.mark.threat("T-54")
-async def test_nothing_is_kept_once_the_files_are_gone(node: Node) -> None:
-    """A lease lapsed or the service was removed; the program still knows the value."""
-    process = await started(node, "v=$(cat /run/secrets/db); " + WAITS + "echo it is $v; read y")
+async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -> None:
+    """After a wipe, the program still knows the value, but the log keeper cannot read it."""
+    process = await start_script(
+        node, "v=$(cat /run/secrets/db); " + WAITS + "echo it is $v; read y"
+    )
     node.mounts["red"].clear()
     assert process.stdin is not None
     process.stdin.write(b"\n")
-    kept = await texts(node, until=WITHHELD.decode())
+    kept = await wait_for_line(node, until=WITHHELD.decode())
     assert kept == ["ready", WITHHELD.decode()]
     assert (await finished(process)).stdout == "it is red-value\n"
 
 
 @pytest.mark.threat("T-54")
-async def test_value_that_came_and_went_while_the_program_was_silent_is_redacted(
-    node: Node,
-) -> None:
-    process = await started(node, WAITS + "echo $x; echo done; read y")
+async def test_value_rotated_in_and_out_while_program_was_silent_is_redacted(node: Node) -> None:
+    process = await start_script(node, WAITS + "echo $x; echo done; read y")
     mount = node.mounts["red"]
     mount.publish([File("db", SecretBytes(b"second-value"))])
     for _ in range(2):  # the keeper looks at the files between two requests
-        await lines(node)
+        await fetch_lines(node)
     mount.clear()
     mount.publish([File("db", SecretBytes(b"third-value"))])
     process.stdin.write(b"red-value second-value\n")
-    assert await texts(node, until="done") == ["ready", "[redacted] [redacted]", "done"]
+    assert await wait_for_line(node, until="done") == ["ready", "[redacted] [redacted]", "done"]
     await finished(process)
 
 
-def test_copier_ticks_without_output_or_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_copier_calls_tick_callback_while_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(output_copy, "_TICK_MS", 1)
     output, program = os.pipe()
     writers = [program, os.dup(program), os.dup(program)]
@@ -154,12 +154,12 @@ def test_copier_ticks_without_output_or_requests(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.threat("T-54")
-async def test_no_service_reaches_a_log(node: Node) -> None:
-    """Neither its own nor another's: only root does, and covers hide the directory besides."""
-    process = await started(node, WAITS)
-    await texts(node, until="ready")
-    (path,) = sockets(node)
-    modes = [one.stat().st_mode & 0o777 for one in (path, path.parent, path.parent.parent)]
+async def test_no_service_can_access_log_socket(node: Node) -> None:
+    """Only root may open a log socket, and its directory is also hidden from services."""
+    process = await start_script(node, WAITS)
+    await wait_for_line(node, until="ready")
+    (path,) = list_sockets(node)
+    modes = [entry.stat().st_mode & 0o777 for entry in (path, path.parent, path.parent.parent)]
     assert modes == [0o600, 0o700, 0o700]
     for service in ("red", "blue"):
         seen = await node.run_exec(service, "ls", str(path))
@@ -169,19 +169,20 @@ async def test_no_service_reaches_a_log(node: Node) -> None:
 
 
 @pytest.mark.threat("T-54")
-async def test_a_later_service_of_the_name_shares_no_keeper(node: Node) -> None:
-    """What a removed service of others left running answers in a place of its own."""
-    process = await started(node, WAITS)
-    (before,) = sockets(node)
+async def test_new_service_with_same_name_gets_separate_log_directory(node: Node) -> None:
+    """Programs of a removed service may still run, and their logs may belong to another team."""
+    process = await start_script(node, WAITS)
+    (before,) = list_sockets(node)
     node.ids["red"] = "q" * 26
-    assert sockets(node) == []
-    later = await started(node, WAITS)
-    assert before not in sockets(node)
-    for one in (process, later):
-        await finished(one)
+    assert list_sockets(node) == []
+    later = await start_script(node, WAITS)
+    assert len(list_sockets(node)) == 1
+    assert list(before.parent.iterdir()) == [before]
+    for program in (process, later):
+        await finished(program)
 
 
-async def test_a_program_runs_without_a_log_and_says_so(node: Node) -> None:
+async def test_exec_warns_and_runs_program_if_log_cannot_be_created(node: Node) -> None:
     (node.run_directory / "logs").touch()
     done = await node.run_exec("red", "sh", "-c", SAYS + "exit 7")
     assert done.code == 7
@@ -189,19 +190,17 @@ async def test_a_program_runs_without_a_log_and_says_so(node: Node) -> None:
     assert "no log is kept: File exists\n" in done.stderr
 
 
-async def test_a_sockets_name_is_no_process_id(node: Node) -> None:
-    """That comes again, and a dead keeper's name is removed."""
-    process = await started(node, WAITS)
-    (path,) = sockets(node)
+async def test_log_socket_is_not_named_after_pid(node: Node) -> None:
+    """Pids are reused, so removing a dead log keeper's socket could remove a live one."""
+    process = await start_script(node, WAITS)
+    (path,) = list_sockets(node)
     assert len(path.stem) == 32
     assert list(path.parent.iterdir()) == [path]
     await finished(process)
 
 
-def test_a_socket_has_its_name_only_once_it_answers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The agent takes a socket that refuses it for a dead keeper's, and removes it."""
+def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The agent removes a socket that refuses connections, assuming that its log keeper is dead."""
     path = tmp_path / "logs/x/1.sock"
     named: list[bool] = []
     listen = socket.socket.listen
@@ -217,8 +216,8 @@ def test_a_socket_has_its_name_only_once_it_answers(
 
 
 @pytest.mark.parametrize("text", ["\x01", "\U0001f512", "x"])
-def test_an_answer_holds_more_than_a_message_to_a_manager(tmp_path: Path, text: str) -> None:
-    """Else the cursor would be led past what was left out."""
+def test_log_keeper_response_can_fill_a_whole_message_to_manager(tmp_path: Path, text: str) -> None:
+    """If the response were smaller, the agent's cursor would skip the lines that were left out."""
     made = Keeper(tmp_path / "1.sock", tmp_path, Clock())
     size = wire.LOG_BYTES // wire.LOG_LINES
     for _ in range(wire.LOG_LINES - 1):
@@ -229,82 +228,82 @@ def test_an_answer_holds_more_than_a_message_to_a_manager(tmp_path: Path, text: 
     assert len(rows) == wire.LOG_LINES or kept > wire.LOG_BYTES
 
 
-async def test_a_service_without_a_log_has_no_keeper(node: Node) -> None:
+async def test_service_without_logs_starts_no_log_keeper(node: Node) -> None:
     node.logged.clear()
-    process = await started(node, WAITS)
-    assert sockets(node) == []
+    process = await start_script(node, WAITS)
+    assert list_sockets(node) == []
     assert not (node.run_directory / "logs").exists()
     await finished(process)
 
 
-async def test_the_agents_own_commands_are_no_part_of_the_log(node: Node) -> None:
+async def test_commands_started_by_agent_are_not_logged(node: Node) -> None:
     command = ["exec", "--ends-with", str(os.getpid()), "--run-dir", str(node.run_directory)]
     command += ["--service", "red", "--", "sh", "-c", WAITS]
     process = await start_agent_command(*command)
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
-    assert sockets(node) == []
+    assert list_sockets(node) == []
     await finished(process)
 
 
-async def test_an_agents_end_ends_neither_program_nor_log(node: Node) -> None:
-    process = await started(node, WAITS + "echo after; read y")
+async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
+    process = await start_script(node, WAITS + "echo after; read y")
     await node.stop()
     assert process.stdin is not None
     process.stdin.write(b"\n")
-    await texts(node, until="after")
+    await wait_for_line(node, until="after")
     assert (await finished(process)).stdout == "after\n"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
-async def test_a_signal_reaches_the_program_and_its_last_words_arrive(
-    node: Node, number: signal.Signals
-) -> None:
-    """The keeper outlives the program: what that says while it ends is passed on."""
+async def test_output_written_by_signal_handler_passes_through(node: Node, number: signal.Signals):
+    """The log keeper outlives the program, so output written during shutdown is not lost."""
     trap = f"trap 'echo bye; exit 3' {number.name.removeprefix('SIG')}; "
     script = trap + "echo ready; while :; do sleep 0.05; done"
-    process = await started(node, script)
+    process = await start_script(node, script)
     process.send_signal(number)
     assert await finished(process) == Done(3, "bye\n", "")
-    await gone(node)
+    await wait_for_keeper_exit(node)
 
 
-async def test_a_killed_supervisor_leaves_no_keeper(node: Node) -> None:
-    process = await started(node, "echo ready; exec sleep 600")
-    await texts(node, until="ready")
+async def test_log_keeper_exits_when_exec_is_killed(node: Node) -> None:
+    process = await start_script(node, "echo ready; exec sleep 600")
+    await wait_for_line(node, until="ready")
     process.kill()
     await finished(process)
-    await gone(node)
+    await wait_for_keeper_exit(node)
 
 
-async def test_a_reader_that_went_away_does_not_end_the_program(node: Node) -> None:
-    process = await started(node, "echo ready; read x; echo more; echo more; echo last; read y")
+async def test_program_keeps_running_when_stdout_reader_closes_pipe(node: Node) -> None:
+    process = await start_script(
+        node, "echo ready; read x; echo more; echo more; echo last; read y"
+    )
     assert process.stdout is not None
     transport = process._transport.get_pipe_transport(1)  # type: ignore[attr-defined]  # asyncio closes a read end in no other way
     transport.close()
     await asyncio.sleep(0)  # the event loop closes the descriptor
     assert process.stdin is not None
     process.stdin.write(b"\n")
-    await texts(node, until="last")
+    await wait_for_line(node, until="last")
     assert (await finished(process, b"\n")).code == 125
 
 
-async def test_who_asks_badly_gets_nothing_and_harms_nothing(node: Node) -> None:
-    process = await started(node, WAITS)
-    await texts(node, until="ready")
-    (path,) = sockets(node)
+async def test_log_keeper_refuses_malformed_requests_and_keeps_serving(node: Node) -> None:
+    process = await start_script(node, WAITS)
+    await wait_for_line(node, until="ready")
+    (path,) = list_sockets(node)
     bad: list[dict[str, object]] = [{}, {"op": "logs", "after": "x", "last": 1}, {"after": None}]
     for fields in bad:
         with pytest.raises((ValueError, OSError)):
             await asyncio.to_thread(ask, path, fields)
-    assert await texts(node, until="ready") == ["ready"]
+    assert await wait_for_line(node, until="ready") == ["ready"]
     await finished(process)
 
 
 PEM = b"-----BEGIN KEY-----\nTUlJRXZnSUJBREFO\nQmdrcWhraUc5dzBC\n-----END KEY-----\n"
 
 
-def shown(text: bytes, *values: bytes) -> bytes:
+def redact_values(text: bytes, *values: bytes) -> bytes:
     return redacted(text, patterns_of(values))
 
 
@@ -319,59 +318,68 @@ def shown(text: bytes, *values: bytes) -> bytes:
         (b"", b""),
     ],
 )
-def test_a_value_is_taken_out_wherever_it_stands(text: bytes, expected: bytes) -> None:
-    assert shown(text, b"hunter22") == expected
+def test_value_is_redacted_anywhere_in_line(text: bytes, expected: bytes) -> None:
+    assert redact_values(text, b"hunter22") == expected
 
 
-def test_the_end_of_line_in_a_file_is_not_part_of_what_is_printed() -> None:
-    assert shown(b"db hunter22 ok", b"hunter22\n") == b"db " + REDACTED + b" ok"
+def test_value_is_redacted_without_its_trailing_newline() -> None:
+    assert redact_values(b"db hunter22 ok", b"hunter22\n") == b"db " + REDACTED + b" ok"
 
 
-def test_the_password_in_the_value_of_a_postgresql_hook_is_found() -> None:
+def test_password_part_of_postgresql_hook_value_is_redacted() -> None:
     value = b"roleName" + b"password" * 3
-    assert shown(b"db://web:" + value[8:] + b"@db/", value) == b"db://web:" + REDACTED + b"@db/"
+    assert (
+        redact_values(b"db://web:" + value[8:] + b"@db/", value)
+        == b"db://web:" + REDACTED + b"@db/"
+    )
 
 
-def test_a_value_is_found_as_templates_write_it() -> None:
+def test_url_encoded_and_json_escaped_values_are_redacted() -> None:
     value = b'p@ss"w\xc3\xb6rd\n'
-    assert shown(b"db://app:p%40ss%22w%C3%B6rd@db/", value) == b"db://app:" + REDACTED + b"@db/"
-    assert shown(rb'{"password":"p@ss\"w\u00f6rd"}', value) == b'{"password":"' + REDACTED + b'"}'
+    assert (
+        redact_values(b"db://app:p%40ss%22w%C3%B6rd@db/", value)
+        == b"db://app:" + REDACTED + b"@db/"
+    )
+    assert (
+        redact_values(rb'{"password":"p@ss\"w\u00f6rd"}', value)
+        == b'{"password":"' + REDACTED + b'"}'
+    )
 
 
-def test_each_line_of_a_value_is_taken_out_and_its_frame_stays() -> None:
-    assert shown(b"TUlJRXZnSUJBREFO", PEM) == REDACTED
-    assert shown(b"  QmdrcWhraUc5dzBC", PEM) == b"  " + REDACTED
-    assert shown(b"-----BEGIN KEY-----", PEM) == b"-----BEGIN KEY-----"
+def test_pem_body_lines_are_redacted_but_header_is_not() -> None:
+    assert redact_values(b"TUlJRXZnSUJBREFO", PEM) == REDACTED
+    assert redact_values(b"  QmdrcWhraUc5dzBC", PEM) == b"  " + REDACTED
+    assert redact_values(b"-----BEGIN KEY-----", PEM) == b"-----BEGIN KEY-----"
 
 
-def test_so_many_lines_of_a_value_are_looked_for_and_none_twice() -> None:
+def test_redaction_covers_limited_number_of_distinct_lines_per_value() -> None:
     again = b"the same again\n" * 500
     lines = [f"line number {number:03}".encode() for number in range(MAX_VALUE_LINES)]
     value = again + b"\n".join(lines)
-    assert shown(lines[-2], value) == REDACTED
-    assert shown(lines[-1], value) == lines[-1]
+    assert redact_values(lines[-2], value) == REDACTED
+    assert redact_values(lines[-1], value) == lines[-1]
     assert len(patterns_of([value])) == 1 + MAX_VALUE_LINES
 
 
-def test_text_shorter_than_every_value_stays() -> None:
-    assert shown(b"hunter2", b"hunter22", b"hunter222") == b"hunter2"
+def test_text_shorter_than_every_secret_is_not_redacted() -> None:
+    assert redact_values(b"hunter2", b"hunter22", b"hunter222") == b"hunter2"
 
 
-def test_a_value_within_another_leaves_no_rest() -> None:
-    assert shown(b"is pass-word-2 set", b"pass-word", b"pass-word-2") == (
+def test_value_containing_another_value_is_redacted_completely() -> None:
+    assert redact_values(b"is pass-word-2 set", b"pass-word", b"pass-word-2") == (
         b"is " + REDACTED + b" set"
     )
 
 
-def test_values_too_short_to_be_secret_are_left() -> None:
-    assert shown(b"a yes; is a yes", b"yes", b"\n", b"", b"  ;  ") == b"a yes; is a yes"
+def test_very_short_values_are_not_redacted() -> None:
+    assert redact_values(b"a yes; is a yes", b"yes", b"\n", b"", b"  ;  ") == b"a yes; is a yes"
 
 
-def test_bytes_that_are_no_text_are_found_too() -> None:
-    assert shown(b"\xff\x00\xfe\x01 x", b"\xff\x00\xfe\x01") == REDACTED + b" x"
+def test_binary_value_is_redacted() -> None:
+    assert redact_values(b"\xff\x00\xfe\x01 x", b"\xff\x00\xfe\x01") == REDACTED + b" x"
 
 
-def test_files_of_every_set_that_still_lies_there_count(tmp_path: Path) -> None:
+def test_values_of_current_and_superseded_generations_are_redacted(tmp_path: Path) -> None:
     for number, value in ((1, b"old value"), (2, b"new value")):
         (tmp_path / f"..{number}").mkdir()
         (tmp_path / f"..{number}/db").write_bytes(value)
@@ -387,7 +395,7 @@ def test_files_of_every_set_that_still_lies_there_count(tmp_path: Path) -> None:
 
 
 def publish(mount: Path, number: int, **values: bytes) -> None:
-    """Put a set of files in place, as the agent does."""
+    """Write a numbered generation of files and point `..data` at it, as the agent does."""
     (mount / f"..{number}").mkdir()
     for name, value in values.items():
         (mount / f"..{number}/{name}").write_bytes(value)
@@ -395,8 +403,8 @@ def publish(mount: Path, number: int, **values: bytes) -> None:
     (mount / "..data.new").rename(mount / "..data")
 
 
-def drop(mount: Path, number: int) -> None:
-    """Take a superseded set away."""
+def drop_generation(mount: Path, number: int) -> None:
+    """Delete a numbered generation directory and its files."""
     for path in (mount / f"..{number}").iterdir():
         path.unlink()
     (mount / f"..{number}").rmdir()
@@ -404,7 +412,7 @@ def drop(mount: Path, number: int) -> None:
 
 @pytest.mark.threat("T-54")
 @pytest.mark.parametrize("gone", [0, 1, 2])
-def test_a_set_that_vanishes_meanwhile_does_not_hide_the_others(
+def test_redaction_continues_if_generation_is_deleted_during_scan(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: int
 ) -> None:
     for number in (1, 2):
@@ -416,24 +424,24 @@ def test_a_set_that_vanishes_meanwhile_does_not_hide_the_others(
     assert redacted(b"value 1, value 2", patterns) == REDACTED + b", " + REDACTED
 
 
-def test_each_published_set_is_looked_for(tmp_path: Path) -> None:
-    net = Redactor(tmp_path)
+def test_redactor_learns_values_of_each_new_generation(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
-    assert redacted(b"value 1, value 2", net.patterns()) == REDACTED + b", value 2"
+    assert redacted(b"value 1, value 2", redactor.patterns()) == REDACTED + b", value 2"
     publish(tmp_path, 2, db=b"value 2")
-    assert redacted(b"value 1, value 2", net.patterns()) == REDACTED + b", " + REDACTED
-    drop(tmp_path, 1)
+    assert redacted(b"value 1, value 2", redactor.patterns()) == REDACTED + b", " + REDACTED
+    drop_generation(tmp_path, 1)
     publish(tmp_path, 3, db=b"value 3")
-    assert redacted(b"value 1, value 3", net.patterns()) == REDACTED + b", " + REDACTED
+    assert redacted(b"value 1, value 3", redactor.patterns()) == REDACTED + b", " + REDACTED
 
 
 @pytest.mark.threat("T-54")
-def test_first_and_latest_values_of_a_file_are_remembered(tmp_path: Path) -> None:
+def test_redactor_remembers_first_and_latest_values_of_file(tmp_path: Path) -> None:
     redactor = Redactor(tmp_path)
     for number in range(1, 13):
         publish(tmp_path, number, db=b"value %02d" % number)
         if number > 1:
-            drop(tmp_path, number - 1)
+            drop_generation(tmp_path, number - 1)
         patterns = redactor.patterns()
     hidden = [n for n in range(1, 13) if redacted(b"value %02d" % n, patterns) == REDACTED]
     assert hidden == [1, 8, 9, 10, 11, 12]
@@ -444,26 +452,26 @@ def test_detached_value_is_redacted_and_the_log_continues(tmp_path: Path) -> Non
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1", api=b"key 1")
     redactor.patterns()
-    drop(tmp_path, 1)
+    drop_generation(tmp_path, 1)
     for number in (2, 5):
         publish(tmp_path, number, api=b"key %d" % number)
         assert redacted(b"it was value 1", redactor.patterns()) == b"it was " + REDACTED
 
 
 @pytest.mark.threat("T-54")
-def test_log_is_withheld_if_a_detached_file_may_have_had_an_unseen_value(tmp_path: Path) -> None:
+def test_log_is_withheld_if_redactor_may_have_missed_a_detached_value(tmp_path: Path) -> None:
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     redactor.patterns()
-    drop(tmp_path, 1)
+    drop_generation(tmp_path, 1)
     for number in (3, 4):
         publish(tmp_path, number)
         assert redacted(b"value 2", redactor.patterns()) == WITHHELD
 
 
 @pytest.mark.threat("T-211")
-def test_file_lease_withholds_the_log_and_is_not_waited_for(tmp_path: Path) -> None:
-    """The agent uses a redactor too, in threads that all services share."""
+def test_kernel_file_lease_withholds_log_without_blocking_redactor(tmp_path: Path) -> None:
+    """Blocking would affect all services, because the agent redacts in shared threads."""
     redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
     with (tmp_path / "..1/db").open("rb") as file:
@@ -473,39 +481,39 @@ def test_file_lease_withholds_the_log_and_is_not_waited_for(tmp_path: Path) -> N
     assert redacted(b"value 1", redactor.patterns()) == REDACTED
 
 
-def test_a_set_of_the_same_number_is_another_one(tmp_path: Path) -> None:
-    net = Redactor(tmp_path)
+def test_redactor_rereads_generation_recreated_with_same_number(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
-    net.patterns()
+    redactor.patterns()
     (tmp_path / "keeps-the-inode").hardlink_to(tmp_path / "..data")
-    drop(tmp_path, 1)
+    drop_generation(tmp_path, 1)
     publish(tmp_path, 1, db=b"value 2")
-    assert redacted(b"value 2", net.patterns()) == REDACTED
+    assert redacted(b"value 2", redactor.patterns()) == REDACTED
 
 
-def test_files_are_read_once_a_set(tmp_path: Path) -> None:
-    net = Redactor(tmp_path)
+def test_redaction_patterns_are_cached_while_files_are_unchanged(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1")
-    assert net.patterns() is net.patterns()
+    assert redactor.patterns() is redactor.patterns()
 
 
 @pytest.mark.threat("T-54")
-def test_without_its_files_nothing_is_kept_of_what_a_program_prints(tmp_path: Path) -> None:
-    """Whoever lost them may still know what was in them."""
-    net = Redactor(tmp_path)
+def test_log_is_withheld_until_wiped_files_are_back(tmp_path: Path) -> None:
+    """A program whose files were wiped may still know their values and print them."""
+    redactor = Redactor(tmp_path)
     publish(tmp_path, 1, db=b"value 1", tls=b"key of it")
-    assert redacted(b"value 1", net.patterns()) == REDACTED
+    assert redacted(b"value 1", redactor.patterns()) == REDACTED
     (tmp_path / "..data").unlink()
-    assert redacted(b"value 1", net.patterns()) == WITHHELD
-    drop(tmp_path, 1)
+    assert redacted(b"value 1", redactor.patterns()) == WITHHELD
+    drop_generation(tmp_path, 1)
     publish(tmp_path, 2, tls=b"key of it")
-    assert redacted(b"value 1", net.patterns()) == WITHHELD
+    assert redacted(b"value 1", redactor.patterns()) == WITHHELD
     publish(tmp_path, 3, tls=b"key of it", db=b"value 1")
-    assert redacted(b"value 1", net.patterns()) == REDACTED
+    assert redacted(b"value 1", redactor.patterns()) == REDACTED
 
 
-def test_a_service_without_files_keeps_what_it_prints(tmp_path: Path) -> None:
-    net = Redactor(tmp_path)
+def test_log_of_service_without_secrets_is_not_withheld(tmp_path: Path) -> None:
+    redactor = Redactor(tmp_path)
     publish(tmp_path, 1)
-    assert redacted(b"up", net.patterns()) == b"up"
+    assert redacted(b"up", redactor.patterns()) == b"up"
     assert redacted(b"up", Redactor(tmp_path / "gone").patterns()) == WITHHELD

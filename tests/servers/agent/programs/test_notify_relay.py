@@ -1,4 +1,4 @@
-"""A program under `exec` in a real systemd's unit of `Type=notify`."""
+"""Tests how `exec` relays a program's sd_notify messages to a real systemd."""
 
 import re
 import socket
@@ -31,7 +31,7 @@ def node(tmp_path):
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-191")
-def test_systemd_follows_the_programs_state_and_takes_no_orders_from_it(node):
+def test_exec_relays_program_state_to_systemd_but_not_control_messages(node):
     def send(name):
         systemd.ok("systemctl", "--user", "kill", "--kill-who=main", f"--signal={name}", "web")
 
@@ -70,7 +70,7 @@ def test_systemd_follows_the_programs_state_and_takes_no_orders_from_it(node):
         (("--env", "NOTIFY_SOCKET"), b"STOPPING=1\nSTATUS=a\nERRNO=5"),
     ],
 )
-def test_last_message_of_a_program_arrives_as_the_flags_allow(node, tmp_path, flags, heard):
+def test_final_sd_notify_message_is_filtered_according_to_exec_flags(node, tmp_path, flags, heard):
     with new_user(tmp_path) as user, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind("")
         environment = user.environment | {"NOTIFY_SOCKET": f"@{systemd.getsockname()[1:].decode()}"}
@@ -81,8 +81,8 @@ def test_last_message_of_a_program_arrives_as_the_flags_allow(node, tmp_path, fl
 
 
 @pytest.mark.control("T-191", without="agent/programs/notify_relay.py::select_lines")
-def test_no_order_hides_in_a_relayed_message(monkeypatch):
-    """Without the list, systemd would take another process for the unit's, and later kill it."""
+def test_mainpid_cannot_be_smuggled_into_relayed_sd_notify_message(monkeypatch):
+    """A relayed MAINPID would make systemd adopt an unrelated process, and later kill it."""
     message = b"READY=1\nMAINPID=7\nSTATUS=a\rMAINPID=7\nSTATUS=\0MAINPID=7\nFDSTORE=1\nREADY=1 x"
     assert notify_relay.select_lines(message) == [b"READY=1", b"STATUS=a"]
     monkeypatch.setattr(notify_relay, "_RELAYED", re.compile(rb".*"))

@@ -1,4 +1,4 @@
-"""What the supervisor learns of a copier that is slow, stalls or dies."""
+"""Tests the exit code of `exec` when the process that copies its output is slow, stalls or dies."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ from tests.harness.components.node import EXEC_TIMEOUT_S, PYTHON, node_in_thread
 PROGRESS, COMPLETE = r"printf '\377'", r"printf '\0'"
 
 
-async def test_a_target_that_does_not_wait_loses_nothing() -> None:
+async def test_write_all_loses_no_data_on_nonblocking_pipe() -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     data = bytes(range(250)) * 1_200
@@ -46,7 +46,7 @@ async def test_a_target_that_does_not_wait_loses_nothing() -> None:
     ],
     ids=["ends", "dies", "stalls", "stalls-after-signal", "job-waits", "never-ends", "is-slow"],
 )
-def test_only_a_completed_copy_is_a_success(monkeypatch, reports, limits, program, code) -> None:
+def test_exit_code_is_125_unless_output_copy_completes(monkeypatch, reports, limits, program, code):
     for name, seconds in limits.items():
         monkeypatch.setattr(output_copy, name, seconds)
     reading, writing = os.pipe()
@@ -59,8 +59,8 @@ def test_only_a_completed_copy_is_a_success(monkeypatch, reports, limits, progra
 
 
 @pytest.mark.needs_root
-def test_a_restart_does_not_forget_lost_output(tmp_path: Path) -> None:
-    """Only the first run writes. The second ends with 0, which also must not count as a crash."""
+def test_output_lost_before_program_restart_still_gives_exit_125(tmp_path: Path) -> None:
+    """Only the first run writes. The second exits with 0, which must not count as a crash."""
     script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
     with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:
         node.logged.add("red")
@@ -75,8 +75,8 @@ def test_a_restart_does_not_forget_lost_output(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs_root
-def test_the_archive_copies_output_and_keeps_a_log(tmp_path: Path) -> None:
-    """`exec` imports both on use, so nothing else shows a module that the archive lacks."""
+def test_zipapp_exec_copies_output_with_and_without_logs(tmp_path: Path) -> None:
+    """`exec` imports the copier and the log keeper lazily, so the zipapp could lack them."""
     archive, output = tmp_path / "archive", tmp_path / "output"
     zipapp.build(archive)
     with node_in_thread(tmp_path) as node, output.open("wb") as file:

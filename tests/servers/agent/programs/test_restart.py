@@ -1,4 +1,4 @@
-"""When `exec --restart-on-change` starts a program again."""
+"""Tests the conditions under which `exec --restart-on-change` restarts a program."""
 
 import os
 import signal
@@ -20,15 +20,18 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def publish(mount, value):
-    """None: the file's lease has ended."""
+    """Publish `value` as the file `key`. `None` removes the file, as an expired lease does."""
     mount.mkdir(exist_ok=True)
     files = [PlainFile("key", SecretBytes(value), None, os.getegid(), 0o400)] if value else []
     with linux.opened(mount, os.O_RDONLY) as directory:
         Generations(directory).publish(files, b"", os.getegid(), 0o700, complete=bool(files))
 
 
-def run_with(mount, first_run, *later_codes, record=None, is_job=False):
-    """Return the exit code, and the value that each run found. `first_run` gets the watch."""
+def run_fake_program(mount, first_run, *later_codes, record=None, is_job=False):
+    """Run the restart loop, and return its exit code and the secret value that each run saw.
+
+    `first_run` simulates the program's first run, and is called with the watch for changes.
+    """
     found, codes = [], [*later_codes, 0]
 
     def run(launch):
@@ -41,29 +44,31 @@ def run_with(mount, first_run, *later_codes, record=None, is_job=False):
     return restart.run_restarting(launch, run, record, is_unisolated=True), found
 
 
-def test_failure_without_a_change_of_content_ends_exec(tmp_path):
-    assert run_with(tmp_path, lambda _: publish(tmp_path, b"one") or 3) == (3, [b"one"])
+def test_failed_program_is_not_restarted_if_files_are_unchanged(tmp_path):
+    assert run_fake_program(tmp_path, lambda _: publish(tmp_path, b"one") or 3) == (3, [b"one"])
 
 
 @pytest.mark.parametrize(
     ("code", "received", "state"),
     [(3, signal.SIGHUP, "crashed"), (0, signal.SIGHUP, "running"), (3, signal.SIGTERM, "running")],
 )
-def test_only_a_failure_is_recorded_as_a_crash(tmp_path, code, received, state):
+def test_crash_is_recorded_only_for_nonzero_exit_without_sigterm(tmp_path, code, received, state):
     record = StartRecord(tmp_path, {}, "program")
-    run_with(tmp_path / "web", lambda watch: watch.note_signal(received) or code, record=record)
+    run_fake_program(
+        tmp_path / "web", lambda watch: watch.note_signal(received) or code, record=record
+    )
     assert [start.state for start in load_starts(tmp_path)] == [state]
 
 
 def test_program_that_fails_after_its_restart_is_tried_again(tmp_path, monkeypatch):
     monkeypatch.setattr(restart, "RETRY_S", 0.0)
-    result = run_with(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 3)
+    result = run_fake_program(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 3)
     assert result == (0, [b"one", b"two", b"two"])
 
 
-def test_job_whose_reader_has_left_is_not_tried_again(tmp_path, monkeypatch):
+def test_job_killed_by_sigpipe_is_not_retried(tmp_path, monkeypatch):
     monkeypatch.setattr(restart, "RETRY_S", 0.0)
-    result = run_with(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 141, is_job=True)
+    result = run_fake_program(tmp_path, lambda _: publish(tmp_path, b"two") or 0, 141, is_job=True)
     assert result == (141, [b"one", b"two"])
 
 
@@ -80,14 +85,16 @@ def test_changes_in_quick_succession_restart_once(tmp_path, changes, is_stopped_
         assert program.returncode == -signal.SIGTERM
         return 143
 
-    assert run_with(tmp_path, during_import) == (0, [b"one", b"%d" % changes])
+    assert run_fake_program(tmp_path, during_import) == (0, [b"one", b"%d" % changes])
 
 
 @pytest.mark.parametrize(
     ("message", "age_s", "state"),
     [(b"STATUS=a", 9, "unproven"), (b"STATUS=a", 11, "running"), (b"READY=1", 2, "running")],
 )
-def test_restart_is_proven_by_readiness_or_by_time(tmp_path, monkeypatch, message, age_s, state):
+def test_restart_counts_as_successful_after_ready_message_or_ten_seconds(
+    tmp_path, monkeypatch, message, age_s, state
+):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(notify_relay, "_SOCKET", Path("notify"))
     mount = tmp_path / "mount"
@@ -126,10 +133,10 @@ def test_watch_is_idle_only_while_no_deadline_is_pending(tmp_path):
         assert count_seconds_until_idle(watch) == restart.STOP_TIMEOUT_S
         return 0
 
-    assert run_with(tmp_path, run) == (0, [b"one"])
+    assert run_fake_program(tmp_path, run) == (0, [b"one"])
 
 
-def test_program_that_ignores_its_stop_is_killed(tmp_path):
+def test_program_that_ignores_sigterm_is_killed_and_restarted(tmp_path):
     def stubborn(watch):
         command = ["sh", "-c", "trap '' TERM; echo; read line"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
@@ -140,11 +147,11 @@ def test_program_that_ignores_its_stop_is_killed(tmp_path):
         assert program.returncode == -signal.SIGKILL
         return 137
 
-    assert run_with(tmp_path, stubborn) == (0, [b"one", b"two"])
+    assert run_fake_program(tmp_path, stubborn) == (0, [b"one", b"two"])
 
 
 @pytest.mark.threat("T-189")
-def test_program_that_a_lease_ended_starts_when_its_files_are_back(tmp_path):
+def test_program_stopped_by_lease_expiry_restarts_when_files_return(tmp_path):
     returning = threading.Timer(0.1, publish, (tmp_path, b"one"))
 
     def lapse(watch):
@@ -155,12 +162,12 @@ def test_program_that_a_lease_ended_starts_when_its_files_are_back(tmp_path):
         returning.start()
         return REPLACED
 
-    assert run_with(tmp_path, lapse) == (0, [b"one", b"one"])
+    assert run_fake_program(tmp_path, lapse) == (0, [b"one", b"one"])
     returning.join()
 
 
 @pytest.mark.control("T-189", without="agent/programs/restart.py::_ChangeWatch._is_mounted")
-def test_restart_gets_a_later_services_files_without_the_check(tmp_path, monkeypatch):
+def test_restart_reads_other_services_files_only_if_mount_check_is_disabled(tmp_path, monkeypatch):
     def run_while_replaced(mount):
         def replace(_):
             publish(mount, b"two")
@@ -168,14 +175,14 @@ def test_restart_gets_a_later_services_files_without_the_check(tmp_path, monkeyp
             publish(mount, b"of another service")
             return 0
 
-        return run_with(mount, replace)
+        return run_fake_program(mount, replace)
 
     assert run_while_replaced(tmp_path / "a") == (REPLACED, [b"one"])
     monkeypatch.setattr(f"{restart.__name__}._ChangeWatch._is_mounted", lambda _: True)
     assert run_while_replaced(tmp_path / "b") == (0, [b"one", b"of another service"])
 
 
-def test_watchdog_is_fed_only_from_the_stop_until_the_next_program_is_ready(tmp_path, monkeypatch):
+def test_exec_pings_systemd_watchdog_only_while_program_restarts(tmp_path, monkeypatch):
     fed = {}
 
     def note(phase):

@@ -1,4 +1,4 @@
-"""Programs made for containers open /dev/stdout by name, whatever `exec` was given."""
+"""A program under `exec` can open /dev/stdout, whether that is a file, a pipe or a terminal."""
 
 import asyncio
 import os
@@ -29,7 +29,7 @@ async def run(
 ) -> int:
     """Run a script as service `red` with these streams, and return its exit code.
 
-    `closed`: words that close some of the streams, such as `<&-`.
+    `closed` holds shell redirections that close some of the streams, such as `<&-`.
     """
     flags = ["--run-dir", str(node.run_directory), "--service", "red", "--timeout", "5s"]
     process = await asyncio.create_subprocess_exec(
@@ -41,7 +41,9 @@ async def run(
         return await process.wait()
 
 
-async def test_a_file_of_root_gets_all_in_order_and_stays_roots(node: Node, tmp_path: Path) -> None:
+async def test_root_owned_log_file_gets_all_output_and_keeps_owner_and_mode(
+    node: Node, tmp_path: Path
+) -> None:
     log = tmp_path / "log"
     log.write_text("before\n")
     log.chmod(0o600)
@@ -55,15 +57,15 @@ async def test_a_file_of_root_gets_all_in_order_and_stays_roots(node: Node, tmp_
     assert found.st_mode & 0o7777 == 0o600
 
 
-async def test_two_files_end_with_the_program(node: Node, tmp_path: Path) -> None:
+async def test_separate_stdout_and_stderr_files_are_complete_at_exit(node: Node, tmp_path: Path):
     with (tmp_path / "out").open("wb") as out, (tmp_path / "err").open("wb") as err:
         assert await run(node, BY_NAME, out.fileno(), err.fileno()) == 7
     assert (tmp_path / "out").read_text() == "out 1\nout 2\nout 3\n"
     assert (tmp_path / "err").read_text() == "err 1\nerr 2\nerr 3\n"
 
 
-async def test_a_terminal_is_lent_for_writing_and_taken_back(node: Node) -> None:
-    """Also root's on Debian, which `mesg n` closed. The service cannot read what is typed there."""
+async def test_service_gets_write_access_to_terminal_only_while_it_runs(node: Node) -> None:
+    """This also works for a terminal with mode 0600 (`mesg n`), and gives no read access."""
     reading, terminal = pty.openpty()
     try:
         os.fchmod(terminal, 0o600)
@@ -81,10 +83,10 @@ async def test_a_terminal_is_lent_for_writing_and_taken_back(node: Node) -> None
 
 
 @pytest.mark.parametrize("ending", [("red", "blue"), ("blue", "red")], ids="-".join)
-async def test_a_terminal_that_two_services_borrow_is_given_back(
+async def test_terminal_permissions_are_restored_after_two_overlapping_execs(
     node: Node, ending: tuple[str, str]
 ) -> None:
-    """As in a pipeline of two `exec`, whose standard error is one terminal."""
+    """Two `exec` commands in a pipeline share one terminal as their standard error."""
     reading, terminal = pty.openpty()
     try:
         before = os.fstat(terminal)
@@ -113,10 +115,10 @@ async def test_a_terminal_that_two_services_borrow_is_given_back(
     [("<&-", WRITTEN), (">&-", "err 1\nerr 2\nerr 3\n"), ("<&- >&- 2>&-", "")],
     ids=["stdin", "stdout", "all"],
 )
-async def test_closed_streams_end_no_program(
+async def test_program_runs_when_standard_streams_are_closed(
     node: Node, tmp_path: Path, closed: str, written: str, *, logged: bool
 ) -> None:
-    """A pipe of `exec` would get the number of a closed stream, and be closed or replaced."""
+    """An internal pipe of `exec` could get a closed stream's descriptor, and be overwritten."""
     node.logged = {"red"} if logged else set()
     with (tmp_path / "log").open("wb") as file:
         assert await run(node, BY_NAME, file.fileno(), file.fileno(), closed=closed) == 7
@@ -126,7 +128,7 @@ async def test_closed_streams_end_no_program(
     assert logged or found == written
 
 
-async def test_exit_code_tells_of_a_missing_program_without_standard_error(node: Node) -> None:
+async def test_missing_program_exits_127_when_stderr_is_closed(node: Node) -> None:
     nowhere = asyncio.subprocess.DEVNULL
     assert await run(node, "/no/such", nowhere, nowhere, closed="2>&-", shell=()) == 127
 
@@ -156,7 +158,7 @@ async def read_after_service(words: list[str]) -> bytes:
 @pytest.mark.threat("T-205")
 @pytest.mark.control("T-205", without="agent/programs/standard_streams.py::_find_needed_bits")
 async def test_service_cannot_write_into_its_callers_input(node: Node) -> None:
-    """In `cat script | sudo sh`, that pipe holds root's next commands."""
+    """In `cat script | sudo sh`, the input pipe holds root's next commands."""
     words = node.exec_words("red")
     assert await read_after_service(words) == b"own\n"
     unguarded = [sys.executable, "-c", WITH_ALL_BITS, *words[words.index("exec") :]]

@@ -34,7 +34,7 @@ def test_every_signal_arrives_once_and_ctrl_c_ends_a_loop(node, user):
     job.check_interrupt()
 
 
-def test_job_stops_and_continues_also_in_a_pipeline_and_after_a_long_pause(node, user):
+def test_suspended_exec_in_pipeline_resumes_after_long_pause(node, user):
     job = Job(user, node.exec_words("red"), "{} | cat")
     job.suspend()
     time.sleep(MountWatch.period_s + 0.1)
@@ -52,7 +52,7 @@ def test_job_stops_when_the_program_stops_itself_or_reads_in_the_background(node
 
 
 def test_supervisor_runs_again_when_only_the_program_is_continued(node, user):
-    """Otherwise a program could keep the watches on its mount and its leases from running."""
+    """Otherwise a program could keep its supervisor stopped, and escape its lease checks."""
     job = Job(user, node.exec_words("red"))
     job.answers("catch\n", "catching")
     for number in (signal.SIGCONT, signal.SIGKILL):
@@ -65,7 +65,7 @@ def test_supervisor_runs_again_when_only_the_program_is_continued(node, user):
     job.terminal.close()
 
 
-def test_caller_that_is_no_shell_gets_exit_code_130(node, user):
+def test_ctrl_c_gives_exit_130_when_exec_runs_without_shell(node, user):
     terminal = Terminal(user, *node.exec_words("red"), "sed", "s/a/started/")
     terminal.type("a\n")
     terminal.read_until("started")
@@ -74,8 +74,8 @@ def test_caller_that_is_no_shell_gets_exit_code_130(node, user):
     terminal.close()
 
 
-def test_program_hears_that_its_terminal_has_closed(node, user):
-    """As with `ssh -t HOST strongroom-agent exec`, where only `exec` gets the signal."""
+def test_program_gets_sighup_when_terminal_closes(node, user):
+    """With `ssh -t HOST strongroom-agent exec`, only `exec` gets SIGHUP, and must forward it."""
     words = ("env", "--default-signal=HUP", *node.exec_words("red"))
     terminal = Terminal(user, *words, "sh", "-c", "echo started; exec sleep 600")
     terminal.read_until("started")
@@ -83,7 +83,7 @@ def test_program_hears_that_its_terminal_has_closed(node, user):
     assert terminal.process.wait(TIMEOUT_S) == 128 + signal.SIGHUP
 
 
-def test_server_below_a_wrapper_stops_in_order(node, user):
+def test_sigterm_stops_server_under_wrapper_script_gracefully(node, user):
     server = "trap 'sleep 0.3; echo stopped; exit' TERM; echo started; while :; do sleep 0.1; done"
     process = user.start(*node.exec_words("red"), "sh", "-c", 'sh -c "$0"; true', server)
     assert process.stdout.readline() == b"started\n"

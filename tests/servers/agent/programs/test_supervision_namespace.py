@@ -1,4 +1,4 @@
-"""What a program leaves in its namespace is asked to stop only if the program itself was."""
+"""Processes left in a program's pid namespace get SIGTERM only if the program itself got it."""
 
 import subprocess
 import sys
@@ -33,7 +33,7 @@ os._exit(supervision.supervise_as_init(program, lambda number: None))
     ("program", "output"), [("is terminated", b"stopped in order"), ("ends by itself", b"")]
 )
 def test_remaining_processes_get_sigterm_only_after_the_program_got_it(program, output):
-    """Otherwise one that ignores it would delay the exit code of every program by the grace."""
+    """Otherwise a process that ignores SIGTERM would delay each exit by the grace period."""
     require_mounting()  # a pid namespace needs the same capability
     argv = ["unshare", "--pid", "--kill-child", sys.executable, "-c", INIT, program]
     done = subprocess.run(argv, capture_output=True, check=False, timeout=120)

@@ -32,7 +32,7 @@ async def start(node, values, *words, **owner):
     return await start_agent_command("exec", *flags, *words)
 
 
-async def test_each_file_is_a_variable_byte_for_byte(node):
+async def test_secrets_as_env_passes_each_file_byte_for_byte(node):
     values = {"ALL": bytes(range(1, 256)), "http_proxy": b" $(id)\n\n", "KEY": b"k" * LARGEST}
     process = await start(node, {**values, "tls.db-key": b"x"}, "--", "env", "-0")
     output, _ = await process.communicate()
@@ -41,7 +41,7 @@ async def test_each_file_is_a_variable_byte_for_byte(node):
     assert "TLS_DB_KEY" not in (await node.run_exec("red", "env")).stdout
 
 
-async def test_env_flag_replaces_a_file_and_says_so(node):
+async def test_env_flag_overrides_secret_variable_with_warning(node):
     values = {"key.der": b"\0", "NOT_INHERITED": b"file"}
     words = ("--env=KEY_DER=flag", "--env=NOT_INHERITED", "printenv", "KEY_DER", "NOT_INHERITED")
     done = await finished(await start(node, values, *words))
@@ -66,8 +66,8 @@ async def test_file_that_cannot_be_a_variable_prevents_the_start(node, values, o
     assert "c4nary" not in done.stderr
 
 
-async def test_files_that_are_too_large_together_prevent_the_start(node):
-    """The kernel allows a quarter of the stack's limit."""
+async def test_exec_refuses_secrets_that_together_exceed_environment_limit(node):
+    """The kernel limits the environment to a quarter of the stack size limit."""
     await node.control.close()
     process = await start(node, {"A": b"a" * 100_000, "B": b"b" * 110_000}, "--", *WAITS)
     resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
@@ -79,7 +79,7 @@ async def test_files_that_are_too_large_together_prevent_the_start(node):
 
 
 @pytest.mark.threat("T-187")
-async def test_variables_reach_only_the_final_program(node):
+async def test_secret_variables_reach_program_but_not_supervisor_or_init(node):
     values = {"LD_PRELOAD": b"/c4nary.so", "PATH": b"/c4nary"}
     process = await start(node, values, "--", *WAITS)
     assert await process.stdout.readline() == b"started\n"
@@ -106,7 +106,7 @@ async def test_program_ends_when_all_files_are_wiped(node):
 
 
 @pytest.mark.threat("T-187")
-async def test_program_that_ignores_sigterm_is_killed_after_its_lease(node):
+async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
     script = "trap '' TERM; echo; sleep 50; echo $KEY"
     process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", script)
     await process.stdout.readline()
@@ -118,7 +118,7 @@ async def test_program_that_ignores_sigterm_is_killed_after_its_lease(node):
 
 @pytest.mark.parametrize("erase", [Path.unlink, lambda path: path.write_text("")])
 def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
-    """The first file is a pipe, which holds the reader until its generation is erased."""
+    """The first file is a FIFO, which blocks the reader until the old files are erased."""
     for generation in ("..1", "..2"):
         (tmp_path / generation).mkdir()
     os.mkfifo(tmp_path / "..1/A")
@@ -137,7 +137,7 @@ def test_rotation_while_files_are_read_gives_only_new_values(tmp_path, erase):
 
 
 @pytest.mark.control("T-187", without="agent/programs/variables.py::WipeWatch")
-def test_variable_outlives_its_lease_without_the_watch(tmp_path, monkeypatch):
+def test_secret_variable_outlives_lease_only_if_wipe_watch_is_disabled(tmp_path, monkeypatch):
     def print_after_lease(launch):
         environment = launch.read_variables(launch.mount_path)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

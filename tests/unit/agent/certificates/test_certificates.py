@@ -1,4 +1,4 @@
-"""When a service's certificate is asked for, and what is believed of the answer."""
+"""Tests when the agent requests a service's certificate, and how it validates the response."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -33,15 +33,15 @@ def cluster() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def schedule(draw: float = 0.5) -> Certificates:
+def build_schedule(draw: float = 0.5) -> Certificates:
     made = Certificates(TRUST_DOMAIN, lambda: draw)
     made.follow([RED, PLAIN], 0.0)
     return made
 
 
-def answer(
+def issue_certificate(
     cluster: ClusterAuthority,
-    asked: wire.ServiceSigningRequest,
+    request: wire.ServiceSigningRequest,
     *,
     name: str = "red",
     authority: Callable[[ClusterAuthority], Authority] = lambda cluster: cluster.workload,
@@ -49,33 +49,33 @@ def answer(
     signer = authority(cluster)
     leaf = issue_leaf(
         signer,
-        check_csr(asked.csr),
+        check_csr(request.csr),
         SpiffeId(TRUST_DOMAIN, Kind.SERVICE, name),
         timedelta(seconds=LIFE_S),
         cluster.clock,
         cluster.entropy,
     )
-    chain = tuple(one.public_bytes(Encoding.DER) for one in (leaf, signer.certificate))
+    chain = tuple(cert.public_bytes(Encoding.DER) for cert in (leaf, signer.certificate))
     anchor = trust_anchor(cluster.workload, cluster.entropy).public_bytes(Encoding.DER)
-    return wire.ServiceCertificate(asked.service_id, chain, (anchor,), LIFE_S)
+    return wire.ServiceCertificate(request.service_id, chain, (anchor,), LIFE_S)
 
 
-def accepted(
+def complete_renewal(
     certificates: Certificates, cluster: ClusterAuthority, now_s: float
 ) -> CertificateFiles:
-    (asked,) = certificates.due(now_s)
-    files = certificates.accept(answer(cluster, asked), now_s)
+    (request,) = certificates.due(now_s)
+    files = certificates.accept(issue_certificate(cluster, request), now_s)
     assert files is not None
     return files
 
 
-def test_only_a_service_that_wants_one_is_asked_for_and_at_once() -> None:
-    (asked,) = schedule().due(0.0)
-    assert asked.service_id == RED.service_id
+def test_certificate_is_requested_at_once_only_for_service_that_enables_it() -> None:
+    (request,) = build_schedule().due(0.0)
+    assert request.service_id == RED.service_id
 
 
-def test_set_holds_the_chain_its_key_and_the_anchor(cluster: ClusterAuthority) -> None:
-    files = accepted(schedule(), cluster, 0.0)
+def test_certificate_files_hold_chain_matching_key_and_trust_anchor(cluster: ClusterAuthority):
+    files = complete_renewal(build_schedule(), cluster, 0.0)
     chain = x509.load_pem_x509_certificates(files["tls.crt"].reveal())
     key = key_from_pem(files["tls.key"].reveal())
     (anchor,) = x509.load_pem_x509_certificates(files["ca.crt"].reveal())
@@ -85,33 +85,33 @@ def test_set_holds_the_chain_its_key_and_the_anchor(cluster: ClusterAuthority) -
 
 
 @pytest.mark.parametrize(("draw", "share"), [(0.0, 0.5), (0.5, 0.65), (1.0, 0.8)])
-def test_renewal_is_drawn_between_50_and_80_percent(
+def test_renewal_is_due_between_50_and_80_percent_of_lifetime(
     cluster: ClusterAuthority, draw: float, share: float
 ) -> None:
-    certificates = schedule(draw)
-    accepted(certificates, cluster, 10.0)
+    certificates = build_schedule(draw)
+    complete_renewal(certificates, cluster, 10.0)
     due_s = 10.0 + share * LIFE_S
     assert certificates.due(due_s - 0.01) == []
     assert len(certificates.due(due_s)) == 1
 
 
 def test_each_renewal_is_for_a_new_key(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    first = accepted(certificates, cluster, 0.0)["tls.key"]
-    second = accepted(certificates, cluster, LIFE_S)["tls.key"]
-    assert first != second
+    certificates = build_schedule()
+    first = complete_renewal(certificates, cluster, 0.0)["tls.key"]
+    second = complete_renewal(certificates, cluster, LIFE_S)["tls.key"]
+    assert first.reveal() != second.reveal()
 
 
-def test_unanswered_request_is_sent_again_with_the_same_key() -> None:
-    certificates = schedule()
+def test_timed_out_certificate_request_is_resent_with_same_key() -> None:
+    certificates = build_schedule()
     (first,) = certificates.due(0.0)
     assert certificates.due(RESPONSE_TIMEOUT_S - 0.01) == []
     (again,) = certificates.due(RESPONSE_TIMEOUT_S)
     assert check_csr(first.csr) == check_csr(again.csr)
 
 
-def test_refusals_are_asked_again_later_and_later() -> None:
-    certificates, now_s, pauses = schedule(), 0.0, []
+def test_refused_certificate_request_is_retried_with_backoff() -> None:
+    certificates, now_s, pauses = build_schedule(), 0.0, []
     for _ in range(12):
         assert len(certificates.due(now_s)) == 1
         certificates.failed(RED.service_id, "permission_denied", now_s)
@@ -126,20 +126,20 @@ def test_refusals_are_asked_again_later_and_later() -> None:
     assert max(pauses) <= 60.0
 
 
-def test_fault_is_named_only_when_it_lasts(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
+def test_certificate_fault_is_reported_only_after_repeated_failures(cluster: ClusterAuthority):
+    certificates = build_schedule()
     for number in range(FAULT_AFTER):
         assert certificates.fault_of(RED.service_id) == ""
         certificates.failed(RED.service_id, "conflict", 100.0 * number)
     assert "conflict" in certificates.fault_of(RED.service_id)
-    accepted(certificates, cluster, 1_000.0)
+    complete_renewal(certificates, cluster, 1_000.0)
     assert certificates.fault_of(RED.service_id) == ""
 
 
-def test_answer_nobody_asked_for_is_passed_over(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    (asked,) = certificates.due(0.0)
-    given = answer(cluster, asked)
+def test_unrequested_certificate_is_ignored(cluster: ClusterAuthority) -> None:
+    certificates = build_schedule()
+    (request,) = certificates.due(0.0)
+    given = issue_certificate(cluster, request)
     assert certificates.accept(given, 0.0) is not None
     assert certificates.accept(given, 0.0) is None
     certificates.follow([PLAIN], 1.0)
@@ -148,59 +148,59 @@ def test_answer_nobody_asked_for_is_passed_over(cluster: ClusterAuthority) -> No
 
 
 @pytest.mark.threat("T-31")
-def test_certificate_of_another_service_is_not_taken(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    (asked,) = certificates.due(0.0)
+def test_certificate_of_another_service_is_rejected(cluster: ClusterAuthority) -> None:
+    certificates = build_schedule()
+    (request,) = certificates.due(0.0)
     with pytest.raises(PermissionDenied):
-        certificates.accept(answer(cluster, asked, name="blue"), 0.0)
-    assert certificates.accept(answer(cluster, asked), 0.0) is not None
+        certificates.accept(issue_certificate(cluster, request, name="blue"), 0.0)
+    assert certificates.accept(issue_certificate(cluster, request), 0.0) is not None
 
 
-def test_certificate_for_another_key_or_authority_is_not_taken(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    (asked,) = certificates.due(0.0)
-    (foreign,) = schedule().due(0.0)
+def test_certificate_for_another_key_or_authority_is_rejected(cluster: ClusterAuthority) -> None:
+    certificates = build_schedule()
+    (request,) = certificates.due(0.0)
+    (foreign,) = build_schedule().due(0.0)
     with pytest.raises(PermissionDenied):
-        certificates.accept(answer(cluster, foreign), 0.0)
+        certificates.accept(issue_certificate(cluster, foreign), 0.0)
     with pytest.raises(PermissionDenied):
-        certificates.accept(answer(cluster, asked, authority=lambda c: c.control), 0.0)
+        certificates.accept(issue_certificate(cluster, request, authority=lambda c: c.control), 0.0)
     with pytest.raises(MalformedMessage):
-        certificates.accept(wire.ServiceCertificate(asked.service_id, (), (), LIFE_S), 0.0)
+        certificates.accept(wire.ServiceCertificate(request.service_id, (), (), LIFE_S), 0.0)
 
 
-def test_life_of_nothing_does_not_end_in_a_loop(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    (asked,) = certificates.due(0.0)
-    given = answer(cluster, asked)
+def test_certificate_with_zero_lifetime_causes_no_renewal_loop(cluster: ClusterAuthority) -> None:
+    certificates = build_schedule()
+    (request,) = certificates.due(0.0)
+    given = issue_certificate(cluster, request)
     certificates.accept(
         wire.ServiceCertificate(given.service_id, given.chain, given.anchors, 0.0), 0.0
     )
     assert certificates.due(0.5) == []
 
 
-def test_certificate_that_comes_or_goes_is_a_change_of_files() -> None:
-    """So that the service is told."""
+def test_enabling_or_disabling_certificate_counts_as_file_change() -> None:
+    """The service's programs are notified only if the change is marked as a change of files."""
     without = msgspec.structs.replace(RED, certificate=False)
     for new, old in ((RED, without), (without, RED)):
         (action,) = plan([new], {RED.service_id: old}, share_uid=False).actions
         assert action == Publish(new, changed=True)
 
 
-def test_key_is_not_shown(cluster: ClusterAuthority) -> None:
-    certificates = schedule()
-    files = accepted(certificates, cluster, 0.0)
+def test_private_key_is_not_in_repr(cluster: ClusterAuthority) -> None:
+    certificates = build_schedule()
+    files = complete_renewal(certificates, cluster, 0.0)
     certificates.due(LIFE_S)
     assert "PRIVATE" not in repr(files)
-    assert "EllipticCurve" not in repr(certificates._renewals)
+    assert "PrivateKey" not in repr(certificates._renewals)
 
 
 def test_a_manager_can_ask_for_an_early_renewal(cluster: ClusterAuthority) -> None:
-    """Nodes spread their requests; one that is under way is not sent again."""
-    certificates = schedule()
-    accepted(certificates, cluster, 0.0)
+    """The node delays the renewal by a random time, and does not repeat a pending request."""
+    certificates = build_schedule()
+    complete_renewal(certificates, cluster, 0.0)
     certificates.renew_early([RED.service_id, PLAIN.service_id, "gone"], 1.0)
     assert certificates.due(1.0 + SPREAD_S / 2 - 0.1) == []
-    (asked,) = certificates.due(1.0 + SPREAD_S / 2)
+    (request,) = certificates.due(1.0 + SPREAD_S / 2)
     certificates.renew_early([RED.service_id], 4.0)
     assert certificates.due(4.0 + SPREAD_S / 2) == []
-    assert certificates.accept(answer(cluster, asked), 4.0) is not None
+    assert certificates.accept(issue_certificate(cluster, request), 4.0) is not None

@@ -1,4 +1,4 @@
-"""The command line of a node: raw values, stable exit codes, no dependency."""
+"""Tests the output and exit codes of `strongroom-agent`, also as a zipapp without dependencies."""
 
 import asyncio
 import json
@@ -50,7 +50,7 @@ async def run(*arguments: str) -> Done:
 
 
 async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> None:
-    """As red, from the archive, with the system's Python: the value raw, names in a table."""
+    """The commands run from the zipapp with the system's Python, as the service `red`."""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "db")
     assert done.code == 0
     assert done.stdout == "red-value"
@@ -67,8 +67,7 @@ async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> Non
     assert json.loads(done.stdout) == [{"name": "db", "target": "db"}]
 
 
-async def test_the_archive_starts_itself_from_bytecode(node: Node, archive: Path) -> None:
-    """It names its own Python; bytecode that is not that Python's is passed over for the source."""
+async def test_zipapp_runs_from_bytecode_and_falls_back_to_source(node: Node, archive: Path):
     # The tests' own Python may be of another version than the one that the archive names.
     build = (PYTHON, "-B", "-m", zipapp.__name__, archive)
     await asyncio.to_thread(subprocess.run, build, cwd=Path(__file__).parents[4], check=True)
@@ -90,18 +89,18 @@ async def test_the_archive_starts_itself_from_bytecode(node: Node, archive: Path
         assert done.stdout == expected, (spoilt, done)
 
 
-def test_the_archive_starts_with_the_python_it_is_told(tmp_path: Path) -> None:
-    """An image of python:3.x has none in /usr/bin."""
-    told, plain = tmp_path / "told", tmp_path / "plain"
+def test_zipapp_shebang_uses_given_python_path(tmp_path: Path) -> None:
+    """The python:3.x container images have no Python in /usr/bin."""
+    custom, plain = tmp_path / "told", tmp_path / "plain"
     build = [sys.executable, "-m", "strongroom.agent.cli.zipapp"]
-    subprocess.run([*build, str(told), "/usr/local/bin/python3"], check=True, timeout=60)
+    subprocess.run([*build, str(custom), "/usr/local/bin/python3"], check=True, timeout=60)
     subprocess.run([*build, str(plain)], check=True, timeout=60)
-    assert told.read_bytes().startswith(b"#!/usr/local/bin/python3 -IS\n")
+    assert custom.read_bytes().startswith(b"#!/usr/local/bin/python3 -IS\n")
     assert plain.read_bytes().startswith(b"#!/usr/bin/python3 -IS\n")
 
 
-async def test_get_of_what_is_not_ours_exits_3(node: Node, archive: Path) -> None:
-    """Not there and not yours read the same, and nothing goes to standard output."""
+async def test_get_of_unassigned_secret_exits_3(node: Node, archive: Path) -> None:
+    """A missing and a forbidden secret give the same error, and nothing on standard output."""
     done = await node.run_exec("red", PYTHON, "-I", str(archive), "get", "other")
     assert done.code == 3
     assert done.stdout == ""
@@ -109,7 +108,7 @@ async def test_get_of_what_is_not_ours_exits_3(node: Node, archive: Path) -> Non
 
 
 async def test_get_of_another_services_socket_exits_3(node: Node) -> None:
-    """Root reaches the socket, but is not the service."""
+    """Root can connect to the socket, but is refused because it does not have the service's uid."""
     socket = str(node.workload.socket_path("red"))
     done = await run("get", "db", "--socket", socket)
     assert done.code == 3
@@ -117,7 +116,7 @@ async def test_get_of_another_services_socket_exits_3(node: Node) -> None:
 
 
 @pytest.mark.parametrize(
-    ("redirected", "code", "told"),
+    ("redirected", "code", "message"),
     [
         (">/dev/full", 1, "standard output: No space left on device"),
         (">&-", 1, "standard output is closed"),
@@ -127,14 +126,14 @@ async def test_get_of_another_services_socket_exits_3(node: Node) -> None:
     ],
 )
 @pytest.mark.parametrize("newline", ["", "-n"], ids=["short", "long"])
-async def test_get_without_an_output_is_one_line_and_a_code(
-    node: Node, archive: Path, redirected: str, code: int, told: str, newline: str
+async def test_get_with_unwritable_stdout_exits_1_with_one_line_error(
+    node: Node, archive: Path, redirected: str, code: int, message: str, newline: str
 ) -> None:
-    """No traceback, and no value where it was not asked for."""
-    done = await in_shell(node, archive, f"get {newline} db {redirected}")
+    """Standard error must show neither a traceback nor the secret's value."""
+    done = await run_in_shell(node, archive, f"get {newline} db {redirected}")
     assert done.code == code, done
-    assert done.stderr.count("\n") == (1 if told else 0), done
-    assert told in done.stderr
+    assert done.stderr.count("\n") == (1 if message else 0), done
+    assert message in done.stderr
     assert "red-value" not in done.stderr
 
 
@@ -142,7 +141,7 @@ PRINTS = ("ls", "ls -q", "ls --format json", "doctor", "doctor --format json", "
 
 
 @pytest.mark.parametrize(
-    ("redirected", "told"),
+    ("redirected", "message"),
     [
         (">/dev/full", "strongroom-agent: standard output: No space left on device\n"),
         (">&-", "strongroom-agent: standard output is closed\n"),
@@ -150,20 +149,20 @@ PRINTS = ("ls", "ls -q", "ls --format json", "doctor", "doctor --format json", "
         (">&- 2>&-", ""),
     ],
 )
-async def test_what_prints_without_an_output_is_one_line_and_a_code(
-    node: Node, archive: Path, redirected: str, told: str
+async def test_ls_doctor_and_help_with_unwritable_stdout_exit_1_without_traceback(
+    node: Node, archive: Path, redirected: str, message: str
 ) -> None:
     for words in PRINTS:
-        done = await in_shell(node, archive, f"{words} {redirected}")
+        done = await run_in_shell(node, archive, f"{words} {redirected}")
         assert done.code == 1, words
         assert done.stdout == "", words
-        assert done.stderr.endswith(told) is True, words
+        assert done.stderr.endswith(message) is True, words
         assert ".py" not in done.stderr, "an unexpected error names source files"
         # Where there is no output, the help itself is on standard error.
-        assert done.stderr == told or words == "--help", words
+        assert done.stderr == message or words == "--help", words
 
 
-async def test_what_prints_for_a_reader_that_went_ends_quietly(node: Node, archive: Path) -> None:
+async def test_commands_exit_1_silently_on_broken_pipe(node: Node, archive: Path) -> None:
     for words in (*PRINTS, "get db"):
         command = [PYTHON, "-I", "-c", CLOSES, PYTHON, "-IS", str(archive), *words.split()]
         done = await node.run_exec("red", *command)
@@ -174,29 +173,27 @@ async def test_what_prints_for_a_reader_that_went_ends_quietly(node: Node, archi
 
 @pytest.mark.parametrize("redirected", ["2>/dev/full", "2>&-"])
 @pytest.mark.parametrize("words", ["get other", "get -n other"])
-async def test_a_refusal_that_nobody_hears_has_its_code(
+async def test_refused_get_exits_3_when_stderr_is_unwritable(
     node: Node, archive: Path, words: str, redirected: str
 ) -> None:
-    done = await in_shell(node, archive, f"{words} {redirected}")
+    done = await run_in_shell(node, archive, f"{words} {redirected}")
     assert done.code == 3
     assert done.stdout == ""
     assert done.stderr == ""
 
 
-async def in_shell(node: Node, archive: Path, words: str) -> Done:
-    """Run the archive with the words of a shell, as red."""
+async def run_in_shell(node: Node, archive: Path, words: str) -> Done:
+    """Run the zipapp as the service `red`; `words` holds its arguments and shell redirections."""
     return await node.run_exec("red", "/bin/sh", "-c", f"exec {PYTHON} -IS {archive} {words}")
 
 
-async def test_failures_say_what_to_do(tmp_path: Path) -> None:
-    """No socket: exit 1 and a hint."""
+async def test_get_without_socket_exits_1_and_advises_socket_flag(tmp_path: Path) -> None:
     done = await run("get", "db", "--socket", str(tmp_path / "none.sock"))
     assert done.code == 1
     assert "does this run as a service? see --socket" in done.stderr
 
 
-def test_archive_brings_doctor_but_not_the_agent(archive, tmp_path, monkeypatch):
-    """`doctor` runs anywhere; `run` says where it is to be had."""
+def test_zipapp_supports_doctor_but_run_advises_installing_package(archive, tmp_path, monkeypatch):
     monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))  # not this machine's agent
     command = [PYTHON, "-I", str(archive)]
     doctor = subprocess.run([*command, "doctor"], capture_output=True, text=True, check=False)
@@ -210,8 +207,7 @@ def test_archive_brings_doctor_but_not_the_agent(archive, tmp_path, monkeypatch)
     assert "install the package" in agent.stderr
 
 
-async def test_doctor_proves_given_volumes(tmp_path: Path) -> None:
-    """A good volume adds secure findings; a directory on disk makes the whole insecure."""
+async def test_doctor_rates_tmpfs_volume_secure_and_disk_directory_insecure(tmp_path: Path) -> None:
     with mounts_taken_away(tmp_path / "volumes") as root:
         good = mount_filesystem(root / "red", "tmpfs", f"{MEMORY_ONLY},mode=2750")
         done = await run("doctor", "--format", "json", "--volume", str(good))
@@ -261,7 +257,6 @@ async def test_doctor_names_a_full_disk(tmp_path, monkeypatch):
 
 
 def test_usage_errors_exit_2(capsys: pytest.CaptureFixture[str]) -> None:
-    """As every argparse command."""
     for words in (
         [],
         ["nonsense"],
@@ -272,13 +267,12 @@ def test_usage_errors_exit_2(capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.raises(SystemExit) as ended:
             main(words)
         assert ended.value.code == 2
-    said = capsys.readouterr().err
-    assert "usage:" in said
-    assert "unknown command; did you mean `ls`?" in said
+    stderr = capsys.readouterr().err
+    assert "usage:" in stderr
+    assert "unknown command; did you mean `ls`?" in stderr
 
 
-def test_help_lists_every_verb(capsys: pytest.CaptureFixture[str]) -> None:
-    """And imports none of them."""
+def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         main(["--help"])
     assert ended.value.code == 0
@@ -286,7 +280,7 @@ def test_help_lists_every_verb(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(f"    {verb} " in listed for verb in VERBS)
 
 
-async def test_exec_sets_and_passes_variables_and_names_those_that_are_not_set(node: Node) -> None:
+async def test_exec_env_flag_sets_or_passes_variables_and_warns_of_unset_ones(node: Node) -> None:
     done = await run(
         *("exec", "--run-dir", str(node.run_directory), "--service", "red"),
         *("--env", "GREETING=a=b", "--env", "PYTEST_VERSION", "--env", "NOT,SET"),

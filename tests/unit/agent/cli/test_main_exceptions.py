@@ -1,4 +1,4 @@
-"""What an agent tells of an exception: never its text, or the local variables of what failed."""
+"""The agent never prints an exception's message or local variables, which may hold secrets."""
 
 import subprocess
 import sys
@@ -25,10 +25,10 @@ strongroom.agent.main.Agent = Failing
 {before}
 sys.exit(main(["run", "--data-dir", sys.argv[1], "--run-dir", sys.argv[1]]))
 """
-TELLING_ALL = "import strongroom.agent.output as output; output.log_to_stderr = lambda: None"
+DEFAULT_LOGGING = "import strongroom.agent.output as output; output.log_to_stderr = lambda: None"
 
 
-def said(directory: Path, before: str = "") -> str:
+def run_failing_agent(directory: Path, before: str = "") -> str:
     command = [sys.executable, "-c", FAILING.format(before=before), str(directory)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     assert done.returncode != 0
@@ -39,6 +39,6 @@ def said(directory: Path, before: str = "") -> str:
 
 @pytest.mark.threat("T-18")
 def test_exception_of_the_agent_shows_no_local_variable(tmp_path: Path) -> None:
-    """Logged by it, by a library, and uncaught; the libraries' defaults tell the value."""
-    assert "canary-77b0" not in said(tmp_path)
-    assert "canary-77b0" in said(tmp_path, TELLING_ALL)
+    """This covers exceptions that the agent logs, that a library logs, and that nothing catches."""
+    assert "canary-77b0" not in run_failing_agent(tmp_path)
+    assert "canary-77b0" in run_failing_agent(tmp_path, DEFAULT_LOGGING)

@@ -1,4 +1,4 @@
-"""The kernel understands an ACL as it was meant."""
+"""Tests that the kernel enforces the POSIX ACLs that the agent writes."""
 
 import errno
 import os
@@ -21,7 +21,7 @@ def directory(tmp_path, request):
     linux.unmount(str(tmp_path), linux.MNT_DETACH)
 
 
-def test_entries_admit_exactly_their_user_and_group_until_a_mode_replaces_them(directory, tmp_path):
+def test_acl_admits_only_named_user_and_group_until_it_is_reset(directory, tmp_path):
     def can_list(uid, gid):
         ids = {"user": uid, "group": gid, "extra_groups": []}
         return subprocess.call(["/bin/ls"], cwd=tmp_path, **ids) == 0
@@ -43,7 +43,7 @@ def test_file_without_an_acl_has_the_entries_of_its_mode(directory):
     assert acl.load(directory) == acl.from_mode(0o751)
 
 
-def test_acl_that_cannot_be_read_is_not_taken_for_none(tmp_path):
+def test_unreadable_acl_raises_error(tmp_path):
     with (
         linux.opened(tmp_path, os.O_PATH) as unreadable,
         pytest.raises(OSError, match=os.strerror(errno.EBADF)),

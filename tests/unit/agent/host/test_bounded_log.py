@@ -12,7 +12,7 @@ from strongroom.agent.host.bounded_log import MAX_LINES, BoundedLog
 from tests.harness.components.running_agent import running, until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import config, manager
-from tests.unit.agent.workload.open_connections import get, keep_alive, run_loop, sockets
+from tests.unit.agent.workload.open_connections import build_request, keep_alive, run_loop, sockets
 
 __all__ = ["config", "keep_alive", "manager", "sockets"]
 
@@ -23,7 +23,7 @@ def count_events(lines):
     return Counter(line["event"] for line in lines)
 
 
-async def test_each_period_logs_its_first_lines_and_counts_the_others(monkeypatch):
+async def test_repeated_log_lines_beyond_limit_per_period_are_only_counted(monkeypatch):
     monkeypatch.setattr(bounded_log, "PERIOD_S", 0.01)
     log = BoundedLog(socket="red")
     for _ in range(2):
@@ -38,11 +38,13 @@ async def test_each_period_logs_its_first_lines_and_counts_the_others(monkeypatc
 
 @pytest.mark.threat("T-193")
 @pytest.mark.control("T-193", without="agent/host/bounded_log.py::BoundedLog")
-async def test_refusals_fill_the_log_only_without_the_bound(sockets, monkeypatch):
+async def test_refused_requests_flood_log_only_if_rate_limit_is_disabled(sockets, monkeypatch):
     async def count_logged_refusals(service):
         with capture_logs() as lines:
             for _ in range(CALLS):
-                response = await sockets.connect(service).send(get("db", "no colon")).response()
+                response = (
+                    await sockets.connect(service).send(build_request("db", "no colon")).response()
+                )
                 assert response[0] == 400
         return len(lines)
 
@@ -52,16 +54,16 @@ async def test_refusals_fill_the_log_only_without_the_bound(sockets, monkeypatch
     assert await count_logged_refusals("red") == CALLS
 
 
-async def test_callers_that_leave_before_the_response(sockets):
+async def test_logging_of_dropped_connections_is_rate_limited(sockets):
     with capture_logs() as lines:
         for _ in range(CALLS):
-            sockets.connect().send(get()).socket.close()
+            sockets.connect().send(build_request()).socket.close()
         await run_loop()
     assert count_events(lines) == {"local.connection_dropped": MAX_LINES}
 
 
 @pytest.mark.needs_root
-async def test_refused_and_malformed_calls_of_the_volume_plugin(config, manager, caplog):
+async def test_logging_of_bad_volume_plugin_calls_is_rate_limited(config, manager, caplog):
     async with running(config):
         await until(config.docker_plugin.exists)
         with capture_logs() as lines:
@@ -76,7 +78,7 @@ async def test_refused_and_malformed_calls_of_the_volume_plugin(config, manager,
     assert max(counts.values()) == MAX_LINES > len(caplog.records)
 
 
-async def test_spiffe_calls_of_a_service_without_a_certificate(tmp_path):
+async def test_logging_of_missing_spiffe_certificate_is_rate_limited(tmp_path):
     (tmp_path / "..data").symlink_to(".")
     feed = SvidFeed(tmp_path)
     with capture_logs() as lines:

@@ -26,8 +26,9 @@ print(json.dumps([checks, resource.getrlimit(resource.RLIMIT_CORE), locked > 0])
     ("mode", "lock", "is_locked"), [("free", "secure", True), ("restricted", "weak", False)]
 )
 @pytest.mark.needs_root
-def test_hardening_reports_what_it_got(mode: str, lock: str, is_locked: bool) -> None:
-    """With the right to lock memory it is locked; without it, that is called weak."""
+def test_hardening_locks_memory_if_permitted_and_otherwise_reports_weak(
+    mode: str, lock: str, is_locked: bool
+) -> None:
     command = [sys.executable, "-c", SCRIPT, mode]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     checks, core, locked = json.loads(done.stdout)
@@ -38,7 +39,7 @@ def test_hardening_reports_what_it_got(mode: str, lock: str, is_locked: bool) ->
 
 
 def test_agent_may_open_as_many_files_as_its_hard_limit_permits() -> None:
-    """Each service takes two; the soft limit is often 1,024."""
+    """Each service needs two file descriptors, and the soft limit is often only 1,024."""
     script = (
         "import resource\n"
         "from strongroom.agent.host.hardening import harden_process\n"

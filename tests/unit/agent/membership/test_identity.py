@@ -1,4 +1,4 @@
-"""The data directory, joining and coming back, against a manager on real TLS."""
+"""Tests the node's data directory, joining, and rejoining after expiry, over real TLS."""
 
 import asyncio
 import stat
@@ -36,38 +36,38 @@ async def manager() -> AsyncIterator[TlsPeer]:
         yield running
 
 
-def token_of(manager: TlsPeer, entropy: SeededEntropy) -> JoinToken:
+def create_token(manager: TlsPeer, entropy: SeededEntropy) -> JoinToken:
     return JoinToken.new(manager.authority.bundle().root_digest(), entropy)
 
 
 async def test_join_gives_the_node_an_identity(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    token = token_of(manager, entropy)
+    token = create_token(manager, entropy)
     identity = await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
     assert str(identity.id) == "spiffe://lab.test/node/node1"
     assert data.fetch_identity().chain == identity.chain
-    (asked,) = manager.joins
-    assert asked["token"] == token.format()
-    assert asked["name"] == "node-one"
+    (request,) = manager.joins
+    assert request["token"] == token.format()
+    assert request["name"] == "node-one"
 
 
 async def test_joining_again_changes_nothing(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    token = token_of(manager, entropy)
+    token = create_token(manager, entropy)
     first = await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
     again = await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
     assert again.chain == first.chain
     assert len(manager.joins) == 1
 
 
-async def test_lost_answer_is_asked_for_with_the_same_request(
+async def test_retried_join_reuses_key_of_pending_request(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     data.prepare()
     before = data.pending_request()
-    token = token_of(manager, entropy)
+    token = create_token(manager, entropy)
     await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
     assert DataDirectory(data.path).fetch_identity().key.private_numbers() == (
         before.key.private_numbers()
@@ -77,7 +77,7 @@ async def test_lost_answer_is_asked_for_with_the_same_request(
 async def test_token_of_another_cluster_is_not_sent(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
-    """The pinned digest is looked at before the token's secret leaves."""
+    """The node checks the root CA against the digest in the token before it sends the token."""
     token = JoinToken.new("00" * 32, entropy)
     with pytest.raises(PermissionDenied, match="root certificate"):
         await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
@@ -90,24 +90,26 @@ async def test_node_posing_as_a_manager_is_not_sent_the_token(
     manager = TlsPeer()
     impostor = manager.authority.forge(["spiffe://lab.test/node/n2"])
     async with served(manager, impostor):
-        token = token_of(manager, entropy)
+        token = create_token(manager, entropy)
         with pytest.raises(PermissionDenied, match="not a manager"):
             await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
     assert manager.joins == []
 
 
-async def test_node_of_another_cluster_is_not_taken_over(
+async def test_join_is_refused_if_node_belongs_to_another_cluster(
     manager: TlsPeer, data: DataDirectory, entropy: SeededEntropy
 ) -> None:
     other = TlsPeer(authority=ClusterAuthority("other.test"))
     data.prepare()
     data.save_identity(other.identity())
-    token = token_of(manager, entropy)
+    token = create_token(manager, entropy)
     with pytest.raises(AlreadyExists, match=r"other\.test"):
         await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)
 
 
-async def test_return_is_asked_for_by_the_old_key(manager: TlsPeer, data: DataDirectory) -> None:
+async def test_expired_certificate_renewal_keeps_node_id_and_changes_key(
+    manager: TlsPeer, data: DataDirectory
+) -> None:
     data.prepare()
     old = manager.identity()
     renewed = await asyncio.to_thread(renew_expired, old, data)
@@ -116,7 +118,9 @@ async def test_return_is_asked_for_by_the_old_key(manager: TlsPeer, data: DataDi
     assert data.fetch_identity().chain == renewed.chain
 
 
-async def test_no_manager_at_all_is_said_so(data: DataDirectory, entropy: SeededEntropy) -> None:
+async def test_join_raises_unavailable_if_no_manager_is_reachable(
+    data: DataDirectory, entropy: SeededEntropy
+) -> None:
     token = JoinToken.new("00" * 32, entropy)
     with pytest.raises(Unavailable):
         await asyncio.to_thread(join, ["127.0.0.1:1"], token, "node-one", data)
@@ -145,7 +149,7 @@ async def test_certificate_for_another_key_or_node_or_cluster_is_refused(
         identity.with_certificate(request.key, (posing.der,), bundle)
 
 
-def test_state_survives_a_restart(data: DataDirectory) -> None:
+def test_highest_revision_and_pending_request_survive_restart(data: DataDirectory) -> None:
     data.prepare()
     assert data.load_highest() is None
     data.save_highest(RevisionPair(3, "life", 17))
@@ -157,7 +161,7 @@ def test_state_survives_a_restart(data: DataDirectory) -> None:
     assert again.pending_request().csr != request.csr
 
 
-def test_only_the_agent_may_look_into_its_directory(data: DataDirectory) -> None:
+def test_data_directory_must_be_accessible_only_to_agent(data: DataDirectory) -> None:
     data.prepare()
     data.pending_request()
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in data.path.iterdir()}
@@ -167,15 +171,16 @@ def test_only_the_agent_may_look_into_its_directory(data: DataDirectory) -> None
         data.prepare()
 
 
-def test_damaged_state_is_never_guessed_at(data: DataDirectory) -> None:
+def test_corrupt_revision_file_raises_integrity_error(data: DataDirectory) -> None:
     data.prepare()
     (data.path / "highest-revision.json").write_bytes(b'[3,"life"')
     with pytest.raises(IntegrityError):
         data.load_highest()
 
 
-async def test_key_shows_in_no_repr(manager: TlsPeer) -> None:
+async def test_private_key_is_not_in_identity_repr(manager: TlsPeer) -> None:
     identity = manager.identity()
     secret = str(identity.key.private_numbers().private_value)
     assert secret not in repr(identity)
+    assert repr(identity.key) not in repr(identity)
     assert "PRIVATE KEY" not in repr(replace(identity, name="x"))

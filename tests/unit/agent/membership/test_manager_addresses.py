@@ -20,7 +20,7 @@ from tests.harness.fakes.tls_peer import TlsPeer, served
 
 @pytest.fixture(autouse=True)
 def settings_file(tmp_path, monkeypatch):
-    """The file whose existence makes this a manager's machine."""
+    """The path of manager.toml. If the file exists, the agent also tries a manager on loopback."""
     file = tmp_path / "manager.toml"
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(file),))
     return file
@@ -34,7 +34,7 @@ async def manager():
 
 @pytest.fixture
 def data(tmp_path, manager):
-    """A node that knows only an outdated host."""
+    """The data directory of a node that knows only an outdated address of its manager."""
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     api, joining = f"127.0.0.9:{manager.port}", f"127.0.0.9:{manager.join_port}"
@@ -42,22 +42,24 @@ def data(tmp_path, manager):
     return data
 
 
-async def connects(data, given=()):
+async def can_connect(data, given=()):
     async with asyncio.TaskGroup() as group:
-        links = ManagerConnections(
+        connections = ManagerConnections(
             data.fetch_identity(), data, given, Clock(), Entropy(), group, print
         )
         for _ in range(8):
-            links.open()
-            if isinstance(await links.events.get(), Connected):
-                await links.close_all()
+            connections.open()
+            if isinstance(await connections.events.get(), Connected):
+                await connections.close_all()
                 return True
     return False
 
 
 @pytest.mark.parametrize("way", ["update", "repeated join", "last session", "loopback"])
-async def test_sessions_and_renewals_use_the_fallback(manager, data, entropy, settings_file, way):
-    assert not await connects(data)
+async def test_sessions_and_renewals_use_fallback_manager_address(
+    manager, data, entropy, settings_file, way
+):
+    assert not await can_connect(data)
     identity, before = data.fetch_identity(), (data.path / "identity.json").read_bytes()
     if way == "update":
         await asyncio.to_thread(update_address, [manager.join_address], data)
@@ -70,8 +72,8 @@ async def test_sessions_and_renewals_use_the_fallback(manager, data, entropy, se
         settings_file.touch()
     assert (data.path / "identity.json").read_bytes() == before
     assert manager.joins == []
-    assert await connects(data)
-    assert not await connects(data, identity.managers), "--manager allows no other address"
+    assert await can_connect(data)
+    assert not await can_connect(data, identity.managers), "--manager allows no other address"
     assert (await asyncio.to_thread(renew_expired, identity, data)).chain != identity.chain
 
 
@@ -87,13 +89,13 @@ async def test_the_address_of_an_impostor_is_not_stored(manager, data, server):
     assert [file.name for file in data.path.iterdir()] == ["identity.json"]
 
 
-async def test_a_fallback_is_forgotten_once_an_advertised_address_serves(manager, data):
+async def test_fallback_address_is_forgotten_once_advertised_address_works(manager, data):
     reached, identity = ReachedAddresses(data), data.fetch_identity()
     reached.save_served(manager.address, identity)
     reached.save_served(identity.managers[0], identity)
     assert reached.load_fallbacks(identity) == ()
 
 
-async def test_a_damaged_file_is_ignored(data):
+async def test_corrupt_join_address_file_is_ignored(data):
     (data.path / "join-address").write_bytes(b"\xff\0")
     assert ReachedAddresses(data).load_fallbacks(data.fetch_identity()) == ()

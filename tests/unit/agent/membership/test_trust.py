@@ -26,7 +26,7 @@ from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 
 
 class TrustingManager(TlsPeer):
-    """Names its incarnation, as in the reply to a trust token."""
+    """A fake manager whose response to `/v1/trust` includes the incarnation of its store."""
 
     incarnation = (1, "first")
 
@@ -42,7 +42,7 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
-async def request(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer):
+async def request_trust(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer):
     token = JoinToken.new(root_of.authority.bundle().root_digest(), Entropy())
     return await asyncio.to_thread(TrustHandover(data).request, token, [manager.join_address])
 
@@ -57,7 +57,7 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
             await until(lambda: bool(old.acks))
             before, highest = file.stat(), data.load_highest()
             new.incarnation = (highest.counter, highest.unique)
-            await request(data, new, new)
+            await request_trust(data, new, new)
             await until(lambda: bool(new.acks))
             assert file.stat().st_dev == before.st_dev
             assert file.stat().st_ino == before.st_ino
@@ -67,7 +67,7 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
     assert [path.name for path in data.path.rglob("*request*")] == []
 
 
-async def test_later_incarnation_of_a_copy_does_not_keep_the_node_away(tmp_path: Path) -> None:
+async def test_trust_resets_highest_revision_learned_from_stolen_cluster_copy(tmp_path: Path):
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     async with served(TrustingManager()) as manager:
@@ -77,7 +77,7 @@ async def test_later_incarnation_of_a_copy_does_not_keep_the_node_away(tmp_path:
             (RevisionPair(2**60, "thief", 9), RevisionPair(0, "thief", 0)),
         ):
             data.save_highest(seen)
-            identity = await request(data, manager, manager)
+            identity = await request_trust(data, manager, manager)
             assert TrustHandover(data).install().chain == identity.chain
             assert data.load_highest() == kept
 
@@ -92,14 +92,14 @@ async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
     ):
         data.save_identity(own.identity())
         with pytest.raises(PermissionDenied, match="root certificate"):
-            await request(data, other, own)
+            await request_trust(data, other, own)
         with pytest.raises(PermissionDenied, match=r"belongs to lab\.test"):
-            await request(data, other, other)
+            await request_trust(data, other, other)
     assert other.joins == []
     assert TrustHandover(data).install() is None
 
 
-def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
+def test_expired_node_tries_join_ports_of_configured_manager_first() -> None:
     identity = replace(
         TrustingManager().identity(), managers=("old:8443",), join_addresses=("old:8450",)
     )
@@ -110,12 +110,14 @@ def test_expired_node_returns_at_the_manager_that_it_was_given() -> None:
 
 
 @pytest.mark.needs_root
-async def test_agent_with_an_expired_certificate_returns_at_its_override(config) -> None:
+async def test_agent_with_expired_certificate_rejoins_at_configured_manager(config) -> None:
     async with served(TrustingManager()) as manager:
         # The old manager had the same ports on another host.
         identity, data = manager.identity(), DataDirectory(config.data_dir)
-        old = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.managers]
-        old_join = [one.replace("127.0.0.1", "127.0.0.2") for one in identity.join_addresses]
+        old = [address.replace("127.0.0.1", "127.0.0.2") for address in identity.managers]
+        old_join = [
+            address.replace("127.0.0.1", "127.0.0.2") for address in identity.join_addresses
+        ]
         data.prepare()
         data.save_identity(replace(identity, managers=(*old,), join_addresses=(*old_join,)))
         clock = ManualClock(identity.validity[1] + timedelta(seconds=1))

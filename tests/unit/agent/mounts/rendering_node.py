@@ -21,14 +21,14 @@ def db(version: int) -> FileSpec:
 def template(*secrets: FileSpec, **changes: object) -> FileSpec:
     inserted = tuple(
         Inserted(
-            one.name,
-            one.secret_id,
-            one.version,
-            one.wipe_on_lease_loss,
-            one.lease_s,
-            one.config,
+            secret.name,
+            secret.secret_id,
+            secret.version,
+            secret.wipe_on_lease_loss,
+            secret.lease_s,
+            secret.config,
         )
-        for one in secrets
+        for secret in secrets
     )
     made = FileSpec(
         "app.json", "c1", "app", 1, None, None, 0o400, wipe_on_lease_loss=False, config=True,
@@ -42,14 +42,14 @@ def red(*files: FileSpec, **changes: object) -> ServiceAssignment:
 
 
 class Node:
-    """A mount table, the values that a manager sends it, and the one service's files."""
+    """A real mount table, with helpers to assign the service `red` and to read its files."""
 
     def __init__(self, run_dir: Path) -> None:
         self.config = AgentConfig(data_dir=run_dir / "data", run_dir=run_dir)
         self.table = MountTable(self.config)
 
     def apply(self, service: ServiceAssignment, **values: bytes) -> str:
-        """Apply one assignment with new values (by id and version); return its error."""
+        """Apply an assignment and return its error. `s12=b"x"` sends version 2 of secret `s1`."""
         recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
         sent = [(VersionKey(k[:2], int(k[2:])), SecretBytes(v)) for k, v in values.items()]
         sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s") if sent else {}
@@ -57,7 +57,7 @@ class Node:
         return result.error
 
     def restart(self) -> None:
-        """Have the next agent adopt the mounts."""
+        """Simulate an agent restart: a new mount table adopts the existing mounts."""
         self.table.close()
         self.table = MountTable(self.config)
         self.table.adopt()

@@ -1,4 +1,4 @@
-"""Services with files of a chosen size."""
+"""Helpers that mount services with files of a chosen size, and measure the memory used."""
 
 import os
 
@@ -23,7 +23,7 @@ def service(name: str, *files: FileSpec, uid: int = 0) -> ServiceAssignment:
 
 
 def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> Outcome:
-    """Apply services with new values, which are named by id and version."""
+    """Apply the services to the mount table. `a2=b"x"` sends version 2 of secret `a`."""
     recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")
     sent = [(VersionKey(k[:-1], int(k[-1])), SecretBytes(v)) for k, v in values.items()]
     sealed = staged(recipient.seal(sent, Entropy()), EnvelopeSuite.X25519, "s")
@@ -32,4 +32,4 @@ def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> O
 
 def used_bytes(config: AgentConfig) -> int:
     found = [os.statvfs(path) for path in config.mount_root.iterdir() if os.path.ismount(path)]
-    return sum((one.f_blocks - one.f_bfree) * one.f_frsize for one in found)
+    return sum((usage.f_blocks - usage.f_bfree) * usage.f_frsize for usage in found)

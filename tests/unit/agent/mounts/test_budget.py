@@ -20,7 +20,7 @@ from tests.unit.agent.mounts.sized_services import KIB, apply, file, service, us
 pytestmark = pytest.mark.needs_root
 
 
-def errors_of(outcome: Outcome) -> dict[str, str]:
+def collect_errors(outcome: Outcome) -> dict[str, str]:
     return {result.service_id: result.error for result in outcome.results if result.error}
 
 
@@ -32,39 +32,37 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 def table(config: AgentConfig) -> Iterator[MountTable]:
-    """A node with the services a and b, which leave no space for a third of their size."""
+    """A mount table whose services a and b leave no room in the memory budget for a third."""
     made = MountTable(config)
     large = bytes(400 * KIB)
-    assert not errors_of(apply(made, service("a"), service("b"), a1=large, b1=large))
+    assert not collect_errors(apply(made, service("a"), service("b"), a1=large, b1=large))
     yield made
     made.close()
 
 
 def test_a_service_beyond_the_budget_waits_until_there_is_space_for_it(table: MountTable) -> None:
     outcome = apply(table, service("a"), service("b"), service("c"), c1=bytes(400 * KIB))
-    assert list(errors_of(outcome)) == ["c"]
-    assert "budget of 1048576" in errors_of(outcome)["c"]
+    assert list(collect_errors(outcome)) == ["c"]
+    assert "budget of 1048576" in collect_errors(outcome)["c"]
     assert outcome.lasting == {"c"}
     assert table.take_relieved() == []
     suspended = ServiceAssignment("c", "c", 1, 1, 1, (), fault="no space")
     apply(table, service("a"), suspended)
     assert table.take_relieved() == ["c"]
     assert table.take_relieved() == []
-    assert not errors_of(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
+    assert not collect_errors(apply(table, service("a"), service("c"), c1=bytes(400 * KIB)))
 
 
-def test_rotations_on_a_full_node_stay_within_the_budget(
-    table: MountTable, config: AgentConfig
-) -> None:
+def test_rotations_on_a_full_node_stay_within_the_budget(table: MountTable, config: AgentConfig):
     for version in (2, 3):
         value = bytes([version]) * 400 * KIB
         rotated = service("a", file("a", version))
-        assert not errors_of(apply(table, rotated, service("b"), **{f"a{version}": value}))
+        assert not collect_errors(apply(table, rotated, service("b"), **{f"a{version}": value}))
         assert (config.mount_root / "a/a").read_bytes() == value
         assert used_bytes(config) <= 1024 * KIB
 
 
-def test_a_lower_budget_takes_no_files_and_stops_no_rotation(
+def test_lowering_memory_budget_keeps_files_and_allows_rotation(
     table: MountTable, config: AgentConfig
 ) -> None:
     table.close()
@@ -73,13 +71,13 @@ def test_a_lower_budget_takes_no_files_and_stops_no_rotation(
     rotated, moved = service("a", file("a", 2)), service("b", uid=61_500)
     outcome = apply(smaller, rotated, moved, service("c"), a2=b"2" * 400 * KIB, c1=b"c")
     smaller.close()
-    assert list(errors_of(outcome)) == ["c"]
+    assert list(collect_errors(outcome)) == ["c"]
     assert (config.mount_root / "a/a").read_bytes() == b"2" * 400 * KIB
     assert (config.mount_root / "b/b").read_bytes() == bytes(400 * KIB)
 
 
 def test_rendering_stops_at_the_size_of_the_mount(config: AgentConfig) -> None:
-    """The last template is invalid, so its error would show that it was reached."""
+    """The last template is invalid, so a syntax error would show that rendering did not stop."""
     table = MountTable(replace(config, size_bytes=1024 * KIB, budget_bytes=None))
     copies = [template(file("a"), target=f"t{number}") for number in range(4)]
     invalid = template(file("a"), target="z", secret_id="c2")
@@ -87,27 +85,25 @@ def test_rendering_stops_at_the_size_of_the_mount(config: AgentConfig) -> None:
     outcome = apply(
         table, service("a", file("a"), *copies, invalid), a1=bytes(300 * KIB), c11=text, c21=b"{{"
     )
-    assert "is full; raise size_bytes" in errors_of(outcome)["a"]
+    assert "is full; raise size_bytes" in collect_errors(outcome)["a"]
     assert outcome.lasting == {"a"}
     assert table.take_relieved() == []
 
 
-def test_a_template_that_cannot_be_rendered_lasts_and_a_missing_value_does_not(
-    table: MountTable,
-) -> None:
+def test_invalid_template_is_permanent_failure_but_missing_value_is_not(table: MountTable) -> None:
     outcome = apply(table, service("c", template()), service("d"), c11=b"{{")
-    assert errors_of(outcome).keys() == {"c", "d"}
+    assert collect_errors(outcome).keys() == {"c", "d"}
     assert outcome.lasting == {"c"}
 
 
-def test_mounts_leave_descriptors_for_the_agent() -> None:
+def test_new_service_is_refused_at_open_file_limit() -> None:
     budget = MemoryBudget(NodeLimits(2**30, 1, 1, services=1))
     budget.record("a", KIB)
     assert "open files" in budget.find_refusal("b", KIB)
     assert budget.find_refusal("a", 2 * KIB) == ""
 
 
-def test_a_data_limit_bounds_staged_values_but_not_the_files() -> None:
+def test_ulimit_data_limits_values_in_memory_but_not_mounted_files() -> None:
     script = (
         "from strongroom.agent.mounts.budget import NodeLimits as L; m = L.measure(None); "
         "print(m.staged_bytes, m.files_bytes)"

@@ -1,4 +1,4 @@
-"""The eraser holds a busy file only until it is emptied, and touches nothing but that file."""
+"""The eraser retries a file that a kernel lease blocks, and never empties another file."""
 
 import os
 from pathlib import Path
@@ -21,7 +21,7 @@ def erase(path):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_last_attempt_empties_a_released_file_and_leaves_no_descriptor(tmp_path, is_released):
+def test_closing_eraser_empties_released_file_and_closes_descriptor(tmp_path, is_released):
     (tmp_path / "db").write_bytes(b"value")
     with file_lease(tmp_path / "db") as reader:
         first, heir = erase(tmp_path / "db"), Eraser()
@@ -36,7 +36,7 @@ def test_last_attempt_empties_a_released_file_and_leaves_no_descriptor(tmp_path,
 
 
 @pytest.mark.parametrize("create", [os.symlink, os.link])
-def test_file_that_has_another_name_stays(tmp_path, create):
+def test_erasing_symlink_or_hard_link_keeps_content_of_other_name(tmp_path, create):
     (tmp_path / "other").write_bytes(b"value")
     create(tmp_path / "other", tmp_path / "db")
     erase(tmp_path / "db")

@@ -1,4 +1,4 @@
-"""Fields of JSON values and base64 in templates: results, refusals and the limit on their work."""
+"""Tests the template filters for JSON fields and base64: results, errors and the size limit."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.errors import MountRefused
 from tests.property.rendered_values import render
 
 
-def filtered(filters, value):
+def apply_filters(filters, value):
     return render(f'{{{{ secret "pw" | {filters} }}}}', value)
 
 
@@ -32,8 +32,8 @@ def filtered(filters, value):
         ("base64-decode", b"-_8", b"\xfb\xff"),
     ],
 )
-def test_filters_apply_in_order_and_before_the_format(filters, value, expected):
-    assert filtered(filters, value) == expected
+def test_template_filters_apply_in_order_before_output_escaping(filters, value, expected):
+    assert apply_filters(filters, value) == expected
 
 
 NO_OBJECTS = [b"x", b'["a"]', b'{"a": 1} x', b'{"a": ["\xff"]}', rb'{"a": "\ud800"}']
@@ -52,26 +52,26 @@ REFUSED = {
 
 @pytest.mark.threat("T-192")
 @pytest.mark.parametrize(("filters", "reason"), list(REFUSED))
-def test_a_refusal_names_the_secret_and_nothing_of_its_value(filters, reason):
+def test_filter_error_names_secret_but_not_its_value(filters, reason):
     for value in REFUSED[filters, reason]:
         with pytest.raises(MountRefused) as refused:
-            filtered(filters, value)
+            apply_filters(filters, value)
         assert refused.value.message == f"secret pw {reason}"
         assert refused.value.__context__.__context__ is None
 
 
-def test_a_path_in_place_of_a_field_gets_advice():
+def test_dotted_field_name_error_advises_repeating_field_filter():
     with pytest.raises(MountRefused, match="repeat `field` for each level"):
-        filtered('field "a.b"', b'{"a": {"b": 1}}')
+        apply_filters('field "a.b"', b'{"a": {"b": 1}}')
 
 
-def test_repeated_encoding_ends_before_it_fills_the_memory():
+def test_chained_base64_filters_stop_at_size_limit():
     with pytest.raises(MountRefused, match="its filters read more than"):
-        filtered("|".join(["base64"] * 60), b"x")
+        apply_filters("|".join(["base64"] * 60), b"x")
 
 
 @pytest.mark.control("T-192", without="agent/mounts/rendering.py::MAX_FILTERED_BYTES")
-def test_a_small_file_costs_any_work_without_the_limit(monkeypatch):
+def test_filter_input_is_unbounded_only_if_size_limit_is_disabled(monkeypatch):
     text, value = '{{ secret "pw" | field "a" }}' * 100, b'{"a": 1%b}' % (b" " * 100_000)
     with pytest.raises(MountRefused, match="its filters read more than"):
         render(text, value)

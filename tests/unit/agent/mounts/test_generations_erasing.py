@@ -1,4 +1,4 @@
-"""Erasing a file: whoever reads it meanwhile or afterwards gets its value or nothing."""
+"""A program that reads a file during or after its erasure gets the whole value or nothing."""
 
 import os
 import subprocess
@@ -52,7 +52,7 @@ def drop_at_once(mount: ServiceMount) -> None:
 
 
 def bind_file(mount: ServiceMount, target: str) -> Path:
-    """Mount one file by itself, as an engine does for `subpath`."""
+    """Bind-mount a single secret file, as Docker does for `subpath`, and return the mount point."""
     place = mount.path.parent / f"{target}.key"
     place.touch()
     subprocess.run(["mount", "--bind", mount.path / target, place], check=True)
@@ -61,7 +61,7 @@ def bind_file(mount: ServiceMount, target: str) -> Path:
 
 @pytest.mark.parametrize("erase", [sweep, drop_at_once, ServiceMount.clear, ServiceMount.revoke])
 @pytest.mark.parametrize("is_open", [False, True])
-def test_file_that_is_mounted_or_open_is_empty_afterwards(mount, erase, is_open):
+def test_bind_mounted_or_open_file_is_empty_after_erasure(mount, erase, is_open):
     place = bind_file(mount, "db")
     assert place.read_bytes() == VALUE
     with (place if is_open else Path(os.devnull)).open("rb", buffering=0) as reader:
@@ -71,15 +71,15 @@ def test_file_that_is_mounted_or_open_is_empty_afterwards(mount, erase, is_open)
 
 
 @pytest.mark.parametrize("erase", [sweep, drop_at_once])
-def test_unchanged_file_stays_for_those_who_have_it_mounted(mount, erase):
+def test_bind_mounted_unchanged_file_survives_erasure_of_old_generation(mount, erase):
     place = bind_file(mount, "kept")
     erase(mount)
     assert place.read_bytes() == b"same"
 
 
 @pytest.mark.control("T-114", without="agent/mounts/erasing.py::_lock_out_readers")
-def test_open_in_the_middle_of_overwriting_waits_and_finds_nothing(mount, monkeypatch):
-    """The worst moment: the filler is written, and the file is not truncated yet."""
+def test_open_during_erasure_blocks_and_then_reads_empty_file(mount, monkeypatch):
+    """The reader opens the file after it is overwritten with filler, but before it is truncated."""
     assert read_while_overwritten(mount, bind_file(mount, "db"), monkeypatch) == b""
     publish(mount, other=VALUE)
     monkeypatch.setattr(erasing, "_lock_out_readers", lambda _fd: True)

@@ -23,7 +23,7 @@ from tests.harness.host.mounts import (
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-204")]
 
-SERVICE, STRANGER, GUEST = 61_001, 61_002, 61_003
+SERVICE, OUTSIDER, GUEST = 61_001, 61_002, 61_003
 MODES = {"public": 0o444, "shared": 0o440, "writable": 0o442}
 
 
@@ -33,11 +33,11 @@ def path():
         yield root / "red"
 
 
-def files(value=b"1"):
+def build_files(value=b"1"):
     return [File(target, SecretBytes(value), mode=mode) for target, mode in MODES.items()]
 
 
-def opened_by(account, directory):
+def list_openable(account, directory):
     """Return the files that an account can open, for reading or for writing."""
     script = 'for name; do if (: <"$0/$name") || (: >>"$0/$name"); then echo "$name"; fi; done'
     argv = ["sh", "-c", script, directory, *MODES]
@@ -47,13 +47,13 @@ def opened_by(account, directory):
     return set(done.stdout.decode().split())
 
 
-def hard_links(path):
+def list_hard_links(path):
     return {target for target in MODES if not (path / target).is_symlink()}
 
 
 def admit_by_acl(path):
-    """Do `setfacl -m u:STRANGER:x`; the format is that of linux/posix_acl_xattr.h."""
-    entries = ((0x01, 7, -1), (0x02, 1, STRANGER), (0x04, 5, -1), (0x10, 5, -1), (0x20, 0, -1))
+    """Let the outsider's uid enter `path` by an ACL, encoded as in linux/posix_acl_xattr.h."""
+    entries = ((0x01, 7, -1), (0x02, 1, OUTSIDER), (0x04, 5, -1), (0x10, 5, -1), (0x20, 0, -1))
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
     os.setxattr(path, "system.posix_acl_access", acl)
 
@@ -61,62 +61,62 @@ def admit_by_acl(path):
 OPENINGS = {"mode": lambda path: path.chmod(0o2751), "acl": admit_by_acl}
 
 
-def given(path):
+def create_given_mount(path):
     mount_filesystem(path, "tmpfs", f"{MEMORY_ONLY},mode=2750,gid={SERVICE}")
     return ServiceMount.given(path, "red")
 
 
-def test_volume_as_in_the_manual_has_only_hard_links(path):
-    given(path).publish(files())
-    assert hard_links(path) == set(MODES)
-    assert opened_by(SERVICE, path) == set(MODES)
-    assert opened_by(STRANGER, path) == set()
+def test_volume_with_documented_options_uses_hard_links_for_all_files(path):
+    create_given_mount(path).publish(build_files())
+    assert list_hard_links(path) == set(MODES)
+    assert list_openable(SERVICE, path) == set(MODES)
+    assert list_openable(OUTSIDER, path) == set()
 
 
 @pytest.mark.parametrize("opening", OPENINGS)
-def test_volume_that_others_may_enter_gives_them_no_file_at_any_moment(path, opening, monkeypatch):
-    mount, rename, opened = given(path), os.rename, set()
+def test_other_users_never_open_files_even_if_they_can_enter_volume(path, opening, monkeypatch):
+    mount, rename, opened = create_given_mount(path), os.rename, set()
     OPENINGS[opening](path)
 
     def rename_and_try(*names, **directories):
-        opened.update(opened_by(STRANGER, path))
+        opened.update(list_openable(OUTSIDER, path))
         rename(*names, **directories)
-        opened.update(opened_by(STRANGER, path))
+        opened.update(list_openable(OUTSIDER, path))
 
     monkeypatch.setattr(os, "rename", rename_and_try)
-    for update in (files(), [*files(b"2")[:1], *files()[1:]], files(b"3")):
+    for update in (build_files(), [*build_files(b"2")[:1], *build_files()[1:]], build_files(b"3")):
         mount.publish(update, link_unchanged=True)
         assert (path / "public").read_bytes() == update[0].value.reveal()
     assert opened == set()
-    assert opened_by(SERVICE, path) == set(MODES)
-    assert hard_links(path) == {"shared"}
+    assert list_openable(SERVICE, path) == set(MODES)
+    assert list_hard_links(path) == {"shared"}
 
 
 @pytest.mark.control("T-204", without="agent/mounts/generations.py::Generations")
-def test_hard_link_is_no_way_past_the_mode_of_a_generation(path, monkeypatch):
-    mount = given(path)
+def test_hard_link_does_not_bypass_mode_of_generation_directory(path, monkeypatch):
+    mount = create_given_mount(path)
     OPENINGS["mode"](path)
-    mount.publish(files())
-    assert opened_by(STRANGER, path) == set()
+    mount.publish(build_files())
+    assert list_openable(OUTSIDER, path) == set()
     monkeypatch.setattr(Generations, "_find_guarded", lambda _self, _generation: set())
-    mount.publish(files(b"2"))
-    assert opened_by(STRANGER, path) == {"public", "writable"}
+    mount.publish(build_files(b"2"))
+    assert list_openable(OUTSIDER, path) == {"public", "writable"}
 
 
 @pytest.mark.parametrize("opening", [*OPENINGS, "group"])
-def test_starting_agent_closes_the_files_of_a_volume_that_was_opened(path, opening):
-    given(path).publish(files())
-    OPENINGS.get(opening, lambda path: os.chown(path, -1, STRANGER))(path)
-    assert opened_by(STRANGER, path) == {"public", "writable"}, "the control"
+def test_agent_start_protects_files_of_volume_with_loosened_permissions(path, opening):
+    create_given_mount(path).publish(build_files())
+    OPENINGS.get(opening, lambda path: os.chown(path, -1, OUTSIDER))(path)
+    assert list_openable(OUTSIDER, path) == {"public", "writable"}, "the control"
     ServiceMount.given(path, "red")
-    assert opened_by(STRANGER, path) == opened_by(STRANGER, path / "..data") == set()
+    assert list_openable(OUTSIDER, path) == list_openable(OUTSIDER, path / "..data") == set()
 
 
-def kernel(path):
+def create_kernel_mount(path):
     return ServiceMount.create_kernel(path.parent, "red", SERVICE, SERVICE, 262_144, 64)
 
 
-def owned_by(uid=None, gid=None):
+def build_guest_file(uid=None, gid=None):
     return File("guest", SecretBytes(b"1"), uid, gid)
 
 
@@ -126,33 +126,35 @@ def refuse_acls(*_):
 
 @pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
 @pytest.mark.threat("T-209")
-def test_owner_of_a_file_is_admitted_while_it_is_named_and_nobody_else(path, owner):
-    mount = kernel(path)
-    mount.publish([*files(), owned_by(**owner)])
+def test_custom_file_owner_can_enter_mount_only_while_it_owns_a_file(path, owner):
+    mount = create_kernel_mount(path)
+    mount.publish([*build_files(), build_guest_file(**owner)])
     for place in (path, path / "..data"):
-        assert opened_by(GUEST, place) == {"public"}
-        assert opened_by(STRANGER, place) == set()
-        assert opened_by(SERVICE, place) == set(MODES)
-    assert hard_links(path) == set(MODES)
-    mount.publish(files())
-    assert opened_by(GUEST, path) == opened_by(GUEST, path / "..1") == set()
+        assert list_openable(GUEST, place) == {"public"}
+        assert list_openable(OUTSIDER, place) == set()
+        assert list_openable(SERVICE, place) == set(MODES)
+    assert list_hard_links(path) == set(MODES)
+    mount.publish(build_files())
+    assert list_openable(GUEST, path) == list_openable(GUEST, path / "..1") == set()
 
 
 def test_owner_that_is_in_the_group_of_the_service_can_still_list_its_files(path):
-    kernel(path).publish([owned_by(GUEST)])
+    create_kernel_mount(path).publish([build_guest_file(GUEST)])
     assert subprocess.check_output(["ls", path], user=GUEST, group=SERVICE) == b"guest\n"
 
 
 @pytest.mark.parametrize("has_acls", [True, False])
-def test_change_of_owner_shows_each_owner_only_its_own_set(path, monkeypatch, has_acls):
+def test_owner_change_shows_each_owner_only_its_own_version(path, monkeypatch, has_acls):
     if not has_acls:
         monkeypatch.setattr(os, "setxattr", refuse_acls)
-    mount, rename, seen = kernel(path), os.rename, set()
-    mount.publish([*files(), owned_by(GUEST)])
+    mount, rename, seen = create_kernel_mount(path), os.rename, set()
+    mount.publish([*build_files(), build_guest_file(GUEST)])
 
     def look():
         value = (path / "public").read_bytes()
-        seen.update((account, value) for account in (GUEST, STRANGER) if opened_by(account, path))
+        seen.update(
+            (account, value) for account in (GUEST, OUTSIDER) if list_openable(account, path)
+        )
 
     def rename_and_look(*names, **directories):
         rename(*names, **directories)
@@ -160,67 +162,65 @@ def test_change_of_owner_shows_each_owner_only_its_own_set(path, monkeypatch, ha
 
     look()
     monkeypatch.setattr(os, "rename", rename_and_look)
-    mount.publish([*files(b"2"), owned_by(STRANGER if has_acls else None)])
+    mount.publish([*build_files(b"2"), build_guest_file(OUTSIDER if has_acls else None)])
     look()
-    assert seen == {(GUEST, b"1"), (STRANGER, b"2" if has_acls else b"1")}
-    assert hard_links(path) == set(MODES)
+    assert seen == {(GUEST, b"1"), (OUTSIDER, b"2" if has_acls else b"1")}
+    assert list_hard_links(path) == set(MODES)
 
 
-def test_mount_is_open_with_a_warning_without_acls_and_an_agent_with_them_closes_it(
-    path, monkeypatch
-):
-    """Agents up to 0.6.0 leave the same open directories."""
+def test_mount_without_acl_support_is_open_to_all_until_adopted_with_acls(path, monkeypatch):
+    """Agents up to 0.6.0 also left mounts that every user could enter."""
     with monkeypatch.context() as patched, capture_logs() as logs:
         patched.setattr(os, "setxattr", refuse_acls)
-        mount = kernel(path)
-        mount.publish(files())
+        mount = create_kernel_mount(path)
+        mount.publish(build_files())
         for value in (b"1", b"2"):
-            mount.publish([*files(value), owned_by(GUEST)])
+            mount.publish([*build_files(value), build_guest_file(GUEST)])
         assert mount.warning() == "", "that would change the exit code of `status`"
     assert [line["event"] for line in logs].count("mount.open_to_all") == 2
     places = (path, path / "..2", path / "..3")
-    assert [opened_by(STRANGER, place) for place in places] == 3 * [{"public"}]
-    assert hard_links(path) == set(MODES)
+    assert [list_openable(OUTSIDER, place) for place in places] == 3 * [{"public"}]
+    assert list_hard_links(path) == set(MODES)
     ServiceMount.adopt(path.parent, "red")
-    assert [opened_by(STRANGER, place) for place in places] == 3 * [set()]
-    assert [opened_by(GUEST, place) for place in places] == 3 * [{"public"}]
+    assert [list_openable(OUTSIDER, place) for place in places] == 3 * [set()]
+    assert [list_openable(GUEST, place) for place in places] == 3 * [{"public"}]
     assert {place.stat().st_mode & 0o777 for place in places} == {0o750}
 
 
 @pytest.mark.control("T-209", without="agent/mounts/access.py::admit_owners")
-def test_named_owner_opens_the_mount_to_no_stranger(path, monkeypatch):
-    """Without the ACL, only a mode can let the owner in."""
-    mount = kernel(path)
-    mount.publish([*files(), owned_by(GUEST)])
-    assert opened_by(GUEST, path) == {"public"}
-    assert opened_by(STRANGER, path) == set()
+def test_custom_file_owner_does_not_open_mount_to_other_users(path, monkeypatch):
+    """Without an ACL, admitting the file's owner needs a directory mode that admits every user."""
+    mount = create_kernel_mount(path)
+    mount.publish([*build_files(), build_guest_file(GUEST)])
+    assert list_openable(GUEST, path) == {"public"}
+    assert list_openable(OUTSIDER, path) == set()
     monkeypatch.setattr(access, "admit_owners", lambda fd, _: os.fchmod(fd, access.OPEN_MODE))
-    mount.publish([*files(b"2"), owned_by(GUEST)])
-    assert opened_by(STRANGER, path) == {"public"}
+    mount.publish([*build_files(b"2"), build_guest_file(GUEST)])
+    assert list_openable(OUTSIDER, path) == {"public"}
 
 
-def test_owner_is_shut_out_when_its_file_is_erased_in_place(path):
-    mount = kernel(path)
-    mount.publish([*files(), File("g", SecretBytes(b"1"), GUEST)])
-    assert opened_by(GUEST, path) == {"public"}
+def test_file_owner_loses_access_to_mount_when_its_file_is_erased(path):
+    mount = create_kernel_mount(path)
+    mount.publish([*build_files(), File("g", SecretBytes(b"1"), GUEST)])
+    assert list_openable(GUEST, path) == {"public"}
     mount.generations.reduce_in_place(MODES, complete=True)
-    assert opened_by(GUEST, path) == set()
+    assert list_openable(GUEST, path) == set()
 
 
-def test_acl_is_written_only_for_a_change_and_its_failure_opens_nothing(path, monkeypatch):
+def test_acl_is_written_only_on_change_and_write_failure_grants_no_access(path, monkeypatch):
     def fail(*_):
         raise OSError(errno.EIO, "failed")
 
-    mount = kernel(path)
-    mount.publish(files())
+    mount = create_kernel_mount(path)
+    mount.publish(build_files())
     monkeypatch.setattr(os, "setxattr", fail)
-    mount.publish(files(b"2"))
+    mount.publish(build_files(b"2"))
     with pytest.raises(OSError, match="failed"):
-        mount.publish([*files(), owned_by(GUEST)])
-    assert opened_by(STRANGER, path) == set()
+        mount.publish([*build_files(), build_guest_file(GUEST)])
+    assert list_openable(OUTSIDER, path) == set()
 
 
-def test_volume_for_unknown_users_keeps_its_mode(tmp_path):
+def test_world_readable_volume_keeps_its_mode(tmp_path):
     tmp_path.chmod(0o755)
     with linux.opened(tmp_path, os.O_RDONLY) as directory:
         access.admit_owners(directory, (SERVICE, SERVICE))
@@ -228,7 +228,7 @@ def test_volume_for_unknown_users_keeps_its_mode(tmp_path):
 
 
 def read_at_every_step(account, file, monkeypatch):
-    """Return a list that gets what an account reads after each rename and each change of an ACL."""
+    """Read `file` as `account` after each rename or ACL change, and collect results in a list."""
     seen = []
 
     def call_and_read(call, *arguments, **directories):
@@ -252,10 +252,10 @@ def read_at_every_step(account, file, monkeypatch):
     ],
     ids=["user-to-group", "group-to-user", "removed", "added"],
 )
-def test_account_reads_exactly_the_sets_that_name_it_at_every_step(
+def test_account_reads_only_versions_it_owns_at_every_step_of_publish(
     path, monkeypatch, before, after, readable
 ):
-    mount = kernel(path)
+    mount = create_kernel_mount(path)
     mount.publish([File("public", SecretBytes(b"old"), **before, mode=0o444)])
     seen = read_at_every_step(GUEST, path / "public", monkeypatch)
     mount.publish([File("public", SecretBytes(b"new"), **after, mode=0o444)])
@@ -264,9 +264,9 @@ def test_account_reads_exactly_the_sets_that_name_it_at_every_step(
 
 
 @pytest.mark.parametrize("owner", [{"uid": GUEST}, {"gid": GUEST}])
-def test_new_owner_reads_its_set_from_the_moment_of_the_switch(path, monkeypatch, owner):
+def test_new_owner_can_read_file_as_soon_as_data_symlink_changes(path, monkeypatch, owner):
     """A program that watches `..data` reads its file as soon as that link changes."""
-    mount = kernel(path)
+    mount = create_kernel_mount(path)
     mount.publish([File("public", SecretBytes(b"old"), mode=0o444)])
     of_root = read_at_every_step(0, path / "..data/public", monkeypatch)
     of_guest = read_at_every_step(GUEST, path / "..data/public", monkeypatch)
@@ -274,9 +274,9 @@ def test_new_owner_reads_its_set_from_the_moment_of_the_switch(path, monkeypatch
     assert set(zip(of_root, of_guest, strict=True)) == {(b"old", b""), (b"new", b"new")}
 
 
-def test_new_owner_is_shut_out_again_if_the_switch_fails(path, monkeypatch):
-    mount, rename = kernel(path), os.rename
-    mount.publish(files())
+def test_new_owner_gets_no_access_if_publish_fails(path, monkeypatch):
+    mount, rename = create_kernel_mount(path), os.rename
+    mount.publish(build_files())
 
     def fail_to_switch(source, name, **directories):
         if name == "..data":
@@ -286,17 +286,17 @@ def test_new_owner_is_shut_out_again_if_the_switch_fails(path, monkeypatch):
     monkeypatch.setattr(os, "rename", fail_to_switch)
     seen = read_at_every_step(GUEST, path / "public", monkeypatch)
     with pytest.raises(OSError, match="failed"):
-        mount.publish([*files(b"2"), owned_by(GUEST)])
+        mount.publish([*build_files(b"2"), build_guest_file(GUEST)])
     assert set(seen) == {b""}
-    assert opened_by(GUEST, path) == set()
+    assert list_openable(GUEST, path) == set()
 
 
-def test_directory_that_was_left_open_is_closed_before_a_hard_link_is_made(path, monkeypatch):
-    mount = kernel(path)
+def test_adopt_restricts_open_directory_before_creating_hard_links(path, monkeypatch):
+    mount = create_kernel_mount(path)
     mount.publish([File("public", SecretBytes(b"1"), GUEST, mode=0o444)])
     mount.files.chmod(access.OPEN_MODE)
     (mount.files / "public").unlink()
     (mount.files / "public").symlink_to("..data/public")
-    seen = read_at_every_step(STRANGER, path / "public", monkeypatch)
+    seen = read_at_every_step(OUTSIDER, path / "public", monkeypatch)
     mount.generations.adopt()
     assert set(seen) == {b""}

@@ -1,4 +1,4 @@
-"""Given volumes: written only where the kernel itself says that it is a private tmpfs."""
+"""The agent writes to a volume that the operator provides only if it is a private tmpfs."""
 
 import os
 import stat
@@ -32,14 +32,13 @@ def root() -> Iterator[Path]:
         yield directory
 
 
-def file(target: str, value: bytes, uid: int | None = None, gid: int | None = None) -> File:
+def build_file(target: str, value: bytes, uid: int | None = None, gid: int | None = None) -> File:
     return File(target, SecretBytes(value), uid, gid)
 
 
-def test_volume_gets_files_of_the_agent_and_the_volumes_group(root: Path) -> None:
-    """Owner the agent, group the volume's, 0440; the proof is secure."""
+def test_files_in_given_volume_have_agents_uid_and_volumes_gid(root: Path) -> None:
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
-    mount.publish([file("db", b"v1")])
+    mount.publish([build_file("db", b"v1")])
     found = (root / "red" / "db").stat()
     assert found.st_uid == os.geteuid()
     assert found.st_gid == GID
@@ -48,20 +47,19 @@ def test_volume_gets_files_of_the_agent_and_the_volumes_group(root: Path) -> Non
 
 
 def test_revoked_volume_is_empty_but_stays_mounted(root: Path) -> None:
-    """The mount is not ours to take away; everything in it is."""
+    """The agent did not mount the volume, so it removes only the files."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     mount = ServiceMount.given(path, "red")
-    mount.publish([file("db", b"v1")])
+    mount.publish([build_file("db", b"v1")])
     mount.revoke()
     assert path.is_mount()
     assert list(path.iterdir()) == []
 
 
-def test_volume_keeps_its_set_over_a_restart(root: Path) -> None:
-    """A second agent on the same volume finds the files and the manifest."""
+def test_given_volume_keeps_files_and_manifest_across_agent_restart(root: Path) -> None:
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     first = ServiceMount.given(path, "red")
-    first.publish([file("db", b"v1")], b"db=1")
+    first.publish([build_file("db", b"v1")], b"db=1")
     first.close()
     second = ServiceMount.given(path, "red")
     assert second.held() == ("db",)
@@ -69,14 +67,11 @@ def test_volume_keeps_its_set_over_a_restart(root: Path) -> None:
 
 
 @pytest.mark.parametrize(("uid", "gid"), [(70, None), (None, 71), (0, GID)])
-def test_volume_refuses_an_owner_it_cannot_give(
-    root: Path, uid: int | None, gid: int | None
-) -> None:
-    """An explicit uid or another group is refused; the volume's own group is no wish at all."""
+def test_given_volume_refuses_custom_uid_or_other_gid(root: Path, uid: int | None, gid: int | None):
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
     with pytest.raises(InvalidReference, match="given volume"):
-        mount.publish([file("db", b"v1", uid, gid)])
-    mount.publish([file("db", b"v1", None, GID)])
+        mount.publish([build_file("db", b"v1", uid, gid)])
+    mount.publish([build_file("db", b"v1", None, GID)])
 
 
 @pytest.mark.threat("T-20")
@@ -91,8 +86,9 @@ def test_volume_refuses_an_owner_it_cannot_give(
         ("tmpfs", f"{MEMORY_ONLY},mode=2750,uid=70", "owner 70"),
     ],
 )
-def test_unsafe_mounts_are_refused(root: Path, fs_type: str, options: str, reason: str) -> None:
-    """Each refusal names what is wrong; the same test with OWNED would pass."""
+def test_volume_with_unsafe_mount_options_is_refused_with_reason(
+    root: Path, fs_type: str, options: str, reason: str
+) -> None:
     path = mount_filesystem(root / "red", fs_type, options)
     with pytest.raises(MountRefused, match=reason):
         ServiceMount.given(path, "red")
@@ -100,7 +96,7 @@ def test_unsafe_mounts_are_refused(root: Path, fs_type: str, options: str, reaso
 
 @pytest.mark.threat("T-20")
 def test_a_directory_on_disk_is_refused(root: Path) -> None:
-    """The place where a forgotten mount would put every secret on a disk."""
+    """Otherwise every secret would be written to disk if the operator forgot the tmpfs."""
     (root / "red").mkdir()
     with pytest.raises(MountRefused, match="not the root of a mount"):
         ServiceMount.given(root / "red", "red")
@@ -110,7 +106,7 @@ def test_a_directory_on_disk_is_refused(root: Path) -> None:
 
 @pytest.mark.threat("T-20")
 def test_a_directory_inside_a_tmpfs_is_refused(root: Path) -> None:
-    """Others could share the mount, so it must be the service's own."""
+    """Other programs could share the tmpfs, so the volume must be the root of its own mount."""
     (mount_filesystem(root / "shared", "tmpfs", OWNED) / "red").mkdir()
     with pytest.raises(MountRefused, match="not the root of a mount"):
         ServiceMount.given(root / "shared" / "red", "red")
@@ -118,7 +114,7 @@ def test_a_directory_inside_a_tmpfs_is_refused(root: Path) -> None:
 
 @pytest.mark.threat("T-20")
 def test_a_symlink_to_a_good_volume_is_refused(root: Path) -> None:
-    """Whoever may change the link could move the secrets."""
+    """Anyone who can change the symlink could redirect the secrets."""
     path = mount_filesystem(root / "blue", "tmpfs", OWNED)
     (root / "red").symlink_to(path)
     with pytest.raises(MountRefused):
@@ -127,8 +123,8 @@ def test_a_symlink_to_a_good_volume_is_refused(root: Path) -> None:
 
 @pytest.mark.threat("T-25")
 @pytest.mark.parametrize("entry", ["index.html", "db", "..data", "..1"])
-def test_planted_entries_are_refused(root: Path, entry: str) -> None:
-    """An image's files copied up into the volume must not pass for secrets."""
+def test_volume_with_foreign_files_is_refused(root: Path, entry: str) -> None:
+    """Docker copies an image's files into an empty volume; they must not pass for secrets."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / entry).write_text("planted")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -136,8 +132,8 @@ def test_planted_entries_are_refused(root: Path, entry: str) -> None:
 
 
 @pytest.mark.threat("T-25")
-def test_planted_symlinks_are_refused(root: Path) -> None:
-    """A link of ours has one possible content."""
+def test_volume_with_foreign_symlink_is_refused(root: Path) -> None:
+    """The agent's own symlink for a file always points to the same name in `..data`."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / "db").symlink_to("/etc/passwd")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -167,10 +163,9 @@ SWAP_HEADER = "Filename Type Size Used Priority\n"
         ("", "/swapfile file 1 0 -2\n", "swapped out to /swapfile"),
     ],
 )
-def test_swappable_memory_is_weak_or_refused(
+def test_tmpfs_without_noswap_is_rated_weak_or_refused_if_swap_is_active(
     root: Path, tmp_path: Path, options: str, swaps: str, expected: str
 ) -> None:
-    """Without noswap a tmpfs is accepted only while no swap is active, and called weak."""
     given = f"{options}size=256k,nosuid,nodev,noexec,mode=2750"
     path = mount_filesystem(root / "red", "tmpfs", given)
     listing = tmp_path / "swaps"
@@ -196,7 +191,7 @@ mount.drop_superseded()
 
 
 def test_an_agent_without_capabilities_serves_a_volume(root: Path) -> None:
-    """Uid 10000, no capability, outside the group: the setgid directory gives files their group."""
+    """The agent is not in the volume's group; the directory's setgid bit gives files that group."""
     options = f"{MEMORY_ONLY},mode=2750,uid=10000,gid={GID}"
     path = mount_filesystem(root / "red", "tmpfs", options)
     subprocess.run([sys.executable, "-c", UNPRIVILEGED_AGENT, str(path)], check=True)
@@ -207,8 +202,8 @@ def test_an_agent_without_capabilities_serves_a_volume(root: Path) -> None:
     assert len(list(path.iterdir())) == 3
 
 
-def test_a_tmpfs_without_limit_is_weak(root: Path) -> None:
-    """No limit on size is weak: one service could eat the node's memory."""
+def test_tmpfs_without_size_limit_is_rated_weak(root: Path) -> None:
+    """Without a size limit, one service could use up the node's memory."""
     options = "size=0,noswap,nosuid,nodev,noexec,mode=2750"
     path = mount_filesystem(root / "red", "tmpfs", options)
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

@@ -1,4 +1,4 @@
-"""What is taken from a service is gone at once, and its other files stay, whatever else fails."""
+"""A detached or expired secret is erased at once, even if the update fails; other files stay."""
 
 import itertools
 import os
@@ -27,7 +27,7 @@ FAILING = {"c21": b'{{ secret "missing" }}'}
 
 @pytest.fixture
 def node(tmp_path):
-    """Its service has `pw`, a rendered file with it, and `api`; `pw` was rotated just now."""
+    """A node whose service has secrets `pw` (just rotated) and `api`, and a template of `pw`."""
     with mounts_taken_away(tmp_path / "run"):
         node = Node(tmp_path / "run")
         values = {"s11": b"hunter1", "s21": b"api key", "c11": b'url={{ secret "db" }}'}
@@ -46,11 +46,11 @@ def is_complete(node):
     return node.table.mount_of("id-red").is_complete
 
 
-def leased(file, lease_s=30.0):
+def add_lease(file, lease_s=30.0):
     return replace(file, wipe_on_lease_loss=True, lease_s=lease_s)
 
 
-def lapse(node, after_s=30.0):
+def expire_leases(node, after_s=30.0):
     def covers(file):
         sources = (file, *(file.template or ()))
         return all(source.lease_s > after_s for source in sources if source.wipe_on_lease_loss)
@@ -60,7 +60,7 @@ def lapse(node, after_s=30.0):
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.threat("T-210")
-def test_detached_secret_leaves_all_generations_and_other_files_stay_in_them(node, path, fails):
+def test_detached_secret_is_erased_from_all_generations_and_others_stay(node, path, fails):
     with (path / "pw").open("rb") as secret, (path / "..1/app.json").open("rb") as rendered:
         assert bool(node.apply(red(API, *[BROKEN][:fails]), **FAILING)) is fails
         assert secret.read() == rendered.read() == b""
@@ -69,7 +69,7 @@ def test_detached_secret_leaves_all_generations_and_other_files_stay_in_them(nod
     assert is_complete(node)
 
 
-def test_no_program_starts_without_a_rendered_file_that_is_still_assigned(node, path):
+def test_mount_is_incomplete_while_assigned_template_cannot_be_rendered(node, path):
     assert node.apply(red(API, template()))
     assert find_value(path, b"hunter") == set()
     assert node.read("api") == b"api key"
@@ -78,7 +78,7 @@ def test_no_program_starts_without_a_rendered_file_that_is_still_assigned(node, 
     assert is_complete(node)
 
 
-def test_swapped_secret_keeps_its_minute_until_its_name_is_detached(node, path):
+def test_replaced_secret_stays_in_old_generation_until_target_is_detached(node, path):
     assert node.apply(red(SWAPPED, API, template(SWAPPED)), s31=b"other") == ""
     assert find_value(path, b"hunter2") == {"..2/pw", "..2/app.json"}
     assert node.apply(red(API)) == ""
@@ -88,31 +88,31 @@ def test_swapped_secret_keeps_its_minute_until_its_name_is_detached(node, path):
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.threat("T-33")
-def test_lease_covers_a_secret_that_was_swapped_out(node, path, fails, restarts):
-    assert node.apply(red(leased(db(2)), API, template(leased(db(2))))) == ""
+def test_lease_expiry_erases_replaced_secret_from_old_generations(node, path, fails, restarts):
+    assert node.apply(red(add_lease(db(2)), API, template(add_lease(db(2))))) == ""
     assert bool(node.apply(red(SWAPPED, API, *[BROKEN][:fails]), s31=b"x", **FAILING)) is fails
     if restarts:
         node.restart()
-    assert not lapse(node, 29.0)
+    assert not expire_leases(node, 29.0)
     assert find_value(path, b"hunter2")
-    assert lapse(node)
+    assert expire_leases(node)
     assert find_value(path, b"hunter") == set()
     assert node.read("api") == b"api key"
     assert is_complete(node) is not fails
-    assert not lapse(node)
+    assert not expire_leases(node)
 
 
-def test_new_lease_counts_although_the_update_fails(node, path):
+def test_new_lease_duration_applies_although_update_fails(node, path):
     for lease_s in (30.0, 90.0):
-        assert node.apply(red(leased(db(2), lease_s), API, BROKEN), **FAILING)
+        assert node.apply(red(add_lease(db(2), lease_s), API, BROKEN), **FAILING)
     node.restart()
-    assert not lapse(node, 89.0)
-    assert lapse(node, 90.0)
+    assert not expire_leases(node, 89.0)
+    assert expire_leases(node, 90.0)
     assert find_value(path, b"hunter") == set()
     assert node.read("api") == b"api key"
 
 
-def test_placeholder_takes_only_what_it_shows_to_be_detached(node, path):
+def test_placeholder_assignment_erases_only_secrets_known_to_be_detached(node, path):
     placeholder = red(uid=-1, fault="too large")
     assert node.apply(placeholder)
     assert node.read("pw") == b"hunter2"
@@ -140,7 +140,7 @@ def test_removal_needs_no_free_inode(node, path):
 
 @pytest.mark.parametrize("remaining", [(red(API),), ()], ids=["detached", "service removed"])
 @pytest.mark.threat("T-211")
-def test_busy_file_loses_its_name_now_and_its_content_later(node, path, remaining):
+def test_file_under_kernel_lease_is_unlinked_at_once_and_emptied_later(node, path, remaining):
     with file_lease(path / "pw") as secret, file_lease(path / "api") as unrelated:
         node.table.apply(remaining, {}, KEYS)
         node.table.sweep(0.0)
@@ -188,7 +188,7 @@ def test_logs_still_redact_a_detached_secret(node, path, fails):
     assert redacted(b"hunter1 or hunter2", redactor.patterns()) == b"[redacted] or [redacted]"
 
 
-def test_without_a_manifest_every_rendered_file_goes_with_a_detached_one():
+def test_detaching_secret_without_manifest_removes_all_rendered_files():
     service = red(API, template(API), BROKEN)
     assert removal.find_detached(None, {"api", "app.json"}, service) == set()
     assert removal.find_detached(None, {"api", "app.json", "pw"}, service) == {"app.json", "pw"}
@@ -201,7 +201,7 @@ def test_certificate_is_present_only_if_it_was_assigned_and_has_all_its_files():
     assert not removal.select_present(red(), whole).certificate
 
 
-def test_only_the_rendered_file_with_the_secret_goes_and_its_text_with_it(node, path):
+def test_detaching_secret_removes_only_templates_that_use_it(node, path):
     other = template(API, target="other", secret_id="c3")
     assert node.apply(red(db(2), API, template(db(2)), other), c31=b'{{ secret "api" }}') == ""
     assert node.apply(red(API, other, BROKEN), **FAILING)
@@ -210,7 +210,7 @@ def test_only_the_rendered_file_with_the_secret_goes_and_its_text_with_it(node, 
     assert [text.target for text in manifest.templates] == ["other"]
 
 
-def test_busy_manifest_does_not_stop_a_removal(node, path):
+def test_kernel_lease_on_manifest_does_not_block_secret_removal(node, path):
     with file_lease(path / "..data/..manifest"):
         assert node.apply(red(API, BROKEN), **FAILING)
     assert find_value(path, b"hunter") == set()

@@ -1,4 +1,4 @@
-"""Rendered files on real mounts: they change with their secrets, and end with them."""
+"""Files rendered from templates are updated and wiped together with the secrets they contain."""
 
 import stat
 from collections.abc import Iterator
@@ -41,8 +41,8 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield made
 
 
-def test_a_rotation_renders_again_from_what_the_mount_keeps(node: Node) -> None:
-    """The manager sends the new value alone, to this agent's process and to the next."""
+def test_rotation_rerenders_template_from_text_stored_in_mount(node: Node) -> None:
+    """The manager sends only the new value and not the template, even after an agent restart."""
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
     assert node.apply(red(db(2), API, template(db(2), API)), s12=b"two") == ""
     assert node.read() == b'{"url": "two", "key": "key"}'
@@ -53,7 +53,7 @@ def test_a_rotation_renders_again_from_what_the_mount_keeps(node: Node) -> None:
     assert node.table.mounted == {"id-red": third}
 
 
-def test_a_rendered_file_is_a_secret_and_the_manifest_has_only_its_template(node: Node) -> None:
+def test_rendered_file_is_protected_like_secret_and_absent_from_manifest(node: Node) -> None:
     found = (node.config.mount_root / "red" / "app.json").stat()
     assert found.st_uid == 61_001
     assert found.st_gid == 61_001
@@ -70,7 +70,7 @@ def test_a_rendered_file_is_a_secret_and_the_manifest_has_only_its_template(node
         assert not any(reader.read())
 
 
-def test_a_certificate_is_renewed_beside_it(node: Node) -> None:
+def test_certificate_renewal_keeps_rendered_file(node: Node) -> None:
     files = {target: SecretBytes(b"first") for target in CERTIFICATE_TARGETS}
     node.table.stage_certificate("id-red", files)
     certified = red(db(1), API, template(db(1), API), certificate=True)
@@ -84,8 +84,8 @@ def test_a_certificate_is_renewed_beside_it(node: Node) -> None:
     assert node.read() == b'{"url": "two", "key": "key"}'
 
 
-def test_a_config_is_inserted_as_text(node: Node) -> None:
-    """Beside a secret of its name. A reference in it is text, and so is one in another template."""
+def test_config_is_inserted_into_template_without_expansion(node: Node) -> None:
+    """References inside an inserted config stay literal text, even if the config is a template."""
 
     def files(version: int) -> tuple[FileSpec, ...]:
         secret = db(version)
@@ -112,13 +112,13 @@ def test_a_config_is_inserted_as_text(node: Node) -> None:
         (bytes(MAX_RENDERED_BYTES // 6 + 1), "it has more than 1048576 bytes with what it inserts"),
     ],
 )
-def test_what_cannot_be_rendered_changes_no_file(node: Node, value: bytes, reason: str) -> None:
+def test_render_failure_changes_no_file(node: Node, value: bytes, reason: str) -> None:
     assert reason in node.apply(red(db(2), API, template(db(2), API)), s12=value)
     assert node.read("pw") == b'o"ne'
     assert node.read() == rb'{"url": "o\"ne", "key": "key"}'
 
 
-def test_a_template_that_no_manager_should_have_sent_is_refused(node: Node) -> None:
+def test_template_with_unknown_function_is_refused(node: Node) -> None:
     second = template(db(1), API, version=2)
     wrong = node.apply(red(db(1), API, second), c12=b'{{ env "HOME" }}')
     assert wrong.startswith("cannot render app.json: line 1: a template takes")
@@ -127,7 +127,7 @@ def test_a_template_that_no_manager_should_have_sent_is_refused(node: Node) -> N
 
 @pytest.mark.threat("T-81")
 def test_a_template_inserts_the_services_own_secrets_only(node: Node) -> None:
-    """Neither by its text nor by a manifest that names the secret of another service."""
+    """Another service's secret is refused even if both the template and the assignment name it."""
     blue = replace(red(FileSpec("b", "s3", "b", 1, None, None, 0o440, False)), service_id="id-blue",
                    name="blue", uid=61_002, gid=61_002)  # fmt: skip
     sent = [(VersionKey("s3", 1), SecretBytes(b"blue's"))]
@@ -140,13 +140,13 @@ def test_a_template_inserts_the_services_own_secrets_only(node: Node) -> None:
         "s",
     )
     outcome = node.table.apply([blue, red(db(1), API, reads_blue)], {**sealed, **text}, KEYS)
-    errors = {one.service_id: one.error for one in outcome.results}
+    errors = {result.service_id: result.error for result in outcome.results}
     assert errors["id-blue"] == ""
     assert "inserts secret b, which the service does not have" in errors["id-red"]
     assert b"blue" not in node.read()
 
 
-def test_a_rendered_file_ends_with_the_first_lease_of_its_secrets(node: Node) -> None:
+def test_rendered_file_expires_with_shortest_lease_of_its_secrets(node: Node) -> None:
     lease = Lease(Grant(0.0, 60.0))
     short, kept = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0), API
     by_node = replace(db(1), wipe_on_lease_loss=True)
@@ -158,7 +158,7 @@ def test_a_rendered_file_ends_with_the_first_lease_of_its_secrets(node: Node) ->
     assert not lease.covers(template(kept, wipe_on_lease_loss=True), 60.0)
 
 
-def test_the_session_wipes_it_together_with_its_secret(node: Node) -> None:
+def test_lease_expiry_wipes_rendered_file_together_with_its_secret(node: Node) -> None:
     secret = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)
     held = red(secret, API, template(secret, API))
     session = Session(FACTS, RevisionPair(1, "first", 1), (held,), Grant(0.0, 60.0), lambda: 0.5)
@@ -168,24 +168,22 @@ def test_the_session_wipes_it_together_with_its_secret(node: Node) -> None:
     assert node.apply(held) == ""
     node.table.wipe_lapsed(lambda file: session.may_serve(file, 30.0))
     directory = node.config.mount_root / "red"
-    assert {one.name for one in directory.iterdir() if one.name[0] != "."} == {"api"}
+    assert {entry.name for entry in directory.iterdir() if entry.name[0] != "."} == {"api"}
 
 
-def test_the_files_that_stay_after_a_lease_are_rendered_from_the_same_text(node: Node) -> None:
+def test_lease_expiry_keeps_rendered_file_that_uses_other_secret(node: Node) -> None:
     leased = replace(db(1), wipe_on_lease_loss=True)
     both = red(leased, API, template(API, target="b.txt", secret_id="c2"), template(leased, API))
     assert node.apply(both, c21=b'key={{ secret "api" }}') == ""
     node.table.wipe_lapsed(lambda file: file in both.files[1:3])
     assert node.read("b.txt") == b"key=key"
     directory = node.config.mount_root / "red"
-    assert {one.name for one in directory.iterdir() if one.name[0] != "."} == {"api", "b.txt"}
+    assert {entry.name for entry in directory.iterdir() if entry.name[0] != "."} == {"api", "b.txt"}
 
 
-def test_files_without_space_for_a_copy_stay_after_a_lease_and_the_wiped_one_returns(
-    node: Node,
-) -> None:
+def test_lease_expiry_in_nearly_full_mount_keeps_other_files_and_is_reversible(node: Node) -> None:
     large = [replace(API, target=f"large{n}", name=f"large{n}", secret_id=f"l{n}") for n in "12345"]
-    values = {f"{one.secret_id}1": one.name.encode() * 70_000 for one in large}
+    values = {f"{file.secret_id}1": file.name.encode() * 70_000 for file in large}
     lapsing = replace(db(1), wipe_on_lease_loss=True, lease_s=30.0)
     whole, kept = red(lapsing, *large), red(*large)
     assert node.apply(whole, **values) == ""
@@ -197,10 +195,10 @@ def test_files_without_space_for_a_copy_stay_after_a_lease_and_the_wiped_one_ret
     assert not (node.config.mount_root / "red" / "pw").exists()
     assert node.apply(whole, s11=b"one") == ""
     assert node.read("pw") == b"one"
-    assert {f"{one.secret_id}1": node.read(one.target) for one in large} == values
+    assert {f"{file.secret_id}1": node.read(file.target) for file in large} == values
 
 
-def test_a_field_follows_rotations_and_a_missing_one_changes_no_file(node: Node) -> None:
+def test_json_field_is_rerendered_on_rotation_and_missing_field_keeps_files(node: Node) -> None:
     def rotate(version: int, value: bytes, **texts: bytes) -> str:
         service = red(db(version), template(db(version), version=2))
         return node.apply(service, **{f"s1{version}": value}, **texts)

@@ -1,4 +1,4 @@
-"""Values between their envelope and the mount: opened for the files at hand, and wiped behind."""
+"""The agent decrypts values only while it writes their files, and then wipes them from memory."""
 
 import pytest
 
@@ -19,49 +19,49 @@ KEYS = NodeKeys.generate("node1", (EnvelopeSuite.X25519,))
 FIRST, SECOND = VersionKey("first", 1), VersionKey("second", 1)
 
 
-def file(name: str) -> FileSpec:
+def build_file(name: str) -> FileSpec:
     return FileSpec(name, name, name, 1, None, None, 0o440, wipe_on_lease_loss=False)
 
 
-def sealed(*names: str, node: str = "node1") -> dict[VersionKey, SealedValue]:
+def seal_values(*names: str, node: str = "node1") -> dict[VersionKey, SealedValue]:
     recipient = Recipient.choose(KEYS.public_keys(), node, "s")
     values = [(VersionKey(name, 1), SecretBytes(name.encode())) for name in names]
     return staged(recipient.seal(values, Entropy()), EnvelopeSuite.X25519, "s")
 
 
-def test_values_are_opened_for_the_block_and_wiped_behind_it() -> None:
+def test_values_are_decrypted_inside_with_block_and_wiped_after_it() -> None:
     with KEYS.opening() as open_value:
-        at_hand = AvailableValues(sealed("first", "second"), open_value, {})
-        with at_hand.of([file("first"), file("first")]) as values:
+        at_hand = AvailableValues(seal_values("first", "second"), open_value, {})
+        with at_hand.of([build_file("first"), build_file("first")]) as values:
             assert {key: value.reveal() for key, value in values.items()} == {FIRST: b"first"}
             kept = values[FIRST]
         assert not any(kept.reveal())
-        with at_hand.of([file("first")]) as again:
+        with at_hand.of([build_file("first")]) as again:
             assert again[FIRST].reveal() == b"first"
 
 
-def test_what_rests_in_a_mount_is_used_and_left_to_its_reader() -> None:
+def test_value_read_from_mount_is_reused_and_not_wiped() -> None:
     resting = {FIRST: SecretBytes(b"resting")}
     with KEYS.opening() as open_value:
-        at_hand = AvailableValues(sealed("second"), open_value, resting)
-        with at_hand.of([file("first"), file("second")]) as values:
+        at_hand = AvailableValues(seal_values("second"), open_value, resting)
+        with at_hand.of([build_file("first"), build_file("second")]) as values:
             assert values[FIRST].reveal() == b"resting"
     assert resting[FIRST].reveal() == b"resting"
 
 
-def test_value_that_has_not_come_is_named() -> None:
+def test_error_for_missing_value_names_secret() -> None:
     with KEYS.opening() as open_value:
         at_hand = AvailableValues({}, open_value, {})
         with (
             pytest.raises(MountRefused, match="first has not arrived"),
-            at_hand.of([file("first")]),
+            at_hand.of([build_file("first")]),
         ):
             pass
     assert at_hand.unopened == ()
 
 
-def test_value_that_does_not_open_is_named_and_noted_and_the_others_are_wiped() -> None:
-    mixed = {**sealed("first"), **sealed("second", node="node2")}
+def test_undecryptable_value_is_reported_and_other_values_are_wiped() -> None:
+    mixed = {**seal_values("first"), **seal_values("second", node="node2")}
     opened: list[SecretBytes] = []
     with KEYS.opening() as open_value:
 
@@ -70,7 +70,7 @@ def test_value_that_does_not_open_is_named_and_noted_and_the_others_are_wiped() 
             return opened[-1]
 
         at_hand = AvailableValues(mixed, watched, {})
-        files = [file("first"), file("second")]
+        files = [build_file("first"), build_file("second")]
         with pytest.raises(MountRefused, match="second was not sealed"), at_hand.of(files):
             pass
     assert at_hand.unopened == (SECOND,)

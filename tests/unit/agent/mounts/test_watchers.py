@@ -1,4 +1,4 @@
-"""Which files get a reminder. A reminder shows as a time of access that was reset."""
+"""The agent touches changed files again to remind file watchers, which resets their access time."""
 
 import os
 
@@ -17,7 +17,7 @@ def publish(generations, value):
 
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "dropped", "erased", "restarted"])
-def test_old_and_new_file_get_one_reminder_and_unchanged_ones_none(tmp_path, meanwhile):
+def test_watcher_reminder_touches_old_and_new_file_once_but_not_unchanged(tmp_path, meanwhile):
     with linux.opened(tmp_path, os.O_RDONLY) as directory:
         generations = Generations(directory)
         publish(generations, b"old")

@@ -1,4 +1,4 @@
-"""Exactly which rights to its caller's streams a service gets, and that loans end."""
+"""Tests which permissions a service gets on its caller's streams, and that they are restored."""
 
 import os
 import stat
@@ -20,7 +20,7 @@ BLUE = Launch(Path(), Path(), 61_002, 61_002, ())
 
 
 @contextmanager
-def streams(descriptors):
+def replace_streams(descriptors):
     """Replace this process's standard streams; those that are not named become /dev/null."""
     with ExitStack() as stack, linux.opened(os.devnull, os.O_RDWR) as null:
         for number in range(3):
@@ -51,7 +51,7 @@ def create(tmp_path):
         yield create_stream
 
 
-def access(stream):
+def read_permissions(stream):
     found = os.fstat(stream)
     return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)
 
@@ -71,10 +71,12 @@ def access(stream):
         ("terminal", 0, (0, 0), 0),
     ],
 )
-def test_only_a_pipe_is_shared_and_only_as_it_was_opened(create, kind, number, owner, mode):
+def test_service_gets_access_only_to_pipes_opened_in_matching_direction(
+    create, kind, number, owner, mode
+):
     stream = create(kind, 0, *owner)
-    with streams({number: stream}), opened_by_name(RED):
-        assert access(stream) == (*owner, mode)
+    with replace_streams({number: stream}), opened_by_name(RED):
+        assert read_permissions(stream) == (*owner, mode)
 
 
 @pytest.mark.parametrize(
@@ -90,28 +92,36 @@ def test_only_a_pipe_is_shared_and_only_as_it_was_opened(create, kind, number, o
         ("terminal", 2, (RED.gid, 0o640), (RED.gid, 0o1660)),
     ],
 )
-def test_loan_gives_what_is_lacking_and_ends(create, kind, number, before, during):
+def test_fifo_or_terminal_gets_missing_permissions_only_temporarily(
+    create, kind, number, before, during
+):
     stream = create(kind, before[1], gid=before[0])
-    with streams({number: stream}), opened_by_name(RED):
-        assert access(stream) == (0, *during)
-    assert access(stream) == (0, *before)
+    with replace_streams({number: stream}), opened_by_name(RED):
+        assert read_permissions(stream) == (0, *during)
+    assert read_permissions(stream) == (0, *before)
 
 
 @pytest.mark.parametrize("first_to_end", [0, 1])
-def test_overlapping_loans_end_in_either_order(create, first_to_end):
+def test_terminal_permissions_are_restored_whichever_service_exits_first(create, first_to_end):
     terminal = create("terminal", 0o620)
-    with streams({1: terminal}), ExitStack() as red, ExitStack() as blue:
+    with replace_streams({1: terminal}), ExitStack() as red, ExitStack() as blue:
         red.enter_context(opened_by_name(RED))
         blue.enter_context(opened_by_name(BLUE))
         (red, blue)[first_to_end].close()
         assert os.fstat(terminal).st_gid == (0, RED.gid)[first_to_end]
-    assert access(terminal) == (0, 0, 0o620)
+    assert read_permissions(terminal) == (0, 0, 0o620)
 
 
 @pytest.mark.parametrize(("flags", "rights"), [(os.O_RDONLY, 0o4), (os.O_WRONLY, None)])
-def test_fifo_of_a_group_is_lent_only_if_it_is_open_for_reading(create, tmp_path, flags, rights):
+def test_service_gets_acl_on_group_fifo_only_if_it_is_open_for_reading(
+    create, tmp_path, flags, rights
+):
     fifo = create("fifo", 0o660)
-    with linux.opened(tmp_path / "fifo", flags) as end, streams({0: end}), opened_by_name(RED):
+    with (
+        linux.opened(tmp_path / "fifo", flags) as end,
+        replace_streams({0: end}),
+        opened_by_name(RED),
+    ):
         assert acl.load(fifo).get((acl.USER, RED.uid)) == rights
     assert acl.load(fifo) == acl.from_mode(0o660)
 
@@ -126,10 +136,10 @@ def test_fifo_of_a_group_is_lent_only_if_it_is_open_for_reading(create, tmp_path
         ([("file", 0o622), ("writing end", 0o660)], [False, False]),
     ],
 )
-def test_output_is_copied_if_it_can_be_neither_opened_nor_lent(create, outputs, copied):
+def test_output_is_copied_only_if_service_cannot_get_direct_access(create, outputs, copied):
     created = [create(*output) for output in outputs]
     given = {1: created[0], 2: created[-1]}
-    with streams(given):
+    with replace_streams(given):
         captured = capture_output(RED)
         replaced = [not os.path.sameopenfile(*pair) for pair in given.items()]
         is_shared = os.path.sameopenfile(1, 2)
@@ -140,8 +150,8 @@ def test_output_is_copied_if_it_can_be_neither_opened_nor_lent(create, outputs, 
     assert is_shared == (len(outputs) == 1)
 
 
-def test_closed_streams_are_opened_for_the_program_and_nothing_else():
-    with streams({}):
+def test_closed_standard_streams_are_reopened_without_leaking_descriptors():
+    with replace_streams({}):
         before = set(Path("/proc/self/fd").iterdir())
         os.close(0)
         os.close(2)
@@ -150,7 +160,7 @@ def test_closed_streams_are_opened_for_the_program_and_nothing_else():
         assert set(Path("/proc/self/fd").iterdir()) == before
 
 
-def test_neither_group_has_the_rights_of_the_other_for_a_moment(create, monkeypatch):
+def test_terminal_has_no_group_permissions_while_its_group_changes(create, monkeypatch):
     terminal, fchown, rights = create("terminal", 0o640), os.fchown, []
 
     def note_and_fchown(stream, *owner):
@@ -158,13 +168,13 @@ def test_neither_group_has_the_rights_of_the_other_for_a_moment(create, monkeypa
         fchown(stream, *owner)
 
     monkeypatch.setattr(os, "fchown", note_and_fchown)
-    with streams({1: terminal}), opened_by_name(RED):
+    with replace_streams({1: terminal}), opened_by_name(RED):
         pass
     assert rights == [0, 0]
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_output_of_a_service_with_logs_is_always_captured(tmp_path):
-    with streams({}):
+    with replace_streams({}):
         captured = capture_output(RED._replace(log_socket=tmp_path / "logs/red/1.sock"))
         assert captured.finish(was_signalled=False) == 0

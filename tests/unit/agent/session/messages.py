@@ -1,4 +1,4 @@
-"""Sessions and the messages that they get."""
+"""Builders of agent sessions and of the manager's messages, for the session tests."""
 
 from strongroom.agent.session import effects
 from strongroom.agent.session.session import Session
@@ -52,11 +52,11 @@ def opened(session: Session, link: int = 1) -> Session:
     return session
 
 
-def kinds(todo: list[effects.Effect]) -> list[type]:
+def list_types(todo: list[effects.Effect]) -> list[type]:
     return [type(effect) for effect in todo]
 
 
-def values(*pairs: tuple[str, int]) -> wire.Values:
+def seal_values(*pairs: tuple[str, int]) -> wire.Values:
     recipient = Recipient.choose(KEYS.public_keys(), NODE_ID, "s")
     keys = [VersionKey(*pair) for pair in pairs]
     return recipient.seal([(key, SecretBytes(value_of(key))) for key in keys], Entropy())

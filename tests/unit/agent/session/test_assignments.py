@@ -1,4 +1,4 @@
-"""The planner's order and its refusals."""
+"""Tests the order of the planned mount actions, and which assignments the planner refuses."""
 
 import msgspec
 import pytest
@@ -11,45 +11,45 @@ RED = service("red", ("a", 1), uid=1000)
 BLUE = service("blue", ("b", 1), uid=1001)
 
 
-def mounted(*services: ServiceAssignment) -> dict[str, ServiceAssignment]:
+def index_by_id(*services: ServiceAssignment) -> dict[str, ServiceAssignment]:
     return {s.service_id: s for s in services}
 
 
-def test_removals_come_first() -> None:
+def test_plan_removes_services_before_updating_or_mounting_others() -> None:
     green = service("green", ("c", 1), uid=RED.uid)
     rotated = service("blue", ("b", 2), uid=1001)
-    made = plan([green, rotated], mounted(RED, BLUE), share_uid=False)
+    made = plan([green, rotated], index_by_id(RED, BLUE), share_uid=False)
     assert made.actions == (Remove(RED), Publish(rotated, changed=True), Mount(green))
 
 
 def test_second_service_of_a_uid_is_refused_on_kernel_mounts() -> None:
     twin = msgspec.structs.replace(BLUE, uid=RED.uid)
-    made = plan([twin, RED], mounted(RED), share_uid=False)
+    made = plan([twin, RED], index_by_id(RED), share_uid=False)
     assert made.actions == ()
     assert "same uid" in made.refused[twin.service_id]
 
 
 def test_second_service_of_a_uid_is_mounted_on_given_volumes() -> None:
     twin = msgspec.structs.replace(BLUE, uid=RED.uid)
-    assert plan([twin, RED], mounted(RED), share_uid=True).actions == (Mount(twin),)
+    assert plan([twin, RED], index_by_id(RED), share_uid=True).actions == (Mount(twin),)
 
 
-def test_refused_service_keeps_its_uid_from_others() -> None:
+def test_uid_of_mounted_service_stays_reserved_when_its_update_is_refused() -> None:
     broken = msgspec.structs.replace(RED, uid=-1)
     thief = msgspec.structs.replace(BLUE, uid=RED.uid)
-    made = plan([broken, thief], mounted(RED), share_uid=False)
+    made = plan([broken, thief], index_by_id(RED), share_uid=False)
     assert set(made.refused) == {RED.service_id, BLUE.service_id}
     assert made.actions == ()
 
 
-def test_new_owner_means_a_new_mount() -> None:
+def test_uid_change_remounts_service() -> None:
     moved = msgspec.structs.replace(RED, uid=1005)
-    made = plan([moved], mounted(RED), share_uid=False)
+    made = plan([moved], index_by_id(RED), share_uid=False)
     assert made.actions == (Remove(RED), Mount(moved))
 
 
 @pytest.mark.parametrize("target", ["..", "../x", "a/b", "..data", ".hidden", "", "a\0b", "-rf"])
-def test_target_that_is_no_plain_name_is_refused(target: str) -> None:
+def test_unsafe_target_file_name_is_refused(target: str) -> None:
     file = msgspec.structs.replace(RED.files[0], target=target)
     evil = msgspec.structs.replace(RED, files=(file,))
     assert plan([evil], {}, share_uid=False).actions == ()
@@ -57,7 +57,7 @@ def test_target_that_is_no_plain_name_is_refused(target: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["../red", "red/x", "", "RED", "..", "a" * 64])
-def test_service_name_that_is_no_label_is_refused(name: str) -> None:
+def test_invalid_service_name_is_refused(name: str) -> None:
     evil = msgspec.structs.replace(RED, name=name)
     assert plan([evil], {}, share_uid=False).actions == ()
 

@@ -1,4 +1,4 @@
-"""The edges of what the planner accepts, and what it derives from an assignment."""
+"""Tests boundary cases in the validation of assignments, and the data derived from them."""
 
 import pytest
 from msgspec.structs import replace
@@ -11,22 +11,22 @@ from tests.unit.agent.session.messages import file, service, template
 @pytest.mark.parametrize(
     ("owner", "is_refused"), [(-1, True), (0, False), (2**32 - 2, False), (2**32 - 1, True)]
 )
-def test_owner_of_a_file_is_an_id_that_chown_does_not_ignore(field, owner, is_refused):
+def test_file_uid_or_gid_outside_valid_range_is_refused(field, owner, is_refused):
     owned = replace(file("db", 1), **{field: owner})
     assert bool(assignments.find_fault(service(owned))) == is_refused
 
 
-def test_file_may_have_a_certificates_name_only_without_a_certificate():
+def test_target_tls_key_is_allowed_only_if_service_has_no_certificate():
     assert assignments.find_fault(service(file("tls.key", 1), certificate=True))
     assert not assignments.find_fault(service(file("tls.key", 1)))
     assert not assignments.find_fault(service(file("db", 1), certificate=True))
 
 
-def test_placeholder_is_refused_with_the_managers_reason():
+def test_assignment_marked_faulty_by_manager_is_refused_with_its_reason():
     assert assignments.find_fault(service(fault="damaged")) == "damaged"
 
 
-def test_newcomer_does_not_take_the_name_of_a_mounted_service():
+def test_new_service_with_name_of_mounted_service_is_refused():
     mounted = service()
     newcomer = replace(mounted, service_id="earlier", uid=20_002)
     made = assignments.plan([newcomer, mounted], {"id": mounted}, share_uid=False)
@@ -34,7 +34,7 @@ def test_newcomer_does_not_take_the_name_of_a_mounted_service():
     assert list(made.refused) == ["earlier"]
 
 
-def test_rotation_changes_the_description_of_its_file_and_of_templates():
+def test_rotation_changes_version_of_secret_file_and_templates_using_it():
     before, after = (
         assignments.describe_versions(
             service(file("db", version), file("api", 1), template(version))
@@ -44,7 +44,7 @@ def test_rotation_changes_the_description_of_its_file_and_of_templates():
     assert {target for target in before if before[target] != after[target]} == {"db", "conf"}
 
 
-def test_templates_share_their_equal_inserts():
+def test_equal_secret_references_of_templates_share_one_object():
     received = service(template(1), replace(template(1), target="other"), file("db", 1))
     shared = assignments.share_inserts(received)
     assert shared == received

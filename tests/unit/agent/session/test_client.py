@@ -1,4 +1,4 @@
-"""The agent's links: what they keep from one connection to the next."""
+"""Tests the agent's connections to managers: failover order, TLS context reuse and errors."""
 
 import asyncio
 import itertools
@@ -26,8 +26,8 @@ from tests.harness.network.ports import free_ports
 
 
 @contextmanager
-def contexts_made() -> Iterator[list[FrameType]]:
-    """Give a list that grows with each TLS context for a manager."""
+def record_tls_contexts() -> Iterator[list[FrameType]]:
+    """Yield a list that gets one entry for each TLS client context created in the block."""
     made: list[FrameType] = []
 
     def note(frame: FrameType, event: str, _: object) -> None:
@@ -42,21 +42,21 @@ def contexts_made() -> Iterator[list[FrameType]]:
         sys.setprofile(before)
 
 
-async def test_each_manager_has_its_turn_and_successors_differ(tmp_path, monkeypatch):
-    """Else the agents of a lost manager would all go to the same one."""
+async def test_agent_tries_every_manager_each_round_in_random_order(tmp_path, monkeypatch):
+    """Otherwise all agents of a failed manager would reconnect to the same other manager."""
     addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
     identity = TlsPeer().identity()
     monkeypatch.setattr("strongroom.agent.session.client.REPEAT_WARNING_S", 0.0)
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             data = DataDirectory(tmp_path)
-            links = ManagerConnections(
+            connections = ManagerConnections(
                 identity, data, addresses, Clock(), SeededEntropy(7), group, print
             )
             for _ in range(60):
-                links.open()
-                assert await links.events.get() == Closed(None)
-    tried = [one["manager"] for one in logged]
+                connections.open()
+                assert await connections.events.get() == Closed(None)
+    tried = [line["manager"] for line in logged]
     for first in range(0, 60, 3):
         assert sorted(tried[first : first + 3]) == sorted(addresses)
     after = Counter(itertools.pairwise(tried))
@@ -64,61 +64,63 @@ async def test_each_manager_has_its_turn_and_successors_differ(tmp_path, monkeyp
     assert min(after.values()) > 3
 
 
-async def test_links_share_a_tls_context_until_certificate_or_trust_change(tmp_path: Path) -> None:
+async def test_connections_share_tls_context_until_certificate_or_bundle_changes(tmp_path: Path):
     async with served(TlsPeer()) as manager:
         data = DataDirectory(tmp_path)
-        with contexts_made() as made:
+        with record_tls_contexts() as made:
             async with asyncio.TaskGroup() as group:
                 first = manager.identity()
-                links = ManagerConnections(first, data, (), Clock(), Entropy(), group, print)
+                connections = ManagerConnections(first, data, (), Clock(), Entropy(), group, print)
 
                 async def connected() -> bool:
-                    links.open()
-                    event = await links.events.get()
+                    connections.open()
+                    event = await connections.events.get()
                     if isinstance(event, Connected):
-                        await links.close(event.connection_id)
-                        assert await links.events.get() == Closed(event.connection_id)
+                        await connections.close(event.connection_id)
+                        assert await connections.events.get() == Closed(event.connection_id)
                     return isinstance(event, Connected)
 
                 for _ in range(5):
                     assert await connected()
-                links.identity = replace(first, managers=(manager.address, manager.address))
+                connections.identity = replace(first, managers=(manager.address, manager.address))
                 assert await connected()
                 assert len(made) == 1
 
                 key = csr.new_key()
                 renewed = replace(first, key=key, chain=manager.issue(csr.make_csr(key)))
-                links.identity = renewed
+                connections.identity = renewed
                 assert await connected()
                 assert await connected()
                 assert len(made) == 2
                 assert manager.peers[-1] == manager.peers[-2] != manager.peers[0]
 
-                links.identity = replace(renewed, bundle=ClusterAuthority().bundle())
+                connections.identity = replace(renewed, bundle=ClusterAuthority().bundle())
                 assert not await connected(), "an authority that is no longer trusted"
                 assert len(made) == 3
 
 
-async def attempts(manager: TlsPeer, data: Path, *addresses: str) -> tuple[list[str], list[str]]:
-    """Try each address three times; return what the operator is told, and the log's levels."""
-    told: list[str] = []
+async def try_addresses(
+    manager: TlsPeer, data: Path, *addresses: str
+) -> tuple[list[str], list[str]]:
+    """Try each address three times, and return the messages for the operator and the log levels."""
+    messages: list[str] = []
     directory = DataDirectory(data)
     directory.prepare()
     with capture_logs() as logged:
         async with asyncio.TaskGroup() as group:
             identity = manager.identity()
-            links = ManagerConnections(
-                identity, directory, addresses, Clock(), Entropy(), group, told.append
+            connections = ManagerConnections(
+                identity, directory, addresses, Clock(), Entropy(), group, messages.append
             )
             for _ in range(3 * len(addresses)):
-                links.open()
-                assert await links.events.get() == Closed(None)
-                assert links.failure == f"{logged[-1]['manager']}: {logged[-1]['reason']}"
-    assert {one["event"] for one in logged} == {"link.not_opened"}
-    return told, [str(one["log_level"]) for one in logged]
+                connections.open()
+                assert await connections.events.get() == Closed(None)
+                assert connections.failure == f"{logged[-1]['manager']}: {logged[-1]['reason']}"
+    assert {line["event"] for line in logged} == {"link.not_opened"}
+    return messages, [str(line["log_level"]) for line in logged]
 
 
-async def test_an_unknown_name_does_not_hide_that_the_manager_refuses(tmp_path, monkeypatch):
+async def test_dns_failure_does_not_hide_unlock_advice_for_other_manager(tmp_path, monkeypatch):
     def resolve_nothing(*_arguments):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -129,57 +131,55 @@ async def test_an_unknown_name_does_not_hide_that_the_manager_refuses(tmp_path, 
         locked.bind(("127.0.0.1", 0))
         addresses = ("m1:7443", f"127.0.0.1:{locked.getsockname()[1]}")
         async with served(TlsPeer()) as manager, asyncio.TaskGroup() as group:
-            links = ManagerConnections(
+            connections = ManagerConnections(
                 manager.identity(), directory, addresses, Clock(), Entropy(), group, print
             )
             failures = []
             for _ in range(5):
-                links.open()
-                assert await links.events.get() == Closed(None)
-                failures.append(links.failure)
+                connections.open()
+                assert await connections.events.get() == Closed(None)
+                failures.append(connections.failure)
     assert failures[0]
     assert all("`strongroom unlock`" in failure for failure in failures[1:])
 
 
 async def refuse(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Answer as a web server does that expects no TLS."""
+    """Respond with a plain HTTP 400, like a web server that does not speak TLS."""
     writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     await writer.drain()
     writer.close()
 
 
-async def test_what_only_an_operator_can_mend_is_told_once_with_the_next_command(
-    tmp_path: Path,
-) -> None:
+async def test_wrong_manager_address_is_reported_once_with_correct_flag(tmp_path: Path) -> None:
     authority = ClusterAuthority()
     other = ClusterAuthority()
     web = await asyncio.start_server(refuse, "127.0.0.1", 0)
-    stranger = TlsPeer(authority=other)
+    foreign = TlsPeer(authority=other)
     async with (
         web,
         served(TlsPeer(authority=authority)) as manager,
-        served(stranger),
+        served(foreign),
         served(TlsPeer(authority=authority), authority.issue(Kind.NODE, "n2")) as node,
     ):
         causes = {
             manager.join_address: "this port is for joining",
             f"127.0.0.1:{web.sockets[0].getsockname()[1]}": "the answer is not TLS",
-            stranger.address: "this is no manager of",
+            foreign.address: "this is no manager of",
             node.address: "this is no manager of",
         }
-        told, levels = await attempts(manager, tmp_path / "data", *causes)
+        messages, levels = await try_addresses(manager, tmp_path / "data", *causes)
         assert levels == ["error"] * 3 * len(causes)
-        assert len(told) == len(causes)
-        for line in told:
+        assert len(messages) == len(causes)
+        for line in messages:
             address, _, reason = line.partition(": ")
             assert causes[address] in reason
             assert f"--manager {manager.address}" in reason
 
 
-async def test_what_waiting_heals_is_only_logged_once_with_its_cause(tmp_path: Path) -> None:
+async def test_transient_connection_failure_is_logged_once_as_warning(tmp_path: Path) -> None:
     async with served(TlsPeer()) as manager:
         address = f"127.0.0.1:{free_ports(1)[0]}"
-        assert await attempts(manager, tmp_path / "data", address) == ([], ["warning"])
+        assert await try_addresses(manager, tmp_path / "data", address) == ([], ["warning"])
         unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         failure = failure_of(unknown, "m1.lab:7443", manager.identity())
     assert not failure.lasts

@@ -1,4 +1,4 @@
-"""Which earlier files remain under a newer assignment, and with which lease."""
+"""Tests which mounted files remain when a service's assignment changes, and with which lease."""
 
 import pytest
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ DB, API, CONFIG = file("db", 1), file("api", 1), file("plain", 1, config=True)
 SWAPPED, RENAMED = file("other", 1, "db"), file("db", 1, "renamed")
 
 
-def leased(source, lease_s):
+def add_lease(source, lease_s):
     return replace(source, wipe_on_lease_loss=True, lease_s=lease_s)
 
 
@@ -33,14 +33,14 @@ def leased(source, lease_s):
         (replace(service(fault="too large", withheld=()), uid=-1), False),
     ],
 )
-def test_detached_secret_takes_its_rendered_files_and_no_other_config(newer, remains):
+def test_detaching_secret_removes_its_rendered_files_but_no_other_config(newer, remains):
     earlier = service(DB, template(1), CONFIG)
     assert select_remaining(earlier, newer) == (earlier if remains else service(CONFIG))
 
 
 @pytest.mark.parametrize("before", [False, True])
 @pytest.mark.parametrize("after", [False, True])
-def test_certificate_remains_only_if_both_have_it(before, after):
+def test_certificate_remains_only_if_old_and_new_assignment_have_it(before, after):
     pair = service(certificate=before), service(certificate=after)
     expected = set(wire.CERTIFICATE_TARGETS) if before and after else set()
     assert list_targets(select_remaining(*pair)) == expected
@@ -50,36 +50,40 @@ def test_certificate_remains_only_if_both_have_it(before, after):
 @pytest.mark.parametrize(
     ("newer", "loses"), [(file("db", 2), False), (SWAPPED, True), (RENAMED, True)]
 )
-def test_only_a_rotation_loses_no_file(newer, loses):
+def test_replacing_or_renaming_secret_counts_as_file_loss_but_rotation_not(newer, loses):
     assert loses_files(service(DB, API), service(newer, API)) == loses
 
 
 @pytest.mark.parametrize(
     ("before_s", "newer", "after_s"),
     [
-        (30, leased(DB, 90), 90),
-        (30, leased(SWAPPED, 90), 30),
-        (90, leased(SWAPPED, 30), 30),
-        (90, leased(RENAMED, 30), 30),
+        (30, add_lease(DB, 90), 90),
+        (30, add_lease(SWAPPED, 90), 30),
+        (90, add_lease(SWAPPED, 30), 30),
+        (90, add_lease(RENAMED, 30), 30),
         (90, SWAPPED, 90),
-        (61, leased(SWAPPED, None), None),
-        (59, leased(SWAPPED, None), 59),
+        (61, add_lease(SWAPPED, None), None),
+        (59, add_lease(SWAPPED, None), 59),
     ],
 )
-def test_same_reference_gets_its_new_lease_and_another_the_shortest(before_s, newer, after_s):
+def test_same_secret_gets_new_lease_and_replaced_secret_gets_shorter_lease(
+    before_s, newer, after_s
+):
     def mounted(lease_s):
-        inserts = (leased(template(1).template[0], lease_s),)
-        return service(leased(DB, lease_s), replace(template(1), template=inserts))
+        inserts = (add_lease(template(1).template[0], lease_s),)
+        return service(add_lease(DB, lease_s), replace(template(1), template=inserts))
 
-    assert select_remaining(mounted(before_s), service(newer, leased(API, 10))) == mounted(after_s)
+    assert select_remaining(mounted(before_s), service(newer, add_lease(API, 10))) == mounted(
+        after_s
+    )
 
 
-def test_unchanged_insert_is_not_copied():
+def test_unchanged_template_reference_is_reused_not_copied():
     earlier = service(template(1), DB)
     assert select_remaining(earlier, earlier).files[0].template[0] is earlier.files[0].template[0]
 
 
-def test_other_secrets_are_found_with_their_rendered_files():
+def test_find_other_secrets_includes_files_rendered_from_them():
     earlier = service(DB, API, template(1), CONFIG)
     assert find_other_secrets(earlier, {"api"}) == {"db", "conf"}
     assert find_other_secrets(earlier, {"db"}) == {"api"}

@@ -1,4 +1,4 @@
-"""Which mounted files stay of a service whose task has moved."""
+"""Tests which files a node keeps after a service's task has moved to another node."""
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +11,7 @@ DB = wire.FileSpec("db", "id-db", "db", 1, None, None, 0o440, wipe_on_lease_loss
 INSERT = wire.Inserted("db", "id-db", 1, wipe_on_lease_loss=False, lease_s=None)
 CONF = replace(DB, target="conf", secret_id="id-conf", template=(INSERT,))
 MOUNTED = wire.ServiceAssignment("id", "web", 20_001, 20_001, 1, (CONF, DB), account="www")
-BOTH = tuple(wire.FormerTaskVersion(one.secret_id, 1, False, None) for one in MOUNTED.files)
+BOTH = tuple(wire.FormerTaskVersion(file.secret_id, 1, False, None) for file in MOUNTED.files)
 KEPT = replace(MOUNTED, spec_number=wire.FORMER_TASK, files=(), fault="moved", kept=BOTH)
 
 
@@ -27,7 +27,7 @@ KEPT = replace(MOUNTED, spec_number=wire.FORMER_TASK, files=(), fault="moved", k
     ],
     ids=["same", "damage", "inserted secret gone", "restore", "new policy", "account removed"],
 )
-def test_delta_leaves_only_the_permitted_files(changed, files):
+def test_node_keeps_only_permitted_files_after_task_moves_away(changed, files):
     state = AssignmentState(None, [MOUNTED])
     for number, delta in enumerate(({"id": KEPT}, {"id": changed}, {})):
         revision = wire.RevisionPair(1, "first", number)

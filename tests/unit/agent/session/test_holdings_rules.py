@@ -1,4 +1,4 @@
-"""What a node counts as held, leased and suspended, without a session around it."""
+"""Tests how `AssignmentState` tracks a node's secret versions, leases and suspended services."""
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ DB, API = file("db", 1), file("api", 1)
 LEASED = replace(DB, wipe_on_lease_loss=True, lease_s=30.0)
 
 
-def named(name, **fields):
+def build_service(name, **fields):
     return replace(service(file(name, 1), **fields), service_id=name)
 
 
@@ -38,7 +38,7 @@ def list_suspended(state):
     return {assigned.service_id: assigned.fault for assigned in services if assigned.fault}
 
 
-def test_end_of_a_lease_drops_only_the_mounted_and_staged_values_of_its_file():
+def test_lease_expiry_drops_only_values_of_expired_file():
     other = replace(service(replace(LEASED, secret_id="long", lease_s=90.0)), service_id="other")
     state = AssignmentState(None, [service(LEASED, API), other])
     stage(state, db=10)
@@ -47,18 +47,18 @@ def test_end_of_a_lease_drops_only_the_mounted_and_staged_values_of_its_file():
     assert [key.secret_id for key in state.held()] == ["api", "long"]
 
 
-def test_shortest_lease_is_that_of_a_file_which_would_be_wiped():
+def test_shortest_lease_ignores_files_without_wipe_on_lease_loss():
     files = LEASED, replace(LEASED, target="long", lease_s=90.0), replace(API, lease_s=10.0)
     assert AssignmentState(None, [service(*files)]).shortest_lease_s() == 30.0
 
 
-def test_file_that_has_returned_is_not_adopted_as_lapsed():
+def test_remounted_file_is_not_listed_as_expired_after_restart():
     state = AssignmentState(None, [service(replace(LEASED, version=2))])
     state.adopt_lapsed({"id": (LEASED,)})
     assert state.lapsed() == {}
 
 
-def test_staged_values_stay_until_everything_is_cleared():
+def test_staged_value_counts_as_held_until_state_is_cleared():
     state = AssignmentState(None, [])
     stage(state, db=10)
     assert state.held() == (version_key(DB),)
@@ -66,7 +66,7 @@ def test_staged_values_stay_until_everything_is_cleared():
     assert state.held() == ()
 
 
-def test_names_are_those_of_secrets_only():
+def test_state_lists_names_of_secrets_but_not_of_configs():
     assert AssignmentState(None, [service(DB, file("conf", 1, config=True))]).names() == {
         "db": "db"
     }
@@ -94,7 +94,7 @@ def test_inventory_has_the_old_file_until_an_update_is_in_place(is_assigned, err
     assert [held.version for held in state.inventory()] == [1]
 
 
-def test_placeholder_suspends_a_new_service():
+def test_new_service_marked_faulty_by_manager_is_suspended():
     state = AssignmentState(None, [])
     accept(state, service(fault="damaged"))
     assert list_suspended(state) == {"id": "damaged"}
@@ -103,7 +103,7 @@ def test_placeholder_suspends_a_new_service():
 @pytest.mark.parametrize(
     ("between", "lasts"), [([], False), ([service(API)], False), ([service(fault="damaged")], True)]
 )
-def test_failure_ends_with_a_removal_or_change_but_not_with_a_placeholder(between, lasts):
+def test_suspension_ends_on_service_removal_or_change_but_not_on_placeholder(between, lasts):
     state = AssignmentState(None, [service(DB)])
     fail(state, "id")
     assert state.lacks([service(API)], lambda _: True)
@@ -119,7 +119,7 @@ def test_failed_removal_is_tried_again():
     assert state.may_heal("id")
 
 
-def test_dropped_copy_of_a_mounted_value_suspends_nothing():
+def test_dropping_resent_copy_of_mounted_value_suspends_no_service():
     state = AssignmentState(None, [service(DB)], staged_bytes=10)
     stage(state, db=11)
     assert list_suspended(state) == {}
@@ -128,7 +128,7 @@ def test_dropped_copy_of_a_mounted_value_suspends_nothing():
 @pytest.mark.parametrize(("size", "fits"), [(8, True), (9, False)])
 def test_dropped_values_are_requested_again_only_if_they_fit_a_mount(size, fits):
     state = AssignmentState(None, [], staged_bytes=10, size_bytes=8)
-    accept(state, service(DB, API), named("small"))
+    accept(state, service(DB, API), build_service("small"))
     stage(state, small=5, db=size)
     assert ("size_bytes" not in list_suspended(state)["id"]) == fits
     assert state.may_heal("id") == fits
@@ -136,7 +136,7 @@ def test_dropped_values_are_requested_again_only_if_they_fit_a_mount(size, fits)
     assert (list_suspended(state) == {}) == fits
 
 
-def test_values_set_aside_are_requested_again_without_a_memory_limit():
+def test_values_dropped_after_failure_are_refetched_when_memory_is_unlimited():
     state = AssignmentState(None, [])
     accept(state, service(DB))
     stage(state, db=10)
@@ -148,11 +148,16 @@ def test_values_set_aside_are_requested_again_without_a_memory_limit():
     assert not list_suspended(state)
 
 
-def test_services_with_dropped_values_take_turns_and_a_placeholder_takes_none():
+def test_services_over_memory_limit_are_resumed_in_turn_except_faulty_ones():
     state = AssignmentState(None, [], staged_bytes=10)
     turns = []
     for _ in range(4):
-        accept(state, named("red"), named("blue"), named("broken", fault="damaged"))
+        accept(
+            state,
+            build_service("red"),
+            build_service("blue"),
+            build_service("broken", fault="damaged"),
+        )
         stage(state, other=5, red=9, blue=10, broken=8)
         state.resume_dropped()
         turns += {"red", "blue"} - list_suspended(state).keys()
@@ -160,7 +165,7 @@ def test_services_with_dropped_values_take_turns_and_a_placeholder_takes_none():
     assert not state.may_heal("broken")
 
 
-def test_unreadable_version_is_held_only_once_it_was_sent_again():
+def test_unreadable_version_counts_as_missing_until_it_is_resent():
     state = AssignmentState(None, [service(DB)])
     state.unreadable = frozenset({version_key(DB)})
     assert state.held() == ()
@@ -168,21 +173,21 @@ def test_unreadable_version_is_held_only_once_it_was_sent_again():
     assert state.held() == (version_key(DB),)
 
 
-def test_wiped_service_changes_nothing_of_another():
-    state = AssignmentState(None, [service(DB, API), named("other")])
+def test_wiping_file_of_one_service_keeps_versions_of_other_service():
+    state = AssignmentState(None, [service(DB, API), build_service("other")])
     state.note_mounted([service(API)])
     assert [key.secret_id for key in state.held()] == ["api", "other"]
 
 
 @pytest.mark.parametrize(("target", "lease_s"), [("db", 30.0), ("other", float("inf"))])
-def test_failed_update_retains_the_lease_of_a_swapped_file_but_not_of_a_detached(target, lease_s):
+def test_failed_update_keeps_lease_of_replaced_file_but_not_of_detached_file(target, lease_s):
     state = AssignmentState(None, [service(LEASED)])
     accept(state, service(file("other", 1, target)))
     fail(state, "id")
     assert state.shortest_lease_s() == lease_s
 
 
-def test_service_that_retains_nothing_stays_as_it_was_sent():
+def test_assignment_without_retained_secrets_is_left_unchanged():
     sent = {"id": service(fault="too large", withheld=(API,))}
     assert AssignmentState(None, [service(DB, API)]).with_retained(sent) == sent
 
@@ -200,7 +205,7 @@ def test_only_a_changed_assignment_resumes_a_failed_service(sent, resumes):
 
 
 @pytest.mark.parametrize("others", [{}, {"other": replace(service(DB), service_id="other")}])
-def test_value_that_a_failure_dropped_is_missing_once_another_service_needs_it(others):
+def test_value_dropped_after_failure_is_missing_only_if_other_service_needs_it(others):
     state = AssignmentState(None, [])
     stage(state, db=10)
     accept(state, service(DB))

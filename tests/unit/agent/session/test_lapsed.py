@@ -33,7 +33,9 @@ def apply_without_files(state: AssignmentState, assigned: ServiceAssignment) -> 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts: bool) -> None:
+def test_version_with_expired_lease_is_reported_but_not_requested_again(
+    tmp_path: Path, restarts: bool
+) -> None:
     state = AssignmentState(None, [service(LEASED)])
     state.lapse(lambda _file: False)
     for _ in range(2):
@@ -42,7 +44,7 @@ def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts
             state = AssignmentState(None, [service()])
             state.adopt_lapsed(LapsedList(tmp_path / "list").load())
         assert ("db", 2, True) in [
-            (one.name, one.version, one.is_lapsed) for one in state.inventory()
+            (held.name, held.version, held.is_lapsed) for held in state.inventory()
         ]
         apply_without_files(state, service(template(1), retained=("db",)))
         assert state.uncovered(covers) == {("id", "db"), ("id", "conf")}
@@ -53,7 +55,7 @@ def test_lapsed_version_is_reported_and_never_requested(tmp_path: Path, restarts
     assert state.lapsed() == {}
 
 
-def test_list_that_could_not_be_saved_is_saved_the_next_time(tmp_path: Path) -> None:
+def test_failed_save_of_expired_file_list_is_retried(tmp_path: Path) -> None:
     saved, files = LapsedList(tmp_path / "missing" / "list"), {"id": (LEASED,)}
     saved.save(files)
     (tmp_path / "missing").mkdir()

@@ -1,4 +1,4 @@
-"""The count of leases: from the sending of the newest request that was granted, file by file."""
+"""Each file's lease runs from the time at which the latest granted request was sent."""
 
 import math
 
@@ -10,14 +10,14 @@ from strongroom.cluster.protocol.wire import FileSpec
 LINK, OTHER = 1, 2
 
 
-def file(lease_s: float | None = None, *, wipe: bool = True) -> FileSpec:
+def build_file(lease_s: float | None = None, *, wipe: bool = True) -> FileSpec:
     return FileSpec("f", "id", "f", 1, None, None, 0o440, wipe, lease_s)
 
 
-NODE, SHORT, LONG, KEPT = file(), file(30.0), file(3600.0), file(wipe=False)
+NODE, SHORT, LONG, KEPT = build_file(), build_file(30.0), build_file(3600.0), build_file(wipe=False)
 
 
-def granted(lease: Lease, sent_s: float, lease_s: float = 60.0) -> Lease:
+def grant_lease(lease: Lease, sent_s: float, lease_s: float = 60.0) -> Lease:
     assert lease.grant(LINK, lease.ask(LINK, sent_s), lease_s) == Grant(sent_s, lease_s)
     return lease
 
@@ -25,13 +25,13 @@ def granted(lease: Lease, sent_s: float, lease_s: float = 60.0) -> Lease:
 @pytest.mark.parametrize(
     ("spec", "until_s"), [(NODE, 160.0), (SHORT, 130.0), (LONG, 3700.0), (KEPT, math.inf)]
 )
-def test_each_file_has_its_own_end(spec: FileSpec, until_s: float) -> None:
-    lease = granted(Lease(None), 100.0)
+def test_each_file_expires_after_its_own_lease_duration(spec: FileSpec, until_s: float) -> None:
+    lease = grant_lease(Lease(None), 100.0)
     assert lease.covers(spec, min(until_s, 1e9) - 0.001)
     assert lease.covers(spec, until_s) is (spec is KEPT)
 
 
-def test_nothing_is_covered_before_the_first_grant_but_what_is_kept() -> None:
+def test_only_files_without_lease_are_served_before_first_grant() -> None:
     lease = Lease(None)
     lease.ask(LINK, 0.0)
     assert [lease.covers(spec, 0.0) for spec in (NODE, SHORT, LONG, KEPT)] == [
@@ -39,12 +39,12 @@ def test_nothing_is_covered_before_the_first_grant_but_what_is_kept() -> None:
     ]  # fmt: skip
 
 
-def test_next_process_counts_on_from_the_same_sending() -> None:
+def test_lease_restored_after_restart_keeps_original_start_time() -> None:
     lease = Lease(Grant(100.0, 60.0))
     assert [lease.covers(spec, 145.0) for spec in (NODE, SHORT, LONG)] == [True, False, True]
 
 
-def test_a_late_answer_prolongs_by_what_is_left_only() -> None:
+def test_late_lease_grant_counts_from_time_of_request() -> None:
     lease = Lease(None)
     number = lease.ask(LINK, 100.0)
     assert lease.grant(LINK, number, 60.0) is not None  # at 159, say
@@ -52,15 +52,15 @@ def test_a_late_answer_prolongs_by_what_is_left_only() -> None:
     assert not lease.covers(NODE, 160.0)
 
 
-def test_older_request_answered_last_changes_nothing() -> None:
+def test_grant_for_older_request_does_not_extend_lease() -> None:
     lease = Lease(None)
     old = lease.ask(OTHER, 90.0)
-    granted(lease, 100.0)
+    grant_lease(lease, 100.0)
     assert lease.grant(OTHER, old, 1e6) is None
     assert not lease.covers(NODE, 160.0)
 
 
-def test_request_of_another_link_or_answered_before_grants_nothing() -> None:
+def test_duplicate_grant_or_grant_on_other_connection_is_ignored() -> None:
     lease = Lease(None)
     number = lease.ask(LINK, 100.0)
     assert lease.grant(OTHER, number, 60.0) is None
@@ -70,18 +70,18 @@ def test_request_of_another_link_or_answered_before_grants_nothing() -> None:
 
 
 @pytest.mark.parametrize("lease_s", [0.0, -5.0, math.nan])
-def test_grant_of_nothing_covers_nothing(lease_s: float) -> None:
+def test_zero_negative_or_nan_lease_grant_covers_no_file(lease_s: float) -> None:
     lease = Lease(None)
     lease.grant(LINK, lease.ask(LINK, 100.0), lease_s)
     assert not lease.covers(NODE, 100.0)
 
 
-def test_lease_of_a_file_that_is_no_number_covers_nothing() -> None:
-    assert not granted(Lease(None), 100.0).covers(file(math.nan), 100.0)
+def test_file_with_nan_lease_duration_counts_as_expired() -> None:
+    assert not grant_lease(Lease(None), 100.0).covers(build_file(math.nan), 100.0)
 
 
 @pytest.mark.parametrize(("lease_s", "search_at_s"), [(30, 14), (60, 40)])
-def test_search_leaves_time_for_a_second_manager_that_hangs(lease_s, search_at_s):
+def test_lease_response_is_overdue_early_enough_to_try_other_managers(lease_s, search_at_s):
     lease = Lease(None)
     lease.ask(1, lease_s / 3)
     assert not lease.is_response_overdue(1, lease_s, search_at_s - 0.1)

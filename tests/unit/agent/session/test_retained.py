@@ -7,7 +7,7 @@ from tests.unit.agent.session.messages import file, service, template
 MOUNTED = service(template(2), file("db", 2), file("db", 1, "db.previous"), file("other", 1))
 
 
-def test_template_inserts_the_retained_version_and_other_files_follow_the_store() -> None:
+def test_retained_secret_keeps_mounted_version_while_other_files_update() -> None:
     merged = with_retained_files(service(template(1), file("other", 9), retained=("db",)), MOUNTED)
     assert merged == service(*MOUNTED.files[:3], file("other", 9))
 

@@ -1,4 +1,4 @@
-"""The rules of the session core, one by one."""
+"""Tests the state machine of the agent's session with a manager, without any I/O."""
 
 import msgspec
 import pytest
@@ -13,11 +13,11 @@ from tests.harness.fakes.session_driver import KEYS, SessionDriver, expected
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,
-    kinds,
+    list_types,
     new_session,
     opened,
     revision,
-    values,
+    seal_values,
     welcome,
 )
 
@@ -40,10 +40,10 @@ def commit(driver: SessionDriver, *services: wire.ServiceAssignment) -> None:
 def test_revision_is_durable_before_it_is_applied() -> None:
     session = opened(new_session())
     todo = session.on_message(1, wire.Snapshot(revision(3), ()), 0.0)
-    assert kinds(todo) == [effects.SaveHighest, effects.Apply]
+    assert list_types(todo) == [effects.SaveHighest, effects.Apply]
 
 
-def test_lost_removal_is_noticed_by_the_next_delta(driver: SessionDriver) -> None:
+def test_lost_removal_message_is_recovered_at_next_delta(driver: SessionDriver) -> None:
     (link,) = driver.wires
     commit(driver, service("red", ("a", 1)))
     while driver.wires[link]:
@@ -53,7 +53,7 @@ def test_lost_removal_is_noticed_by_the_next_delta(driver: SessionDriver) -> Non
     assert driver.mounts == expected(driver.managers[0])
 
 
-def test_lost_values_are_requested_on_the_same_link(driver: SessionDriver) -> None:
+def test_lost_values_are_requested_again_on_same_connection(driver: SessionDriver) -> None:
     (link,) = driver.wires
     commit(driver, service("red", ("a", 2), ("b", 1)))
     driver.wires[link].clear()
@@ -63,7 +63,7 @@ def test_lost_values_are_requested_on_the_same_link(driver: SessionDriver) -> No
     assert driver.mounts == expected(driver.peers[link])
 
 
-def test_manager_that_is_behind_is_left_for_another(driver: SessionDriver) -> None:
+def test_agent_switches_away_from_manager_with_older_revision(driver: SessionDriver) -> None:
     ahead = driver.managers[0]
     ahead.assign(service("red", ("a", 2)))
     driver.settle(1)
@@ -73,7 +73,7 @@ def test_manager_that_is_behind_is_left_for_another(driver: SessionDriver) -> No
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
 
-def test_successor_that_is_behind_does_not_take_over(driver: SessionDriver) -> None:
+def test_new_connection_with_older_revision_does_not_replace_current(driver: SessionDriver) -> None:
     ahead = driver.managers[0]
     driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
     driver.deliver(1)
@@ -96,40 +96,40 @@ def test_repeated_delta_is_ignored(driver: SessionDriver) -> None:
 
 
 @pytest.mark.threat("T-26")
-def test_older_snapshot_ends_a_fresh_link() -> None:
+def test_snapshot_with_older_revision_closes_new_connection() -> None:
     session = opened(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
-    assert kinds(todo) == [effects.Close, effects.Reconnect]
+    assert list_types(todo) == [effects.Close, effects.Reconnect]
 
 
 @pytest.mark.threat("T-26")
 @pytest.mark.parametrize("foreign", [revision(99, counter=1), revision(99, 2, "other")])
-def test_other_life_of_the_store_is_reported_and_left(foreign: RevisionPair) -> None:
+def test_snapshot_of_older_or_foreign_store_is_reported_and_rejected(foreign: RevisionPair) -> None:
     session = opened(new_session(revision(5, 2, "ours")))
     todo = session.on_message(1, wire.Snapshot(foreign, ()), 0.0)
-    assert kinds(todo) == [effects.Report, effects.Close, effects.Reconnect]
+    assert list_types(todo) == [effects.Report, effects.Close, effects.Reconnect]
     assert session.highest == revision(5, 2, "ours")
 
 
 @pytest.mark.threat("T-26")
-def test_later_life_of_the_store_is_accepted_though_its_number_is_lower() -> None:
+def test_snapshot_of_restored_store_is_accepted_despite_lower_revision() -> None:
     session = opened(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(1, 2, "restored"), ()), 0.0)
-    assert effects.Apply in kinds(todo)
+    assert effects.Apply in list_types(todo)
 
 
-def test_missing_values_are_asked_for_once_and_then_elsewhere() -> None:
+def test_missing_values_cause_one_resync_and_then_reconnect() -> None:
     session = opened(new_session())
     snapshot = wire.Snapshot(revision(1), (service("red", ("a", 1)),))
     (resync,) = session.on_message(1, snapshot, 0.0)
     assert resync == effects.Send(1, wire.Resync(()))
     again = session.on_message(1, snapshot, 0.0)
-    assert kinds(again) == [effects.Close, effects.Reconnect]
+    assert list_types(again) == [effects.Close, effects.Reconnect]
 
 
-def test_values_stay_sealed_and_are_dropped_once_they_rest_in_a_mount() -> None:
+def test_session_keeps_values_encrypted_and_drops_them_once_mounted() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     todo = session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
     (work,) = [effect for effect in todo if isinstance(effect, effects.Apply)]
     key = VersionKey("a", 1)
@@ -138,12 +138,12 @@ def test_values_stay_sealed_and_are_dropped_once_they_rest_in_a_mount() -> None:
         assert open_value(work.values[key]).reveal() == value_of(key)
     session.on_applied(revision(1), (wire.ServiceResult(RED, (key,)),), (), 0.0)
     again = session.on_message(1, wire.Snapshot(revision(2), (service("red", ("a", 1)),)), 0.0)
-    assert [dict(one.values) for one in again if isinstance(one, effects.Apply)] == [{}]
+    assert [dict(effect.values) for effect in again if isinstance(effect, effects.Apply)] == [{}]
 
 
-def test_value_that_does_not_open_is_asked_for_again() -> None:
+def test_undecryptable_value_is_requested_again() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
     failed = wire.ServiceResult(RED, (), "not sealed for this node")
     session.on_applied(revision(1), (failed,), (), 0.0, (VersionKey("a", 1),))
@@ -151,26 +151,24 @@ def test_value_that_does_not_open_is_asked_for_again() -> None:
     assert effects.Send(1, wire.Resync(())) in again
 
 
-def test_manager_that_names_no_envelope_of_ours_is_left() -> None:
+def test_agent_disconnects_if_manager_picks_unsupported_cipher_suite() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     for suite in ("", "mlkem768-x25519", "none"):
         other = msgspec.structs.replace(welcome(), suite=suite)
-        assert kinds(session.on_message(1, other, 0.0)) == [effects.Close, effects.Reconnect]
+        assert list_types(session.on_message(1, other, 0.0)) == [effects.Close, effects.Reconnect]
         session.on_connected(1, 0.0)
 
 
-def test_value_that_no_manifest_wants_is_dropped() -> None:
+def test_value_that_no_service_needs_is_dropped() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1), ("stray", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1), ("stray", 1)), 0.0)
     todo = session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
     (work,) = [effect for effect in todo if isinstance(effect, effects.Apply)]
     assert set(work.values) == {VersionKey("a", 1)}
 
 
-def test_failed_service_is_acknowledged_with_its_error_and_tried_again(
-    driver: SessionDriver,
-) -> None:
+def test_failed_service_is_acknowledged_with_its_error_and_tried_again(driver: SessionDriver):
     driver.broken_services.add("red")
     commit(driver, service("red", ("a", 2)))
     driver.settle(1)
@@ -182,7 +180,7 @@ def test_failed_service_is_acknowledged_with_its_error_and_tried_again(
     assert [r.error for r in manager.acks[-1].services] == [""]
 
 
-def test_lease_counts_from_sending_not_from_arrival() -> None:
+def test_lease_starts_when_request_is_sent_not_when_grant_arrives() -> None:
     session = opened(new_session())
     file = service("red", ("a", 1), wipe=True).files[0]
     session.on_message(1, wire.Lease(1, 60.0), 50.0)
@@ -190,25 +188,25 @@ def test_lease_counts_from_sending_not_from_arrival() -> None:
     assert not session.may_serve(file, 60.0)
 
 
-def test_lease_that_was_never_asked_for_grants_nothing() -> None:
+def test_unrequested_lease_grant_is_ignored() -> None:
     session = opened(new_session())
     assert session.on_message(1, wire.Lease(77, 1e9), 0.0) == []
     file = service("red", ("a", 1), wipe=True).files[0]
     assert not session.may_serve(file, 1.0)
 
 
-def test_files_that_do_not_ask_for_a_lease_are_kept_without_one(driver: SessionDriver) -> None:
+def test_files_without_lease_stay_when_managers_grant_no_leases(driver: SessionDriver) -> None:
     for manager in driver.managers:
         manager.grants_leases = False
     driver.settle(300)
     assert driver.mounts == expected(driver.managers[0])
 
 
-def test_services_whose_files_went_before_are_left_alone_when_others_go() -> None:
+def test_each_service_is_wiped_once_when_its_own_lease_expires() -> None:
     session = opened(new_session())
     red = service("red", ("a", 1), leases={"a": 30.0})
     blue = service("blue", ("b", 1), uid=1001, wipe=True)
-    session.on_message(1, values(("a", 1), ("b", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     session.on_message(1, wire.Lease(1, 60.0), 0.0)
     session.on_message(1, wire.Snapshot(revision(1), (red, blue)), 0.0)
     results = (
@@ -218,34 +216,36 @@ def test_services_whose_files_went_before_are_left_alone_when_others_go() -> Non
     session.on_applied(revision(1), results, (), 0.0)
 
     def wiped(now_s: float) -> list[str]:
-        done = [one for one in session.on_tick(now_s) if isinstance(one, effects.WipeLapsed)]
-        return [one.name for effect in done for one in effect.services]
+        done = [
+            effect for effect in session.on_tick(now_s) if isinstance(effect, effects.WipeLapsed)
+        ]
+        return [lapsed.name for effect in done for lapsed in effect.services]
 
     assert [wiped(now_s) for now_s in (29.0, 30.0, 59.0, 60.0, 61.0)] == [
         [], ["red"], [], ["blue"], [],
     ]  # fmt: skip
 
 
-def test_lease_is_asked_for_as_often_as_the_shortest_needs() -> None:
+def test_shortest_file_lease_sets_renewal_interval() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Lease(1, 60.0), 0.0)
 
-    def asked(now_s: float) -> bool:
+    def requests_lease(now_s: float) -> bool:
         return effects.Send(1, wire.LeaseRequest(2)) in session.on_tick(now_s)
 
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
-    assert not asked(10.0)  # every third of the node's minute
-    session.on_message(1, values(("a", 1)), 10.0)
+    assert not requests_lease(10.0)  # every third of the node's minute
+    session.on_message(1, seal_values(("a", 1)), 10.0)
     short = service("red", ("a", 1), leases={"a": 30.0})
     session.on_message(1, wire.Delta(revision(1), revision(2), (short,), ()), 10.0)
-    assert asked(10.0)
+    assert requests_lease(10.0)
 
 
 def test_wipe_comes_before_its_acknowledgement() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     todo = session.on_message(1, wire.Wipe("evicted"), 0.0)
-    assert kinds(todo) == [effects.WipeAll, effects.Send, effects.Close, effects.Reconnect]
+    assert list_types(todo) == [effects.WipeAll, effects.Send, effects.Close, effects.Reconnect]
     assert isinstance(todo[-1], effects.Reconnect)
     assert todo[-1].delay_s == EVICTED_RETRY_S
 
@@ -263,20 +263,20 @@ def test_first_retry_is_immediate_and_later_ones_stay_within_two_seconds() -> No
 
 @pytest.mark.parametrize(
     "message",
-    [values(("a", 1)), wire.Snapshot(revision(1), ()), wire.Lease(1, 60.0)],
+    [seal_values(("a", 1)), wire.Snapshot(revision(1), ()), wire.Lease(1, 60.0)],
     ids=lambda message: type(message).__name__,
 )
-def test_nothing_is_believed_before_the_welcome(message: wire.FromManager) -> None:
+def test_message_before_welcome_closes_connection(message: wire.FromManager) -> None:
     session = new_session()
     session.on_connected(1, 0.0)
-    assert kinds(session.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
+    assert list_types(session.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_silent_manager_is_left() -> None:
+def test_agent_reconnects_if_manager_is_silent_for_15_seconds() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     assert session.on_tick(14.0) == []
-    assert kinds(session.on_tick(15.0)) == [effects.Close, effects.Reconnect]
+    assert list_types(session.on_tick(15.0)) == [effects.Close, effects.Reconnect]
 
 
 def test_refused_renewal_keeps_the_session_and_waits() -> None:
@@ -284,32 +284,32 @@ def test_refused_renewal_keeps_the_session_and_waits() -> None:
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
     todo = session.on_message(1, wire.Refusal("no_quorum", "later"), 0.0)
-    assert kinds(todo) == [effects.Report]
+    assert list_types(todo) == [effects.Report]
     assert session.is_renewing
     assert session.is_synced
 
 
-def test_a_refusal_that_waiting_cannot_heal_is_reported() -> None:
+def test_permanent_refusal_is_reported_but_transient_refusal_is_not() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     todo = session.on_message(1, wire.Refusal("invalid_request", "upgrade the agent"), 0.0)
-    assert kinds(todo) == [effects.Report, effects.Close, effects.Reconnect]
+    assert list_types(todo) == [effects.Report, effects.Close, effects.Reconnect]
     session.on_connected(2, 0.0)
     todo = session.on_message(2, wire.Refusal("no_quorum", "later"), 0.0)
-    assert kinds(todo) == [effects.Close, effects.Reconnect]
+    assert list_types(todo) == [effects.Close, effects.Reconnect]
 
 
-def test_unasked_certificate_is_ignored() -> None:
+def test_unrequested_node_certificate_is_ignored() -> None:
     session = opened(new_session())
     assert session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0) == []
 
 
-def test_successor_takes_over_only_with_its_snapshot() -> None:
+def test_connection_after_renewal_replaces_old_one_only_after_snapshot() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
     todo = session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0)
-    assert kinds(todo) == [effects.StoreCertificate, effects.OpenSuccessor]
+    assert list_types(todo) == [effects.StoreCertificate, effects.OpenSuccessor]
     opened(session, link=2)
     assert session.is_renewing
     done = session.on_message(2, wire.Snapshot(revision(1), ()), 0.0)
@@ -317,7 +317,7 @@ def test_successor_takes_over_only_with_its_snapshot() -> None:
     assert session.on_message(1, wire.Snapshot(revision(9), ()), 0.0) == []
 
 
-def test_failed_successor_is_opened_again_while_the_first_link_serves() -> None:
+def test_failed_connection_after_renewal_is_retried_while_old_one_stays() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
@@ -333,18 +333,18 @@ def test_failed_successor_is_opened_again_while_the_first_link_serves() -> None:
         wire.ServiceCertificateRefused(RED, "unavailable"),
     ],
 )
-def test_answer_about_a_services_certificate_is_handed_on(
+def test_service_certificate_response_is_forwarded_only_after_welcome(
     message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
 ) -> None:
-    """A refusal of it ends nothing; before the welcome it is a breach."""
+    """A refused certificate keeps the session open; any response before `Welcome` closes it."""
     session = opened(new_session())
     assert session.on_message(1, message, 0.0) == [effects.TakeServiceCertificate(message)]
     early = new_session()
     early.on_connected(1, 0.0)
-    assert kinds(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
+    assert list_types(early.on_message(1, message, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_older_manager_that_grants_nothing_is_left_only_for_one_that_serves() -> None:
+def test_agent_keeps_older_manager_granting_no_leases_until_another_syncs() -> None:
     session = new_session()
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(capabilities=()), 0.0)
@@ -352,7 +352,7 @@ def test_older_manager_that_grants_nothing_is_left_only_for_one_that_serves() ->
     session.on_message(1, wire.Lease(1, 60.0), 0.0)
     attempts = []
     for now_s in range(1, 600):
-        todo = kinds(session.on_tick(now_s))
+        todo = list_types(session.on_tick(now_s))
         assert effects.Close not in todo
         if effects.OpenSuccessor in todo:
             attempts.append(now_s)
@@ -360,11 +360,11 @@ def test_older_manager_that_grants_nothing_is_left_only_for_one_that_serves() ->
     assert attempts[0] < 15
     assert attempts[-1] > 590
     opened(session, link=2)
-    assert effects.Close in kinds(session.on_message(2, wire.Snapshot(revision(2), ()), 600.0))
+    assert effects.Close in list_types(session.on_message(2, wire.Snapshot(revision(2), ()), 600.0))
     assert session.synced_connection == 2
 
 
-def test_end_of_a_surplus_link_leaves_the_current_one() -> None:
+def test_closing_extra_connections_keeps_current_connection() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     opened(opened(session, link=2), link=3)

@@ -1,4 +1,4 @@
-"""Manifests in parts, reports in parts, and the values of services that do not fit."""
+"""Tests messages that are split into parts, and services whose values exceed the node's memory."""
 
 from dataclasses import replace as with_facts
 
@@ -15,11 +15,11 @@ from tests.harness.fakes.session_driver import FACTS
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,
-    kinds,
+    list_types,
     new_session,
     opened,
     revision,
-    values,
+    seal_values,
     welcome,
 )
 
@@ -28,30 +28,30 @@ RED_SERVICE, BLUE_SERVICE = service("red", ("a", 1)), service("blue", ("b", 1), 
 BLUE_HELD = ServiceResult(BLUE, (VersionKey("b", 1),))
 
 
-def work_of(todo: list[effects.Effect]) -> effects.Apply:
+def find_apply(todo: list[effects.Effect]) -> effects.Apply:
     (work,) = [effect for effect in todo if isinstance(effect, effects.Apply)]
     return work
 
 
-def faults_of(work: effects.Apply) -> dict[str, str]:
-    return {one.service_id: one.fault for one in work.services if one.fault}
+def collect_faults(work: effects.Apply) -> dict[str, str]:
+    return {assigned.service_id: assigned.fault for assigned in work.services if assigned.fault}
 
 
-def sent(todo: list[effects.Effect], kind: type) -> list:
+def list_sent(todo: list[effects.Effect], kind: type) -> list:
     messages = (effect.message for effect in todo if isinstance(effect, effects.Send))
     return [message for message in messages if isinstance(message, kind)]
 
 
-def sized(size: int, *names: str) -> wire.Values:
+def build_values(size: int, *names: str) -> wire.Values:
     return wire.Values(tuple(wire.Value(name, 1, bytes(size)) for name in names))
 
 
 def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1), ("b", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     assert session.on_message(1, wire.ManifestPart(0, (RED_SERVICE,)), 0.0) == []
     todo = session.on_message(1, wire.Snapshot(revision(1), (BLUE_SERVICE,), parts=1), 0.0)
-    assert work_of(todo).services == (RED_SERVICE, BLUE_SERVICE)
+    assert find_apply(todo).services == (RED_SERVICE, BLUE_SERVICE)
 
 
 @pytest.mark.parametrize(
@@ -60,15 +60,15 @@ def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
 def test_a_snapshot_that_lacks_a_part_is_not_applied(last: wire.FromManager) -> None:
     session = opened(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
-    assert kinds(session.on_message(1, last, 0.0)) == [effects.Close, effects.Reconnect]
+    assert list_types(session.on_message(1, last, 0.0)) == [effects.Close, effects.Reconnect]
 
 
-def test_the_parts_of_a_lost_link_do_not_complete_a_later_snapshot() -> None:
+def test_parts_from_lost_connection_do_not_complete_later_snapshot() -> None:
     session = opened(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
     session.on_closed(1, 0.0)
     todo = opened(session, 2).on_message(2, wire.Snapshot(revision(1), (), parts=1), 0.0)
-    assert effects.Apply not in kinds(todo)
+    assert effects.Apply not in list_types(todo)
 
 
 @pytest.mark.parametrize("capabilities", [(), (wire.PARTS,)], ids=["released", "today"])
@@ -80,95 +80,102 @@ def test_hello_and_ack_of_40_000_files_fit_into_messages(capabilities: tuple[str
     ]
     everything = {key for own in keys for key in own}
     session = Session(FACTS, None, mounted, None, lambda: 0.5)
-    (hello,) = sent(session.on_connected(1, 0.0), wire.Hello)
-    parts = sent(session.on_message(1, replace(welcome(), capabilities=capabilities), 0), wire.Held)
+    (hello,) = list_sent(session.on_connected(1, 0.0), wire.Hello)
+    parts = list_sent(
+        session.on_message(1, replace(welcome(), capabilities=capabilities), 0), wire.Held
+    )
     assert hello.held_parts > 0
     assert len(parts) == (hello.held_parts if capabilities else 0)
     if capabilities:
-        assert {key for one in (hello, *parts) for key in one.held} == everything
+        assert {key for part in (hello, *parts) for key in part.held} == everything
 
     session.on_message(1, wire.Snapshot(revision(1), tuple(mounted)), 0.0)
     results = tuple(
-        ServiceResult(one.service_id, tuple(own)) for one, own in zip(mounted, keys, strict=True)
+        ServiceResult(assigned.service_id, tuple(own))
+        for assigned, own in zip(mounted, keys, strict=True)
     )
-    acks = sent(session.on_applied(revision(1), results, ("gone",), 0.0), wire.Ack)
+    acks = list_sent(session.on_applied(revision(1), results, ("gone",), 0.0), wire.Ack)
     assert tuple(result for ack in acks for result in ack.services) == results
-    assert [one for ack in acks for one in ack.dropped] == ["gone"]
+    assert [service_id for ack in acks for service_id in ack.dropped] == ["gone"]
     for message in (hello, *parts, *acks):
         assert wire.decode_from_agent(wire.encode(message)) == message
 
 
-def with_failed_red() -> Session:
+def build_session_with_failed_red() -> Session:
     session = opened(Session(FACTS, None, (), None, lambda: 0.5))
-    session.on_message(1, values(("a", 1), ("b", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     session.on_message(1, wire.Snapshot(revision(1), (RED_SERVICE, BLUE_SERVICE)), 0.0)
     results = (ServiceResult(RED, (), FULL), BLUE_HELD)
     session.on_applied(revision(1), results, (), 0.0, lasting={RED})
     return session
 
 
-def test_a_lasting_failure_retains_no_value_and_is_not_tried_with_other_changes() -> None:
-    session = with_failed_red()
+def test_permanently_failed_service_drops_values_and_ignores_unrelated_changes() -> None:
+    session = build_session_with_failed_red()
     assert session.on_tick(RETRY_FAILED_S) == []
-    session.on_message(1, values(("b", 2)), 0.0)
+    session.on_message(1, seal_values(("b", 2)), 0.0)
     rotated = service("blue", ("b", 2), uid=1001)
-    work = work_of(session.on_message(1, wire.Delta(revision(1), revision(2), (rotated,), ()), 0))
-    assert faults_of(work) == {RED: FULL}
+    work = find_apply(
+        session.on_message(1, wire.Delta(revision(1), revision(2), (rotated,), ()), 0)
+    )
+    assert collect_faults(work) == {RED: FULL}
     assert work.values.keys() == {VersionKey("b", 2)}
 
 
-def test_a_failed_service_is_tried_after_its_own_change() -> None:
-    session = with_failed_red()
-    session.on_message(1, values(("a", 2)), 0.0)
+def test_failed_service_is_retried_when_its_assignment_changes() -> None:
+    session = build_session_with_failed_red()
+    session.on_message(1, seal_values(("a", 2)), 0.0)
     delta = wire.Delta(revision(1), revision(2), (service("red", ("a", 2)),), ())
-    assert faults_of(work_of(session.on_message(1, delta, 0.0))) == {}
+    assert collect_faults(find_apply(session.on_message(1, delta, 0.0))) == {}
 
 
 def test_a_failed_service_requests_its_values_when_space_is_freed() -> None:
-    session = with_failed_red()
-    assert sent(session.on_space_freed([RED], 0.0), wire.Resync) == [wire.Resync(BLUE_HELD.mounted)]
-    session.on_message(1, values(("a", 1)), 0.0)
+    session = build_session_with_failed_red()
+    assert list_sent(session.on_space_freed([RED], 0.0), wire.Resync) == [
+        wire.Resync(BLUE_HELD.mounted)
+    ]
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     todo = session.on_message(1, wire.Snapshot(revision(1), (RED_SERVICE, BLUE_SERVICE)), 0.0)
-    assert faults_of(work_of(todo)) == {}
+    assert collect_faults(find_apply(todo)) == {}
 
 
-def test_values_beyond_the_limit_are_dropped_and_requested_in_turns() -> None:
-    """A released manager sends all that is missing, each time."""
+def test_values_over_memory_limit_are_dropped_and_fetched_in_rounds() -> None:
+    """Managers of earlier releases send all missing values at every resync."""
     session = Session(with_facts(FACTS, staged_bytes=2_500), None, (), None, lambda: 0.5)
     session.on_connected(1, 0.0)
     session.on_message(1, welcome(lease_s=3_600.0), 0.0)
     needs = {"small": ["s"], "huge": ["h0", "h1", "h2"]}
     needs |= {f"n{number}": [f"a{number}", f"b{number}"] for number in range(3)}
-    services = tuple(service(name, *((one, 1) for one in needs[name])) for name in needs)
+    services = tuple(service(name, *((secret, 1) for secret in needs[name])) for name in needs)
     held: set[str] = set()
     for turn in range(4):
         now_s = turn * RETRY_FAILED_S
         if turn:
-            assert sent(session.on_tick(now_s), wire.Resync)
-        for name in sorted({one for own in needs.values() for one in own} - held):
-            session.on_message(1, sized(10 if name == "s" else 1_000, name), now_s)
-        work = work_of(session.on_message(1, wire.Snapshot(revision(1), services), now_s))
+            assert list_sent(session.on_tick(now_s), wire.Resync)
+        for name in sorted({secret for own in needs.values() for secret in own} - held):
+            session.on_message(1, build_values(10 if name == "s" else 1_000, name), now_s)
+        work = find_apply(session.on_message(1, wire.Snapshot(revision(1), services), now_s))
         assert sum(len(value.sealed) for value in work.values.values()) <= 2_500
         results = []
-        for one in work.services:
-            names = [] if one.fault else needs[one.name]
+        for assigned in work.services:
+            names = [] if assigned.fault else needs[assigned.name]
             assert held.union(key.secret_id for key in work.values).issuperset(names)
             held.update(names)
             mounted = tuple(VersionKey(name, 1) for name in names)
-            results.append(ServiceResult(one.service_id, mounted, one.fault))
+            results.append(ServiceResult(assigned.service_id, mounted, assigned.fault))
         session.on_applied(revision(1), tuple(results), (), now_s)
         assert "s" in held
-        if len(faults_of(work)) == 1:
+        if len(collect_faults(work)) == 1:
             break
-    assert list(faults_of(work)) == ["id-huge"]
-    assert "its files need 3000 bytes" in faults_of(work)["id-huge"]
-    assert not sent(session.on_tick(now_s + RETRY_FAILED_S), wire.Resync)
+    assert list(collect_faults(work)) == ["id-huge"]
+    assert "its files need 3000 bytes" in collect_faults(work)["id-huge"]
+    assert not list_sent(session.on_tick(now_s + RETRY_FAILED_S), wire.Resync)
 
 
-def test_the_files_of_a_refused_service_still_end_with_their_lease() -> None:
+def test_files_of_refused_service_are_still_wiped_at_lease_expiry() -> None:
     held = service("red", ("a", 1), wipe=True)
     session = opened(Session(FACTS, revision(1), (held,), Grant(0.0, 10.0), lambda: 0.5))
     placeholder = replace(held, uid=-1, files=(), fault="too large")
     session.on_message(1, wire.Snapshot(revision(2), (placeholder,)), 0.0)
-    (wipe,) = [one for one in session.on_tick(10.0) if isinstance(one, effects.WipeLapsed)]
-    assert [(one.service_id, one.files) for one in wipe.services] == [(RED, ())]
+    (wipe,) = [effect for effect in session.on_tick(10.0) if isinstance(effect, effects.WipeLapsed)]
+    assert [(lapsed.service_id, lapsed.files) for lapsed in wipe.services] == [(RED, ())]

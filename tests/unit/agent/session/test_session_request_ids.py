@@ -1,4 +1,4 @@
-"""Which requests the agent's log tells of: each until all that was asked for is in place."""
+"""The agent logs the id of each API request until that request's change is fully applied."""
 
 import pytest
 
@@ -7,72 +7,74 @@ from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import VersionKey
 from tests.harness.fakes.scripted_peer import service
-from tests.unit.agent.session.messages import RED, new_session, opened, revision, values
+from tests.unit.agent.session.messages import RED, new_session, opened, revision, seal_values
 
 FIRST, SECOND = "a" * 26, "b" * 26
 HELD = wire.ServiceResult(RED, (VersionKey("a", 1),))
 BROKEN = wire.ServiceResult(RED, (), "broken")
 
 
-def told(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
-    """Return the request ids of each Apply."""
+def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
+    """Return the request ids of each `Apply` effect in the list."""
     return [effect.request_ids for effect in todo if isinstance(effect, effects.Apply)]
 
 
-def test_a_request_is_told_of_once_when_everything_is_in_place() -> None:
+def test_request_id_is_logged_once_if_apply_succeeds() -> None:
     session = opened(new_session())
-    assert told(session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)) == [(FIRST,)]
+    assert list_request_ids(
+        session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)
+    ) == [(FIRST,)]
     session.on_applied(revision(1), (), (), 0.0)
     delta = wire.Delta(revision(1), revision(2), (), (), (SECOND,))
-    assert told(session.on_message(1, delta, 0.0)) == [(SECOND,)]
+    assert list_request_ids(session.on_message(1, delta, 0.0)) == [(SECOND,)]
     session.on_applied(revision(2), (), (), 0.0)
-    assert told(session.on_node_change(0.0)) == [()]
+    assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
-def test_a_request_is_told_of_again_until_nothing_failed() -> None:
-    """With what is asked for meanwhile: the newest first."""
+def test_request_id_is_logged_again_until_apply_succeeds() -> None:
+    """The ids of requests that arrive in the meantime are logged too, newest first."""
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     red = service("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
     delta = wire.Delta(revision(1), revision(2), (), (), (SECOND, FIRST))
-    assert told(session.on_message(1, delta, 0.0)) == [(SECOND, FIRST)]
+    assert list_request_ids(session.on_message(1, delta, 0.0)) == [(SECOND, FIRST)]
     session.on_applied(revision(2), (BROKEN,), (), 0.0)
-    assert told(session.on_tick(RETRY_FAILED_S)) == [(SECOND, FIRST)]
+    assert list_request_ids(session.on_tick(RETRY_FAILED_S)) == [(SECOND, FIRST)]
     session.on_applied(revision(2), (HELD,), (), RETRY_FAILED_S)
-    assert told(session.on_node_change(RETRY_FAILED_S)) == [()]
+    assert list_request_ids(session.on_node_change(RETRY_FAILED_S)) == [()]
 
 
-def test_a_request_whose_file_waits_for_a_lease_is_told_of_with_the_file() -> None:
+def test_request_id_is_logged_when_file_waiting_for_lease_is_delivered() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     snapshot = wire.Snapshot(revision(1), (service("red", ("a", 1), wipe=True),), (FIRST,))
     (work,) = [e for e in session.on_message(1, snapshot, 0.0) if isinstance(e, effects.Apply)]
     assert work.services[0].files == ()
     session.on_applied(revision(1), (wire.ServiceResult(RED, ()),), (), 0.0)
-    assert told(session.on_message(1, wire.Lease(1, 60.0), 0.0)) == [(FIRST,)]
+    assert list_request_ids(session.on_message(1, wire.Lease(1, 60.0), 0.0)) == [(FIRST,)]
     session.on_applied(revision(1), (HELD,), (), 0.0)
-    assert told(session.on_node_change(0.0)) == [()]
+    assert list_request_ids(session.on_node_change(0.0)) == [()]
 
 
-def test_a_manifest_that_was_not_accepted_tells_of_nothing() -> None:
+def test_request_id_of_rejected_delta_is_not_logged() -> None:
     session = opened(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     gap = wire.Delta(revision(7), revision(8), (), (), (FIRST,))
-    assert told(session.on_message(1, gap, 0.0)) == []
-    assert told(session.on_message(1, wire.Snapshot(revision(8), ()), 0.0)) == [()]
+    assert list_request_ids(session.on_message(1, gap, 0.0)) == []
+    assert list_request_ids(session.on_message(1, wire.Snapshot(revision(8), ()), 0.0)) == [()]
 
 
-def test_a_wiped_node_forgets_what_it_was_asked() -> None:
+def test_eviction_clears_pending_request_ids() -> None:
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     red = service("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
     session.on_message(1, wire.Wipe("evicted"), 0.0)
     opened(session, link=2)
-    assert told(session.on_message(2, wire.Snapshot(revision(2), ()), 0.0)) == [()]
+    assert list_request_ids(session.on_message(2, wire.Snapshot(revision(2), ()), 0.0)) == [()]
 
 
 @pytest.mark.parametrize(
@@ -80,25 +82,25 @@ def test_a_wiped_node_forgets_what_it_was_asked() -> None:
     ["", "a" * 25, "a" * 27, "a" * 1_000_000, "A" * 26, "1" * 26, "a" * 26 + "\n", "é" * 26],
     ids=["none", "short", "long", "huge", "upper", "digits", "line", "other"],
 )
-def test_what_has_not_the_shape_of_an_id_never_reaches_the_log(hostile: str) -> None:
-    """And changes nothing else of the manifest."""
+def test_malformed_request_id_is_not_logged(hostile: str) -> None:
+    """The snapshot is still applied, and its valid request ids are logged."""
     session = opened(new_session())
     snapshot = wire.Snapshot(revision(1), (), (hostile, FIRST, hostile))
     read = wire.decode_from_manager(wire.encode(snapshot))
-    assert told(session.on_message(1, read, 0.0)) == [(FIRST,)]
+    assert list_request_ids(session.on_message(1, read, 0.0)) == [(FIRST,)]
 
 
-def test_a_log_line_tells_of_a_bounded_number() -> None:
+def test_number_of_request_ids_per_log_line_is_limited() -> None:
     ids = tuple(
         f"{'a' * 22}{a}{b}{c}{d}" for a in "abc" for b in "abc" for c in "abc" for d in "abc"
     )
     session = opened(new_session())
-    session.on_message(1, values(("a", 1)), 0.0)
+    session.on_message(1, seal_values(("a", 1)), 0.0)
     red = service("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), ids), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
-    more = tuple(one.replace("a", "z") for one in ids)
+    more = tuple(request_id.replace("a", "z") for request_id in ids)
     delta = wire.Delta(revision(1), revision(2), (), (), (*more, *more))
-    (line,) = told(session.on_message(1, delta, 0.0))
+    (line,) = list_request_ids(session.on_message(1, delta, 0.0))
     assert len(line) == len(set(line)) == wire.REQUEST_IDS
     assert line[: len(more)] == more, "what is new goes before what failed earlier"

@@ -1,4 +1,4 @@
-"""Services' sockets, and a client that keeps its connection open."""
+"""Fixtures that serve workload sockets, and an HTTP client that keeps its connection open."""
 
 import asyncio
 import json
@@ -17,12 +17,12 @@ BIG = b"x" * 500_000
 BOTH_MODES = pytest.mark.parametrize("keep_alive", [False, True])
 
 
-def get(name="db", *headers, method="GET", version="1.1"):
+def build_request(name="db", *headers, method="GET", version="1.1"):
     lines = [f"{method} /v1/secret/{name} HTTP/{version}", "Host: x", *headers, "", ""]
     return "\r\n".join(lines).encode()
 
 
-POOLED = get("db", "Accept-Encoding: gzip")
+POOLED = build_request("db", "Accept-Encoding: gzip")
 
 
 class Client:
@@ -37,7 +37,7 @@ class Client:
         self.socket.sendall(data)
         return self
 
-    async def more(self):
+    async def receive_more(self):
         async with asyncio.timeout(20):
             data = await asyncio.get_running_loop().sock_recv(self.socket, 1 << 20)
         self.received += data
@@ -46,20 +46,20 @@ class Client:
     async def response(self):
         """Return the status, the value if there is one, and whether the connection stays open."""
         while b"\r\n\r\n" not in self.received:
-            assert await self.more()
+            assert await self.receive_more()
         head, _, self.received = self.received.partition(b"\r\n\r\n")
         size = int(head.partition(b"content-length: ")[2].split()[0])
         while len(self.received) < size:
-            assert await self.more()
+            assert await self.receive_more()
         body, self.received = json.loads(self.received[:size]), self.received[size:]
         return int(head[9:12]), body.get("data", {}).get("value"), b"connection: close" not in head
 
     async def has_ended(self):
-        return not self.received and not await self.more()
+        return not self.received and not await self.receive_more()
 
 
 class Sockets:
-    """The sockets of services red and blue, and the order in which they answered."""
+    """Serves the sockets of the services red and blue, and records the order of requests."""
 
     def __init__(self, directory, keep_alive):
         self.keep_alive = keep_alive
@@ -67,12 +67,12 @@ class Sockets:
             "red": {"db": b"red", "other": b"other", "big": BIG},
             "blue": {"db": b"blue"},
         }
-        self.server = WorkloadServer(directory, Held(self.values), self._answer_counted)
+        self.server = WorkloadServer(directory, Held(self.values), self._record_and_handle)
         self.clients = []
-        self.answered = []
+        self.served = []
 
-    def _answer_counted(self, source, service, method, target):
-        self.answered.append((service, target.rpartition("/")[2]))
+    def _record_and_handle(self, source, service, method, target):
+        self.served.append((service, target.rpartition("/")[2]))
         return kv.handle_request(source, service, method, target)
 
     async def open(self, service):

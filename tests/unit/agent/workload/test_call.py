@@ -1,4 +1,4 @@
-"""The local protocol's two ways with a line: the short one says what `json` says."""
+"""Tests the client of the local socket protocol, whose fast path must agree with `json`."""
 
 import contextlib
 import json
@@ -23,14 +23,14 @@ NAMES = ["db", "a.b-c_9", "", "a b", 'a"b', "a\\", "é", "٣", "a\nb", "a\x00", 
 
 
 @pytest.mark.parametrize("name", NAMES, ids=repr)
-def test_a_request_is_json_whatever_is_in_it(name: str) -> None:
+def test_request_is_one_json_line_for_any_secret_name(name: str) -> None:
     fields: dict[str, object] = {"v": 1, "op": "get", "name": name, "since": 3}
     line = local_call._line(fields)
     assert json.loads(line) == fields
     assert line.count(b"\n") == 1
 
 
-def test_what_is_no_plain_text_goes_through_json() -> None:
+def test_request_encodes_booleans_null_lists_and_floats_as_json() -> None:
     fields: dict[str, object] = {"v": 1, "yes": True, "none": None, "list": ["a"], "half": 0.5}
     assert json.loads(local_call._line(fields)) == fields
 
@@ -43,7 +43,7 @@ def test_what_is_no_plain_text_goes_through_json() -> None:
         (b'{"v": 1, "ok": true, "size": %d}\n' % MAX_BODY_BYTES, MAX_BODY_BYTES),
     ],
 )
-def test_a_size_is_read_either_way(line: bytes, size: int) -> None:
+def test_response_size_is_parsed_regardless_of_key_order_and_spacing(line: bytes, size: int):
     assert local_call._parse_header(line) == size
 
 
@@ -62,13 +62,13 @@ def test_a_size_is_read_either_way(line: bytes, size: int) -> None:
     ],
     ids=lambda line: repr(line[:50]),
 )
-def test_no_size_is_made_up(line: bytes) -> None:
+def test_malformed_response_header_is_refused(line: bytes) -> None:
     with pytest.raises(ValueError, match=r"malformed|Expecting"):
         local_call._parse_header(line)
 
 
-def answered(path: Path, answer: Callable[[socket.socket], None]) -> bytes:
-    """Call somebody who reads a request and does as `answer` does."""
+def call_fake_server(path: Path, respond: Callable[[socket.socket], None]) -> bytes:
+    """Request `db` from a one-shot server that replies with `respond`, and return the value."""
     with socket.socket(socket.AF_UNIX) as listening:
         listening.settimeout(30)
         listening.bind(str(path))
@@ -78,9 +78,9 @@ def answered(path: Path, answer: Callable[[socket.socket], None]) -> bytes:
             connection, _ = listening.accept()
             with connection:
                 connection.recv(65_536)
-                # Who has read what it wants goes; what was left to say then has no hearer.
+                # The client disconnects once it has the value, so later writes can fail.
                 with contextlib.suppress(BrokenPipeError):
-                    answer(connection)
+                    respond(connection)
 
         thread = threading.Thread(target=serve)
         thread.start()
@@ -91,21 +91,21 @@ def answered(path: Path, answer: Callable[[socket.socket], None]) -> bytes:
 
 
 @pytest.mark.parametrize("step", [1, 40, 1_000_000])
-def test_an_answer_is_read_however_it_is_cut(tmp_path: Path, step: int) -> None:
+def test_response_is_read_regardless_of_chunk_size(tmp_path: Path, step: int) -> None:
     value = os.urandom(300)
     raw = b'{"v": 1, "ok": true, "size": 300}\n' + value + b"more"
 
-    def answer(connection: socket.socket) -> None:
+    def respond(connection: socket.socket) -> None:
         for at in range(0, len(raw), step):
             connection.sendall(raw[at : at + step])
 
-    assert answered(tmp_path / "s", answer) == value
+    assert call_fake_server(tmp_path / "s", respond) == value
 
 
 def test_a_large_value_is_read_whole(tmp_path: Path) -> None:
     value = os.urandom(MAX_BODY_BYTES)
     head = b'{"v": 1, "ok": true, "size": %d}\n' % len(value)
-    assert answered(tmp_path / "s", lambda peer: peer.sendall(head + value)) == value
+    assert call_fake_server(tmp_path / "s", lambda peer: peer.sendall(head + value)) == value
 
 
 @pytest.mark.parametrize(
@@ -119,6 +119,8 @@ def test_a_large_value_is_read_whole(tmp_path: Path) -> None:
     ],
     ids=["nothing", "no line", "cut short", "too long a line", "refused"],
 )
-def test_half_an_answer_is_none(tmp_path: Path, raw: bytes, meaning: type[Exception]) -> None:
+def test_truncated_or_refused_response_raises_error(
+    tmp_path: Path, raw: bytes, meaning: type[Exception]
+) -> None:
     with pytest.raises(meaning):
-        answered(tmp_path / "s", lambda peer: peer.sendall(raw))
+        call_fake_server(tmp_path / "s", lambda peer: peer.sendall(raw))

@@ -1,4 +1,4 @@
-"""One connection, step by step and without a server: what it sends, and what it tells its owner."""
+"""Drives one workload `Connection` step by step without a server, checking its output and state."""
 
 import json
 import math
@@ -15,14 +15,14 @@ from strongroom.agent.workload.call import PROTOCOL_VERSION
 from strongroom.agent.workload.connection import REQUEST_TIMEOUT_S, Connection, Endpoint
 from strongroom.cluster.protocol.errors import ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.agent.workload.open_connections import get
+from tests.unit.agent.workload.open_connections import build_request
 
 LINE = json.dumps({"v": PROTOCOL_VERSION, "op": "get"}).encode() + b"\n"
 VALUE = b"the value"
 
 
 class Pair:
-    """A connection and its client."""
+    """A server-side `Connection` and the client socket at its other end."""
 
     def __init__(self, *, value=VALUE, is_allowed=True, keep_alive=True):
         self.value, self.now_s = value, 100.0
@@ -69,7 +69,7 @@ def connect():
 
 
 @pytest.mark.parametrize("keep_alive", [False, True])
-@pytest.mark.parametrize("sent", [LINE, get()], ids=["line", "http"])
+@pytest.mark.parametrize("sent", [LINE, build_request()], ids=["line", "http"])
 async def test_only_an_allowed_uid_gets_a_value_in_either_protocol(connect, sent, keep_alive):
     allowed = connect(keep_alive=keep_alive)
     assert allowed.step(sent).endswith(VALUE)
@@ -83,10 +83,10 @@ async def test_only_an_allowed_uid_gets_a_value_in_either_protocol(connect, sent
 
 @pytest.mark.parametrize("is_allowed", [False, True])
 async def test_head_gets_no_body(connect, is_allowed):
-    assert connect(is_allowed=is_allowed).step(get(method="HEAD")).endswith(b"\r\n\r\n")
+    assert connect(is_allowed=is_allowed).step(build_request(method="HEAD")).endswith(b"\r\n\r\n")
 
 
-async def test_refusal_is_logged_unless_the_service_is_not_there_yet(connect):
+async def test_permission_denied_is_logged_but_service_not_found_is_not(connect):
     with capture_logs() as logged:
         connect(value=None).step(LINE)
         connect(is_allowed=False).step(LINE)
@@ -97,16 +97,16 @@ async def test_timeout_runs_from_the_start_of_each_request(connect):
     pair = connect()
     assert pair.left_s == REQUEST_TIMEOUT_S
     assert pair.connection.response_bytes == 0
-    assert pair.step(get()[:5]) == b""
+    assert pair.step(build_request()[:5]) == b""
     assert pair.left_s == REQUEST_TIMEOUT_S - 1
-    pair.step(get()[5:])
+    pair.step(build_request()[5:])
     pair.step(b"\r\n")
     assert pair.left_s == math.inf
     assert pair.connection.is_idle is True
-    pair.step(get()[:5])
+    pair.step(build_request()[:5])
     assert pair.left_s == REQUEST_TIMEOUT_S
     assert pair.connection.is_idle is False
-    pair.step(get()[5:] + get())
+    pair.step(build_request()[5:] + build_request())
     assert pair.left_s == REQUEST_TIMEOUT_S
     assert pair.connection.awaited_events == select.EPOLLOUT
     assert pair.step(may_keep=False).endswith(VALUE)
@@ -116,9 +116,9 @@ async def test_timeout_runs_from_the_start_of_each_request(connect):
     assert pair.connection.is_finished
 
 
-async def test_large_response_counts_until_it_is_sent(connect):
+async def test_large_response_counts_as_buffered_until_fully_sent(connect):
     pair = connect(value=bytes(1 << 23))
-    received = len(pair.step(get()))
+    received = len(pair.step(build_request()))
     size = pair.connection.response_bytes
     assert received < size
     while received < size:
@@ -132,16 +132,16 @@ async def test_large_response_counts_until_it_is_sent(connect):
 
 async def test_unread_input_does_not_reset_the_connection(connect):
     pair = connect()
-    assert pair.step(get() + b"x" * 6_000, may_keep=False).endswith(VALUE)
+    assert pair.step(build_request() + b"x" * 6_000, may_keep=False).endswith(VALUE)
     pair.connection.close()
     assert pair.client.recv(1) == b""
 
 
-async def test_open_connection_has_one_handle_of_its_peer_until_it_is_closed(connect):
+async def test_connection_reuses_one_peer_pidfd_and_closes_it(connect):
     pair = connect()
-    pair.step(get())
+    pair.step(build_request())
     peer = pair.connection.peer
-    pair.step(get())
+    pair.step(build_request())
     assert pair.connection.peer is peer
     pair.connection.close()
     assert not os.path.lexists(f"/proc/self/fd/{peer.pidfd}")

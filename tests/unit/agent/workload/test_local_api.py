@@ -1,4 +1,4 @@
-"""What a service is answered about its own files."""
+"""Tests how `LocalApi` looks up a service and its files for the workload socket."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +27,7 @@ FILES = (
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[LocalApi]:
-    """Service red with a secret and a config of one name, mounted."""
+    """The local API of a node whose service `red` has a secret and a config with the same name."""
     with mounts_taken_away(tmp_path / "run"):
         config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
         table = MountTable(config)
@@ -52,18 +52,18 @@ def api(tmp_path: Path) -> Iterator[LocalApi]:
         ("plain", b"plain"),
     ],
 )
-def test_files_are_answered_by_target_and_by_name(api: LocalApi, name: str, value: bytes) -> None:
+def test_file_is_found_by_target_or_by_secret_name(api: LocalApi, name: str, value: bytes) -> None:
     assert api.get("id-red", name).reveal() == value
 
 
-def test_whatever_is_not_there_is_not_permitted(api: LocalApi) -> None:
+def test_unknown_secret_or_service_gives_permission_denied(api: LocalApi) -> None:
     for service, name in (("id-red", "none"), ("id-blue", "app"), ("red", "app")):
         with pytest.raises(PermissionDenied):
             api.get(service, name)
 
 
-def test_who_runs_a_service_is_told_which_one_it_is(api: LocalApi) -> None:
-    """By its id: another service may have had the name before."""
+def test_service_description_includes_service_id(api: LocalApi) -> None:
+    """Callers need the id, because an earlier service may have had the same name."""
     found = api.describe("red", "/w")
     assert found is not None
     assert found.service == "red"

@@ -1,4 +1,4 @@
-"""The socket reports when a file was written, not when its watchers were reminded."""
+"""The socket reports when a file was written, even if it was later touched for file watchers."""
 
 import os
 from contextlib import closing
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_root
 WRITTEN = datetime(2020, 1, 1, tzinfo=UTC)
 
 
-def test_time_of_a_file_stays_after_its_reminder(tmp_path):
+def test_reported_write_time_is_unchanged_when_file_is_touched_for_watchers(tmp_path):
     node = Node(tmp_path)
     with mounts_taken_away(tmp_path), closing(node.table):
         assert node.apply(red(db(1)), s11=b"old") == ""

@@ -1,4 +1,4 @@
-"""The descriptor of a peer's process; test_server_attestation.py has who is refused."""
+"""Tests the pidfd that identifies a socket's peer. test_server_attestation.py tests access."""
 
 import os
 import socket
@@ -17,7 +17,7 @@ def connection():
         yield ours
 
 
-def test_peer_leaves_no_descriptor_open(connection) -> None:
+def test_peer_attestation_leaks_no_descriptor(connection) -> None:
     before = set(os.listdir("/proc/self/fd"))  # noqa: PTH208  # names are enough
     with attested(connection, None) as peer:
         assert peer.uid == os.geteuid()
@@ -35,7 +35,7 @@ def test_older_kernel_without_a_pidfd_still_attests_the_uid(connection, monkeypa
 
 
 def test_peer_that_the_kernel_reports_as_reaped_is_refused(connection, monkeypatch) -> None:
-    """Newer kernels return a pidfd even then."""
+    """The error is simulated, because newer kernels return a pidfd even for a reaped process."""
 
     def fail(_connection: socket.socket) -> int:
         raise ProcessLookupError

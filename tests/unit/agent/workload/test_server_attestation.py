@@ -1,4 +1,4 @@
-"""Local sockets: the right uid, alive, one small request, one answer."""
+"""The agent's sockets serve only well-formed requests from a live process with an allowed uid."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ async def workload(tmp_path: Path) -> AsyncIterator[WorkloadServer]:
     await server.close_all()
 
 
-async def ask(path: Path, operation: str, name: str | None = None) -> bytes:
+async def call_socket(path: Path, operation: str, name: str | None = None) -> bytes:
     return await asyncio.to_thread(call, path, operation, name)
 
 
@@ -51,29 +51,27 @@ async def send(path: Path, raw: bytes) -> dict[str, object]:
         writer.close()
 
 
-async def test_values_arrive_byte_for_byte(workload: WorkloadServer) -> None:
-    """Binary safe, and up to the largest secret."""
+async def test_socket_returns_binary_and_largest_values_unchanged(workload: WorkloadServer) -> None:
     path = workload.socket_path("red")
-    assert await ask(path, "get", "db") == b"red\x00\xff\n"
-    assert await ask(path, "get", "big") == b"x" * 511_999
+    assert await call_socket(path, "get", "db") == b"red\x00\xff\n"
+    assert await call_socket(path, "get", "big") == b"x" * 511_999
 
 
 async def test_ls_names_the_services_own_secrets(workload: WorkloadServer) -> None:
-    """Names and targets, never a value."""
-    rows = json.loads(await ask(workload.socket_path("red"), "ls"))
+    rows = json.loads(await call_socket(workload.socket_path("red"), "ls"))
     assert [row["name"] for row in rows] == ["big", "db"]
 
 
-async def test_missing_and_forbidden_are_one_answer(workload: WorkloadServer) -> None:
-    """A service cannot learn which names exist elsewhere."""
+async def test_missing_secret_gives_permission_denied(workload: WorkloadServer) -> None:
+    """Missing and forbidden secrets look alike, so a service cannot learn other services' names."""
     with pytest.raises(Refused) as refusal:
-        await ask(workload.socket_path("red"), "get", "nope")
+        await call_socket(workload.socket_path("red"), "get", "nope")
     assert refusal.value.code == "permission_denied"
 
 
 @pytest.mark.needs_root
 async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
-    """0660 under the service's uid and gid, in a 0750 directory of its group."""
+    """The socket has mode 0660 and the service's uid and gid, and its directory has mode 0750."""
     server = WorkloadServer(tmp_path / "run", Held({"red": {}}))
     path = await server.open("red", "red", 61_001, 61_002)
     try:
@@ -91,12 +89,12 @@ async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
 @pytest.mark.threat("T-19")
 @pytest.mark.needs_root
 async def test_another_uid_is_refused_even_if_it_reaches_the_socket(tmp_path: Path) -> None:
-    """Root is not the service either; the control is the fixture's server, which answers root."""
+    """Even root is refused, because it does not have the service's uid."""
     server = WorkloadServer(tmp_path / "run", Held({"red": {"db": b"v"}}))
     path = await server.open("red", "red", 61_001, 61_001)
     try:
         with pytest.raises(Refused) as refusal:
-            await ask(path, "get", "db")
+            await call_socket(path, "get", "db")
         assert refusal.value.code == "permission_denied"
     finally:
         await server.close_all()
@@ -124,7 +122,7 @@ asyncio.run(main())
 
 @pytest.mark.needs_root
 async def test_an_agent_without_capabilities_serves_a_volumes_socket() -> None:
-    """In a setgid directory the group gets in by the path; another uid and group do not."""
+    """The socket inherits the group of its setgid directory, so only that group can connect."""
     with reachable_directory() as parent:
         directory = parent / "red"
         directory.mkdir()
@@ -177,12 +175,12 @@ def get_as(uid: int, gid: int, path: Path) -> str:
     ],
 )
 async def test_malformed_requests_are_refused(workload: WorkloadServer, raw: bytes) -> None:
-    """One answer, and the server lives on."""
+    """The server responds with an error, and still serves the next request."""
     path = workload.socket_path("red")
-    answer = await send(path, raw)
-    assert answer["ok"] is False
-    assert answer["code"] == "malformed_message"
-    assert await ask(path, "get", "db") == b"red\x00\xff\n"
+    response = await send(path, raw)
+    assert response["ok"] is False
+    assert response["code"] == "malformed_message"
+    assert await call_socket(path, "get", "db") == b"red\x00\xff\n"
 
 
 async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer) -> None:
@@ -195,19 +193,19 @@ async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer
     with socket.socket(socket.AF_UNIX) as dead, short_address(path) as address:
         dead.bind(address)
     await other.open("red", "red", UID, GID)
-    assert await ask(path, "get", "db") == b"new"
+    assert await call_socket(path, "get", "db") == b"new"
     await other.close_all()
 
 
 async def test_control_socket_describes_services_to_root(tmp_path: Path) -> None:
-    """0600; unknown services are named as such; `status` passes through."""
+    """The socket has mode 0600, returns the agent's status, and reports an unknown service."""
     control = ControlServer(tmp_path / "run", lambda _: None, lambda: {"services": 0})
     await control.start()
     try:
         assert stat.S_IMODE(control.path.stat().st_mode) == 0o600
-        assert json.loads(await ask(control.path, "status")) == {"services": 0}
+        assert json.loads(await call_socket(control.path, "status")) == {"services": 0}
         with capture_logs() as lines, pytest.raises(Refused, match="not placed on") as refusal:
-            await ask(control.path, "service", "red")
+            await call_socket(control.path, "service", "red")
         assert not lines, "a waiting `exec` asks ten times a second"
         assert refusal.value.code == "service_not_found"
     finally:
@@ -220,8 +218,8 @@ CONNECT_AND_WAIT = (
 )
 
 
-def test_a_living_peer_is_attested_and_an_ended_one_refused() -> None:
-    """The same connection, before and after its process ended: the pid could be anyone's now."""
+def test_running_peer_is_attested_and_exited_peer_is_refused() -> None:
+    """Once the peer has exited, its pid could belong to any other process."""
     name = f"strongroom-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(f"\0{name}")
@@ -242,7 +240,7 @@ def test_a_living_peer_is_attested_and_an_ended_one_refused() -> None:
                 pass
 
 
-def test_agent_without_free_descriptors_does_not_call_its_peer_ended() -> None:
+def test_attestation_without_free_descriptors_gives_too_many_requests() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with ours, theirs:
@@ -257,7 +255,7 @@ def test_agent_without_free_descriptors_does_not_call_its_peer_ended() -> None:
 
 
 def test_a_uid_that_is_not_allowed_is_refused() -> None:
-    """The kernel's word decides, not the path; the control is the allowed uid."""
+    """Access depends on the peer's uid as the kernel reports it, not on the socket's path."""
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     with ours, theirs:
         with attested(ours, frozenset({UID})) as peer:
@@ -266,7 +264,7 @@ def test_a_uid_that_is_not_allowed_is_refused() -> None:
             pass
 
 
-def test_client_needs_no_package() -> None:
+def test_workload_client_imports_no_cluster_module() -> None:
     """`agent.workload.call` imports the standard library alone."""
     names = "[m for m in sys.modules if 'cluster' in m]"
     script = f"import sys, strongroom.agent.workload.call; print({names})"

@@ -1,4 +1,4 @@
-"""Sockets and their directories: one service's, from its coming to its going, whoever the agent."""
+"""Each socket directory belongs to one service for its lifetime, also across agent restarts."""
 
 import os
 from pathlib import Path
@@ -21,37 +21,39 @@ def config(tmp_path: Path) -> AgentConfig:
     return AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
 
 
-def sockets_of(config: AgentConfig) -> ServiceSockets:
+def build_sockets(config: AgentConfig) -> ServiceSockets:
     return ServiceSockets(config, LocalApi(config, MountTable(config), lambda _file: True))
 
 
-async def started(config: AgentConfig, **services: ServiceAssignment) -> ServiceSockets:
-    sockets = sockets_of(config)
+async def start_sockets(config: AgentConfig, **services: ServiceAssignment) -> ServiceSockets:
+    sockets = build_sockets(config)
     await sockets.adopt(services)
     return sockets
 
 
-async def test_next_agent_listens_in_the_same_directory(config: AgentConfig) -> None:
-    """Programs that run have it mounted, and find the new socket there. Also an agent's before
-    ids were known: it is the same directory."""
-    first = await started(config, red=WEB)
+async def test_restarted_agent_reuses_socket_directory(config: AgentConfig) -> None:
+    """Running programs have the directory mounted, and must find the new socket in it.
+
+    That includes directories from agents that did not yet know service ids.
+    """
+    first = await start_sockets(config, red=WEB)
     directory = config.run_dir / "workload" / "web"
     held = directory.stat().st_ino
     await first.close_all()
-    second = await started(config, red=WEB)
+    second = await start_sockets(config, red=WEB)
     assert directory.stat().st_ino == held
     assert (directory / "workload.sock").exists()
     await second.close_all()
 
 
 @pytest.mark.threat("T-58")
-async def test_agent_that_died_leaves_no_directory_to_the_next_of_a_name(
+async def test_new_service_with_same_name_gets_new_socket_directory_after_restart(
     config: AgentConfig,
 ) -> None:
-    first = await started(config, red=WEB)
+    first = await start_sockets(config, red=WEB)
     held = os.open(config.run_dir / "workload" / "web", os.O_RDONLY)
     await first.close_all()
-    second = await started(config)
+    second = await start_sockets(config)
     await second.follow({"blue": WEB})
     assert (config.run_dir / "workload" / "web" / "workload.sock").exists()
     assert os.listdir(held) == []  # noqa: PTH208  # the directory has no path any more
@@ -60,11 +62,11 @@ async def test_agent_that_died_leaves_no_directory_to_the_next_of_a_name(
 
 
 @pytest.mark.threat("T-58")
-async def test_directory_that_cannot_be_taken_away_is_nobodys(
+async def test_undeletable_socket_directory_is_not_reused_by_new_service(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As one that a person has mounted something in: no socket is better than a shared one."""
-    sockets = await started(config, red=WEB)
+    """A mount inside the directory can block its removal. No socket is safer than a shared one."""
+    sockets = await start_sockets(config, red=WEB)
 
     def busy(_path: Path) -> None:
         raise OSError(16, "Device or resource busy")
@@ -82,7 +84,7 @@ async def test_directory_that_cannot_be_taken_away_is_nobodys(
 
 @pytest.mark.needs_root
 async def test_new_owner_gets_a_new_socket_in_the_same_directory(config: AgentConfig) -> None:
-    sockets = await started(config, red=WEB)
+    sockets = await start_sockets(config, red=WEB)
     path = config.run_dir / "workload" / "web" / "workload.sock"
     directory = path.parent.stat().st_ino
     await sockets.follow({"red": replace(WEB, gid=WEB.gid + 1)})

@@ -1,4 +1,4 @@
-"""A node with real keepers of its services' lines."""
+"""Runs the agent's log service against fake log keepers that listen on real sockets."""
 
 import asyncio
 import json
@@ -17,23 +17,23 @@ from strongroom.agent.workload.call import short_address
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest, ServiceAssignment
 from tests.harness.fakes.clock import ManualClock
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 WEB, OTHER, MUTE = "w" * 26, "o" * 26, "m" * 26
 
 
 class Clock(ManualClock):
-    """Each look at the steady count takes a while."""
+    """A manual clock that advances by `step_s` each time its monotonic time is read."""
 
     step_s = 0.0
 
     def monotonic_s(self) -> float:
-        """Return the steady count."""
+        """Advance the clock by `step_s` and return the monotonic time."""
         self.advance(self.step_s)
         return super().monotonic_s()
 
 
-class Table:
-    """A port: what is in place on the node."""
+class FakeMountTable:
+    """A fake of the agent's mount table, in which all services share one secret file."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -54,7 +54,7 @@ class Table:
 
 
 class Node:
-    """The part under test, with what it sent."""
+    """Wraps the agent's `ServiceLogs` and records the chunks that it sends to the manager."""
 
     def __init__(self, directory: Path, group: asyncio.TaskGroup) -> None:
         self.logs_dir = directory / "logs" / WEB
@@ -63,7 +63,7 @@ class Node:
         self.mount.mkdir()
         self.clock = Clock()
         self.sent: asyncio.Queue[tuple[int, LogChunk]] = asyncio.Queue()
-        table = cast("MountTable", Table(self.mount))
+        table = cast("MountTable", FakeMountTable(self.mount))
         self.logs = ServiceLogs(directory, table, self.clock, group, self._send)
 
     async def _send(self, link: int, chunk: LogChunk) -> None:
@@ -73,7 +73,7 @@ class Node:
         self, service_id: str = WEB, tail: int = 100, after_s: float | None = None
     ) -> LogChunk:
         self.logs.handle_request(3, LogRequest(5, service_id, tail, after_s))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             link, chunk = await self.sent.get()
         assert link == 3
         assert chunk.number == 5
@@ -95,9 +95,9 @@ async def running(directory: Path) -> AsyncIterator[Node]:
 def keeper(
     path: Path, *lines: Line, raw: bytes | None = None, size: int | None = None
 ) -> Iterator[None]:
-    """Stand in for a keeper: answer every question with these lines that are behind `after`.
+    """Serve a fake log keeper that returns the `lines` newer than each request's cursor.
 
-    `size`: what it says its answer has.
+    `raw` replaces the response's body, and `size` the length that its header announces.
     """
     with socket.socket(socket.AF_UNIX) as listening, short_address(path) as address:
         listening.bind(address)
@@ -122,7 +122,7 @@ def keeper(
             yield
         finally:
             listening.shutdown(socket.SHUT_RDWR)
-            thread.join(PATIENCE_S)
+            thread.join(TIMEOUT_S)
 
 
 def line(at_s: float, text: str) -> Line:
@@ -130,4 +130,4 @@ def line(at_s: float, text: str) -> Line:
 
 
 def said(chunk: LogChunk) -> list[str]:
-    return [one.text for one in chunk.lines]
+    return [entry.text for entry in chunk.lines]

@@ -1,4 +1,4 @@
-"""What a node answers when a manager asks for lines: from real keepers' sockets."""
+"""Tests how the agent collects lines from log keepers when a manager requests a service's logs."""
 
 import asyncio
 import math
@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.wire import (
 from tests.servers.agent.features.service_logs.keepers import (
     MUTE,
     OTHER,
-    PATIENCE_S,
+    TIMEOUT_S,
     WEB,
     Node,
     keeper,
@@ -40,7 +40,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
         yield made
 
 
-async def test_lines_of_all_its_programs_in_the_order_they_came(node: Node) -> None:
+async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) -> None:
     now = node.now()
     with (
         keeper(node.logs_dir / "1.sock", line(now - 3, "a"), line(now - 1, "c")),
@@ -58,10 +58,10 @@ async def test_lines_of_all_its_programs_in_the_order_they_came(node: Node) -> N
 
 @pytest.mark.threat("T-54")
 @pytest.mark.parametrize("service_id", [MUTE, "unknown", "../x"])
-async def test_only_a_service_in_place_that_keeps_a_log_is_answered_for(
+async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enabled(
     node: Node, service_id: str
 ) -> None:
-    """Whatever lies in the directory: the assignment decides."""
+    """The service's assignment decides, regardless of which sockets are in the log directory."""
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         chunk = await node.ask(service_id)
         assert chunk.lines == ()
@@ -70,7 +70,7 @@ async def test_only_a_service_in_place_that_keeps_a_log_is_answered_for(
 
 
 @pytest.mark.threat("T-54")
-async def test_keepers_of_an_earlier_service_of_the_name_are_not_asked(node: Node) -> None:
+async def test_logs_exclude_removed_service_with_same_name(node: Node) -> None:
     for name in ("web", "v" * 26):
         (node.logs_dir.parent / name).mkdir()
     with (
@@ -82,20 +82,20 @@ async def test_keepers_of_an_earlier_service_of_the_name_are_not_asked(node: Nod
 
 
 @pytest.mark.threat("T-54")
-async def test_values_that_came_after_they_were_printed_are_taken_out(node: Node) -> None:
-    """A keeper knows what was in the files then; here those in them now are looked for."""
+async def test_secret_delivered_after_it_was_logged_is_redacted(node: Node) -> None:
+    """The log keeper redacted only the values it knew then, so the agent redacts again."""
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
         assert said(await node.ask()) == ["it is [redacted]"]
 
 
 @pytest.mark.threat("T-54")
-async def test_without_the_files_nothing_is_told(node: Node) -> None:
+async def test_log_lines_are_withheld_when_secret_files_are_gone(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
         (node.mount / "..data").unlink()
         assert said(await node.ask()) == [WITHHELD.decode()]
 
 
-async def test_a_chunk_is_bounded_and_the_rest_is_behind_its_cursor(node: Node) -> None:
+async def test_log_chunk_is_limited_in_size_and_cursor_fetches_the_rest(node: Node) -> None:
     start = node.now() - 100
     lines = [line(start + number / 1e3, f"{number} ".ljust(500, "x")) for number in range(600)]
     with keeper(node.logs_dir / "1.sock", *lines):
@@ -108,10 +108,10 @@ async def test_a_chunk_is_bounded_and_the_rest_is_behind_its_cursor(node: Node) 
             assert sum(map(len, said(chunk))) <= LOG_BYTES
             seen += said(chunk)
             cursor_s = chunk.cursor_s
-        assert seen == [one.text for one in lines]
+        assert seen == [entry.text for entry in lines]
 
 
-async def test_no_more_lines_than_were_asked_for_and_none_is_missed(node: Node) -> None:
+async def test_paging_through_logs_returns_every_line_once(node: Node) -> None:
     lines = [line(node.now() - 10 + number / 100, str(number)) for number in range(25)]
     with keeper(node.logs_dir / "1.sock", *lines):
         seen: list[str] = []
@@ -122,7 +122,7 @@ async def test_no_more_lines_than_were_asked_for_and_none_is_missed(node: Node) 
         assert seen == [str(number) for number in range(25)]
 
 
-async def test_what_no_keeper_answers_on_is_passed_over(node: Node) -> None:
+async def test_dead_and_malformed_log_keepers_are_skipped(node: Node) -> None:
     with socket.socket(socket.AF_UNIX) as dead, short_address(node.logs_dir / "1.sock") as address:
         dead.bind(address)
     (node.logs_dir / "other").touch()
@@ -135,7 +135,7 @@ async def test_what_no_keeper_answers_on_is_passed_over(node: Node) -> None:
     assert not (node.logs_dir / "1.sock").exists()
 
 
-async def test_a_keeper_that_does_not_answer_takes_its_time_and_no_more(node: Node) -> None:
+async def test_unresponsive_log_keeper_times_out_and_keeps_its_socket(node: Node) -> None:
     path = node.logs_dir / "1.sock"
     with socket.socket(socket.AF_UNIX) as mute, short_address(path) as address:
         mute.bind(address)
@@ -146,8 +146,8 @@ async def test_a_keeper_that_does_not_answer_takes_its_time_and_no_more(node: No
 
 
 @pytest.mark.parametrize("size", [0, 3])
-async def test_a_follower_is_not_led_past_what_a_keeper_did_not_tell(node: Node, size: int) -> None:
-    """Who begins is shown what the others have."""
+async def test_log_cursor_does_not_advance_after_truncated_keeper_response(node: Node, size: int):
+    """A first request, which has no cursor, still gets the lines of the other log keepers."""
     cursor_s = node.now() - 5
     with (
         keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")),
@@ -165,7 +165,7 @@ async def test_a_follower_is_not_led_past_what_a_keeper_did_not_tell(node: Node,
     assert list(node.logs_dir.iterdir()) == [node.logs_dir / "3.sock"]
 
 
-async def test_keepers_that_were_not_asked_hold_a_follower(node: Node) -> None:
+async def test_log_cursor_does_not_advance_when_read_deadline_skips_keepers(node: Node) -> None:
     node.clock.step_s = service_logs.READ_S
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         chunk = await node.ask(after_s=1.0)
@@ -174,31 +174,30 @@ async def test_keepers_that_were_not_asked_hold_a_follower(node: Node) -> None:
         assert chunk.error == "unavailable"
 
 
-async def test_all_keepers_together_have_a_time_too(node: Node) -> None:
-    """Time passes with each that is asked; those left over are not asked any more."""
-    asked = math.ceil(service_logs.READ_S) - 1
+async def test_remaining_log_keepers_are_skipped_after_read_deadline(node: Node) -> None:
+    queried = math.ceil(service_logs.READ_S) - 1
     with ExitStack() as stack:
         for number in range(KEEPERS):
             path = node.logs_dir / f"{number}.sock"
             stack.enter_context(keeper(path, line(node.now() - 1, str(number))))
         node.clock.step_s = 1.0
-        assert len(said(await node.ask())) == asked < KEEPERS
+        assert len(said(await node.ask())) == queried < KEEPERS
         assert len(service_logs._list_sockets(node.logs_dir)) == KEEPERS
 
 
-async def test_what_cannot_be_taken_away_stays_and_harms_nothing(node: Node) -> None:
-    """It refuses as a dead keeper's socket does."""
+async def test_directory_named_like_keeper_socket_does_not_break_log_reads(node: Node) -> None:
+    """The directory refuses connections like a dead socket, but cannot be unlinked."""
     (node.logs_dir / "1.sock").mkdir()
     with keeper(node.logs_dir / "2.sock", line(node.now() - 1, "a")):
         assert said(await node.ask()) == ["a"]
 
 
-async def test_a_flood_for_one_service_leaves_the_others_alone(node: Node) -> None:
+async def test_flood_of_log_requests_does_not_affect_other_service(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
             node.logs.handle_request(3, LogRequest(5, WEB, 10))
         node.logs.handle_request(3, LogRequest(6, OTHER, 10))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 4)]
     assert [chunk.error for chunk in chunks if chunk.number == 6] == [""]
     assert len([chunk for chunk in chunks if chunk.error]) >= 3
@@ -206,12 +205,12 @@ async def test_a_flood_for_one_service_leaves_the_others_alone(node: Node) -> No
 
 
 @pytest.mark.threat("T-59")
-async def test_services_whose_keepers_are_slow_hold_up_no_other(
+async def test_slow_log_keepers_do_not_delay_logs_of_other_service(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ten of them, whose programs write faster than anybody reads."""
-    monkeypatch.setattr(service_logs, "KEEPER_S", PATIENCE_S)
-    monkeypatch.setattr(service_logs, "READ_S", PATIENCE_S)
+    """Ten services have log keepers that never respond, as if their programs flooded the log."""
+    monkeypatch.setattr(service_logs, "KEEPER_S", TIMEOUT_S)
+    monkeypatch.setattr(service_logs, "READ_S", TIMEOUT_S)
     slow = [letter * 26 for letter in "abcdefghij"]
     with ExitStack() as stack:
         for service_id in slow:
@@ -224,17 +223,17 @@ async def test_services_whose_keepers_are_slow_hold_up_no_other(
             mute.listen()
             node.logs.handle_request(3, LogRequest(5, service_id, 10))
         node.logs.handle_request(3, LogRequest(6, OTHER, 10))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             _, chunk = await node.sent.get()
         assert chunk.number == 6
         assert chunk.error == ""
 
 
-async def test_a_flood_of_requests_is_told_to_come_back(node: Node) -> None:
+async def test_excess_log_requests_fail_with_too_many_requests(node: Node) -> None:
     with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
             node.logs.handle_request(3, LogRequest(5, WEB, 10))
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             chunks = [(await node.sent.get())[1] for _ in range(MAX_CONCURRENT + 3)]
     refused = [chunk for chunk in chunks if chunk.error]
     assert len(refused) >= 3

@@ -1,4 +1,4 @@
-"""The other end of `--engine-socket`: lists, inspects and starts containers as Docker does."""
+"""A fake Docker API for `--engine-socket` that lists, inspects and starts containers."""
 
 import asyncio
 import json
@@ -19,19 +19,19 @@ class Container:
     labels: dict[str, str] = field(default_factory=dict)
     network_mode: str = "default"
     breaks: str = ""
-    """What its start fails with after its volumes are mounted."""
+    """The error with which the container fails to start after its volumes are mounted."""
     starts: int = 0
-    """Those that the agent requested."""
+    """How often the agent has asked to start this container."""
 
 
 @dataclass
-class ServedEngine:
+class FakeEngine:
     plugin: Path
     containers: dict[str, Container] = field(default_factory=dict)
     responds: asyncio.Event = field(default_factory=asyncio.Event)
-    """Clear while the engine starts."""
+    """Clear this event to make all requests hang, as they do while Docker starts."""
     lists_volumes: asyncio.Event = field(default_factory=asyncio.Event)
-    """Clear while the engine waits for another plugin."""
+    """Clear this event to make volume listings hang, as when Docker waits for another plugin."""
     lists: int = 0
     local_volumes: list[str] = field(default_factory=list)
 
@@ -40,7 +40,7 @@ class ServedEngine:
         return self.containers[name]
 
     async def start(self, container: Container) -> None:
-        """Mount its volumes and run it, or retain the error."""
+        """Mount the container's volumes and mark it as running, or record why the start failed."""
         owner = self.containers.get(container.network_mode.removeprefix("container:"))
         if owner is not None and owner.status != "running":
             container.error = f"cannot join network of a non running container: {owner.name}"
@@ -72,7 +72,7 @@ class ServedEngine:
             return 200, {"Volumes": [{"Name": volume} for volume in self.local_volumes]}
         if not verb:
             self.lists += 1
-            return 200, [_listed(one) for one in reversed(self.containers.values())]
+            return 200, [_build_list_entry(listed) for listed in reversed(self.containers.values())]
         container = self.containers[name]
         if verb == "start":
             container.starts += 1
@@ -82,7 +82,7 @@ class ServedEngine:
         return 200, {"Id": name, "State": state, "Config": {"Labels": container.labels}}
 
 
-def _listed(container: Container) -> dict[str, object]:
+def _build_list_entry(container: Container) -> dict[str, object]:
     return {
         "Id": container.name,
         "Names": [f"/{container.name}"],
@@ -94,8 +94,8 @@ def _listed(container: Container) -> dict[str, object]:
 
 
 @asynccontextmanager
-async def served_engine(socket: Path, plugin: Path) -> AsyncIterator[ServedEngine]:
-    engine = ServedEngine(plugin)
+async def serve_fake_engine(socket: Path, plugin: Path) -> AsyncIterator[FakeEngine]:
+    engine = FakeEngine(plugin)
     engine.responds.set()
     engine.lists_volumes.set()
     server = await asyncio.start_unix_server(engine.serve, socket)

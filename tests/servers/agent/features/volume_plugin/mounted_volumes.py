@@ -1,4 +1,4 @@
-"""A running agent whose volumes an engine mounts."""
+"""Fixtures and a helper for tests that mount volumes through the agent's Docker plugin."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -32,12 +32,12 @@ async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
         yield running
 
 
-async def mounted(config: AgentConfig, name: str = "shop_red", **options: str) -> Path:
+async def mount_volume(config: AgentConfig, name: str = "shop_red", **options: str) -> Path:
     """Create a volume and mount it, as `docker compose up` does."""
     opts = {"service": "red", **options}
     socket = config.docker_plugin
     await until(socket.exists)
     assert await call(socket, "VolumeDriver.Create", Name=name, Opts=opts) == {"Err": ""}
-    answer = await call(socket, "VolumeDriver.Mount", Name=name, ID="4f" * 32)
-    assert answer["Err"] == ""
-    return Path(str(answer["Mountpoint"]))
+    response = await call(socket, "VolumeDriver.Mount", Name=name, ID="4f" * 32)
+    assert response["Err"] == ""
+    return Path(str(response["Mountpoint"]))

@@ -1,4 +1,4 @@
-"""A running agent under a signing policy."""
+"""Fixtures for an agent whose service may be mounted only by signed container images."""
 
 import asyncio
 import json
@@ -26,20 +26,20 @@ GOOD, OTHER, BAD, PUSHED = map(digest, ("good", "other", "bad", "pushed"))
 A_1, A_2, B_1 = b"value of a version 1", b"value of a version 2", b"value of b version 1"
 
 
-def team(*signed, withdrawn=(), complete=True, name="release"):
+def build_team(*signed, withdrawn=(), complete=True, name="release"):
     return wire.TeamSignatures(name, tuple(sorted(signed)), withdrawn, complete)
 
 
 class Node:
-    """An agent's surroundings: a manager, and an engine's socket that lists containers."""
+    """Runs an agent with a fake manager and a fake Docker API that lists containers."""
 
     def __init__(self, config: AgentConfig, manager: TlsPeer) -> None:
         self.config, self.manager = config, manager
         self.containers: dict[str, str] = {}
-        """Image ids by container name; all name the volume."""
+        """The image id of each container that uses the volume, by container name."""
         self.repository_digests: dict[str, list[str]] = {}
         self.manifests: dict[str, str] = {}
-        """By container name, as on the containerd store."""
+        """Manifest digests by container name, as Docker's containerd image store reports them."""
         self.responds = True
         self.path = Path()
 
@@ -65,7 +65,7 @@ class Node:
         return {"ImageManifestDescriptor": {"digest": manifest}} if manifest else {}
 
     def store(self, *teams, files=(("a", 1),), **changes) -> None:
-        """Change the service at the manager; without teams it has no policy."""
+        """Set the service on the fake manager. Without `teams`, it has no signing policy."""
         signing = wire.SigningPolicy(teams) if teams else None
         red = service("red", *files, uid=UID)
         red = msgspec.structs.replace(red, **{"signing": signing, **changes})
@@ -79,8 +79,8 @@ class Node:
         await until(lambda: len(self.manager.acks) > count)
 
     @asynccontextmanager
-    async def agent(self, **changes) -> AsyncIterator[None]:
-        """Run the agent; without other settings, wait until it has applied the assignment."""
+    async def run_agent(self, **changes) -> AsyncIterator[None]:
+        """Run the agent. Without config `changes`, wait until it applies the assignment."""
         count = len(self.manager.acks)
         self.config.docker_plugin.unlink(missing_ok=True)
         async with running(replace(self.config, **changes)):
@@ -88,11 +88,11 @@ class Node:
             await until(lambda: bool(changes) or len(self.manager.acks) > count)
             yield
 
-    def without_manager(self, **changes):
-        return self.agent(managers=("127.0.0.1:1",), **changes)
+    def run_without_manager(self, **changes):
+        return self.run_agent(managers=("127.0.0.1:1",), **changes)
 
     async def start(self, name: str, image: str, **options: str) -> str:
-        """Create a container and mount the volume for it; return the refusal."""
+        """Create a container and mount the volume for it. Return the error, or "" on success."""
         socket, options = self.config.docker_plugin, {"service": "red", "wait": "1", **options}
         await call(socket, "VolumeDriver.Create", Name="v", Opts=options)
         self.containers[name] = image
@@ -106,7 +106,7 @@ class Node:
         files = (path for path in self.path.glob("..[0-9]*/*") if not path.name.startswith(".."))
         return {path.read_bytes() for path in files}
 
-    async def fault(self) -> str:
+    async def fetch_fault(self) -> str:
         response = await call(self.config.docker_plugin, "VolumeDriver.Get", Name="v")
         return response["Volume"]["Status"].get("fault", "")
 

@@ -1,4 +1,4 @@
-"""A running agent refuses volumes without files, and starts only the containers that it held."""
+"""The agent refuses to mount a volume that lacks files, and later starts the blocked containers."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -18,7 +18,7 @@ from tests.harness.fakes.scripted_peer import service
 from tests.harness.fakes.tls_peer import TlsPeer, served
 from tests.harness.host.mounts import mounts_taken_away, reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
-from tests.servers.agent.features.volume_plugin.engine_socket import ServedEngine, served_engine
+from tests.servers.agent.features.volume_plugin.engine_socket import FakeEngine, serve_fake_engine
 
 pytestmark = pytest.mark.needs_root
 
@@ -27,7 +27,7 @@ NO_PLUGIN = (
     'get shop_red: error looking up volume plugin strongroom: plugin "strongroom" not found',
     "get shop_red: no such volume",
 )
-"""What engines retain for a container that they started before the agent ran."""
+"""The errors that Docker records for a container that it started before the agent ran."""
 
 
 @pytest.fixture
@@ -49,8 +49,8 @@ async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
 
 
 @pytest.fixture
-async def engine(config: AgentConfig) -> AsyncIterator[ServedEngine]:
-    async with served_engine(config.engine_socket, config.docker_plugin) as made:
+async def engine(config: AgentConfig) -> AsyncIterator[FakeEngine]:
+    async with serve_fake_engine(config.engine_socket, config.docker_plugin) as made:
         yield made
 
 
@@ -60,7 +60,7 @@ async def assign(manager: TlsPeer, services) -> None:
     await until(lambda: len(manager.acks) > acks)
 
 
-async def create(config: AgentConfig, name: str = "shop_red", **options: str) -> None:
+async def create_volume(config: AgentConfig, name: str = "shop_red", **options: str) -> None:
     await until(config.docker_plugin.exists)
     opts = {"service": "red", **options}
     assert await call(config.docker_plugin, "VolumeDriver.Create", Name=name, Opts=opts) == {
@@ -68,7 +68,7 @@ async def create(config: AgentConfig, name: str = "shop_red", **options: str) ->
     }
 
 
-async def refusal(config: AgentConfig, name: str = "shop_red") -> str:
+async def try_mount(config: AgentConfig, name: str = "shop_red") -> str:
     response = await call(config.docker_plugin, "VolumeDriver.Mount", Name=name)
     assert bool(response["Err"]) != ("Mountpoint" in response)
     return str(response["Err"])
@@ -78,68 +78,66 @@ async def refusal(config: AgentConfig, name: str = "shop_red") -> str:
 @pytest.mark.control(
     "T-115", without="agent/features/volume_plugin/admission.py::Admission.find_refusal"
 )
-async def test_mount_is_refused_until_the_service_has_all_its_files(
-    config, manager, monkeypatch
-) -> None:
+async def test_mount_is_refused_until_the_service_has_all_its_files(config, manager, monkeypatch):
     config = replace(config, engine_socket=None)
     async with running(config):
-        await create(config, wait="0")
+        await create_volume(config, wait="0")
         await until(lambda: bool(manager.acks))
-        assert "service red does not exist or is not placed" in await refusal(config)
-        assert "`docker compose up -d`" in await refusal(config)
+        assert "service red does not exist or is not placed" in await try_mount(config)
+        assert "`docker compose up -d`" in await try_mount(config)
 
         placeholder = msgspec.structs.replace(RED["id-red"], files=(), fault="it is too large")
         await assign(manager, {"id-red": placeholder})
-        assert "it is too large" in await refusal(config)
+        assert "it is too large" in await try_mount(config)
 
         await assign(manager, {"id-red": service("red", uid=61001)})
-        assert await refusal(config) == "", "a service may have no files"
+        assert await try_mount(config) == "", "a service may have no files"
         await assign(manager, RED)
-        assert await refusal(config) == ""
+        assert await try_mount(config) == ""
         await assign(manager, {})
-        assert "is held" in await refusal(config)
+        assert "is held" in await try_mount(config)
 
         # Without the mechanism the container starts with an empty volume.
         monkeypatch.setattr(Admission, "find_refusal", lambda *_: asyncio.sleep(0, ""))
-        assert await refusal(config) == ""
+        assert await try_mount(config) == ""
 
 
-async def test_part_of_the_files_is_refused_also_by_the_next_agent(config) -> None:
+async def test_volume_with_expired_file_is_refused_also_after_agent_restart(config) -> None:
     assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            await create(config)
+            await create_volume(config)
             await until((config.mount_root / "red/a").exists)
-            assert await refusal(config) == ""
+            assert await try_mount(config) == ""
             manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (config.mount_root / "red/a").exists())
-            await create(config, "impatient", wait="0")
-            assert "lease" in await refusal(config, "impatient")
+            await create_volume(config, "impatient", wait="0")
+            assert "lease" in await try_mount(config, "impatient")
     async with running(config, clock):
         await until(config.docker_plugin.exists)
         assert (config.mount_root / "red/b").exists()
-        assert "lost files at the end of their lease" in await refusal(config)
+        assert "lost files at the end of their lease" in await try_mount(config)
 
 
-async def test_only_a_chosen_wait_waits_for_an_absent_manager(config) -> None:
+async def test_mount_waits_for_unreachable_manager_only_with_wait_option(config) -> None:
     async with served(TlsPeer()) as manager:
         enrol(config, manager)
     async with running(config):
-        await create(config)
-        await create(config, "patient", wait="20")
-        waiting = asyncio.create_task(refusal(config, "patient"))
-        assert "`strongroom unlock`" in await refusal(config)
-        assert "the agent starts the container" in await refusal(config)
+        await create_volume(config)
+        await create_volume(config, "patient", wait="20")
+        waiting = asyncio.create_task(try_mount(config, "patient"))
+        assert "`strongroom unlock`" in await try_mount(config)
+        assert "the agent starts the container" in await try_mount(config)
         assert not waiting.done()
     assert "is held" in await waiting
 
 
 @pytest.mark.threat("T-116")
 @pytest.mark.control("T-116", without="agent/features/volume_plugin/blocked.py::_is_about_volumes")
-async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
+async def test_agent_starts_only_containers_blocked_by_its_volumes(
     config, manager, engine, monkeypatch
 ) -> None:
     others = [
@@ -155,20 +153,20 @@ async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
     both = engine.add("both", volumes=("shop_red", "shop_blue"))
     engine.responds.clear()
     async with running(config):
-        await create(config, wait="0")
-        await create(config, "shop_blue", service="blue", wait="0")
+        await create_volume(config, wait="0")
+        await create_volume(config, "shop_blue", service="blue", wait="0")
         for container in (others[-1], *waiting[-2:], both):
             await engine.start(container)
     engine.responds.set()
     async with running(config):
         await until(lambda: len(manager.acks) > 0 and engine.lists > 0)
         await assign(manager, RED)
-        await until(lambda: all(one.status == "running" for one in waiting))
+        await until(lambda: all(container.status == "running" for container in waiting))
         assert both.starts == 0
         await assign(manager, {**RED, "id-blue": service("blue", ("c", 1), uid=61002)})
         await until(lambda: both.status == "running")
-        assert [one.starts for one in (*waiting, both)] == [1] * 5
-        assert [one.name for one in others if one.starts] == []
+        assert [container.starts for container in (*waiting, both)] == [1] * 5
+        assert [container.name for container in others if container.starts] == []
 
         # Without the mechanism, whoever assigns a service starts containers that others left.
         monkeypatch.setattr(blocked, "_is_about_volumes", lambda *_: True)
@@ -176,12 +174,12 @@ async def test_agent_starts_the_containers_that_waited_for_it_and_no_others(
         await until(lambda: engine.containers["broken"].status == "running")
 
 
-async def test_error_from_before_the_agent_ran_is_replaced_by_the_reason(config, engine) -> None:
+async def test_plugin_not_found_error_of_container_is_replaced_by_unlock_advice(config, engine):
     async with served(TlsPeer()) as manager:
         enrol(config, manager)
     async with running(config):
-        await create(config)
-        await refusal(config)
+        await create_volume(config)
+        await try_mount(config)
         container = engine.add("db", error=NO_PLUGIN[0])
         await call(config.docker_plugin, "Plugin.Activate")
         await until(lambda: "`strongroom unlock`" in container.error)
@@ -189,22 +187,20 @@ async def test_error_from_before_the_agent_ran_is_replaced_by_the_reason(config,
         assert container.starts == 1
 
 
-async def test_held_container_starts_while_another_plugin_delays_the_list_of_volumes(
-    config, manager, engine
-) -> None:
+async def test_blocked_container_starts_although_docker_volume_list_hangs(config, manager, engine):
     engine.lists_volumes.clear()
     container = engine.add("db")
     async with running(config):
-        await create(config, wait="0")
+        await create_volume(config, wait="0")
         await engine.start(container)
         await assign(manager, RED)
         await until(lambda: container.status == "running")
 
 
-async def test_start_that_fails_for_another_reason_is_not_repeated(config, manager, engine) -> None:
+async def test_container_start_is_not_retried_after_unrelated_error(config, manager, engine):
     container = engine.add("db", breaks="port is already allocated")
     async with running(config):
-        await create(config, wait="0")
+        await create_volume(config, wait="0")
         await engine.start(container)
         await assign(manager, RED)
         await until(lambda: container.error == container.breaks)
@@ -213,11 +209,9 @@ async def test_start_that_fails_for_another_reason_is_not_repeated(config, manag
         assert container.starts == 1
 
 
-async def test_container_is_held_until_the_file_of_its_subpath_arrives(
-    config, manager, engine
-) -> None:
+async def test_container_stays_blocked_until_its_subpath_file_arrives(config, manager, engine):
     async with running(config):
-        await create(config, wait="0")
+        await create_volume(config, wait="0")
         await assign(manager, RED)
         mounted = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red")
         file = f"{mounted['Mountpoint']}/c"
@@ -232,7 +226,7 @@ async def test_container_is_held_until_the_file_of_its_subpath_arrives(
         await until(lambda: container.status == "running")
 
 
-async def test_agent_that_stops_with_its_engine_still_answers_an_unmount(
+async def test_stopping_agent_still_serves_unmount_while_docker_shuts_down(
     config, manager, engine, monkeypatch
 ) -> None:
     monkeypatch.setattr(plugin, "ENGINE_STOP_S", 600.0)
@@ -244,9 +238,9 @@ async def test_agent_that_stops_with_its_engine_still_answers_an_unmount(
         return response
 
     async with running(config):
-        await create(config)
+        await create_volume(config)
         await assign(manager, RED)
-        assert await refusal(config) == ""
+        assert await try_mount(config) == ""
         engine.responds.clear()
         unmounting = asyncio.create_task(unmount_late())
     assert await unmounting == {"Err": ""}

@@ -1,4 +1,4 @@
-"""`on-change-restart` concerns the containers that run with the old files, and no others."""
+"""`on-change-restart` restarts only the containers that still run with the old files."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -32,8 +32,8 @@ def short_probation(monkeypatch):
         monkeypatch.setattr(restarted, name, seconds)
 
 
-def volumes_of(pids: dict[str, int]) -> SimpleNamespace:
-    """Return one volume that these containers see, for as long as they are in `pids`."""
+def build_fake_volumes(pids: dict[str, int]) -> SimpleNamespace:
+    """Return a fake with one volume, which each container uses while it is listed in `pids`."""
     return SimpleNamespace(
         containers=lambda _: [
             Container(-1, name, 0, (), Path(f"/proc/{pid}/root")) for name, pid in pids.items()
@@ -48,7 +48,7 @@ def volumes_of(pids: dict[str, int]) -> SimpleNamespace:
 
 
 class Node:
-    """An engine with the containers a, b and c, and a clock."""
+    """A fake container engine with the containers a, b and c, and a manual clock."""
 
     def __init__(self, run_dir: Path) -> None:
         self.run_dir = run_dir
@@ -91,10 +91,10 @@ class Node:
         self.modes |= {name: HostConfig(f"container:{owner}") for name, owner in owners.items()}
 
     @asynccontextmanager
-    async def agent(self, *, has_socket=True):
+    async def run_agent(self, *, has_socket=True):
         async with asyncio.TaskGroup() as group:
             self.containers = Containers(
-                volumes_of(self.pids),
+                build_fake_volumes(self.pids),
                 self if has_socket else None,
                 group,
                 lambda: self.now_s,
@@ -150,30 +150,30 @@ def refuse_a(name: str) -> None:
         raise Unavailable("no response")
 
 
-async def test_container_that_is_stopped_before_its_turn_stays_down(node) -> None:
+async def test_container_stopped_while_restart_is_queued_is_not_restarted(node) -> None:
     node.on_restart = lambda _: node.pids.pop("c", None)
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["a", "b"]
 
 
 async def test_container_that_stops_while_the_engine_hangs_stays_down(node) -> None:
     node.on_inspect = lambda _: node.pids.pop("a", None)
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["b", "c"]
 
 
-async def test_second_change_restarts_again_only_what_has_started_before_it(node) -> None:
+async def test_second_change_restarts_again_only_already_restarted_containers(node) -> None:
     node.on_restart = lambda _: node.restarted == ["a"] and node.containers.notify([VOLUME])
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert sorted(node.restarted) == ["a", "a", "b", "c"]
 
 
-async def test_failed_restart_is_repeated_with_growing_pauses_and_delays_no_other(node) -> None:
+async def test_failed_restart_is_retried_with_backoff_without_delaying_others(node) -> None:
     node.on_restart = refuse_a
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         assert node.restarted == ["b", "c"]
         await node.wait(1000)
@@ -188,13 +188,13 @@ async def test_failed_restart_is_repeated_with_growing_pauses_and_delays_no_othe
     assert node.restarted == ["b", "c", "a"]
 
 
-async def test_next_agent_restarts_only_the_runs_that_have_not_ended(node) -> None:
-    async with node.agent():
+async def test_restarted_agent_restarts_only_containers_still_on_old_files(node) -> None:
+    async with node.run_agent():
         node.containers.notify([VOLUME])  # and it stops before its first request
     del node.pids["b"]
     node.pids["c"] = 20
     for is_owed in (True, False):
-        async with node.agent():
+        async with node.run_agent():
             assert node.owes_restart() is is_owed
             await node.wait(1)
     assert node.restarted == ["a"]
@@ -203,7 +203,7 @@ async def test_next_agent_restarts_only_the_runs_that_have_not_ended(node) -> No
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(node, is_removed):
     node.fail_start_of_a("failed to create shim task")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         await until(lambda: node.get_notices() == {RESTART_FAILED})
         await node.roll_back()
@@ -213,43 +213,43 @@ async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(n
     assert "a" not in node.restarted
 
 
-async def test_held_container_has_not_failed_and_is_searched_for(node) -> None:
+async def test_restart_blocked_by_missing_files_is_not_reported_as_failed(node) -> None:
     node.fail_start_of_a("strongroom: volume shop_red is held: its lease has ended")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         assert node.get_notices() == {UNPROVEN}
         assert node.attempts_s == [0]
 
 
-async def test_sidecars_are_restarted_once_after_what_they_have_joined(node) -> None:
+async def test_sidecar_is_restarted_once_after_container_whose_network_it_shares(node) -> None:
     node.join_networks(a="y", x="a", y="b")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["b", "y", "a", "x", "c"]
 
 
 @pytest.mark.threat("T-215")
-async def test_jobs_stopped_sidecars_and_those_that_lose_nothing_are_left_alone(node) -> None:
+async def test_one_off_stopped_and_unaffected_sidecars_are_not_restarted(node) -> None:
     node.join_networks(job="a", stopped="a", b="owner", behind="b", via_host="c", x="y", y="x")
     node.modes["c"] = HostConfig("host")
     node.one_off.add("job")
     node.exit_codes["stopped"] = 137
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["a", "b", "c"]
 
 
-async def test_sidecar_that_joins_while_a_container_stops_is_restarted(node) -> None:
+async def test_sidecar_that_appears_during_container_restart_is_restarted(node) -> None:
     node.on_restart = lambda _: node.join_networks(x="a")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
     assert node.restarted == ["a", "x", "b", "c"]
 
 
-async def test_sidecar_waits_for_a_restart_that_has_to_be_repeated(node) -> None:
+async def test_sidecar_restart_waits_until_main_container_restart_succeeds(node) -> None:
     node.join_networks(x="a")
     node.on_restart = refuse_a
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         await node.wait(20)
         node.on_restart = lambda _: None
@@ -258,20 +258,20 @@ async def test_sidecar_waits_for_a_restart_that_has_to_be_repeated(node) -> None
 
 
 @pytest.mark.parametrize("error", [Unavailable, Conflict])
-async def test_next_agent_owes_the_failed_restart_of_a_sidecar_that_still_runs(node, error) -> None:
+async def test_restarted_agent_retries_failed_restart_of_running_sidecar(node, error) -> None:
     def refuse_sidecars(name: str) -> None:
         if name in node.modes:
             raise error("no")
 
     node.join_networks(x="a", y="a", z="a")
     node.on_restart = refuse_sidecars
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         assert node.get_error() == "container x, y, z was not restarted: no"
     node.on_restart = lambda _: None
     node.exit_codes["y"] = 137
     node.removed.add("z")
-    async with node.agent():
+    async with node.run_agent():
         assert node.owes_restart()
         await node.wait(1)
         assert node.get_error() == ""
@@ -279,9 +279,9 @@ async def test_next_agent_owes_the_failed_restart_of_a_sidecar_that_still_runs(n
     assert node.restarted == ["a", "b", "c", "x"]
 
 
-async def test_sidecar_follows_a_container_that_recovers_from_a_crash_after_its_restart(node):
+async def test_sidecar_is_restarted_again_when_main_container_recovers_from_crash(node):
     node.join_networks(x="a")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         node.exit_codes["a"] = 1
         await until(lambda: RESTART_FAILED in node.get_notices())
@@ -292,7 +292,7 @@ async def test_sidecar_follows_a_container_that_recovers_from_a_crash_after_its_
 
 async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(node):
     node.modes["b"] = HostConfig(pid_mode="container:a")
-    async with node.agent():
+    async with node.run_agent():
         await node.change_files()
         node.pids.clear()
         node.exit_codes.update(a=1, b=137, c=137)  # somebody has stopped c
@@ -302,7 +302,7 @@ async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(n
 
 
 async def test_missed_restart_is_reported_until_the_container_has_started_again(node) -> None:
-    async with node.agent(has_socket=False):
+    async with node.run_agent(has_socket=False):
         await node.change_files()
         assert "--engine-socket" in node.get_error()
         assert node.owes_restart()
@@ -325,7 +325,7 @@ async def test_missed_restart_is_reported_until_the_container_has_started_again(
         ("exited:3 change exited:3 exited:3", [RESTART_FAILED, UNPROVEN, ""]),
     ],
 )
-async def test_notices_follow_a_restarted_container(states, expected, tmp_path) -> None:
+async def test_reported_restart_status_tracks_container_state(states, expected, tmp_path) -> None:
     states = f"running running {states}"  # before the restart
     script, crashes, seen = iter(states.replace("change", "change exited").split()), [], []
 
@@ -351,7 +351,7 @@ async def test_notices_follow_a_restarted_container(states, expected, tmp_path) 
         list_containers=Node(tmp_path).list_containers,
     )
     async with asyncio.TaskGroup() as group:
-        volumes = volumes_of({"a": 10})
+        volumes = build_fake_volumes({"a": 10})
         containers = Containers(volumes, engine, group, lambda: 0.0, lambda: None, tmp_path)
         containers.notify([VOLUME])
         await note_notice()  # the one that goes with the ack
@@ -361,6 +361,6 @@ async def test_notices_follow_a_restarted_container(states, expected, tmp_path) 
 
 async def test_files_that_arrive_before_the_container_need_no_restart(node) -> None:
     node.pids.clear()
-    async with node.agent(has_socket=False):
+    async with node.run_agent(has_socket=False):
         await node.change_files()
         assert node.get_error() == ""

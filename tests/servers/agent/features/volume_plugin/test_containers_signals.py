@@ -1,4 +1,4 @@
-"""A volume's signal is owed to a container until it handles it."""
+"""The agent defers a volume's change signal until the container has a handler for it."""
 
 import asyncio
 import signal
@@ -13,7 +13,7 @@ from strongroom.agent.host import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
 
-async def test_next_agent_signals_a_container_that_was_still_starting(tmp_path, monkeypatch):
+async def test_restarted_agent_signals_container_that_was_still_starting(tmp_path, monkeypatch):
     monkeypatch.setattr(containers, "AGAIN_S", 0.0)
     volume = Volume(name="shop_red", service="red", signal="USR1")
     program = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)

@@ -1,4 +1,4 @@
-"""A local volume that has taken one of the agent's names is reported until it is removed."""
+"""The agent reports a local Docker volume that has taken the name of a Strongroom volume."""
 
 import asyncio
 import re
@@ -11,7 +11,7 @@ from strongroom.agent.features.volume_plugin.engine import Engine
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from tests.harness.components.running_agent import until
 from tests.harness.host.mounts import reachable_directory
-from tests.servers.agent.features.volume_plugin.engine_socket import served_engine
+from tests.servers.agent.features.volume_plugin.engine_socket import serve_fake_engine
 
 OF_IMAGE = {"com.docker.compose.service": "web"}
 OF_COMPOSE = {**OF_IMAGE, "com.docker.compose.oneoff": "False"}
@@ -29,12 +29,14 @@ REPAIR = ["docker volume rm shop_red", "docker compose up -d"]
         ({f"script-{number}": {} for number in range(25)}, []),
     ],
 )
-async def test_replaced_volume_is_reported_with_whole_commands(monkeypatch, containers, expected):
+async def test_local_volume_with_same_name_is_reported_with_repair_commands(
+    monkeypatch, containers, expected
+):
     monkeypatch.setattr(blocked, "POLL_S", 0.01)
     known = {name: Volume(name=name, service="red") for name in ("shop_red", "intact")}
     with reachable_directory() as directory:
         socket = directory / "engine.sock"
-        async with served_engine(socket, None) as engine, asyncio.TaskGroup() as group:
+        async with serve_fake_engine(socket, None) as engine, asyncio.TaskGroup() as group:
             engine.local_volumes += ["shop_red", "shop_data"]
             engine.add("db", volumes=("shop_data",))
             for name, labels in containers.items():

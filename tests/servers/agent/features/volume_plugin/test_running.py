@@ -1,4 +1,4 @@
-"""Which processes count as a volume's containers, in real namespaces with real mounts."""
+"""Tests how the agent finds the containers that use a volume, with real namespaces and mounts."""
 
 import hashlib
 import os
@@ -57,7 +57,7 @@ def machine():
 
 @pytest.mark.threat("T-215")
 @pytest.mark.control("T-215", without="agent/features/volume_plugin/running.py::_is_inherited")
-def test_monitor_counts_only_if_it_mounts_the_volume_too(machine, monkeypatch):
+def test_container_that_mounts_only_parent_directory_is_not_a_volume_user(machine, monkeypatch):
     app = machine.start("app", OWN_PIDS, VOLUME)
     both = machine.start("both", OWN_PIDS, f"{VOLUME}; {MONITOR}")
     monitor = machine.start("monitor", OWN_PIDS, MONITOR)
@@ -67,7 +67,7 @@ def test_monitor_counts_only_if_it_mounts_the_volume_too(machine, monkeypatch):
 
 
 @pytest.mark.parametrize("place", ["tmp/safe-mount123", f"overlay2/{'0' * 64}/merged/run/secrets"])
-def test_mount_that_the_engine_makes_for_itself_does_not_count(machine, place):
+def test_internal_docker_mount_does_not_count_as_volume_use(machine, place):
     mounts = f'mount -t tmpfs none /mnt; mkdir -p /mnt/{place}; mount --bind "$V" /mnt/{place}'
     machine.start("monitor", OWN_PIDS, mounts)
     assert machine.find() == []
@@ -94,6 +94,6 @@ def test_containers_that_share_a_pid_or_ipc_namespace_are_found(machine):
 
 
 @pytest.mark.parametrize(("name", "expected"), [(r"name\xc3", True), ("runc:[2:INIT]", False)])
-def test_program_of_any_name_can_be_signalled_but_not_the_runtime(machine, name, expected):
+def test_container_with_any_process_name_except_runc_init_can_be_signalled(machine, name, expected):
     machine.start("app", OWN_PIDS, f"{VOLUME}; trap : HUP; printf '{name}' >/proc/self/comm")
     assert [container.handles(signal.SIGHUP) for container in machine.find()] == [expected]

@@ -1,4 +1,4 @@
-"""A running agent under a signing policy, on real mounts. tests/systems has the real engines."""
+"""Tests that only signed images get a volume's files. tests/systems uses real engines."""
 
 import asyncio
 from dataclasses import replace
@@ -26,9 +26,9 @@ from tests.servers.agent.features.volume_plugin.signing_node import (
     PUSHED,
     UID,
     Node,
+    build_team,
     config,
     node,
-    team,
 )
 
 __all__ = ["config", "node"]  # fixtures
@@ -48,88 +48,92 @@ async def _admit_all(_gate, _volume) -> str:
     "T-117", without="agent/features/volume_plugin/signed_images.py::ImageGate.find_refusal"
 )
 async def test_unsigned_image_gets_no_mount(node: Node, monkeypatch) -> None:
-    node.store(team(GOOD))
-    async with node.agent():
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         assert await node.start("web", GOOD) == ""
         refusal = await node.start("moved", BAD)
         assert f"image {BAD} of container moved is not signed by team release" in refusal
         assert "`docker rm -f moved`" in refusal
         assert "container moved" in await node.start("second", GOOD)
         # The refused container has never seen the volume, so the others lose nothing.
-        await node.assign(team(GOOD, OTHER), files=[("a", 2)])
+        await node.assign(build_team(GOOD, OTHER), files=[("a", 2)])
         assert (node.path / "a").read_bytes() == A_2
         monkeypatch.setattr(ImageGate, "find_refusal", _admit_all)
         assert await node.start("moved", BAD) == ""
 
 
-async def test_each_team_signs_one_of_the_images_digests(node: Node) -> None:
-    node.store(team(PUSHED), team(OTHER, name="security"))
+async def test_image_needs_signature_of_each_team_on_any_of_its_digests(node: Node) -> None:
+    node.store(build_team(PUSHED), build_team(OTHER, name="security"))
     node.repository_digests[GOOD] = [f"registry.example/app@{PUSHED}"]
-    async with node.agent():
+    async with node.run_agent():
         assert "not signed by team security;" in await node.start("web", GOOD)
-        await node.assign(team(PUSHED), team(GOOD, name="security"))
+        await node.assign(build_team(PUSHED), build_team(GOOD, name="security"))
         assert await node.start("web", GOOD) == ""
         node.repository_digests[GOOD] = []  # the tag has moved on
         assert await node.start("web", GOOD) == ""
-        await node.assign(team(withdrawn=(PUSHED,)), team(GOOD, name="security"))
+        await node.assign(build_team(withdrawn=(PUSHED,)), build_team(GOOD, name="security"))
         assert node.values() == set()
 
 
 @pytest.mark.threat("T-117")
-async def test_manifest_covers_its_rebuilds_and_an_index_its_platforms(node: Node) -> None:
-    node.store(team(GOOD, AMD64))
+async def test_signed_manifest_admits_rebuilds_and_signed_index_admits_all_platforms(node: Node):
+    node.store(build_team(GOOD, AMD64))
     node.manifests = {"first": AMD64, "first-arm": ARM64, "again": AMD64, "again-arm": ARM64}
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("first", GOOD) == await node.start("first-arm", GOOD) == ""
         assert await node.start("again", OTHER) == ""
         assert "container again-arm is not signed" in await node.start("again-arm", OTHER)
         # It shares its id with an admitted container, but has never seen the volume.
-        await node.assign(team(GOOD, AMD64), files=[("a", 2)])
+        await node.assign(build_team(GOOD, AMD64), files=[("a", 2)])
         assert (node.path / "a").read_bytes() == A_2
-        await node.assign(team(GOOD, withdrawn=(AMD64,)))
+        await node.assign(build_team(GOOD, withdrawn=(AMD64,)))
         assert node.values() == set()
 
 
 @pytest.mark.parametrize(("before", "after"), [({}, {"web": AMD64}), ({"web": AMD64}, {})])
-async def test_withdrawal_wipes_if_only_one_check_knew_the_manifest(node, before, after) -> None:
-    """As after a change to another version of the agent or of Docker."""
-    node.store(team(GOOD))
+async def test_withdrawn_signature_wipes_volume_if_manifest_digest_appears_or_vanishes(
+    node, before, after
+) -> None:
+    """Whether the image's manifest digest is known depends on the agent and Docker versions."""
+    node.store(build_team(GOOD))
     node.manifests = before
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("web", GOOD) == ""
     node.manifests = after
-    async with node.agent():
-        await node.assign(team(withdrawn=(GOOD,)))
+    async with node.run_agent():
+        await node.assign(build_team(withdrawn=(GOOD,)))
         assert node.values() == set()
 
 
-async def test_withdrawal_wipes_before_it_is_acknowledged_and_signing_refills(node: Node) -> None:
-    node.store(team(GOOD, OTHER))
-    async with node.agent():
+async def test_withdrawn_signature_wipes_volume_before_ack_and_signing_refills_it(node: Node):
+    node.store(build_team(GOOD, OTHER))
+    async with node.run_agent():
         assert await node.start("old", OTHER) == await node.start("web", GOOD) == ""
         del node.containers["old"]
-        await node.assign(team(GOOD, withdrawn=(OTHER,)))
+        await node.assign(build_team(GOOD, withdrawn=(OTHER,)))
         assert node.values() == {A_1}
-        await node.assign(team(withdrawn=(GOOD, OTHER)))
+        await node.assign(build_team(withdrawn=(GOOD, OTHER)))
         assert node.values() == set()
-        assert (await node.fault()).startswith(f"wiped: image {GOOD} of container web is no longer")
-        await node.assign(team(complete=False))  # a restore lost signature and withdrawal
+        assert (await node.fetch_fault()).startswith(
+            f"wiped: image {GOOD} of container web is no longer"
+        )
+        await node.assign(build_team(complete=False))  # a restore lost signature and withdrawal
         assert node.values() == set()
-        await node.assign(team(GOOD))
+        await node.assign(build_team(GOOD))
         assert node.values() == {A_1}
-        assert await node.fault() == ""
+        assert await node.fetch_fault() == ""
 
 
-async def test_withdrawal_reaches_a_suspended_service_and_a_node_that_was_away(node: Node) -> None:
-    node.store(team(GOOD))
-    async with node.agent():
+async def test_withdrawn_signature_wipes_volume_of_suspended_service_or_offline_node(node: Node):
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         await node.start("web", GOOD)
-        await node.assign(team(withdrawn=(GOOD,)), files=(), fault="it is too large")
+        await node.assign(build_team(withdrawn=(GOOD,)), files=(), fault="it is too large")
         assert node.values() == set()
-        await node.assign(team(GOOD))
+        await node.assign(build_team(GOOD))
         assert node.values() == {A_1}
-    node.store(team(withdrawn=(GOOD,), complete=False))
-    async with node.agent():
+    node.store(build_team(withdrawn=(GOOD,), complete=False))
+    async with node.run_agent():
         assert node.values() == set()
 
 
@@ -137,53 +141,53 @@ async def test_withdrawal_reaches_a_suspended_service_and_a_node_that_was_away(n
 @pytest.mark.control(
     "T-118", without="agent/features/volume_plugin/signed_images.py::ImageGate.decide_access"
 )
-async def test_secret_with_a_policy_never_reaches_an_unchecked_container(
+async def test_secret_with_signing_policy_never_reaches_unverified_container(
     node: Node, monkeypatch
 ) -> None:
     both = [("a", 1), ("b", 1)]
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         await node.start("web", BAD)
         node.responds = False
-        await node.assign(team(GOOD), files=both)
+        await node.assign(build_team(GOOD), files=both)
         assert node.values() == {A_1}
         node.responds = True
         await until(lambda: not node.values())
         del node.containers["web"]
         await until(lambda: node.values() == {A_1, B_1})
-        # Nor does its superseded copy stay for those that come when the policy has gone with it.
+        # When secret and policy are removed together, later containers find no old copy.
         await node.assign()
         assert await node.start("web", BAD) == ""
         assert node.values() == {A_1}
         monkeypatch.setattr(ImageGate, "decide_access", lambda _gate, _volume: Access.OPEN)
-        await node.assign(team(GOOD), files=both)
+        await node.assign(build_team(GOOD), files=both)
         assert B_1 in node.values()
 
 
-async def test_second_team_is_checked_before_its_secret_arrives(node: Node) -> None:
+async def test_new_secret_is_delivered_only_after_added_team_signs_image(node: Node) -> None:
     both = [("a", 1), ("b", 1)]
-    node.store(team(GOOD, OTHER))
-    async with node.agent():
+    node.store(build_team(GOOD, OTHER))
+    async with node.run_agent():
         await node.start("web", GOOD)
-        await node.assign(team(GOOD), team(name="security", complete=False), files=both)
+        await node.assign(build_team(GOOD), build_team(name="security", complete=False), files=both)
         assert node.values() == {A_1}
-        assert (await node.fault()).startswith("gets no new files: ")
-        await node.assign(team(GOOD), team(GOOD, name="security"), files=both)
+        assert (await node.fetch_fault()).startswith("gets no new files: ")
+        await node.assign(build_team(GOOD), build_team(GOOD, name="security"), files=both)
         assert node.values() == {A_1, B_1}
         # The files of the stricter policy stay, and so does the policy.
-        await node.assign(team(GOOD, OTHER), files=(), fault="it is too large")
+        await node.assign(build_team(GOOD, OTHER), files=(), fault="it is too large")
         assert "not signed by team security" in await node.start("second", OTHER)
-        await node.assign(team(GOOD, OTHER))
+        await node.assign(build_team(GOOD, OTHER))
         assert await node.start("second", OTHER) == ""
         assert node.values() == {A_1}
 
 
-async def test_lost_signature_takes_nothing_and_admits_no_start(node: Node) -> None:
-    node.store(team(GOOD))
-    async with node.agent():
+async def test_lost_signature_keeps_running_containers_files_but_blocks_starts(node: Node) -> None:
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         await node.start("web", GOOD)
-    node.store(team(complete=False), files=[("a", 2)])
-    async with node.agent():
+    node.store(build_team(complete=False), files=[("a", 2)])
+    async with node.run_agent():
         assert (node.path / "a").read_bytes() == A_2
         assert "is not signed" in await node.start("web", GOOD)
         await node.assign(signing=wire.SigningPolicy((), "its record is damaged"))
@@ -191,63 +195,59 @@ async def test_lost_signature_takes_nothing_and_admits_no_start(node: Node) -> N
         assert (node.path / "a").read_bytes() == A_2
 
 
-async def test_silent_engine_holds_starts_and_delays_a_withdrawal_only(
-    node: Node, monkeypatch
-) -> None:
+async def test_unresponsive_docker_blocks_starts_but_not_rotation_or_wipe(node: Node, monkeypatch):
     monkeypatch.setattr(signed_images, "ENGINE_TIMEOUT_S", 0.5)
-    node.store(team(GOOD, OTHER))
-    async with node.agent():
+    node.store(build_team(GOOD, OTHER))
+    async with node.run_agent():
         await node.start("web", GOOD)
         node.responds = False
         assert "is held: the images of its containers cannot be" in await node.start("web", GOOD)
-        await node.assign(team(GOOD, withdrawn=(OTHER,)), files=[("a", 2)])
+        await node.assign(build_team(GOOD, withdrawn=(OTHER,)), files=[("a", 2)])
         assert (node.path / "a").read_bytes() == A_2
-        await node.assign(team(withdrawn=(GOOD,)), files=[("a", 2)])
+        await node.assign(build_team(withdrawn=(GOOD,)), files=[("a", 2)])
         await until(lambda: not node.values())
 
 
-async def test_empty_start_is_filled_only_after_the_check_and_never_allowed_again(
-    node: Node,
-) -> None:
+async def test_allow_empty_does_not_bypass_image_signature_check(node: Node) -> None:
     options = {"allow-empty": "true", "wait": "0"}
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("early", BAD, **options) == ""
-        await node.assign(team(GOOD))
+        await node.assign(build_team(GOOD))
         assert node.values() == set()
-        await node.assign(team(GOOD), service_id="id-2")
+        await node.assign(build_team(GOOD), service_id="id-2")
         assert node.values() == set()
         del node.containers["early"]
         await until(lambda: node.values() == {A_1})
         await node.manager.push()
         await until(lambda: not node.values())
-    async with node.without_manager():
+    async with node.run_without_manager():
         assert "is held" in await node.start("web", GOOD, **options)
     (node.config.data_dir / "signing-policies.json").write_text("[")
-    async with node.without_manager():
+    async with node.run_without_manager():
         assert "is held" in await node.start("web", GOOD, **options)
 
 
-async def test_next_agent_enforces_the_policy_without_a_manager_or_wipes(node: Node) -> None:
-    node.store(team(GOOD))
-    async with node.agent():
+async def test_restarted_agent_without_manager_enforces_signing_or_wipes_files(node: Node) -> None:
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         await node.start("web", GOOD)
-    async with node.without_manager():
+    async with node.run_without_manager():
         assert await node.start("web", GOOD) == ""
         assert "is not signed" in await node.start("moved", BAD)
     (node.config.data_dir / "signing-policies.json").unlink()
-    async with node.without_manager():
+    async with node.run_without_manager():
         assert "its signing policy is not known" in await node.start("moved", BAD)
         assert node.values() == {A_1}
     # As 0.2.0 reads it, which wipes a mount whose manifest it cannot decode.
     manifest = (node.config.mount_root / "red" / "..data" / "..manifest").read_bytes()
     with pytest.raises(msgspec.DecodeError):
         msgspec.msgpack.decode(manifest, type=wire.ServiceAssignment)
-    async with node.without_manager(engine_socket=None):
+    async with node.run_without_manager(engine_socket=None):
         assert node.values() == set()
         assert not (node.config.mount_root / "red").exists()
 
 
-async def test_only_an_agent_that_can_check_announces_it(node: Node) -> None:
+async def test_agent_announces_signed_images_only_with_plugin_and_engine_socket(node: Node) -> None:
     hellos = []
     receive = node.manager.receive
 
@@ -257,7 +257,7 @@ async def test_only_an_agent_that_can_check_announces_it(node: Node) -> None:
         return receive(link, message)
 
     node.manager.receive = record
-    node.store(team(GOOD))
+    node.store(build_team(GOOD))
     for changes in ({"engine_socket": None}, {"docker_plugin": None}, {}):
         count = len(node.manager.acks)
         async with running(replace(node.config, **changes)):
@@ -296,14 +296,16 @@ async def _read_as_service(node: Node) -> list[str]:
 
 @pytest.mark.threat("T-119")
 @pytest.mark.control("T-119", without="agent/workload/local_api.py::LocalApi.explain_refusal")
-async def test_no_other_path_gives_the_files(node: Node, monkeypatch, tmp_path: Path) -> None:
+async def test_signing_policy_blocks_all_access_to_secrets_except_volumes(
+    node: Node, monkeypatch, tmp_path: Path
+) -> None:
     run_dir, plugin = node.config.run_dir, node.config.docker_plugin
     swarm = {"SecretName": "a", "ServiceName": "red"}
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         assert [A_1.decode() in line for line in await _read_as_service(node)] == [True] * 3
         with (node.config.mount_root / "red" / "a").open("rb") as opened_before:
-            await node.assign(team(GOOD))
+            await node.assign(build_team(GOOD))
             assert A_1 not in opened_before.read()
         own, vault, file = await _read_as_service(node)
         assert VOLUMES_ONLY in own
@@ -319,7 +321,7 @@ async def test_no_other_path_gives_the_files(node: Node, monkeypatch, tmp_path: 
         assert (await call(plugin, "SecretProvider.GetSecret", **swarm))["Value"]
 
 
-async def test_commands_do_not_run_beside_the_files(node: Node) -> None:
+async def test_health_and_on_change_commands_do_not_run_under_signing_policy(node: Node) -> None:
     reports = []
     receive = node.manager.receive
 
@@ -331,19 +333,19 @@ async def test_commands_do_not_run_beside_the_files(node: Node) -> None:
     node.manager.receive = record
     check = wire.HealthCheck("exec", ("cat", "/run/secrets/a"), interval_s=0.1)
     commands = {"health": check, "on_change_command": check.command}
-    node.store(team(GOOD), **commands)
-    async with node.agent():
-        await node.assign(team(GOOD), files=[("a", 2)], **commands)
+    node.store(build_team(GOOD), **commands)
+    async with node.run_agent():
+        await node.assign(build_team(GOOD), files=[("a", 2)], **commands)
         await until(lambda: len({type(report) for report in reports}) == 2)
     last = {type(report): report for report in reports}
     assert last[wire.HealthReport].detail.startswith(wire.NOT_ASKED)
     assert "does not run under a signing policy" in last[wire.OnChangeResult].error
 
 
-async def test_volume_follows_a_service_that_is_replaced_in_one_step(node: Node) -> None:
-    """The new tmpfs usually gets the device number of the old one."""
+async def test_volume_gets_files_of_new_service_with_same_name(node: Node) -> None:
+    """The replacement is easy to miss, as the new tmpfs usually reuses the old device number."""
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         await node.start("web", GOOD)
         await node.assign(files=[("b", 1)], service_id="id-2")
         assert node.values() == {B_1}

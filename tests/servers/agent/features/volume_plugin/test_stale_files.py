@@ -1,4 +1,4 @@
-"""Containers that do not read their volume's files: found by real mounts in real namespaces."""
+"""The agent reports containers whose mounts hide updates of a volume's files."""
 
 import asyncio
 import subprocess
@@ -46,7 +46,7 @@ class Node:
             file, end = Path(self.volume, name), b"%d" % version
             await until(lambda file=file, end=end: file.read_bytes().endswith(end))
 
-    async def reports(self, containers: int, error: str) -> None:
+    async def wait_for_report(self, containers: int, error: str) -> None:
         def is_reported() -> bool:
             uses = [use for report in self.manager.volumes[-1:] for use in report.volumes]
             found = [(len(use.containers), use.error.partition(" in container")[0]) for use in uses]
@@ -55,8 +55,8 @@ class Node:
         await until(is_reported)
 
     @asynccontextmanager
-    async def container(self, mounts: str) -> AsyncIterator[Path]:
-        """Run a container's first process after the commands `mounts`; yield its /mnt."""
+    async def run_container(self, mounts: str) -> AsyncIterator[Path]:
+        """Simulate a container set up by the shell commands `mounts`, and yield its /mnt."""
         script = f'mount -t tmpfs none /mnt; cd /mnt; {mounts}; umount -l "$V"; echo; read -r _'
         first = await asyncio.create_subprocess_exec(
             *("env", f"V={self.volume}", "unshare", "--mount", "--pid", "--fork", "--kill-child"),
@@ -84,39 +84,39 @@ async def node(config: AgentConfig) -> AsyncIterator[Node]:
             yield Node(manager, response["Mountpoint"])
 
 
-async def test_single_file_is_stale_when_it_changes_and_not_when_another_does(node):
-    async with node.container('touch "my key"; mount --bind "$V/a" "my key"') as seen:
-        await node.reports(1, "")
+async def test_bind_mounted_file_is_reported_stale_only_after_its_own_rotation(node):
+    async with node.run_container('touch "my key"; mount --bind "$V/a" "my key"') as seen:
+        await node.wait_for_report(1, "")
         await node.rotate(a=1, b=2)
         assert (seen / "my key").samefile(Path(node.volume, "a"))
         await node.rotate(a=2, b=2)
-        await node.reports(0, "stale a (subpath)")
+        await node.wait_for_report(0, "stale a (subpath)")
         errors = [use.error for report in node.manager.volumes for use in report.volumes]
         assert sum(map(bool, errors)) == 1
 
 
-async def test_generation_that_is_mounted_by_itself_is_stale_after_a_change(node):
-    async with node.container('mkdir all; mount --bind "$V/..data" all'):
-        await node.reports(1, "")
+async def test_bind_mounted_data_directory_is_reported_stale_after_rotation(node):
+    async with node.run_container('mkdir all; mount --bind "$V/..data" all'):
+        await node.wait_for_report(1, "")
         await node.rotate(a=1, b=2)
-        await node.reports(0, "stale files (subpath)")
+        await node.wait_for_report(0, "stale files (subpath)")
 
 
-async def test_covered_file_is_reported_while_it_is_covered_and_other_containers_are_not(node):
+async def test_file_hidden_by_another_mount_is_reported_only_for_that_container(node):
     whole = 'mkdir all; mount --bind "$V" all'
     async with (
-        node.container(whole),
-        node.container(f"{whole}; echo disk >old; mount --bind old all/b") as seen,
+        node.run_container(whole),
+        node.run_container(f"{whole}; echo disk >old; mount --bind old all/b") as seen,
     ):
         assert (seen / "all/b").read_text() == "disk\n"
-        await node.reports(1, "another mount covers b")
+        await node.wait_for_report(1, "another mount covers b")
         await node.rotate(a=1, b=2)
         assert (seen / "all/b").read_text() == "value of b version 2"
-        await node.reports(2, "")
+        await node.wait_for_report(2, "")
 
 
 @pytest.mark.parametrize("cause", list(Cause))
-def test_next_step_fits_into_what_managers_store(cause):
+def test_stale_file_report_with_advice_fits_error_length_limit(cause):
     found = [UnreadFile(f"{number:064x}"[::-1], cause, "t" * 128) for number in range(1000)]
     text = describe_unread_files(found, is_restarting=False)
     assert len(text) <= ERROR_LENGTH

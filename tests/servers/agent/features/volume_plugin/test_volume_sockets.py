@@ -1,4 +1,4 @@
-"""The workload socket in a volume of a running agent. tests/systems has a real container."""
+"""Tests the workload socket inside a Docker volume. tests/systems uses a real container."""
 
 import asyncio
 import stat
@@ -14,9 +14,9 @@ from tests.servers.agent.features.volume_plugin.signing_node import (  # noqa: F
     A_1,
     A_2,
     GOOD,
+    build_team,
     config,
     node,
-    team,
 )
 from tests.unit.agent.features.vault_api.client import get
 from tests.unit.agent.workload.open_connections import Client
@@ -31,9 +31,9 @@ async def read(node, name="a"):
     return status, body["data"]["value"].encode() if status == 200 else None
 
 
-async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
+async def test_volume_socket_serves_current_values_across_agent_restart(node):
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("app", GOOD, socket="true", uid="999", mode="0440") == ""
         found = (node.path / ".workload.sock").stat()
         assert found.st_uid == 999
@@ -43,7 +43,7 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
         assert await read(node, "others") == (404, None)
         await node.assign(files=(("a", 2),))
         assert await asyncio.to_thread(call_socket, node.path / ".workload.sock", "get", "a") == A_2
-    async with node.agent():
+    async with node.run_agent():
         assert await read(node) == (200, A_2)
         await node.manager.push()
         await until(lambda: not node.values())
@@ -58,19 +58,19 @@ async def test_the_socket_follows_the_files_and_outlasts_the_agent(node):
 async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(node):
     request = b"GET /v1/secret/a HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\n\r\n"
     node.config = replace(node.config, keep_alive=("red",))
-    node.store(team(GOOD))
-    async with node.agent():
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         assert await node.start("app", GOOD, socket="true") == ""
         client = Client(node.path / ".workload.sock")
         with client.socket:
             assert await client.send(request).response() == (200, A_1.decode(), True)
-            await node.assign(team(withdrawn=(GOOD,)))
+            await node.assign(build_team(withdrawn=(GOOD,)))
             await until(lambda: not node.values())
             assert await client.send(request).response() == (503, None, False)
 
 
 @pytest.mark.threat("T-173")
-async def test_connections_stay_open_only_while_the_agent_names_the_volumes_service(node):
+async def test_volume_socket_keeps_connections_only_for_keep_alive_services(node):
     async def stays_open():
         client = Client(node.path / ".workload.sock")
         with client.socket:
@@ -81,17 +81,17 @@ async def test_connections_stay_open_only_while_the_agent_names_the_volumes_serv
 
     node.store()
     node.config = replace(node.config, keep_alive=("blue", "v"))
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("app", GOOD, socket="true") == ""
         assert not await stays_open()
     node.config = replace(node.config, keep_alive=("red",))
-    async with node.agent():
+    async with node.run_agent():
         assert await stays_open()
 
 
 async def test_a_volume_has_no_socket_by_default(node):
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         assert await node.start("app", GOOD) == ""
         assert not any(path.is_socket() for path in node.path.iterdir())
 
@@ -100,22 +100,21 @@ async def test_a_volume_has_no_socket_by_default(node):
 @pytest.mark.control(
     "T-168", without="agent/features/volume_plugin/volumes.py::find_copied_service"
 )
-async def test_an_unsigned_container_reads_the_socket(node, monkeypatch):
-    """Only without the comparison of the volume with its service."""
-    node.store(team(GOOD))
-    async with node.agent():
+async def test_unsigned_container_reads_socket_only_if_volume_check_is_disabled(node, monkeypatch):
+    node.store(build_team(GOOD))
+    async with node.run_agent():
         assert await node.start("app", GOOD, socket="true") == ""
         assert await read(node) == (200, A_1)
-        await node.assign(team(withdrawn=(GOOD,)), files=(("a", 2),))
+        await node.assign(build_team(withdrawn=(GOOD,)), files=(("a", 2),))
         await until(lambda: not node.values())
         assert await read(node) == (503, None)
         monkeypatch.setattr(Volumes, "find_copied_service", lambda _self, _name: "id-red")
         assert await read(node) == (200, A_2)
 
 
-async def test_the_socket_gives_nothing_of_a_service_without_the_demanded_label(node):
+async def test_volume_socket_refuses_reads_if_service_lacks_required_label(node):
     node.store()
-    async with node.agent():
+    async with node.run_agent():
         options = {"socket": "true", "label": "team=blue", "allow-empty": "true", "wait": "0"}
         assert await node.start("app", GOOD, **options) == ""
         assert await read(node) == (503, None)

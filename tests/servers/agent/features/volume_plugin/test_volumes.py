@@ -1,4 +1,4 @@
-"""Volumes of a running agent, on real mounts, as a container engine uses them."""
+"""Tests the volume plugin of a running agent with Docker's requests and real mounts."""
 
 import asyncio
 import os
@@ -25,7 +25,7 @@ from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_2,
     config,
     manager,
-    mounted,
+    mount_volume,
 )
 
 __all__ = ["config", "manager"]  # fixtures
@@ -36,9 +36,11 @@ RED = "id-red"
 SIZE = 10 * os.sysconf("SC_PAGE_SIZE")
 
 
-async def test_container_reads_what_its_service_has(config: AgentConfig, manager: TlsPeer) -> None:
+async def test_volume_has_current_files_of_service_with_requested_owner_and_mode(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
     async with running(config):
-        path = await mounted(config, uid="999", mode="0400")
+        path = await mount_volume(config, uid="999", mode="0400")
         assert (path / "a").read_bytes() == A_1
         found = (path / "a").stat()
         assert found.st_uid == 999
@@ -53,18 +55,18 @@ async def test_container_reads_what_its_service_has(config: AgentConfig, manager
         assert not (path / "b").exists()
 
 
-async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
+async def test_volume_file_owner_is_shifted_under_userns_remap(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """With `userns-remap`. Here the test is the engine, so it has that engine's file open."""
+    """The test poses as Docker with `userns-remap` by holding Docker's metadata.db open."""
     data = config.data_dir / "100000.200000" / "volumes"
     async with running(config):
-        path = await mounted(config, uid="999", gid="5", mode="0400")
+        path = await mount_volume(config, uid="999", gid="5", mode="0400")
         assert (path / "a").stat().st_uid == 999
         assert (path / "a").stat().st_gid == 5
         data.mkdir(parents=True)
         with (data / "metadata.db").open("w"):
-            assert await mounted(config, uid="999", gid="5", mode="0400") == path
+            assert await mount_volume(config, uid="999", gid="5", mode="0400") == path
         assert (path / "a").stat().st_uid == 100_999
         assert (path / "a").stat().st_gid == 200_005
     async with running(config):
@@ -73,14 +75,14 @@ async def test_file_belongs_to_the_containers_user_in_an_engine_that_maps_users(
         assert (path / "a").stat().st_uid == 100_999
 
 
-async def test_removed_service_wipes_the_volume_and_its_successor_fills_it(
+async def test_volume_is_wiped_when_service_is_removed_and_refilled_when_it_returns(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
         await manager.push()
         await until(lambda: not (path / "a").exists())
-        assert b"value of" not in _everything_in(path)
+        assert b"value of" not in _read_all_files(path)
         await manager.push(service("red", ("a", 2), uid=61009))
         await until((path / "a").exists)
         assert (path / "a").read_bytes() == A_2
@@ -90,15 +92,15 @@ async def test_removed_service_wipes_the_volume_and_its_successor_fills_it(
 async def test_nobody_but_root_and_the_container_reads_a_volume(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    """Not even a service's own user, to whom its files belong elsewhere."""
+    """Even the service's own uid cannot read the volume's directory on the host."""
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
         done = await asyncio.create_subprocess_exec(
             "cat", str(path / "a"), user=61_001, group=61_001, stderr=asyncio.subprocess.PIPE
         )
-        _, told = await done.communicate()
+        _, output = await done.communicate()
         assert done.returncode == 1
-        assert told.endswith(b"Permission denied\n") is True
+        assert output.endswith(b"Permission denied\n") is True
         assert stat.S_IMODE(config.docker_plugin.stat().st_mode) == 0o600
 
 
@@ -108,13 +110,13 @@ async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
     config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
         left: list[bytes] = []
         receive = manager.receive
 
         def note(link: int, message: wire.FromAgent) -> list[wire.FromManager]:
             if isinstance(message, wire.Ack):
-                left.append(_everything_in(path))
+                left.append(_read_all_files(path))
             return receive(link, message)
 
         manager.receive = note  # type: ignore[method-assign]
@@ -127,7 +129,7 @@ async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
         monkeypatch.setattr(Volumes, "follow", lambda _: ())
         await manager.tell(wire.Wipe("evicted"))
         await until(lambda: not (config.mount_root / "red").exists())
-        assert A_1 in _everything_in(path)
+        assert A_1 in _read_all_files(path)
 
 
 async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
@@ -136,18 +138,16 @@ async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            path = await mounted(config)
+            path = await mount_volume(config)
             manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (path / "a").exists())
-            assert A_1 not in _everything_in(path)
+            assert A_1 not in _read_all_files(path)
             assert (path / "b").exists()
 
 
-async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
-    config: AgentConfig,
-) -> None:
-    """A page for each file and manifest: two copies of the volume's would need more."""
+async def test_lease_expiry_keeps_other_files_of_nearly_full_volume(config: AgentConfig) -> None:
+    """Each file takes one page, so the tmpfs has no room for a copy of the remaining files."""
     config = replace(config, size_bytes=SIZE)
     others = [(f"b{number}", 1) for number in range(6)]
     assigned = service("red", ("a", 1), *others, uid=61001, leases={"a": None})
@@ -155,26 +155,26 @@ async def test_lapsed_lease_leaves_other_files_that_have_no_space_for_a_copy(
     async with served(TlsPeer(assigned)) as manager:
         enrol(config, manager)
         async with running(config, clock):
-            path = await mounted(config)
+            path = await mount_volume(config)
             await until((path / "a").exists)
             manager.grants_leases = False
             clock.advance(120.0)
             await until(lambda: not (path / "a").exists())
-            assert A_1 not in _everything_in(path)
-            assert {one.name for one in path.iterdir() if one.name[0] == "b"} == {
+            assert A_1 not in _read_all_files(path)
+            assert {entry.name for entry in path.iterdir() if entry.name[0] == "b"} == {
                 name for name, _ in others
             }
 
 
 @pytest.mark.threat("T-210")
-async def test_volume_that_cannot_be_compared_loses_only_the_detached_file_and_recovers(
+async def test_volume_with_read_error_loses_only_detached_file_and_recovers(
     config: AgentConfig,
     manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running(config):
-        path = await mounted(config)
-        monkeypatch.setattr(copies, "_read", lambda mount, _targets: _unreadable(mount))
+        path = await mount_volume(config)
+        monkeypatch.setattr(copies, "_read", lambda mount, _targets: _raise_io_error(mount))
         await manager.push(service("red", ("a", 2), uid=61001))
         await until(lambda: len(manager.acks) == 2)
         assert {Path(name).name for name in find_value(path, b"value of")} == {"a"}
@@ -184,11 +184,11 @@ async def test_volume_that_cannot_be_compared_loses_only_the_detached_file_and_r
 
 
 @pytest.mark.threat("T-211")
-async def test_busy_files_of_a_volume_delay_no_change(
+async def test_kernel_file_lease_does_not_delay_volume_update(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
-        path = await mounted(config)
+        path = await mount_volume(config)
         with file_lease(path / "a") as unchanged, file_lease(path / "b") as detached:
             await manager.push(service("red", ("a", 1), ("c", 1), uid=61001))
             await until(lambda: len(manager.acks) == 2)
@@ -199,11 +199,9 @@ async def test_busy_files_of_a_volume_delay_no_change(
             assert unchanged.read() == A_1
 
 
-async def test_names_outlive_the_agent_and_files_stay_meanwhile(
-    config: AgentConfig, manager: TlsPeer
-) -> None:
+async def test_volume_and_its_files_survive_agent_restart(config: AgentConfig, manager: TlsPeer):
     async with running(config):
-        path = await mounted(config, mode="0440")
+        path = await mount_volume(config, mode="0440")
     inode = (path / "a").stat().st_ino
     async with running(config):
         await until(lambda: len(manager.acks) == 2)
@@ -222,33 +220,33 @@ async def test_names_outlive_the_agent_and_files_stay_meanwhile(
 @pytest.mark.parametrize("is_taken_over", [False, True])
 async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_taken_over):
     async with running(config):
-        await mounted(config)
+        await mount_volume(config)
         if is_taken_over:
             listen(config.docker_plugin).close()
     assert config.docker_plugin.exists() is is_taken_over
 
 
-async def test_volume_that_allows_an_empty_start_gives_an_empty_set_that_is_filled_later(
+async def test_allow_empty_volume_mounts_empty_and_is_filled_later(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
     async with running(config):
-        path = await mounted(config, wait="0", **{"allow-empty": "true"})
+        path = await mount_volume(config, wait="0", **{"allow-empty": "true"})
         await until(lambda: bool(manager.acks))
         shown = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert "`strongroom service ps red`" in str(shown["Volume"])
         # An engine copies the image's files into a directory that is bare.
-        assert [one.name for one in path.iterdir() if one.name == "..data"] == ["..data"]
+        assert [entry.name for entry in path.iterdir() if entry.name == "..data"] == ["..data"]
         await manager.push(service("red", ("a", 1), uid=61001))
         await until((path / "a").exists)
 
 
-async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_the_agent_stops(
+async def test_waiting_mount_succeeds_when_files_arrive_and_fails_when_agent_stops(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
     async with running(config):
-        waiting = asyncio.create_task(mounted(config, wait="60"))
+        waiting = asyncio.create_task(mount_volume(config, wait="60"))
         await until((config.run_dir / "volumes").exists)
         await manager.push(service("red", ("a", 1), uid=61001))
         path = await waiting
@@ -264,17 +262,19 @@ async def test_waiting_mount_succeeds_when_the_files_come_and_is_refused_when_th
     assert "volume shop_red is held" in (await again)["Err"]
 
 
-async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: TlsPeer) -> None:
+async def test_invalid_plugin_requests_get_explanatory_errors(
+    config: AgentConfig, manager: TlsPeer
+) -> None:
     async with running(config):
         socket = config.docker_plugin
-        await mounted(config)
+        await mount_volume(config)
         create = await call(socket, "VolumeDriver.Create", Name="shop_red", Opts={"service": "x"})
         assert "docker volume rm shop_red" in str(create["Err"])
         same = await call(socket, "VolumeDriver.Create", Name="shop_red", Opts={"service": "red"})
         assert same["Err"] == ""
         gone = await call(socket, "VolumeDriver.Get", Name="none")
         assert "there is no volume 'none'" in str(gone["Err"])
-        # After a lost answer the engine repeats a call without its body.
+        # After a lost response the engine repeats a call without its body.
         assert "start the container again" in str(
             (await send(socket, "VolumeDriver.Mount", b""))["Err"]
         )
@@ -288,7 +288,7 @@ async def test_engine_is_told_what_is_wrong(config: AgentConfig, manager: TlsPee
         assert "--engine-socket" in str(restart["Err"])
 
 
-async def test_swarm_asks_for_a_secret_by_the_services_name(
+async def test_swarm_secret_provider_finds_secret_by_service_name(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     async with running(config):
@@ -301,7 +301,7 @@ async def test_swarm_asks_for_a_secret_by_the_services_name(
         assert "not placed on this node" in str(other["Err"])
 
 
-async def test_volumes_without_kernel_mounts_are_refused_at_the_start(config: AgentConfig) -> None:
+async def test_docker_plugin_setting_is_refused_without_kernel_mounts(config: AgentConfig) -> None:
     from strongroom.agent.config import MountKind
     from strongroom.cluster.protocol.errors import InvalidRequest
 
@@ -309,12 +309,12 @@ async def test_volumes_without_kernel_mounts_are_refused_at_the_start(config: Ag
         replace(config, mounts=MountKind.GIVEN, given_root=config.run_dir)
 
 
-def _unreadable(_mount: object) -> None:
+def _raise_io_error(_mount: object) -> None:
     raise OSError(5, "Input/output error")
 
 
-def _everything_in(path: Path) -> bytes:
-    return b"".join(one.read_bytes() for one in path.rglob("*") if one.is_file())
+def _read_all_files(path: Path) -> bytes:
+    return b"".join(entry.read_bytes() for entry in path.rglob("*") if entry.is_file())
 
 
 CONTAINER = """
@@ -323,23 +323,23 @@ trap 'echo told >>"$2"' USR1
 cat /mnt/a >"$2"; echo >>"$2"
 while :; do sleep 0.05; done
 """
-"""What a container's first process is to the kernel: number 1 of a namespace, with the mount."""
+"""A script that simulates a container: it mounts the volume and records each SIGUSR1."""
 
 
-async def test_container_is_signalled_after_a_change_and_named_to_the_manager(
+async def test_container_is_signalled_after_rotation_and_reported_to_manager(
     config: AgentConfig, manager: TlsPeer, tmp_path: Path
 ) -> None:
     async with running(config):
-        path, told = await mounted(config, signal="USR1"), tmp_path / "told"
+        path, output = await mount_volume(config, signal="USR1"), tmp_path / "told"
         first = await asyncio.create_subprocess_exec(
             *("unshare", "--mount", "--pid", "--fork", "--kill-child"),
-            *("bash", "-c", CONTAINER, "container", str(path), str(told)),
+            *("bash", "-c", CONTAINER, "container", str(path), str(output)),
         )
         try:
-            await until(lambda: told.exists() and told.read_bytes() == A_1 + b"\n")
+            await until(lambda: output.exists() and output.read_bytes() == A_1 + b"\n")
             await manager.push(service("red", ("a", 2), uid=61001))
-            await until(lambda: b"told" in told.read_bytes())
-            await until(lambda: any(one.volumes[0].containers for one in manager.volumes))
+            await until(lambda: b"told" in output.read_bytes())
+            await until(lambda: any(report.volumes[0].containers for report in manager.volumes))
             (use,) = manager.volumes[-1].volumes
             assert use.volume == "shop_red"
             assert len(use.containers) == 1

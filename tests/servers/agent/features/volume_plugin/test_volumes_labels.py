@@ -1,4 +1,4 @@
-"""Volumes and commands that demand a label of the service which has their name."""
+"""A volume or command can require a label, so that another service of that name is refused."""
 
 import json
 
@@ -16,7 +16,7 @@ from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_2,
     config,
     manager,
-    mounted,
+    mount_volume,
 )
 
 __all__ = ["config", "manager"]
@@ -27,18 +27,18 @@ REDS = replace(service("db", ("a", 2), uid=61002), service_id="id-2", labels=("t
 DEMAND = {"service": "db", "label": "team=blue, env=prod", "wait": "0"}
 
 
-async def assign(manager, one):
+async def assign(manager, assignment):
     before = len(manager.acks)
-    await manager.push(one)
+    await manager.push(assignment)
     await until(lambda: len(manager.acks) > before)
 
 
 @pytest.mark.threat("T-146")
-async def test_a_volume_gets_no_files_of_a_namesake(config, manager) -> None:
+async def test_volume_gets_no_files_of_same_named_service_without_required_label(config, manager):
     async with running(config):
         await until(lambda: manager.acks)
         await assign(manager, BLUES)
-        path = await mounted(config, **DEMAND)
+        path = await mount_volume(config, **DEMAND)
         assert (path / "a").read_bytes() == A_1
     # An earlier release reads this file too, and ignores the labels.
     assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
@@ -53,23 +53,25 @@ async def test_a_volume_gets_no_files_of_a_namesake(config, manager) -> None:
 
 
 @pytest.mark.control("T-146", without="agent/features/volume_plugin/volumes.py::_service_of")
-async def test_by_name_alone_it_does(config, manager, monkeypatch) -> None:
+async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
+    config, manager, monkeypatch
+) -> None:
     async with running(config):
         await until(lambda: manager.acks)
         await assign(manager, BLUES)
-        path = await mounted(config, **DEMAND)
+        path = await mount_volume(config, **DEMAND)
         await assign(manager, REDS)
         assert not (path / "a").exists()
-        monkeypatch.setattr(volumes, "_service_of", lambda one, named: named.get(one.service))
+        monkeypatch.setattr(volumes, "_service_of", lambda volume, named: named.get(volume.service))
         await assign(manager, replace(REDS, spec_number=2))
         assert (path / "a").read_bytes() == A_2
 
 
-async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager) -> None:
+async def test_labels_omitted_by_older_manager_stay_valid_until_spec_changes(config, manager):
     async with running(config):
         await until(lambda: manager.acks)
         await assign(manager, BLUES)
-        path = await mounted(config, **DEMAND)
+        path = await mount_volume(config, **DEMAND)
         await assign(manager, replace(BLUES, labels=(), files=REDS.files))
         assert (path / "a").read_bytes() == A_2
         await assign(manager, replace(BLUES, labels=(), spec_number=2))
@@ -77,7 +79,7 @@ async def test_an_older_manager_proves_no_labels_but_takes_none(config, manager)
 
 
 @pytest.mark.threat("T-146")
-async def test_commands_refuse_a_namesake(config, manager) -> None:
+async def test_commands_refuse_service_without_required_label(config, manager) -> None:
     async def run(verb, *words):
         command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
         return await finished(command)
@@ -93,12 +95,12 @@ async def test_commands_refuse_a_namesake(config, manager) -> None:
         assert (await run("exec", "--label=team=red", *program)).stdout == A_2.decode()
         for label, is_given in (("team=blue", False), ("team=red", True)):
             labels = {"strongroom.service": "db", "strongroom.label": label}
-            asked = {"SecretName": "a", "SecretLabels": labels}
-            answer = await call(config.docker_plugin, "SecretProvider.GetSecret", **asked)
-            assert bool(answer.get("Value")) is is_given
+            request = {"SecretName": "a", "SecretLabels": labels}
+            response = await call(config.docker_plugin, "SecretProvider.GetSecret", **request)
+            assert bool(response.get("Value")) is is_given
 
 
 @pytest.mark.parametrize("text", ["", "team", "=blue", "team=blue,", "team=blue env=prod"])
-def test_a_mistyped_demand_is_refused(text) -> None:
+def test_malformed_label_option_is_refused(text) -> None:
     with pytest.raises(InvalidRequest, match="label takes KEY=VALUE"):
         volumes.parse("db", {"label": text})

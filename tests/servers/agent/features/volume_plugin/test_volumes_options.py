@@ -1,4 +1,4 @@
-"""What a compose file may say of a volume, and what its author is told."""
+"""Tests the parsing of a volume's options from a compose file, and the error messages."""
 
 import pytest
 from hypothesis import given
@@ -8,7 +8,7 @@ from strongroom.agent.features.volume_plugin.volumes import OPTIONS, Volume, par
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 
-def test_service_alone_is_enough() -> None:
+def test_volume_needs_only_service_option() -> None:
     assert parse("shop_db", {"service": "db"}) == Volume(name="shop_db", service="db")
 
 
@@ -16,7 +16,7 @@ def test_volume_with_the_name_of_its_service_needs_no_option() -> None:
     assert parse("db", {}).service == "db"
 
 
-def test_every_option_is_taken() -> None:
+def test_every_volume_option_is_parsed() -> None:
     given_options = {
         "service": "db",
         "uid": "999",
@@ -61,7 +61,7 @@ def test_every_option_is_taken() -> None:
         ({}, "name the service"),
     ],
 )
-def test_mistake_is_named(options: dict[str, str], advice: str) -> None:
+def test_invalid_volume_option_is_refused_with_advice(options: dict[str, str], advice: str) -> None:
     with pytest.raises(InvalidRequest, match=advice):
         parse("shop_db", options)
 
@@ -74,7 +74,9 @@ def test_volume_without_a_name_is_refused() -> None:
 @given(
     st.dictionaries(st.sampled_from([*OPTIONS, "x"]), st.text(max_size=12)), st.text(max_size=70)
 )
-def test_any_text_is_taken_or_refused(options: dict[str, str], name: str) -> None:
+def test_arbitrary_volume_options_parse_or_raise_invalid_request(
+    options: dict[str, str], name: str
+) -> None:
     try:
         volume = parse(name, options)
     except InvalidRequest:

@@ -1,4 +1,4 @@
-"""The agent recognises a wrapper by the files that `compose adopt` gives its service."""
+"""The agent detects the entrypoint wrapper of `compose adopt` from the service's files."""
 
 from types import SimpleNamespace
 
@@ -23,7 +23,9 @@ AS_FILE = (Variable("PASSWORD", SECRET, setting="PASSWORD_FILE"),)
         ({"command": (SECRET,), "entrypoint": ()}, None),
     ],
 )
-def test_a_file_setting_or_a_health_check_is_no_wrapper(tmp_path, fields, expected):
+def test_entrypoint_wrapper_is_not_detected_for_file_setting_or_health_check(
+    tmp_path, fields, expected
+):
     templates = Move("web", "shop-web", "/run/secrets", **fields).templates()
     for target, text in templates.items():
         (tmp_path / target).write_text(text)
@@ -35,7 +37,7 @@ def test_a_file_setting_or_a_health_check_is_no_wrapper(tmp_path, fields, expect
     ("is_used", "other_service", "expected"),
     [(False, "web", False), (True, "web", True), (False, "job", True)],
 )
-def test_volume_that_a_restarting_one_has_replaced_is_not_fixed(
+def test_unused_replaced_volume_is_not_reported_as_needing_restart(
     tmp_path, is_used, other_service, expected
 ):
     """`compose adopt --restart-on-change` leaves the earlier volume behind."""
@@ -47,8 +49,8 @@ def test_volume_that_a_restarting_one_has_replaced_is_not_fixed(
     )
     volumes = SimpleNamespace(
         in_use=lambda: [
-            (one, SimpleNamespace(service_id=one.service, files=files, certificate=False))
-            for one in (old, new)
+            (volume, SimpleNamespace(service_id=volume.service, files=files, certificate=False))
+            for volume in (old, new)
         ],
         containers=lambda _: [Container(-1, "a", 0, (), tmp_path)] if is_used else [],
         path=lambda _: tmp_path,

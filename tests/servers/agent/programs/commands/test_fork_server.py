@@ -1,4 +1,4 @@
-"""The process that forks the agent's commands: when it runs, and what it and its children hold."""
+"""Tests the fork server, which starts health and on-change commands: its lifetime and isolation."""
 
 import asyncio
 import os
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.needs_root
 
 
 class Commands:
-    """Runs shell scripts as the agent of a node does."""
+    """Runs shell scripts as a service through the agent's fork server."""
 
     def __init__(self, node: Node, commands: ServiceCommands) -> None:
         self.node = node
@@ -40,7 +40,7 @@ class Commands:
         return list(set(children_of(os.getpid())) - self._others)
 
     @asynccontextmanager
-    async def hanging(self, service: str) -> AsyncIterator[asyncio.Task[int]]:
+    async def run_hanging(self, service: str) -> AsyncIterator[asyncio.Task[int]]:
         """Yield the task of a command that has started and never ends."""
         began = self.node.run_directory.with_name(f"{service}-began")
         task = asyncio.create_task(self.run(service, f"touch {began}; exec sleep 3618"))
@@ -63,14 +63,16 @@ async def commands() -> AsyncIterator[Commands]:
 
 @pytest.fixture
 def unisolated(commands: Commands, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Make the node that of `strongroom dev` without root."""
+    """Disable the isolation of services, as `strongroom dev` does without root."""
     node = commands.node
     node.control._describe = lambda name: replace(node.describe(name), unisolated=True)
     monkeypatch.setenv(dev_paths.VARIABLE, str(tmp_path))
 
 
 def list_descendants(pid: int) -> list[int]:
-    return [one for child in children_of(pid) for one in (child, *list_descendants(child))]
+    return [
+        descendant for child in children_of(pid) for descendant in (child, *list_descendants(child))
+    ]
 
 
 def list_sockets(pid: int) -> set[str]:
@@ -92,12 +94,12 @@ def find_in_memory(pid: int, *needles: bytes) -> set[bytes]:
     return {needle for region in read_memory(pid) for needle in needles if needle in region}
 
 
-async def test_one_server_runs_while_commands_are_in_use(commands, monkeypatch) -> None:
+async def test_single_fork_server_starts_on_demand_and_exits_when_idle(commands, monkeypatch):
     assert commands.find_servers() == []
     assert await commands.run("red", "exit 3") == 3
     (server,) = commands.find_servers()
     monkeypatch.setattr(fork_server, "IDLE_S", 0.0)
-    async with commands.hanging("blue") as hanging:
+    async with commands.run_hanging("blue") as hanging:
         assert await commands.run("red", "exec /absent") == 127
         await asyncio.sleep(0.01)  # a timer that is due runs now
         assert commands.find_servers() == [server]
@@ -106,8 +108,8 @@ async def test_one_server_runs_while_commands_are_in_use(commands, monkeypatch) 
     assert await commands.run("red", "true") == 0
 
 
-async def test_killed_server_takes_its_commands_along_and_is_replaced(commands) -> None:
-    async with commands.hanging("blue") as hanging:
+async def test_killed_fork_server_ends_its_commands_and_is_replaced(commands) -> None:
+    async with commands.run_hanging("blue") as hanging:
         (server,) = commands.find_servers()
         processes = [server, *list_descendants(server)]
         os.kill(server, signal.SIGKILL)
@@ -118,13 +120,13 @@ async def test_killed_server_takes_its_commands_along_and_is_replaced(commands) 
 
 
 @pytest.mark.usefixtures("unisolated")
-async def test_command_that_replaces_its_supervisor_has_its_exit_code(commands) -> None:
+async def test_unisolated_command_returns_its_exit_code_or_signal(commands) -> None:
     assert await commands.run("red", "exit 3") == 3
     assert await commands.run("red", "kill $$") == -signal.SIGTERM
 
 
 async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> None:
-    async with commands.hanging("blue"):
+    async with commands.run_hanging("blue"):
         (server,) = commands.find_servers()
         supervisor, _init, command, *_ = list_descendants(server)
         assert os.getsid(command) == supervisor
@@ -132,10 +134,10 @@ async def test_command_has_its_own_session_and_no_blocked_signal(commands) -> No
 
 
 @pytest.mark.parametrize("in_dev", [False, True])
-async def test_server_is_found_through_pythonpath_and_outlives_its_files(
+async def test_fork_server_loads_from_pythonpath_and_survives_package_deletion(
     commands, monkeypatch, tmp_path, request, in_dev
 ) -> None:
-    """The agent's image has the package there, and an upgrade replaces the files."""
+    """The agent's image has the package on PYTHONPATH, and an upgrade replaces its files."""
     if in_dev:
         request.getfixturevalue("unisolated")
     package = tmp_path / "strongroom"
@@ -151,7 +153,7 @@ async def test_server_is_found_through_pythonpath_and_outlives_its_files(
     assert await commands.run("red", "true") == 0
 
 
-async def test_server_imports_nothing_else_from_pythonpath(commands, monkeypatch, tmp_path) -> None:
+async def test_fork_server_imports_only_strongroom_from_pythonpath(commands, monkeypatch, tmp_path):
     (tmp_path / "json.py").write_text("raise SystemExit(1)")
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{fork_server._LIBRARY}")
     assert await commands.run("red", "true") == 0
@@ -159,8 +161,8 @@ async def test_server_imports_nothing_else_from_pythonpath(commands, monkeypatch
 
 @pytest.mark.threat("T-200")
 @pytest.mark.control("T-200", without="agent/programs/commands/fork_server.py::_choose_environment")
-async def test_server_holds_no_value_credential_or_command(commands, monkeypatch) -> None:
-    """This process is the agent, and has all three. Commands print their values."""
+async def test_fork_server_memory_has_no_secret_credential_or_command(commands, monkeypatch):
+    """The test process acts as the agent, so its memory holds secret, credential and command."""
     needles = value, credential, word = b"red-value", b"credential-7c1e", b"word-of-red-51b0"
     monkeypatch.setenv("API_TOKEN", credential.decode())
     script = f"cat /run/secrets/db && cat /run/secrets/db >&2 # {word.decode()}"
@@ -178,11 +180,11 @@ async def test_server_holds_no_value_credential_or_command(commands, monkeypatch
 
 
 @pytest.mark.threat("T-200")
-async def test_command_inherits_nothing_of_the_server_or_of_another_command(commands) -> None:
-    async with commands.hanging("blue"):
+async def test_command_inherits_no_sockets_and_no_memory_of_other_commands(commands) -> None:
+    async with commands.run_hanging("blue"):
         (server,) = commands.find_servers()
         of_blue = list_descendants(server)
-        async with commands.hanging("red"):
+        async with commands.run_hanging("red"):
             of_red = set(list_descendants(server)) - set(of_blue)
             assert find_in_memory(of_blue[0], b"blue-began"), "the control: the search finds it"
             assert len(list_sockets(server)) == 3, "the agent's, and one for each command"

@@ -1,4 +1,4 @@
-"""Commands that run as a service are gone once `run` is over, however it ends."""
+"""A service's command has exited when `ServiceCommands.run` returns or is cancelled."""
 
 import asyncio
 from contextlib import closing
@@ -14,8 +14,10 @@ from tests.harness.host.mounts import reachable_directory
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-57")
-async def test_a_command_is_ended_though_its_caller_is_cancelled_again(monkeypatch):
-    """A service is removed while its command is being ended: the next one must not meet it."""
+async def test_command_is_killed_even_if_caller_is_cancelled_twice(monkeypatch):
+    """If a service is removed while its command is stopping, the command must not survive to run
+    beside a later service.
+    """
     ending, still_running = asyncio.Event(), []
     end = service_command._end
 

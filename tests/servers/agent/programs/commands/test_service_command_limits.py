@@ -1,4 +1,4 @@
-"""What the agent starts in a service has limits; what people start there has their unit's."""
+"""Commands that the agent starts get resource limits; programs under `exec` keep their caller's."""
 
 import re
 import resource
@@ -22,7 +22,7 @@ from tests.servers.agent.programs.services import TAKES_TOO_MUCH
 pytestmark = pytest.mark.needs_root
 
 SHOWN = "cat /proc/self/limits /proc/self/oom_score_adj"
-# Sleepers, so that none makes room for the next; they end with their pid namespace.
+# The children sleep, so that all count against the limit; they end with their pid namespace.
 FORKS = """
 import os, sys, time
 for count in range(int(sys.argv[1])):
@@ -50,17 +50,17 @@ async def run(node: Node, *command: str) -> int:
         return await commands.run(node.ids["red"], "red", command, 300.0)
 
 
-def hard_limits(shown: str) -> dict[str, str]:
+def parse_hard_limits(shown: str) -> dict[str, str]:
     found = re.findall(r"^(Max [a-z ]+?) {2,}\S+ +(\S+)", shown, re.MULTILINE)
     return dict(found)
 
 
 @pytest.mark.threat("T-60")
-async def test_command_has_limits_and_goes_first(node: Node, shared: Path) -> None:
+async def test_agent_command_has_resource_limits_and_highest_oom_score(node: Node, shared: Path):
     seen = shared / "seen"
     assert await run(node, "sh", "-c", f"{SHOWN} > {seen}") == 0
-    limits = hard_limits(seen.read_text())
-    # Beside the processes that this uid has already: none of the service's, some of other tests'.
+    limits = parse_hard_limits(seen.read_text())
+    # The limit is added to the uid's existing processes, which other tests may have started.
     assert 0 <= int(limits["Max processes"]) - PROCESSES < PROCESSES
     assert int(limits["Max data size"]) == MEMORY_BYTES
     assert int(limits["Max file size"]) == FILE_BYTES
@@ -70,10 +70,10 @@ async def test_command_has_limits_and_goes_first(node: Node, shared: Path) -> No
     assert seen.read_text().splitlines()[-1] == "1000"
 
 
-async def test_program_of_a_person_has_its_units_limits(node: Node) -> None:
+async def test_exec_program_inherits_resource_limits_of_caller(node: Node) -> None:
     done = await node.run_exec("red", "sh", "-c", SHOWN)
     own = Path("/proc/self/limits").read_text()
-    found, expected = hard_limits(done.stdout), hard_limits(own)
+    found, expected = parse_hard_limits(done.stdout), parse_hard_limits(own)
     assert found.pop("Max core file size") == "1"
     del expected["Max core file size"]
     assert found == expected
@@ -82,14 +82,14 @@ async def test_program_of_a_person_has_its_units_limits(node: Node) -> None:
 
 
 @pytest.mark.threat("T-60")
-async def test_command_that_takes_more_fails_alone(node: Node) -> None:
+async def test_command_fails_when_it_exceeds_memory_or_process_limit(node: Node) -> None:
     assert await run(node, PYTHON, "-I", "-c", TAKES_TOO_MUCH) == 1
     assert await run(node, PYTHON, "-I", "-c", FORKS, str(2 * PROCESSES)) == 1
     assert await run(node, PYTHON, "-I", "-c", FORKS, "20") == 0
 
 
-async def test_processes_of_the_service_count_for_themselves(node: Node) -> None:
-    """They have the same uid, and more of them than a command may start."""
+async def test_running_service_processes_do_not_count_against_command_limit(node: Node) -> None:
+    """The kernel counts processes per uid, and the service already has more than a command may."""
     script = f"{FORKS}\nprint('ready', flush=True); time.sleep(3600)"
     service = await node.start_exec("red", PYTHON, "-I", "-c", script, str(PROCESSES + 10))
     assert service.stdout is not None

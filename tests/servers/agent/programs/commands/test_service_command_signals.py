@@ -1,4 +1,4 @@
-"""Commands of the agent run beside a service's programs, and can signal them."""
+"""Health and on-change commands share a pid namespace with the program, and can signal it."""
 
 import asyncio
 import os
@@ -60,7 +60,7 @@ async def run(node: Node, *command: str, timeout_s: float = 60.0) -> int:
         return await commands.run(node.ids["red"], "red", command, timeout_s)
 
 
-def sleeping() -> list[str]:
+def find_sleep_processes() -> list[str]:
     found = []
     for process in Path("/proc").iterdir():
         if process.name.isdigit():
@@ -75,13 +75,13 @@ def sleeping() -> list[str]:
 async def test_command_signals_the_program_by_its_pid(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
-    """As `nginx -s reload` does: the program's pid file says 2."""
+    """`nginx -s reload` relies on this: it signals the pid in nginx's pid file, which is 2."""
     assert await run(node, "sh", "-c", "kill -HUP 2") == 0
     assert server.stdout is not None
     assert await server.stdout.readline() == b"reloaded\n"
 
 
-async def test_command_finds_the_program_by_name(
+async def test_agent_command_can_read_command_line_of_service_program(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
     assert await run(node, "grep", "-q", "reloaded", "/proc/2/cmdline") == 0
@@ -89,19 +89,19 @@ async def test_command_finds_the_program_by_name(
 
 @pytest.mark.threat("T-77")
 @pytest.mark.usefixtures("server")
-async def test_command_beside_a_program_reads_nothing_of_its_memory(node: Node) -> None:
-    """Whoever may change the service may have it signalled, not read what it works on."""
+async def test_agent_command_cannot_read_memory_of_service_program(node: Node) -> None:
+    """The right to change a service's commands must not give access to its program's memory."""
     for file in ("environ", "mem"):
         assert await run(node, "sh", "-c", f"exec 3</proc/2/{file}") != 0
 
 
-async def test_command_beside_a_program_moves_files_between_directories(
+async def test_agent_command_can_move_files_between_directories(
     node: Node, server: asyncio.subprocess.Process, shared: Path
 ) -> None:
     (shared / "f").touch()
     (shared / "a").mkdir()
-    for one in (shared / "f", shared / "a"):
-        os.chown(one, node.uids["red"], -1)
+    for path in (shared / "f", shared / "a"):
+        os.chown(path, node.uids["red"], -1)
     script = "import os, sys; os.chdir(sys.argv[1]); os.rename('f', 'a/f')"
     assert await run(node, PYTHON, "-I", "-c", script, str(shared)) == 0
     assert (shared / "a/f").exists()
@@ -109,19 +109,19 @@ async def test_command_beside_a_program_moves_files_between_directories(
 
 
 @pytest.mark.threat("T-57")
-async def test_nothing_that_a_command_leaves_outlives_it(
+async def test_background_processes_of_command_are_killed_when_it_ends(
     node: Node, server: asyncio.subprocess.Process
 ) -> None:
-    """Beside a program there is no pid namespace whose end would end it all."""
+    """The command shares the program's pid namespace, so the kernel does not kill its children."""
     assert await run(node, "sh", "-c", LEAVES_A_DAEMON) == 0
-    assert sleeping() == []
+    assert find_sleep_processes() == []
     with pytest.raises(TimeoutError):
         await run(node, "sh", "-c", f"{LEAVES_A_DAEMON}; sleep 3617", timeout_s=1.5)
-    assert sleeping() == []
+    assert find_sleep_processes() == []
     assert server.returncode is None
 
 
-async def test_program_that_was_found_is_checked_again_without_a_search(
+async def test_known_program_is_rechecked_without_scanning_all_processes(
     node: Node, server: asyncio.subprocess.Process, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
@@ -139,12 +139,10 @@ async def test_program_that_was_found_is_checked_again_without_a_search(
 
 
 @pytest.mark.parametrize("flag", ["--reuid", "--ruid"])
-async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(
-    node: Node, flag: str
-) -> None:
-    """Its unit binds the files to /run/secrets; nothing starts it through `exec`.
+async def test_daemon_started_without_exec_is_found_by_its_first_process(node: Node, flag: str):
+    """The daemon's systemd unit binds the files to /run/secrets itself.
 
-    The real uid decides, as for a setuid program.
+    The agent matches processes by their real uid, so that it also finds setuid programs.
     """
     uid, files = node.uids["red"], node.mounts_root / "red"
     forks = f"import os; os.fork()\n{SERVER}"
@@ -166,14 +164,14 @@ async def test_daemon_of_a_unit_of_its_own_counts_by_its_first_process(
         assert found == 1
         assert await daemon.stdout.readline() == b"reloaded\n"
     finally:
-        for one in Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split():
-            os.kill(int(one), signal.SIGKILL)
+        for child in Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split():
+            os.kill(int(child), signal.SIGKILL)
         daemon.kill()
         await daemon.wait()
 
 
-async def test_program_that_waits_for_a_signal_handles_it(node: Node) -> None:
-    """`sigwait` in its only thread: the kernel shows the signal as neither caught nor blocked."""
+async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> None:
+    """While a program waits in `sigwait`, /proc shows the signal as neither caught nor blocked."""
     script = (
         "import signal\nwanted = {signal.SIGHUP}\n"
         "signal.pthread_sigmask(signal.SIG_BLOCK, wanted)\n"
@@ -193,11 +191,11 @@ async def test_program_that_waits_for_a_signal_handles_it(node: Node) -> None:
         assert await waiting.wait() == 0
 
 
-async def test_job_is_no_program_of_the_service(node: Node) -> None:
+async def test_exec_job_is_not_listed_among_programs_of_service(node: Node) -> None:
     arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red", "--job"]
     job = await start_agent_command(*arguments, "--", "sh", "-c", "echo ready; read line")
     assert job.stdout is not None
     assert await job.stdout.readline() == b"ready\n"
     device = (node.mounts_root / "red").stat().st_dev
-    assert [one.pidfd for one in programs_of(device, node.uids["red"])] == []
+    assert [program.pidfd for program in programs_of(device, node.uids["red"])] == []
     assert (await finished(job, b"\n")).code == 0

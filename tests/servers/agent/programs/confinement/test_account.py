@@ -22,7 +22,7 @@ async def node(tmp_path):
 
 
 async def start(node, script, *flags, prepare="true"):
-    """Run `prepare` as root in a mount namespace that stands for the machine, then `exec`."""
+    """Run the shell commands `prepare` as root in a new mount namespace, then `exec` the script."""
     words = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", "--service", "red"]
     words += ["--run-dir", str(node.run_directory), *flags, "--", "sh", "-ec", script]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
@@ -33,7 +33,7 @@ async def start(node, script, *flags, prepare="true"):
 
 
 @pytest.mark.parametrize("is_health_check", [False, True])
-async def test_uid_has_a_name_and_a_writable_home_while_the_variable_stays(node, is_health_check):
+async def test_service_uid_gets_user_name_and_writable_home_directory(node, is_health_check):
     script = "touch ~red/file; echo $(id -un) $(id -gn) $USER $LOGNAME $HOME ~red $(id -un 0)"
     flags = ("--ends-with", str(os.getpid())) if is_health_check else ()
     done = await finished(await start(node, script, *flags, prepare="umask 077"))
@@ -42,7 +42,7 @@ async def test_uid_has_a_name_and_a_writable_home_while_the_variable_stays(node,
 
 
 @pytest.mark.threat("T-19")
-async def test_entry_and_home_are_invisible_outside_and_the_entry_cannot_be_changed(node):
+async def test_passwd_entry_is_read_only_and_hidden_from_host_and_other_services(node):
     writable = "find /etc/passwd /etc/group /run/strongroom-exec -writable"
     process = await node.start_exec("red", "sh", "-c", f"touch ~red/a; echo $({writable}); read x")
     assert await process.stdout.readline() == f"{HOME} {HOME}/a\n".encode()
@@ -55,23 +55,23 @@ async def test_entry_and_home_are_invisible_outside_and_the_entry_cannot_be_chan
 
 
 @pytest.mark.parametrize(("given", "home"), [("/srv/a", "/srv/a"), ("/a:b", HOME), ("/\nb", HOME)])
-async def test_entry_has_the_home_that_the_operator_sets(node, given, home):
+async def test_passwd_entry_uses_valid_home_from_env_flag(node, given, home):
     flags = ("--env", f"HOME={given}", "--env", "USER=own")
     assert (await finished(await start(node, "echo ~red $USER", *flags))).stdout == f"{home} own\n"
 
 
-def test_service_never_gets_the_name_of_an_account_or_group():
+def test_service_user_name_never_collides_with_existing_account_or_group():
     assert choose_user_name("root", 62_001) == choose_user_name("tty", 62_001) == "strongroom-62001"
     assert choose_user_name("web", pwd.getpwnam("games").pw_uid) == ""
 
 
-async def test_no_entry_hides_an_account_of_a_directory_service(node):
+async def test_no_passwd_entry_is_added_if_directory_service_knows_uid(node):
     node.control._describe = lambda name: replace(node.describe(name), has_account=True)
     process = await start(node, "grep -c ^red: /etc/passwd", "--ends-with", str(os.getpid()))
     assert (await finished(process)).stdout == "0\n"
 
 
-async def test_entry_returns_after_the_machine_gets_another_account(node, tmp_path):
+async def test_passwd_entry_is_restored_after_host_replaces_passwd_file(node, tmp_path):
     etc = tmp_path / "etc"
     prepare = f"mkdir -m 755 {etc}; cp /etc/passwd /etc/group /etc/ld.so.cache {etc}"
     script = "id -un; read x; until id -un 2>/dev/null >&2; do sleep 0.1; done; id -un; id -u new"
@@ -83,7 +83,7 @@ async def test_entry_returns_after_the_machine_gets_another_account(node, tmp_pa
     assert (await finished(process, b"\n")).stdout == "red\n7\n"
 
 
-async def test_program_still_starts_in_a_unit_whose_run_is_read_only(node):
+async def test_exec_starts_program_when_run_directory_is_read_only(node):
     prepare = (
         "mount -nt tmpfs run /run; mkdir /run/secrets /run/strongroom; mount -nro remount /run"
     )

@@ -20,7 +20,7 @@ with node_in_thread(pathlib.Path(sys.argv[1])) as node:
 
 
 @pytest.mark.needs_root
-def test_the_first_program_after_a_boot_gets_its_files_socket_and_name(tmp_path):
+def test_first_exec_after_boot_works_with_read_only_run_directory(tmp_path):
     command = ["unshare", "--mount", sys.executable, "-c", AFTER_BOOT, tmp_path]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

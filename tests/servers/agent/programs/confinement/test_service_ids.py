@@ -1,4 +1,4 @@
-"""Whose ids are on this machine, and what becomes of a service that has them."""
+"""Tests how the agent treats a service whose uid or gid already belongs to a local account."""
 
 import asyncio
 import json
@@ -32,12 +32,12 @@ FREE = Facts({(20_001, 20_001): ""}, {"db": (70, 71), "boss": (0, 0), "wheel": (
 TAKEN = Facts({(20_001, 20_001): "uid 20001 is the account ann"})
 
 
-def test_a_service_with_ids_of_its_own_is_taken_as_it_is() -> None:
+def test_service_with_unused_uid_and_gid_is_accepted_unchanged() -> None:
     assert with_allowed_ids(OWN, False, FREE) is OWN
 
 
 @pytest.mark.threat("T-61")
-def test_ids_of_somebody_else_refuse_what_is_new_and_silence_what_is_there() -> None:
+def test_uid_conflict_refuses_new_service_and_disables_commands_of_existing() -> None:
     assert "account ann" in with_allowed_ids(OWN, False, TAKEN).fault
     for known, there in ((OWN, True), (RED, False), (RED, True)):
         found = with_allowed_ids(known, there, TAKEN)
@@ -49,14 +49,14 @@ def test_ids_of_somebody_else_refuse_what_is_new_and_silence_what_is_there() -> 
         assert found.health.command == ()
 
 
-def test_checks_that_give_no_rights_stay() -> None:
+def test_uid_conflict_keeps_http_health_check() -> None:
     check = HealthCheck("http", url="http://127.0.0.1:1/")
     found = with_allowed_ids(msgspec.structs.replace(RED, health=check), True, TAKEN)
     assert found.health is check
 
 
 @pytest.mark.threat("T-63")
-def test_an_account_is_found_by_name_and_is_never_root() -> None:
+def test_service_account_is_resolved_by_name_and_root_is_refused() -> None:
     def as_account(name: str) -> tuple[int, int, str]:
         found = with_allowed_ids(msgspec.structs.replace(OWN, account=name), False, FREE)
         return found.uid, found.gid, found.fault
@@ -70,14 +70,14 @@ def test_an_account_is_found_by_name_and_is_never_root() -> None:
 OTHER = msgspec.structs.replace(OWN, service_id="id-blue", uid=20_002)
 
 
-async def test_a_directory_service_that_hangs_holds_nothing_up(tmp_path: Path) -> None:
-    """What it said before still counts; of what it never said, files come and commands do not."""
+async def test_hanging_account_lookup_does_not_block_file_delivery(tmp_path: Path) -> None:
+    """Earlier lookups stay valid. A service with unchecked ids gets files, but runs no commands."""
     goes_on = threading.Event()
-    asked: list[object] = []
+    lookups: list[object] = []
 
     def look_up(services: object) -> Facts:
-        asked.append(services)
-        if len(asked) > 1:
+        lookups.append(services)
+        if len(lookups) > 1:
             goes_on.wait()
         return FREE
 
@@ -91,25 +91,25 @@ async def test_a_directory_service_that_hangs_holds_nothing_up(tmp_path: Path) -
             assert unknown.files == OWN.files
             assert unknown.on_change_command == ()
             assert unknown.health is None, "no check, no result: a rollout waits"
-        assert len(asked) == 2, "one question at a time"
+        assert len(lookups) == 2, "one lookup at a time"
         assert not ids.has_late_result
     finally:
         goes_on.set()
 
 
 @pytest.mark.threat("T-61")
-@pytest.mark.parametrize("answer", [FREE, TAKEN])
-async def test_a_late_answer_counts_and_is_not_asked_for_again(
-    tmp_path: Path, answer: Facts
+@pytest.mark.parametrize("facts", [FREE, TAKEN])
+async def test_late_account_lookup_result_is_used_without_second_lookup(
+    tmp_path: Path, facts: Facts
 ) -> None:
-    """Else a service had no commands on a node with a slow directory service."""
+    """Otherwise a service's commands would never run on a node with a slow directory service."""
     goes_on = threading.Event()
-    asked: list[object] = []
+    lookups: list[object] = []
 
     def look_up(services: object) -> Facts:
-        asked.append(services)
+        lookups.append(services)
         goes_on.wait()
-        return answer
+        return facts
 
     ids = NodeIds(AgentConfig(run_dir=tmp_path), ManualClock(), look_up, 0.05)
     try:
@@ -121,12 +121,12 @@ async def test_a_late_answer_counts_and_is_not_asked_for_again(
         while not ids.has_late_result:  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)
     (known,) = await ids.check([OWN], ())
-    assert known == with_allowed_ids(OWN, False, answer)
-    assert len(asked) == 1
+    assert known == with_allowed_ids(OWN, False, facts)
+    assert len(lookups) == 1
 
 
-async def test_a_late_answer_is_taken_though_no_service_is_left(tmp_path: Path) -> None:
-    """Else the agent would check, and acknowledge, at each turn of its loop."""
+async def test_late_account_lookup_result_is_consumed_even_without_services(tmp_path: Path) -> None:
+    """Otherwise the agent would check ids and send an ack in every iteration of its loop."""
     goes_on = threading.Event()
 
     def look_up(_: object) -> Facts:
@@ -143,32 +143,32 @@ async def test_a_late_answer_is_taken_though_no_service_is_left(tmp_path: Path) 
     assert not ids.has_late_result
 
 
-async def test_ids_that_are_nobodys_are_asked_for_once_a_minute(tmp_path: Path) -> None:
-    asked: list[object] = []
-    said = [FREE, TAKEN, FREE]
+async def test_lookup_of_unused_ids_is_cached_for_one_minute(tmp_path: Path) -> None:
+    lookups: list[object] = []
+    results = [FREE, TAKEN, FREE]
 
     def look_up(services: object) -> Facts:
-        asked.append(services)
-        return said[len(asked) - 1]
+        lookups.append(services)
+        return results[len(lookups) - 1]
 
     clock = ManualClock()
     ids = NodeIds(AgentConfig(run_dir=tmp_path), clock, look_up)
     for _ in range(2):
         assert list(await ids.check([OWN], ())) == [OWN]
-    assert len(asked) == 1
+    assert len(lookups) == 1
     clock.advance(60.0)
-    assert [one.fault != "" for one in await ids.check([OWN], ())] == [True]
-    # What is in the way may go: it is looked for each time.
+    assert [checked.fault != "" for checked in await ids.check([OWN], ())] == [True]
+    # A conflict is not cached, because the account may be removed.
     assert list(await ids.check([OWN], ())) == [OWN]
 
 
-async def test_ids_mean_nothing_on_given_volumes(tmp_path: Path) -> None:
+async def test_uid_conflict_is_ignored_on_given_volumes(tmp_path: Path) -> None:
     config = AgentConfig(mounts=MountKind.GIVEN, given_root=tmp_path)
     ids = NodeIds(config, ManualClock(), lambda _: TAKEN)
     assert list(await ids.check([OWN], ())) == [OWN]
 
 
-def test_the_range_of_a_node_is_a_setting(tmp_path: Path) -> None:
+def test_service_id_range_is_set_by_config_file_or_flag(tmp_path: Path) -> None:
     file = tmp_path / "agent.toml"
     file.write_text('service_ids = "40000-49999"\n')
     assert load(Overrides(), file).service_ids == IdRange(40_000, 49_999)
@@ -185,7 +185,7 @@ MACHINE = {
     "subuid": "ann:30000:100\n",
     "subgid": "ann:40000:100\n",
 }
-ASKS = """
+FIND_OWNERS = """
 import ctypes, json, sys
 from strongroom.agent.host import linux
 from strongroom.agent.programs.confinement.service_ids import owner_of
@@ -201,7 +201,7 @@ print(json.dumps([owner_of(*ids, allowed) for ids in json.loads(sys.argv[2])]))
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-61")
-def test_owners_are_found_in_every_file_that_gives_ids(tmp_path: Path) -> None:
+def test_id_conflicts_are_found_in_passwd_group_subuid_and_subgid(tmp_path: Path) -> None:
     for name, text in MACHINE.items():
         (tmp_path / name).write_text(text)
         Path(f"/etc/{name}").touch()
@@ -215,6 +215,6 @@ def test_owners_are_found_in_every_file_that_gives_ids(tmp_path: Path) -> None:
         (20_005, 40_000): "gid 40000 is in the subgids of ann on this node",
         (50_000, 20_005): "uid 50000 is outside 20000-45000, the service_ids of this node",
     }
-    asked = [sys.executable, "-c", ASKS, str(tmp_path), json.dumps([*cases])]
-    done = subprocess.run(asked, capture_output=True, text=True, check=True)
+    lookups = [sys.executable, "-c", FIND_OWNERS, str(tmp_path), json.dumps([*cases])]
+    done = subprocess.run(lookups, capture_output=True, text=True, check=True)
     assert json.loads(done.stdout) == [*cases.values()]

@@ -1,4 +1,4 @@
-"""A service is asked whether it works: as itself, within limits, and without a word leaking."""
+"""Health checks run with the service's uid and a timeout, and their output is never shown."""
 
 import asyncio
 import os
@@ -25,14 +25,14 @@ from tests.harness.host.processes import children_of
 from tests.servers.agent.programs.services import (
     RED,
     UID,
+    build_red,
     change,
     config,
     found_by,
     placed,
-    red,
     shared,
     shell,
-    start,
+    start_exec,
     told,
     verdict,
 )
@@ -42,7 +42,7 @@ __all__ = ["config", "shared"]  # fixtures
 pytestmark = pytest.mark.needs_root
 
 
-def runs_as_service(word: str) -> list[int]:
+def find_service_pids(word: str) -> list[int]:
     """Return the pids under the service's uid that have `word` in their command line."""
     found = []
     for process in Path("/proc").iterdir():
@@ -59,7 +59,7 @@ def runs_as_service(word: str) -> list[int]:
 
 
 @pytest.mark.threat("T-35")
-async def test_command_is_the_service_and_judges_what_is_mounted(
+async def test_health_command_runs_as_service_and_sees_current_files(
     config: AgentConfig, shared: Path
 ) -> None:
     seen = shared / "seen"
@@ -67,7 +67,7 @@ async def test_command_is_the_service_and_judges_what_is_mounted(
         f"id -u > {seen}; grep Cap /proc/self/status >> {seen}; env >> {seen};"
         " grep -q 'version 1' /run/secrets/a || exit 3"
     )
-    async with placed(config, red(check)) as manager:
+    async with placed(config, build_red(check)) as manager:
         first = await told(manager)
         assert first == HealthReport(RED, 1, (VersionKey("a", 1),), healthy=True)
         lines = seen.read_text().splitlines()
@@ -75,12 +75,12 @@ async def test_command_is_the_service_and_judges_what_is_mounted(
         capabilities = [line.split()[1] for line in lines if line.startswith("Cap")]
         assert set(capabilities) == {"0" * 16}
         assert not any(name in seen.read_text() for name in ("PYTHON", "value of"))
-        await change(manager, red(check, version=2))
+        await change(manager, build_red(check, version=2))
         second = await told(manager, 2)
         assert second == HealthReport(RED, 1, (VersionKey("a", 2),), False, "exit status 3")
 
 
-async def test_failure_is_told_by_its_status(config: AgentConfig) -> None:
+async def test_failed_health_command_is_reported_with_exit_status(config: AgentConfig) -> None:
     commands = {
         "exit status 7": ("/bin/sh", "-c", "exit 7"),
         "exit status 137": ("/bin/sh", "-c", "kill -9 $$"),
@@ -96,31 +96,29 @@ async def test_failure_is_told_by_its_status(config: AgentConfig) -> None:
     ]
     async with placed(config, *services) as manager:
         await told(manager, len(commands))
-        found = {one.service_id: verdict(one) for one in manager.health}
+        found = {health.service_id: verdict(health) for health in manager.health}
     assert found == {f"id-s{n}": (False, detail) for n, detail in enumerate(commands)}
 
 
-async def test_hanging_check_is_ended_and_holds_up_nobody(config: AgentConfig) -> None:
-    # The inner shell is in a process group of its own and deaf to polite signals.
+async def test_hanging_health_check_is_killed_and_does_not_delay_delivery(config: AgentConfig):
+    # The inner shell is in a process group of its own and ignores TERM, HUP and INT.
     hangs = shell("trap '' TERM HUP INT; setsid sleep 3611 & sleep 3611", timeout_s=3.0)
     blue = msgspec.structs.replace(
         service("blue", ("b", 1), uid=UID + 1), health=shell("exit 0", retries=1)
     )
-    async with placed(config, red(hangs), blue) as manager:
-        await until(lambda: len(runs_as_service("3611")) > 1)
-        await change(manager, red(hangs), service("blue", ("b", 2), uid=UID + 1))
-        assert runs_as_service("3611"), "new files came while the check hung"
-        await until(lambda: any(one.service_id == RED for one in manager.health))
-        report = next(one for one in manager.health if one.service_id == RED)
+    async with placed(config, build_red(hangs), blue) as manager:
+        await until(lambda: len(find_service_pids("3611")) > 1)
+        await change(manager, build_red(hangs), service("blue", ("b", 2), uid=UID + 1))
+        assert find_service_pids("3611"), "new files came while the check hung"
+        await until(lambda: any(health.service_id == RED for health in manager.health))
+        report = next(health for health in manager.health if health.service_id == RED)
         assert verdict(report) == (False, "timed out after 3 s")
         assert len(manager.sessions) == 1
-        await until(lambda: not runs_as_service("3611"))
+        await until(lambda: not find_service_pids("3611"))
 
 
 @pytest.mark.threat("T-59")
-async def test_checks_that_sleep_keep_no_other_service_from_being_asked(
-    config: AgentConfig,
-) -> None:
+async def test_hanging_health_checks_do_not_block_check_of_other_service(config: AgentConfig):
     sleepers = [
         msgspec.structs.replace(
             service(f"s{number}", (f"s{number}", 1), uid=UID + number),
@@ -128,40 +126,38 @@ async def test_checks_that_sleep_keep_no_other_service_from_being_asked(
         )
         for number in range(1, 10)
     ]
-    asked = msgspec.structs.replace(service("z", ("z", 1), uid=UID), health=shell("exit 0"))
-    async with placed(config, *sleepers, asked) as manager:
+    healthy = msgspec.structs.replace(service("z", ("z", 1), uid=UID), health=shell("exit 0"))
+    async with placed(config, *sleepers, healthy) as manager:
         report = await told(manager)
         assert report.service_id == "id-z"
         assert report.healthy is True
 
 
-async def test_removed_service_takes_its_check_along(config: AgentConfig) -> None:
+async def test_removing_service_kills_its_running_health_check(config: AgentConfig) -> None:
     check = shell("exec sleep 3612", timeout_s=300.0)
-    async with placed(config, red(check)) as manager:
-        await until(lambda: bool(runs_as_service("3612")))
+    async with placed(config, build_red(check)) as manager:
+        await until(lambda: bool(find_service_pids("3612")))
         await change(manager)
-        await until(lambda: not runs_as_service("3612"))
+        await until(lambda: not find_service_pids("3612"))
         assert manager.health == []
 
 
-async def test_check_ends_with_the_agent_and_a_new_agent_starts_fresh(
-    config: AgentConfig,
-) -> None:
+async def test_health_check_is_killed_at_agent_stop_and_rerun_after_restart(config: AgentConfig):
     check = shell("grep -q 'version 1' /run/secrets/a && exit 0; exec sleep 3613", timeout_s=300.0)
-    async with served(TlsPeer(red(check))) as manager:
+    async with served(TlsPeer(build_red(check))) as manager:
         enrol(config, manager)
         async with running(config):
             await told(manager)
-            await change(manager, red(check, version=2))
-            await until(lambda: bool(runs_as_service("3613")))
-        await until(lambda: not runs_as_service("3613"))
+            await change(manager, build_red(check, version=2))
+            await until(lambda: bool(find_service_pids("3613")))
+        await until(lambda: not find_service_pids("3613"))
         async with running(config):
-            await until(lambda: bool(runs_as_service("3613")))
+            await until(lambda: bool(find_service_pids("3613")))
             assert len(manager.health) == 1
 
 
-async def test_verdict_is_told_again_over_a_new_session(config: AgentConfig) -> None:
-    async with placed(config, red(shell("exit 0"))) as manager:
+async def test_health_is_reported_again_after_reconnect(config: AgentConfig) -> None:
+    async with placed(config, build_red(shell("exit 0"))) as manager:
         first = await told(manager)
         await manager.cut()
         assert await told(manager, 2) == first
@@ -169,40 +165,40 @@ async def test_verdict_is_told_again_over_a_new_session(config: AgentConfig) -> 
 
 
 @pytest.mark.threat("T-35")
-async def test_what_a_check_prints_is_seen_nowhere(
+async def test_health_check_output_is_neither_reported_nor_logged(
     config: AgentConfig, shared: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     printed = shared / "printed"
     check = shell(f"cat /run/secrets/a; cat /run/secrets/a >&2; touch {printed}; exit 4")
-    async with placed(config, red(check)) as manager:
+    async with placed(config, build_red(check)) as manager:
         report = await told(manager)
         assert printed.exists(), "the control: it did run, and had the value to print"
         assert verdict(report) == (False, "exit status 4")
     assert "value of a" not in "".join(capfd.readouterr())
 
 
-async def test_command_whose_time_is_over_is_gone_when_that_is_said(config: AgentConfig) -> None:
-    """Gone and reaped, here and now: a container may have nobody else to reap it."""
+async def test_cancelled_command_is_killed_and_reaped_before_run_returns(config: AgentConfig):
+    """The agent must reap the command itself, because a container may have no init process."""
     async with placed(config, service("red", ("a", 1), uid=UID)):
         others = set(children_of(os.getpid()))
         with closing(ServiceCommands(config.run_dir)) as commands:
             command = ("/bin/sh", "-c", "setsid sleep 3616 & sleep 3616")
             began = asyncio.create_task(commands.run(RED, "red", command, 300.0))
-            await until(lambda: len(runs_as_service("3616")) >= 2)
+            await until(lambda: len(find_service_pids("3616")) >= 2)
             (server,) = set(children_of(os.getpid())) - others
             (supervisor,) = children_of(server)
             began.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await began
-            assert runs_as_service("") == []
+            assert find_service_pids("") == []
             assert not Path(f"/proc/{supervisor}").exists()
 
 
 # --- the service's process ----------------------------------------------------------------------
 
 
-def recorded(function, calls: list[str]):
-    """Return the function, which now also notes its name in `calls`."""
+def record_calls(function, calls: list[str]):
+    """Wrap `function` so that each call appends the function's name to `calls`."""
 
     def call(*arguments):
         calls.append(function.__name__)
@@ -211,11 +207,11 @@ def recorded(function, calls: list[str]):
     return call
 
 
-async def test_process_counts_while_it_runs_and_a_command_of_ours_does_not(
+async def test_process_check_counts_service_program_but_not_on_change_command(
     config: AgentConfig, shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = shared / "began"
-    assignment = red(
+    assignment = build_red(
         HealthCheck("process", (), "", 0.5, 5.0, 1),
         on_change_command=("/bin/sh", "-c", f"touch {began}; exec sleep 3614"),
         on_change_timeout_s=60.0,
@@ -226,15 +222,16 @@ async def test_process_counts_while_it_runs_and_a_command_of_ours_does_not(
         await change(manager, msgspec.structs.replace(assignment, files=files))
         await until(began.exists)
         report = await told(manager, 2)
-        assert (report.mounted, *verdict(report)) == ((VersionKey("a", 2),), False, "not running")
-        assert runs_as_service("3614"), "the command of on_change still runs"
-        process = await start(config, "sh", "-c", "echo ready; exec sleep 3615")
+        assert report.mounted == (VersionKey("a", 2),)
+        assert verdict(report) == (False, "not running")
+        assert find_service_pids("3614"), "the command of on_change still runs"
+        process = await start_exec(config, "sh", "-c", "echo ready; exec sleep 3615")
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         assert verdict(await told(manager, 3)) == (True, "")
         calls: list[str] = []
         for name in ("_list_processes", "_is_program"):
-            monkeypatch.setattr(processes, name, recorded(getattr(processes, name), calls))
+            monkeypatch.setattr(processes, name, record_calls(getattr(processes, name), calls))
         await until(lambda: "_is_program" in calls)
         assert "_list_processes" not in calls, "a program that was found is not searched for again"
         process.send_signal(signal.SIGKILL)
@@ -246,14 +243,14 @@ async def test_process_counts_while_it_runs_and_a_command_of_ours_does_not(
 
 
 @asynccontextmanager
-async def http_server(answer: bytes, *, close: bool) -> AsyncIterator[tuple[int, list[bytes]]]:
-    """Serve the same bytes to whoever asks; yield the port and what was asked."""
-    asked: list[bytes] = []
+async def serve_http(response: bytes, *, close: bool) -> AsyncIterator[tuple[int, list[bytes]]]:
+    """Serve a fixed response to every request. Yield the port and the list of requests."""
+    requests: list[bytes] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            asked.append(await reader.readuntil(b"\r\n\r\n"))
-            writer.write(answer)
+            requests.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(response)
             await writer.drain()
             if not close:
                 await reader.read()
@@ -264,17 +261,17 @@ async def http_server(answer: bytes, *, close: bool) -> AsyncIterator[tuple[int,
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     try:
-        yield server.sockets[0].getsockname()[1], asked
+        yield server.sockets[0].getsockname()[1], requests
     finally:
         server.close()
 
 
-def fetching(port: int, timeout_s: float = 10.0) -> HealthCheck:
+def build_http_check(port: int, timeout_s: float = 10.0) -> HealthCheck:
     return HealthCheck("http", (), f"http://localhost:{port}/up?x=1", 0.5, timeout_s, 1)
 
 
 @pytest.mark.parametrize(
-    ("answer", "close", "said"),
+    ("response", "close", "expected"),
     [
         (b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n", False, (True, "")),
         (b"HTTP/1.1 204 No Content\r\n\r\n", True, (True, "")),
@@ -289,27 +286,29 @@ def fetching(port: int, timeout_s: float = 10.0) -> HealthCheck:
     ],
     ids=range(10),
 )
-async def test_http_status_decides(answer: bytes, close: bool, said: tuple[bool, str]) -> None:
-    async with http_server(answer, close=close) as (port, asked):
-        assert await found_by(fetching(port)) == said
-    assert asked[0].startswith(b"GET /up?x=1 HTTP/1.1\r\n")
-    assert f"host: localhost:{port}\r\n".encode() in asked[0].lower()
+async def test_http_check_is_healthy_only_for_2xx_or_3xx_response(
+    response: bytes, close: bool, expected: tuple[bool, str]
+) -> None:
+    async with serve_http(response, close=close) as (port, requests):
+        assert await found_by(build_http_check(port)) == expected
+    assert requests[0].startswith(b"GET /up?x=1 HTTP/1.1\r\n")
+    assert f"host: localhost:{port}\r\n".encode() in requests[0].lower()
 
 
-async def test_server_that_says_nothing_is_given_its_time_and_no_more() -> None:
-    async with http_server(b"", close=False) as (port, _):
-        assert await found_by(fetching(port, 0.2)) == (False, "timed out after 0.2 s")
+async def test_http_check_times_out_on_silent_server() -> None:
+    async with serve_http(b"", close=False) as (port, _):
+        assert await found_by(build_http_check(port, 0.2)) == (False, "timed out after 0.2 s")
 
 
-async def test_nobody_listens() -> None:
-    async with http_server(b"", close=True) as (port, _):
+async def test_http_check_fails_on_closed_port() -> None:
+    async with serve_http(b"", close=True) as (port, _):
         pass
-    assert await found_by(fetching(port)) == (False, "no connection")
+    assert await found_by(build_http_check(port)) == (False, "no connection")
 
 
 @pytest.mark.threat("T-35")
 @pytest.mark.parametrize("url", ["http://10.255.255.1/", "https://127.0.0.1/", "nonsense"])
-async def test_agent_fetches_from_loopback_alone_whatever_a_manager_says(url: str) -> None:
+async def test_http_check_refuses_url_that_is_not_http_on_loopback(url: str) -> None:
     check = HealthCheck("http", (), url, 0.5, 5.0, 1)
     assert await found_by(check) == (False, "the url is not on loopback")
 
@@ -322,9 +321,7 @@ async def test_agent_fetches_from_loopback_alone_whatever_a_manager_says(url: st
         (HealthCheck("oracle", (), "", 0.5, 5.0, 1), "upgrade"),
     ],
 )
-async def test_check_that_a_node_cannot_make_fails_and_says_so(
-    check: HealthCheck, why: str
-) -> None:
+async def test_unsupported_health_check_fails_with_reason(check: HealthCheck, why: str) -> None:
     healthy, detail = await found_by(check)
     assert healthy is False
     assert why in detail

@@ -1,4 +1,4 @@
-"""Reports of use while an agent has more than one connection."""
+"""Tests the agent's reports of which services are in use while it has two manager connections."""
 
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +11,7 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol.wire import ServiceAssignment, Use, UseReport, UseRequest
 
 
-def test_current_link_gets_changes_after_a_successor_asked_and_failed(tmp_path):
+def test_usage_reports_continue_on_first_connection_after_request_on_second(tmp_path):
     with TemporaryDirectory(dir="/dev/shm") as root:
         config = AgentConfig(tmp_path, tmp_path, MountKind.GIVEN, Path(root), unisolated=True)
         with closing(MountTable(config)) as table:

@@ -1,4 +1,4 @@
-"""A service is told of new files: by a signal, or by a command that is the service."""
+"""The agent notifies a service of changed files by a signal, or by a command run as the service."""
 
 import signal
 import sys
@@ -17,7 +17,7 @@ from tests.harness.components.running_agent import enrol, running, until
 from tests.harness.fakes.scripted_peer import service
 from tests.harness.fakes.tls_peer import TlsPeer, served
 from tests.harness.host.mounts import mounts_taken_away, reachable_directory
-from tests.servers.agent.programs.services import start
+from tests.servers.agent.programs.services import start_exec
 
 pytestmark = pytest.mark.needs_root
 
@@ -33,7 +33,7 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @asynccontextmanager
-async def placed(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[TlsPeer]:
+async def run_agent_with(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[TlsPeer]:
     async with served(TlsPeer(red)) as manager:
         enrol(config, manager)
         async with running(config):
@@ -49,8 +49,8 @@ async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> 
 
 async def test_signal_reaches_the_program_after_its_files_changed(config: AgentConfig) -> None:
     red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="USR1")
-    async with placed(config, red) as manager:
-        process = await start(config, "sh", "-c", WAITS_FOR_USR1)
+    async with run_agent_with(config, red) as manager:
+        process = await start_exec(config, "sh", "-c", WAITS_FOR_USR1)
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         await rotate(manager, red)
@@ -59,25 +59,25 @@ async def test_signal_reaches_the_program_after_its_files_changed(config: AgentC
     assert done.stdout == "value of a version 2"
 
 
-async def test_signal_ends_nothing_that_runs_beside_the_service(config: AgentConfig) -> None:
-    """A backup or a shell has no handler: HUP or USR1 would end it at each rotation."""
+async def test_on_change_signal_skips_program_without_handler(config: AgentConfig) -> None:
+    """A backup job or a shell has no handler, so HUP or USR1 would kill it at each rotation."""
     red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="USR1")
-    async with placed(config, red) as manager:
-        backup = await start(config, "sh", "-c", "echo ready; read line; exit 3")
-        process = await start(config, "sh", "-c", WAITS_FOR_USR1)
-        for one in (backup, process):
-            assert one.stdout is not None
-            assert await one.stdout.readline() == b"ready\n"
+    async with run_agent_with(config, red) as manager:
+        backup = await start_exec(config, "sh", "-c", "echo ready; read line; exit 3")
+        process = await start_exec(config, "sh", "-c", WAITS_FOR_USR1)
+        for program in (backup, process):
+            assert program.stdout is not None
+            assert await program.stdout.readline() == b"ready\n"
         await rotate(manager, red)
         assert (await finished(process)).code == 7
         assert (await finished(backup, b"\n")).code == 3
 
 
-async def test_signal_that_ends_programs_reaches_one_without_a_handler(config: AgentConfig) -> None:
-    """For a program that whoever started it starts again."""
+async def test_on_change_sigterm_reaches_program_without_handler(config: AgentConfig) -> None:
+    """Operators choose SIGTERM so that the program exits and its supervisor restarts it."""
     red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="TERM")
-    async with placed(config, red) as manager:
-        process = await start(config, "sh", "-c", "echo ready; read line")
+    async with run_agent_with(config, red) as manager:
+        process = await start_exec(config, "sh", "-c", "echo ready; read line")
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         await rotate(manager, red)
@@ -92,47 +92,47 @@ async def test_command_runs_as_the_service_and_sees_the_new_files(config: AgentC
         red = msgspec.structs.replace(
             service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", script)
         )
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             assert not seen.exists()  # the first mount is no change
             await rotate(manager, red)
             await until(seen.exists)
             assert seen.read_text() == f"{UID}\nvalue of a version 2"
 
 
-async def test_managers_learn_which_programs_were_not_notified(config: AgentConfig) -> None:
-    """A program that was not goes on with the old credential, and a hook then retires that."""
+async def test_failed_on_change_notification_is_reported_to_manager(config: AgentConfig) -> None:
+    """A program that missed the change still uses the old credential, which a hook would revoke."""
     with reachable_directory() as shared:
         shared.chmod(0o777)
-        mended = shared / "mended"
+        fixed = shared / "mended"
         red = msgspec.structs.replace(
             service("red", ("a", 1), uid=UID),
-            on_change_signal="HUP", on_change_command=("sh", "-c", f"test -e {mended} || exit 3"),
+            on_change_signal="HUP", on_change_command=("sh", "-c", f"test -e {fixed} || exit 3"),
         )  # fmt: skip
-        async with placed(config, red) as manager:
-            process = await start(config, "sh", "-c", "echo ready; read line")
+        async with run_agent_with(config, red) as manager:
+            process = await start_exec(config, "sh", "-c", "echo ready; read line")
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"
-            # To a manager of 0.1.0 the agent says nothing, and the session goes on.
+            # A 0.1.0 manager gets no such report, and the session stays open.
             await rotate(manager, red)
             notified = manager.notified = []
             await manager.cut()
             error = "no program handles SIGHUP; the command ended with exit status 3"
             await until(lambda: notified == [OnChangeResult(RED, (VersionKey("a", 2),), error)])
             await finished(process, b"\n")
-            mended.touch()
+            fixed.touch()
             await rotate(manager, red, 3)
             await until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
-async def test_failure_is_reported_again_with_each_spec_until_another_way_succeeds(
+async def test_on_change_failure_is_reported_after_each_spec_change_until_fixed(
     config: AgentConfig,
 ) -> None:
-    """A manager forgets it when the spec changes, and the programs are still not notified."""
+    """The manager forgets the failure when the spec changes, though no program was notified."""
     red = msgspec.structs.replace(
         service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
     )
     failed = OnChangeResult(RED, (VersionKey("a", 2),), "the command ended with exit status 3")
-    async with placed(config, red) as manager:
+    async with run_agent_with(config, red) as manager:
         await rotate(manager, red)
         notified = manager.notified = []
         await manager.cut()
@@ -162,12 +162,12 @@ async def test_failed_command_runs_again_until_it_succeeds(config, monkeypatch):
         red = msgspec.structs.replace(
             service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", script)
         )
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
             await until((shared / "succeeded").exists)
 
 
-async def test_command_that_hangs_is_ended_and_the_agent_goes_on(config: AgentConfig) -> None:
+async def test_hanging_on_change_command_is_killed_and_session_stays_open(config: AgentConfig):
     with reachable_directory() as shared:
         shared.chmod(0o777)
         began = shared / "began"
@@ -176,16 +176,14 @@ async def test_command_that_hangs_is_ended_and_the_agent_goes_on(config: AgentCo
             on_change_command=("sh", "-c", f"echo $$ > {began}; exec sleep 3600"),
             on_change_timeout_s=3.0,
         )
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
             await until(began.exists)
             await until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
             assert len(manager.sessions) == 1
 
 
-async def test_changes_that_pile_up_are_one_more_reaction_to_the_newest(
-    config: AgentConfig,
-) -> None:
+async def test_rotations_during_on_change_command_cause_only_one_more_run(config: AgentConfig):
     with reachable_directory() as shared:
         shared.chmod(0o777)
         seen, goes_on = shared / "seen", shared / "goes-on"
@@ -195,7 +193,7 @@ async def test_changes_that_pile_up_are_one_more_reaction_to_the_newest(
             on_change_command=("sh", "-c", f"{script}; echo >> {seen}"),
             on_change_timeout_s=60.0,
         )
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
             await until(lambda: seen.exists() and "version 2" in seen.read_text())
             for version in (3, 4, 5):
@@ -207,7 +205,7 @@ async def test_changes_that_pile_up_are_one_more_reaction_to_the_newest(
 
 @pytest.mark.threat("T-57")
 @pytest.mark.parametrize("changed", [{"uid": UID + 1}, {"gid": UID + 1}, None])
-async def test_commands_end_with_the_service_or_its_identity(
+async def test_on_change_command_is_killed_when_service_is_removed_or_changes_ids(
     config: AgentConfig, changed: dict[str, int] | None
 ) -> None:
     with reachable_directory() as shared:
@@ -218,7 +216,7 @@ async def test_commands_end_with_the_service_or_its_identity(
             on_change_command=("sh", "-c", f"touch {began}; setsid sleep 3600 & exec sleep 3600"),
             on_change_timeout_s=300.0,
         )
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
             await until(began.exists)
             left = [] if changed is None else [msgspec.structs.replace(red, **changed)]
@@ -227,8 +225,10 @@ async def test_commands_end_with_the_service_or_its_identity(
 
 
 @pytest.mark.threat("T-57")
-async def test_signal_of_a_removed_service_reaches_nobody_of_its_name(config: AgentConfig) -> None:
-    """Red's signal waits behind its command when blue has name, path and uid."""
+async def test_queued_signal_of_removed_service_skips_new_service_with_same_name(
+    config: AgentConfig,
+) -> None:
+    """The signal is still queued when a new service takes over the name, the path and the uid."""
     with reachable_directory() as shared:
         shared.chmod(0o777)
         began = shared / "began"
@@ -238,13 +238,15 @@ async def test_signal_of_a_removed_service_reaches_nobody_of_its_name(config: Ag
             on_change_signal="USR1", on_change_command=command, on_change_timeout_s=300.0,
         )  # fmt: skip
         blue = msgspec.structs.replace(service("red", ("b", 1), uid=UID), service_id="id-blue")
-        async with placed(config, red) as manager:
+        async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
             await until(began.exists)
             await rotate(manager, red, 3)
             await manager.push(blue)
             await until(lambda: len(manager.acks) == 4)
-            process = await start(config, "sh", "-c", "echo ready; exec sleep 3")
+            # The agent signals only programs that have a handler.
+            script = "trap 'exit 7' USR1; sleep 3 & echo ready; wait"
+            process = await start_exec(config, "sh", "-c", script)
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"
             done = await finished(process)
@@ -254,10 +256,10 @@ async def test_signal_of_a_removed_service_reaches_nobody_of_its_name(config: Ag
 async def test_agent_outlives_a_command_that_cannot_be_started(
     config: AgentConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As where all the processes there may be are taken."""
+    """Starting a command can fail, for example when the machine's process limit is reached."""
     monkeypatch.setattr(sys, "executable", "/nonexistent/python")
     red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_command=("true",))
-    async with placed(config, red) as manager:
+    async with run_agent_with(config, red) as manager:
         for version in (2, 3):
             await rotate(manager, red, version)
         assert len(manager.sessions) == 1

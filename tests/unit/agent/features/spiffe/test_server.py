@@ -1,4 +1,4 @@
-"""The Workload API as the client from PyPI sees it, over a real socket, from real files."""
+"""Tests the SPIFFE Workload API with the `spiffe` client library, a real socket and real files."""
 
 import asyncio
 import os
@@ -32,11 +32,11 @@ from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 T = TypeVar("T")
 NAME = f"spiffe://{TRUST_DOMAIN}/service/red"
 RED = wire.ServiceAssignment("id-red", "red", 1000, 1000, 1, (), certificate=True)
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Mount:
-    """A service's files, laid out and swapped by the agent's own code."""
+    """A directory of certificate files, which the agent's own code writes and replaces."""
 
     def __init__(self, directory: Path, cluster: ClusterAuthority) -> None:
         directory.mkdir(exist_ok=True)
@@ -51,20 +51,20 @@ class Mount:
     def renew(self) -> int:
         """Swap a new certificate in and return its serial."""
         self._now_s += 1_000.0
-        (asked,) = self._schedule.due(self._now_s)
+        (request,) = self._schedule.due(self._now_s)
         signer = self.cluster.workload
         leaf = issue_leaf(
             signer,
-            check_csr(asked.csr),
+            check_csr(request.csr),
             SpiffeId(TRUST_DOMAIN, Kind.SERVICE, "red"),
             timedelta(seconds=100),
             self.cluster.clock,
             self.cluster.entropy,
             hosts=("red",),
         )
-        chain = tuple(one.public_bytes(Encoding.DER) for one in (leaf, signer.certificate))
+        chain = tuple(cert.public_bytes(Encoding.DER) for cert in (leaf, signer.certificate))
         anchor = trust_anchor(signer, self.cluster.entropy).public_bytes(Encoding.DER)
-        given = wire.ServiceCertificate(asked.service_id, chain, (anchor,), 100.0)
+        given = wire.ServiceCertificate(request.service_id, chain, (anchor,), 100.0)
         files = self._schedule.accept(given, self._now_s)
         assert files is not None
         plain = [PlainFile(t, c, None, os.getegid(), 0o440) for t, c in files.items()]
@@ -72,7 +72,7 @@ class Mount:
         return leaf.serial_number
 
     def swap_without_renewal(self) -> None:
-        """Publish the set anew, as a rotation of a secret beside it does."""
+        """Publish the same certificate files again, as the rotation of another secret does."""
         self._generations.publish([], b"", os.getegid(), 0o750, carried=self._generations.held())
 
     def clear(self) -> None:
@@ -90,43 +90,41 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
 
 
 @asynccontextmanager
-async def serving(mount: Mount, path: Path) -> AsyncIterator[None]:
-    """Run a server on the mount in the test's own loop; enter once its socket is bound."""
+async def run_server(mount: Mount, path: Path) -> AsyncIterator[None]:
+    """Run the Workload API server during the block, which starts once the socket is bound."""
     stop, bound = asyncio.Event(), asyncio.Event()
     running = asyncio.create_task(serve(mount.path, path, stop, bound.set))
     try:
-        await asyncio.wait_for(bound.wait(), PATIENCE_S)
+        await asyncio.wait_for(bound.wait(), TIMEOUT_S)
         yield
     finally:
         stop.set()
-        await asyncio.wait_for(running, PATIENCE_S)
+        await asyncio.wait_for(running, TIMEOUT_S)
 
 
 @pytest.fixture
 async def socket_path(tmp_path: Path, mount: Mount) -> AsyncIterator[Path]:
     path = tmp_path / "spiffe.sock"
-    async with serving(mount, path):
+    async with run_server(mount, path):
         yield path
 
 
-def svids(
+def build_raw_call(
     channel: grpc.aio.Channel, method: str = "FetchX509SVID"
 ) -> grpc.aio.UnaryStreamMultiCallable[bytes, pb.X509SVIDResponse]:
-    """Return a bare call, without what a client of the standard adds."""
+    """Return a raw gRPC call that lacks the security header which SPIFFE clients add."""
     return channel.unary_stream(
         f"/{SERVICE}/{method}", response_deserializer=pb.X509SVIDResponse.FromString
     )
 
 
-async def blocking(call: Callable[[], T]) -> T:
-    """Run the client, which blocks, beside the loop."""
-    async with asyncio.timeout(PATIENCE_S):
+async def run_in_thread(call: Callable[[], T]) -> T:
+    """Run a blocking client call in a thread, with a timeout."""
+    async with asyncio.timeout(TIMEOUT_S):
         return await asyncio.to_thread(call)
 
 
-async def test_client_fetches_the_svid_with_its_key_and_bundle(
-    mount: Mount, socket_path: Path
-) -> None:
+async def test_client_fetches_the_svid_with_its_key_and_bundle(mount: Mount, socket_path: Path):
     serial = mount.renew()
 
     def fetch() -> None:
@@ -142,11 +140,11 @@ async def test_client_fetches_the_svid_with_its_key_and_bundle(
             (anchor,) = bundle.x509_authorities
             svid.leaf.verify_directly_issued_by(anchor)
 
-    await blocking(fetch)
+    await run_in_thread(fetch)
 
 
-async def test_source_follows_each_renewal(mount: Mount, socket_path: Path) -> None:
-    """And nothing else: a swap that leaves the certificate is no news."""
+async def test_x509_source_gets_one_update_per_certificate_renewal(mount: Mount, socket_path: Path):
+    """Publishing the files again with the same certificate must send no update."""
     first = mount.renew()
     seen: list[int] = []
     news = threading.Semaphore(0)
@@ -163,11 +161,11 @@ async def test_source_follows_each_renewal(mount: Mount, socket_path: Path) -> N
             mount.swap_without_renewal()
             for _ in range(2):
                 expected = mount.renew()
-                assert news.acquire(timeout=PATIENCE_S)
+                assert news.acquire(timeout=TIMEOUT_S)
                 assert source.get_x509_context().default_svid.leaf.serial_number == expected
             assert source.get_x509_context().default_svid.spiffe_id == ClientSpiffeId(NAME)
 
-    await blocking(follow)
+    await run_in_thread(follow)
     assert seen[0] == first
     assert len(seen) == len(set(seen)) == 3
 
@@ -181,15 +179,15 @@ async def test_service_without_a_certificate_has_no_identity(socket_path: Path) 
             client.fetch_x509_svid()
         return str(refused.value)
 
-    assert "no identity issued" in await blocking(fetch)
+    assert "no identity issued" in await run_in_thread(fetch)
 
 
-async def test_stream_ends_when_the_identity_is_taken_away(mount: Mount, socket_path: Path) -> None:
+async def test_svid_stream_ends_when_certificate_is_removed(mount: Mount, socket_path: Path):
     mount.renew()
     async with grpc.aio.insecure_channel(f"unix:{socket_path}") as channel:
-        stream = aiter(svids(channel)(b"", metadata=(HEADER,), timeout=PATIENCE_S))
+        stream = aiter(build_raw_call(channel)(b"", metadata=(HEADER,), timeout=TIMEOUT_S))
         response = await anext(stream)
-        assert [one.spiffe_id for one in response.svids] == [NAME]
+        assert [svid.spiffe_id for svid in response.svids] == [NAME]
         mount.clear()
         with pytest.raises(grpc.aio.AioRpcError) as ended:
             await anext(stream)
@@ -198,17 +196,17 @@ async def test_stream_ends_when_the_identity_is_taken_away(mount: Mount, socket_
 
 @pytest.mark.threat("T-40")
 @pytest.mark.parametrize("method", ["FetchX509SVID", "FetchX509Bundles"])
-async def test_call_without_the_header_is_refused(
+async def test_call_without_spiffe_security_header_is_refused(
     mount: Mount, socket_path: Path, method: str
 ) -> None:
     mount.renew()
     async with grpc.aio.insecure_channel(f"unix:{socket_path}") as channel:
-        call = svids(channel, method)
+        call = build_raw_call(channel, method)
         for metadata in ((), ((HEADER[0], "false"),)):
             with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await anext(aiter(call(b"", metadata=metadata, timeout=PATIENCE_S)))
+                await anext(aiter(call(b"", metadata=metadata, timeout=TIMEOUT_S)))
             assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
-        await anext(aiter(call(b"", metadata=(HEADER,), timeout=PATIENCE_S)))
+        await anext(aiter(call(b"", metadata=(HEADER,), timeout=TIMEOUT_S)))
 
 
 @pytest.mark.parametrize("method", ["FetchJWTSVID", "FetchJWTBundles", "ValidateJWTSVID"])
@@ -217,19 +215,17 @@ async def test_jwt_methods_are_unimplemented(socket_path: Path, method: str) -> 
         call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]
         call = channel.unary_unary(f"/{SERVICE}/{method}")
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await call(b"", metadata=(HEADER,), timeout=PATIENCE_S)
+            await call(b"", metadata=(HEADER,), timeout=TIMEOUT_S)
         assert refused.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_socket_is_its_owners_alone(socket_path: Path) -> None:
+async def test_spiffe_socket_has_mode_0600(socket_path: Path) -> None:
     found = socket_path.stat()
     assert stat.S_ISSOCK(found.st_mode)
     assert stat.S_IMODE(found.st_mode) == 0o600
 
 
-async def test_socket_left_behind_by_a_killed_process_is_taken(
-    mount: Mount, tmp_path: Path
-) -> None:
+async def test_stale_socket_of_killed_server_is_replaced(mount: Mount, tmp_path: Path) -> None:
     path = tmp_path / "spiffe.sock"
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(str(path))
@@ -240,8 +236,8 @@ async def test_socket_left_behind_by_a_killed_process_is_taken(
         with X509Source(socket_path=f"unix://{path}", timeout_in_seconds=20) as source:
             return str(source.get_x509_context().default_svid.spiffe_id)
 
-    async with serving(mount, path):
-        assert await blocking(fetch) == NAME
+    async with run_server(mount, path):
+        assert await run_in_thread(fetch) == NAME
 
 
 async def test_second_server_does_not_take_the_socket(mount: Mount, socket_path: Path) -> None:
@@ -249,19 +245,19 @@ async def test_second_server_does_not_take_the_socket(mount: Mount, socket_path:
         await serve(mount.path, socket_path, asyncio.Event())
 
 
-async def test_place_that_cannot_be_bound_is_named(mount: Mount, tmp_path: Path) -> None:
+async def test_bind_error_names_socket_path(mount: Mount, tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="nowhere"):
         await serve(mount.path, tmp_path / "nowhere" / "spiffe.sock", asyncio.Event())
 
 
-def test_key_is_not_shown(mount: Mount) -> None:
+def test_private_key_is_not_in_svid_repr(mount: Mount) -> None:
     mount.renew()
     svid = load_svid(mount.path)
     assert str(svid.key) not in repr(svid)
     assert str(svid.identity) == NAME
 
 
-def test_set_that_cannot_be_read_is_refused(mount: Mount) -> None:
+def test_corrupt_certificate_file_is_refused(mount: Mount) -> None:
     mount.renew()
     generation = mount.path / (mount.path / "..data").readlink()
     (generation / "tls.crt").chmod(0o600)

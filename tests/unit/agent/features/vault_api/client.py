@@ -1,4 +1,4 @@
-"""A request as Vault's clients send it."""
+"""Sends an HTTP GET request over a Unix socket, as Vault's clients do."""
 
 import contextlib
 import http.client

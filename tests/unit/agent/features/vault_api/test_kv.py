@@ -1,4 +1,4 @@
-"""What Vault's clients are answered on a service's socket."""
+"""Tests the Vault-compatible KV API on a service's socket."""
 
 import asyncio
 import json
@@ -28,7 +28,7 @@ HELD = Held(
 )
 
 
-def ask(target, method="GET", service="red"):
+def send_request(target, method="GET", service="red"):
     status, content = kv.handle_request(HELD, service, method, target)
     return status, json.loads(content.reveal())
 
@@ -43,8 +43,8 @@ def ask(target, method="GET", service="red"):
         ("big", {"value": "1" * 400_000}),
     ],
 )
-def test_a_value_is_data_in_both_versions_of_the_store(name, data):
-    status, found = ask(f"/v1/secret/data/{name}")
+def test_secret_is_readable_through_kv_v1_and_v2_paths(name, data):
+    status, found = send_request(f"/v1/secret/data/{name}")
     assert status == 200
     assert found["data"]["data"] == data
     assert found["data"]["metadata"] == {
@@ -54,70 +54,74 @@ def test_a_value_is_data_in_both_versions_of_the_store(name, data):
         "version": 1,
         "custom_metadata": None,
     }
-    assert ask(f"/v1/secret/{name}")[1]["data"] == data
+    assert send_request(f"/v1/secret/{name}")[1]["data"] == data
 
 
-def test_only_the_version_on_the_node_is_there():
-    assert ask("/v1/secret/data/text?version=1")[0] == 200
-    assert ask("/v1/secret/data/text?version=2") == (404, {"errors": []})
+def test_only_mounted_secret_version_is_readable():
+    assert send_request("/v1/secret/data/text?version=1")[0] == 200
+    assert send_request("/v1/secret/data/text?version=2") == (404, {"errors": []})
 
 
-def test_names_are_listed_by_verb_and_by_query():
+def test_secrets_are_listed_by_list_method_and_list_parameter():
     names = sorted(HELD.values["red"])
-    assert ask("/v1/secret/metadata/", "LIST")[1]["data"] == {"keys": names}
+    assert send_request("/v1/secret/metadata/", "LIST")[1]["data"] == {"keys": names}
     for true in ("true", "True", "1"):
-        assert ask(f"/v1/secret/metadata?list={true}")[1]["data"] == {"keys": names}
-    assert ask("/v1/secret/metadata?list=false")[0] == 404
-    assert ask("/v1/secret", "LIST")[1]["data"] == {"keys": names}
-    assert ask("/v1/secret/", "LIST", "none") == (404, {"errors": []})
+        assert send_request(f"/v1/secret/metadata?list={true}")[1]["data"] == {"keys": names}
+    assert send_request("/v1/secret/metadata?list=false")[0] == 404
+    assert send_request("/v1/secret", "LIST")[1]["data"] == {"keys": names}
+    assert send_request("/v1/secret/", "LIST", "none") == (404, {"errors": []})
 
 
 @pytest.mark.parametrize("path", ["data/blues", "data/nowhere", "blues", "metadata/blues", "data/"])
-def test_what_others_have_is_not_there(path):
-    assert ask(f"/v1/secret/{path}") == (404, {"errors": []})
+def test_missing_secret_or_secret_of_other_service_gives_404(path):
+    assert send_request(f"/v1/secret/{path}") == (404, {"errors": []})
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "PATCH", "DELETE"])
-def test_nothing_can_be_written(method):
-    status, answer = ask("/v1/secret/data/text", method)
+def test_write_requests_get_403(method):
+    status, response = send_request("/v1/secret/data/text", method)
     assert status == 403
-    assert "strongroom secret" in answer["errors"][0]
+    assert "strongroom secret" in response["errors"][0]
 
 
 @pytest.mark.parametrize("target", ["/v1/secret/data/text?version=x", "//[", "/v1/sys/mounts", "*"])
-def test_other_addresses_are_refused(target):
-    assert ask(target)[0] in {400, 404}
+def test_unsupported_or_malformed_paths_are_refused(target):
+    assert send_request(target)[0] in {400, 404}
 
 
-def test_status_is_asked_in_four_ways():
-    """By `bao status`, and hvac's `read_health_status` and `is_initialized`."""
-    answers = [ask(f"/v1/sys/{name}") for name in ("health", "seal-status", "init", "leader")]
-    assert [status for status, _ in answers] == [200] * 4
-    assert [found["initialized"] for _, found in answers[:3]] == [True] * 3
-    assert answers[3][1]["ha_enabled"] is False
+def test_health_seal_status_init_and_leader_endpoints_respond():
+    """`bao status` and hvac's `read_health_status` and `is_initialized` call these endpoints."""
+    responses = [
+        send_request(f"/v1/sys/{name}") for name in ("health", "seal-status", "init", "leader")
+    ]
+    assert [status for status, _ in responses] == [200] * 4
+    assert [found["initialized"] for _, found in responses[:3]] == [True] * 3
+    assert responses[3][1]["ha_enabled"] is False
 
 
 @pytest.mark.parametrize(
     "path", ["approle/login", "userpass/login/ada", "kubernetes/login", "k8s/prod/login"]
 )
 def test_every_login_gets_the_placeholder_token(path):
-    status, found = ask(f"/v1/auth/{path}", "POST")
+    status, found = send_request(f"/v1/auth/{path}", "POST")
     assert status == 200
     assert found["auth"]["client_token"] == "none"
     assert found["auth"]["renewable"] is False
 
 
 @pytest.mark.parametrize("path", ["auth/token/create", "secret/data/auth/x/login"])
-def test_other_writes_are_no_logins(path):
-    assert ask(f"/v1/{path}", "POST")[0] == 403
+def test_post_to_path_that_only_resembles_login_gets_403(path):
+    assert send_request(f"/v1/{path}", "POST")[0] == 403
 
 
-def test_a_slash_in_a_path_stands_for_a_dot():
-    assert ask("/v1/secret/data/myapp/db", service="nested")[1]["data"]["data"] == {"value": "deep"}
-    assert ask("/v1/secret/data/myapp/db")[0] == 404
+def test_slash_in_path_maps_to_dot_in_secret_name():
+    assert send_request("/v1/secret/data/myapp/db", service="nested")[1]["data"]["data"] == {
+        "value": "deep"
+    }
+    assert send_request("/v1/secret/data/myapp/db")[0] == 404
 
 
-async def test_head_is_answered_without_a_body(tmp_path):
+async def test_head_response_has_no_body(tmp_path):
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     reader, writer = await asyncio.open_unix_connection(str(path))
@@ -132,13 +136,13 @@ async def test_head_is_answered_without_a_body(tmp_path):
         await server.close_all()
 
 
-async def test_a_socket_answers_both_protocols(tmp_path):
+async def test_socket_serves_both_http_and_native_protocol(tmp_path):
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     try:
-        status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
+        status, response = await asyncio.to_thread(get, path, "/v1/secret/data/text")
         assert status == 200
-        assert answer["data"]["data"] == {"value": "hunter2"}
+        assert response["data"]["data"] == {"value": "hunter2"}
         assert await asyncio.to_thread(call, path, "get", "text") == b"hunter2"
     finally:
         await server.close_all()
@@ -147,13 +151,13 @@ async def test_a_socket_answers_both_protocols(tmp_path):
 @pytest.mark.needs_root
 @pytest.mark.threat("T-19")
 async def test_another_uid_is_refused_over_http(tmp_path):
-    """Root is not the service either; the control is the test above, which root runs, too."""
+    """Even root is refused, because it does not have the service's uid."""
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", 61_001, 61_001)
     try:
-        status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
+        status, response = await asyncio.to_thread(get, path, "/v1/secret/data/text")
         assert status == 403
-        assert list(answer) == ["errors"]
+        assert list(response) == ["errors"]
     finally:
         await server.close_all()
 
@@ -168,7 +172,7 @@ async def test_another_uid_is_refused_over_http(tmp_path):
         b"GET / HTTP/1.1",
     ],
 )
-async def test_malformed_http_is_answered_in_http(tmp_path, sent):
+async def test_malformed_http_request_gets_400(tmp_path, sent):
     server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     reader, writer = await asyncio.open_unix_connection(str(path))

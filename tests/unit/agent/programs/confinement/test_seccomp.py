@@ -1,7 +1,7 @@
-"""The filter's verdict on every system call, for both architectures.
+"""Tests the seccomp filter's verdict on every system call, for x86_64 and aarch64.
 
-The kernel can judge only its own architecture, and refuses many of these calls to a service even
-without a filter. So the program is interpreted here, and libseccomp gives the calls their numbers.
+The kernel can run only its own architecture's filter, and denies many of these calls to a service
+anyway. So the tests interpret the BPF program, with the call numbers from libseccomp.
 """
 
 import ctypes
@@ -21,7 +21,7 @@ TIME_NAMESPACE_BIT = 7
 
 
 class Filter:
-    """One architecture's program, run as seccomp(2) and the kernel's filter.rst describe it."""
+    """Interprets one architecture's seccomp BPF program, following seccomp(2) and filter.rst."""
 
     def __init__(self, library, machine):
         self.library = library
@@ -65,13 +65,13 @@ def test_listed_calls_are_denied_and_no_others(calls):
 
 
 @pytest.mark.parametrize(("name", "more"), [("clone", ()), ("unshare", (TIME_NAMESPACE_BIT,))])
-def test_only_the_flags_of_new_namespaces_are_denied(calls, name, more):
+def test_clone_and_unshare_are_denied_only_with_namespace_flags(calls, name, more):
     denied = {bit for bit in range(64) if calls.judge(calls.number(name), 1 << bit) != ALLOWED}
     assert denied == {*NAMESPACE_BITS.values(), *more}
 
 
 @pytest.mark.parametrize("ignored_by_the_kernel", [0, 1 << 32])
-def test_no_input_can_be_pushed_into_a_terminal(calls, ignored_by_the_kernel):
+def test_ioctls_that_inject_terminal_input_are_denied(calls, ignored_by_the_kernel):
     denied = {
         command
         for command in range(0x5400, 0x5480)
@@ -80,7 +80,7 @@ def test_no_input_can_be_pushed_into_a_terminal(calls, ignored_by_the_kernel):
     assert denied == {termios.TIOCSTI, termios.TIOCLINUX}
 
 
-def test_other_abis_are_no_way_past_the_list(calls):
+def test_system_calls_of_32_bit_abis_are_denied(calls):
     if calls.machine == "x86_64":
         assert calls.judge(1 << 30) == DENIED, "the first call of x32"
     for other in (b"x86", b"arm"):
@@ -88,7 +88,7 @@ def test_other_abis_are_no_way_past_the_list(calls):
         assert calls.judge(0) == DENIED
 
 
-def test_this_machine_gets_its_own_filter_and_an_unknown_one_none():
+def test_default_filter_matches_host_architecture_and_unknown_one_raises():
     machine = os.uname().machine
     assert seccomp.is_supported() == (machine in {"x86_64", "aarch64"})
     if seccomp.is_supported():
