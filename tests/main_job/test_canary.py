@@ -1,8 +1,8 @@
-"""A known random value is created, issued, mounted and rotated; then it is searched for everywhere.
+"""Search for leaks of known random values (canaries) that were created, mounted and rotated.
 
-Everywhere: engine files, logs, error bodies, command lines, environments, temporary directories,
-run directories, what operators read, swap, a core dump. Each search first finds what was planted
-beside. Every key of the manager is searched for too, except in temporary directories.
+The tests search engine files, logs, error bodies, command lines, environments, temporary and run
+directories, API responses, swap and core dumps. As a control, each search must find a planted copy.
+The manager's keys are searched for too, except in temporary directories.
 """
 
 import base64
@@ -42,41 +42,41 @@ NODE = "canary-node-b7"
 NODE_LABEL = re.compile(rb'[{,]node="([^"]*)"')
 
 
-def found_in(path: Path, needles: set[bytes]) -> bool:
+def contains_any(path: Path, needles: set[bytes]) -> bool:
     try:
         content = path.read_bytes()
-        # etcd's logs are 64 MB of zeros at first. No needle is as long as what stays of them.
+        # etcd preallocates 64 MB of zeros. Keep 100 of them, which is more than any needle has.
         content = content[: len(content.rstrip(b"\0")) + 100]
     except OSError:
         return False
     return any(needle in content for needle in needles)
 
 
-def files_with(root: Path, needles: set[bytes], but: tuple[Path, ...] = ()) -> list[Path]:
-    """Return the files under `root` that hold one of the needles; mounts of services are `but`."""
+def find_files_with(root: Path, needles: set[bytes], excluded: tuple[Path, ...] = ()) -> list[Path]:
+    """Return the files under `root` that contain a needle, skipping the `excluded` directories."""
     return [
         path
         for path in sorted(root.rglob("*"))
-        if not any(path.is_relative_to(one) for one in but)
+        if not any(path.is_relative_to(directory) for directory in excluded)
         and path.is_file()
-        and found_in(path, needles)
+        and contains_any(path, needles)
     ]
 
 
-def processes_with(needles: set[bytes], names: tuple[str, ...]) -> list[str]:
-    """Return the entries of /proc that show one of the needles."""
+def find_proc_files_with(needles: set[bytes], names: tuple[str, ...]) -> list[str]:
+    """Return the files /proc/PID/NAME that contain a needle, for each NAME in `names`."""
     return [
         f"{path}"
         for process in Path("/proc").iterdir()
         if process.name.isdigit()
         for path in (process / name for name in names)
-        if found_in(path, needles)
+        if contains_any(path, needles)
     ]
 
 
 @dataclass
-class Stage:
-    """A cluster through which canaries went, and every error it gave on the way."""
+class Canaries:
+    """The canary values and keys to search for, their cluster, and its error responses."""
 
     cluster: RunningCluster
     values: list[bytes]
@@ -85,31 +85,31 @@ class Stage:
     needles: set[bytes] = field(default_factory=set)
     started_s: float = field(default_factory=lambda: Clock().now_s())
 
-    def processes(self) -> list[Process]:
+    def list_processes(self) -> list[Process]:
         return [*self.cluster.managers, *self.cluster.agents]
 
 
 @pytest.fixture(scope="module", params=["sqlite", "etcd"])
-def stage(request: pytest.FixtureRequest) -> Iterator[Stage]:
+def canaries(request: pytest.FixtureRequest) -> Iterator[Canaries]:
     entropy = Entropy()
     values = [b"canary-" + entropy.token(12).hex().encode() + entropy.token(8) for _ in range(3)]
     hard = resource.getrlimit(resource.RLIMIT_CORE)
-    # What our processes inherit allows a core dump: if there is none, it is their doing.
+    # Let the daemons inherit a limit that allows core dumps, so they must prevent dumps themselves.
     resource.setrlimit(resource.RLIMIT_CORE, (hard[1], hard[1]))
     try:
         with running_cluster(agents=1, engine=request.param, needs_isolation=False) as cluster:
-            stage = Stage(cluster, values)
-            use(stage)
-            stage.keys = collect_keys(cluster)
-            stage.needles = forms_of_keys(stage.keys.values()).union(*map(forms, values))
-            yield stage
+            canaries = Canaries(cluster, values)
+            send_canaries(canaries)
+            canaries.keys = collect_keys(cluster)
+            canaries.needles = forms_of_keys(canaries.keys.values()).union(*map(forms, values))
+            yield canaries
     finally:
         resource.setrlimit(resource.RLIMIT_CORE, hard)
 
 
-def use(stage: Stage) -> None:
-    """Send the values along every way they may go, those that end in an error included."""
-    cluster, (first, second, third) = stage.cluster, stage.values
+def send_canaries(canaries: Canaries) -> None:
+    """Create, rotate and issue the canary values, and send one in requests that are refused."""
+    cluster, (first, second, third) = canaries.cluster, canaries.values
     agent = cluster.agents[0]
     cluster.create_secret(NAME, first)
     cluster.create_service(SERVICE, 20_003, NAME)
@@ -117,7 +117,7 @@ def use(stage: Stage) -> None:
     assert agent.read(SERVICE, NAME) == second
     node = Credential.of_node(agent.data_dir)
     assert issue(cluster, SERVICE, NAME, node).body["value"] == second
-    stranger, _ = join_node(cluster, "stranger")
+    unassigned_node, _ = join_node(cluster, "stranger")
     for path, body, credential in (
         (f"/v1/secrets?name={NAME}", third, None),
         ("/v1/secrets?name=-bad-", third, None),
@@ -125,55 +125,59 @@ def use(stage: Stage) -> None:
         (f"/v1/secrets/{NAME}/versions", third * 30_000, None),
         (f"/v1/secrets/{NAME}/versions", third, node),
         ("/v1/services", b'{"valeu": "' + third.hex().encode() + b'"}', None),
-        ("/v1/issue", b'{"service": "x", "secret": "' + third.hex().encode() + b'"}', stranger),
+        (
+            "/v1/issue",
+            b'{"service": "x", "secret": "' + third.hex().encode() + b'"}',
+            unassigned_node,
+        ),
     ):
-        answer = cluster.call("POST", path, body, credential=credential)
-        assert answer.status >= 400
-        stage.errors += repr((answer.body, answer.headers)).encode()
-    # A command reads the value from its standard input, and an agent restarts with it mounted.
+        response = cluster.call("POST", path, body, credential=credential)
+        assert response.status >= 400
+        canaries.errors += repr((response.body, response.headers)).encode()
+    # Restart the agent while the value is mounted.
     agent.kill()
     agent.start()
     wait_until(lambda: agent.text().count("link.opened") == 2, "the agent is back")
     assert agent.read(SERVICE, NAME) == second
 
 
-def mounts(stage: Stage) -> tuple[Path, ...]:
-    return tuple(agent.secrets for agent in stage.cluster.agents)
+def list_mounts(canaries: Canaries) -> tuple[Path, ...]:
+    return tuple(agent.secrets for agent in canaries.cluster.agents)
 
 
 @pytest.mark.threat("T-01")
-def test_engine_files_hold_no_value_and_no_name(stage: Stage) -> None:
-    """Log, snapshots and files of the engine, and the seal file, while it runs."""
-    needles = stage.needles | {NAME.encode(), SERVICE.encode(), b"20003"}
-    for manager in stage.cluster.managers:
+def test_engine_files_hold_no_value_and_no_name(canaries: Canaries) -> None:
+    """The search covers the seal file, and the running engine's log, snapshots and other files."""
+    needles = canaries.needles | {NAME.encode(), SERVICE.encode(), b"20003"}
+    for manager in canaries.cluster.managers:
         data = manager.base / "data"
         planted = data / "engine" / "planted"
-        planted.write_bytes(b"\x00" * 99 + base64.b64encode(b"x" + stage.values[0]) + b"\x00")
-        assert files_with(data, needles) == [planted]
+        planted.write_bytes(b"\x00" * 99 + base64.b64encode(b"x" + canaries.values[0]) + b"\x00")
+        assert find_files_with(data, needles) == [planted]
         planted.unlink()
         assert sum(path.stat().st_size for path in data.rglob("*") if path.is_file()) > 10_000
 
 
 @pytest.mark.threat("T-18")
-def test_no_file_holds_a_value(stage: Stage) -> None:
-    """Data, run and temporary directories and logs of every process; the mount alone has it."""
-    base = stage.cluster.base
-    own = mounts(stage)
-    assert files_with(base, stage.needles, but=own) == []
+def test_no_cluster_file_outside_the_service_mount_contains_a_secret(canaries: Canaries) -> None:
+    base = canaries.cluster.base
+    own = list_mounts(canaries)
+    assert find_files_with(base, canaries.needles, excluded=own) == []
     # The control: without the exception for the mounts the same search finds the file.
-    assert {path.name for path in files_with(own[0], stage.needles)} == {NAME}
+    assert {path.name for path in find_files_with(own[0], canaries.needles)} == {NAME}
     planted = base / "planted.log"
-    planted.write_bytes(b"x" * 5 + stage.values[1].hex().encode())
-    assert files_with(base, stage.needles, but=own) == [planted]
+    planted.write_bytes(b"x" * 5 + canaries.values[1].hex().encode())
+    assert find_files_with(base, canaries.needles, excluded=own) == [planted]
     planted.unlink()
 
 
 @pytest.mark.threat("T-49")
-def test_every_key_is_found_in_every_form(stage: Stage, tmp_path: Path) -> None:
-    """The control of the searches for keys."""
-    assert sum(name.endswith(".private_key") for name in stage.keys) == 3, "of the authorities"
+def test_leak_search_finds_each_planted_key_in_each_encoding(
+    canaries: Canaries, tmp_path: Path
+) -> None:
+    assert sum(name.endswith(".private_key") for name in canaries.keys) == 3, "of the authorities"
     planted = tmp_path / "planted.log"
-    for name, key in stage.keys.items():
+    for name, key in canaries.keys.items():
         shown = f"failed with {key!r}"
         for leak in (
             key,
@@ -186,43 +190,46 @@ def test_every_key_is_found_in_every_form(stage: Stage, tmp_path: Path) -> None:
             repr(shown).encode(),
         ):
             planted.write_bytes(b"before " + leak + b" after")
-            assert found_in(planted, stage.needles), name
+            assert contains_any(planted, canaries.needles), name
     planted.unlink()
 
 
 @pytest.mark.threat("T-18")
-def test_no_temporary_file_holds_a_value(stage: Stage) -> None:
-    """The usual places for what a program puts down for a moment."""
+def test_no_temporary_file_contains_a_secret_value(canaries: Canaries) -> None:
     places = (Path("/tmp"), Path("/var/tmp"), Path("/dev/shm"))  # searched, not used
     with contextlib.ExitStack() as stack:
         planted = []
-        for place, value in zip(places, stage.values, strict=True):
+        for place, value in zip(places, canaries.values, strict=True):
             file = stack.enter_context(tempfile.NamedTemporaryFile(dir=place, prefix="planted-"))
             file.write(b"\x00" * 7 + base64.b64encode(value))
             file.flush()
             planted.append(Path(file.name))
-        assert temporary_with(stage, places) == planted, "and in no other file"
+        assert find_temporary_files_with_canary(canaries, places) == planted, "and in no other file"
 
 
-def temporary_with(stage: Stage, places: tuple[Path, ...]) -> list[Path]:
-    """Return the files that came about since the start, outside of the cluster's own, with one.
+def find_temporary_files_with_canary(canaries: Canaries, places: tuple[Path, ...]) -> list[Path]:
+    """Return the recently changed files in `places`, outside the cluster, that contain a canary.
 
-    Mounts below the places are not searched: reading from another root's /proc may never end.
-    Only the values are searched for, because other programs may have written gigabytes there.
+    Mounts below the places are not searched: reading from another root's /proc may never end. Only
+    the values are searched for, because other programs may have written gigabytes there.
     """
-    needles = set().union(*map(forms, stage.values))
+    needles = set().union(*map(forms, canaries.values))
     return [
         path
         for place in places
-        for path in _files_since(place, stage.started_s, (stage.cluster.base, *mounts(stage)))
-        if found_in(path, needles)
+        for path in _list_files_changed_since(
+            place, canaries.started_s, (canaries.cluster.base, *list_mounts(canaries))
+        )
+        if contains_any(path, needles)
     ]
 
 
-def _files_since(place: Path, started_s: float, own: tuple[Path, ...]) -> Iterator[Path]:
-    """Yield what changed, by the cheapest means: there are places with a million files."""
+def _list_files_changed_since(
+    place: Path, started_s: float, own: tuple[Path, ...]
+) -> Iterator[Path]:
+    """Yield the files modified since `started_s`. Uses scandir, as there may be a million."""
     device = place.stat().st_dev
-    directories, passed_over = [str(place)], set(map(str, own))
+    directories, skipped = [str(place)], set(map(str, own))
     while directories:
         entries: list[os.DirEntry[str]] = []
         with contextlib.suppress(OSError), os.scandir(directories.pop()) as found:
@@ -230,7 +237,7 @@ def _files_since(place: Path, started_s: float, own: tuple[Path, ...]) -> Iterat
         for entry in entries:
             with contextlib.suppress(OSError):  # what goes away meanwhile
                 if entry.is_dir(follow_symlinks=False):
-                    directories += [entry.path] if entry.path not in passed_over else []
+                    directories += [entry.path] if entry.path not in skipped else []
                 elif entry.is_file():
                     status = entry.stat()
                     if status.st_mtime >= started_s and status.st_dev == device:
@@ -238,40 +245,39 @@ def _files_since(place: Path, started_s: float, own: tuple[Path, ...]) -> Iterat
 
 
 @pytest.mark.threat("T-18")
-def test_no_error_holds_a_value(stage: Stage) -> None:
-    """Seven refusals of requests that carried the third value; errors are kept as their repr."""
-    third = stage.values[2]
-    needles = stage.needles
-    assert len(stage.errors) > 500
-    assert [needle for needle in needles if needle in stage.errors] == []
-    # What an answer that echoes would have left, in each way that it would.
+def test_error_responses_do_not_echo_secret_values(canaries: Canaries) -> None:
+    third = canaries.values[2]
+    needles = canaries.needles
+    assert len(canaries.errors) > 500
+    assert [needle for needle in needles if needle in canaries.errors] == []
+    # Control: the search would find a value that a response echoed, in each encoding.
     for echo in ({"input": third}, {"input": third.hex()}, {"input": base64.b64encode(third)}):
-        kept = stage.errors + repr((echo, {})).encode()
+        kept = canaries.errors + repr((echo, {})).encode()
         assert [needle for needle in needles if needle in kept], echo
 
 
 @pytest.mark.threat("T-42")
 @pytest.mark.threat("T-45")
-def test_audit_and_metrics_hold_no_value_and_metrics_no_name(stage: Stage) -> None:
-    """What tells of every use of a value: the audit names the secret, the metrics only count."""
-    beginnings = {value[:31] for value in stage.values}
-    page = stage.cluster.ok("GET", "/v1/audit")
+def test_audit_and_metrics_hold_no_value_and_metrics_no_name(canaries: Canaries) -> None:
+    """Neither the audit nor the metrics contain a value, and only the audit names the secret."""
+    beginnings = {value[:31] for value in canaries.values}
+    page = canaries.cluster.ok("GET", "/v1/audit")
     assert page["next"] is None
     audit = repr(page).encode()
     assert NAME.encode() in audit
-    assert [needle for needle in stage.needles | beginnings if needle in audit] == []
-    metrics, node_id = metrics_with_a_node_behind(stage.cluster)
+    assert [needle for needle in canaries.needles | beginnings if needle in audit] == []
+    metrics, node_id = fetch_metrics_with_lagging_node(canaries.cluster)
     (delivered,) = [
         line for line in metrics.splitlines() if line.startswith(b"strongroom_deliveries_total ")
     ]
     assert float(delivered.split()[1]) >= 2
-    secrets = stage.needles | beginnings | {NAME.encode(), SERVICE.encode(), NODE.encode()}
+    secrets = canaries.needles | beginnings | {NAME.encode(), SERVICE.encode(), NODE.encode()}
     assert [needle for needle in secrets if needle in metrics] == []
     assert set(NODE_LABEL.findall(metrics)) == {node_id.encode()}
 
 
-def metrics_with_a_node_behind(cluster: RunningCluster) -> tuple[bytes, str]:
-    """Return metrics that tell of a node by itself, and its id: it is handed what it never acks."""
+def fetch_metrics_with_lagging_node(cluster: RunningCluster) -> tuple[bytes, str]:
+    """Add a node that never acknowledges its assignment; return the metrics and the node's id."""
 
     def metrics() -> bytes:
         return bytes(cluster.call("GET", "/metrics").body["value"])
@@ -295,9 +301,8 @@ def metrics_with_a_node_behind(cluster: RunningCluster) -> tuple[bytes, str]:
 
 
 @pytest.mark.threat("T-18")
-def test_nothing_that_is_read_of_a_manager_holds_a_value(stage: Stage) -> None:
-    """Metrics, the audit, status and every list: what admins read as often as they like."""
-    cluster = stage.cluster
+def test_admin_get_requests_return_no_secret_value_or_key(canaries: Canaries) -> None:
+    cluster = canaries.cluster
     assert cluster.operator is not None
     described = cluster.call("GET", "/openapi.json").body["paths"]
     paths = [path for path, methods in described.items() if "get" in methods and "{" not in path]
@@ -312,56 +317,56 @@ def test_nothing_that_is_read_of_a_manager_holds_a_value(stage: Stage) -> None:
     )  # fmt: skip
     assert NAME.encode() in read, "the control: names are shown"
     assert {"/metrics", "/v1/audit"} <= set(paths)
-    assert [needle for needle in stage.needles if needle in read] == []
+    assert [needle for needle in canaries.needles if needle in read] == []
 
 
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-21")
 @pytest.mark.needs_root
-def test_no_swap_holds_a_value(stage: Stage) -> None:
-    """Memory is locked and the mount takes no part in swap; no machine here has swap to search."""
-    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as careless:
-        assert locked_kb(careless.pid) == 0, "the control: a plain process locks nothing"
-        for process in stage.processes():
+def test_daemons_lock_their_memory_and_mounts_use_noswap(canaries: Canaries) -> None:
+    """Test machines have no swap to search, so the test checks the protections instead."""
+    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as control:
+        assert locked_kb(control.pid) == 0, "the control: a plain process locks nothing"
+        for process in canaries.list_processes():
             assert locked_kb(process.pid) > 0
             status = Path(f"/proc/{process.pid}/status").read_text()
             swapped = next(line for line in status.splitlines() if line.startswith("VmSwap"))
             assert swapped.split()[1] == "0"
-        assert careless.stdin is not None
-        careless.stdin.write(b"\n")
+        assert control.stdin is not None
+        control.stdin.write(b"\n")
     options = [line for line in Path("/proc/mounts").read_text().splitlines() if SERVICE in line]
     assert options, "the service's mount is there"
     assert [line for line in options if "noswap" not in line] == []
 
 
 @pytest.mark.threat("T-18")
-def test_no_command_line_and_no_environment_holds_a_value(stage: Stage) -> None:
-    planted = {**os.environ, "PLANTED": stage.values[0].hex()}
-    command = [sys.executable, "-c", "import time; time.sleep(60)", stage.values[1].hex()]
-    with subprocess.Popen(command, env=planted) as careless:
+def test_no_command_line_or_environment_contains_a_secret_value(canaries: Canaries) -> None:
+    planted = {**os.environ, "PLANTED": canaries.values[0].hex()}
+    command = [sys.executable, "-c", "import time; time.sleep(60)", canaries.values[1].hex()]
+    with subprocess.Popen(command, env=planted) as control:
         try:
             wait_until(
-                lambda: len(processes_with(stage.needles, ("cmdline", "environ"))) == 2,
+                lambda: len(find_proc_files_with(canaries.needles, ("cmdline", "environ"))) == 2,
                 "the planted values are found, and nothing else",
             )
-            shown = processes_with(stage.needles, ("cmdline", "environ"))
+            shown = find_proc_files_with(canaries.needles, ("cmdline", "environ"))
         finally:
-            careless.kill()
-    assert {Path(path).parent.name for path in shown} == {str(careless.pid)}
+            control.kill()
+    assert {Path(path).parent.name for path in shown} == {str(control.pid)}
 
 
-# Last: it ends the processes.
+# This test must run last, because it aborts the cluster's processes.
 @pytest.mark.threat("T-18")
 @pytest.mark.threat("T-29")
 @pytest.mark.needs_root
-def test_crash_leaves_no_core_dump(stage: Stage, tmp_path: Path) -> None:
-    """Aborted with the limit raised by their parent; a plain Python in the same place dumps.
+def test_crash_leaves_no_core_dump(canaries: Canaries, tmp_path: Path) -> None:
+    """Aborted daemons dump no core, although they inherit a limit under which plain Python does.
 
-    Two walls: the limit, and that they are not dumpable, which closes ptrace and /proc too.
+    The daemons lower that limit, and also become non-dumpable, which blocks ptrace and /proc too.
     """
-    dumped = crash_of_a_plain_process(tmp_path)
-    for process in stage.processes():
-        assert limit_of_dumps(process.pid) == 0
+    dumped = crash_unhardened_process(tmp_path)
+    for process in canaries.list_processes():
+        assert read_core_limit(process.pid) == 0
         assert not is_open_to_its_user(process.pid)
         cwd = Path(f"/proc/{process.pid}/cwd").resolve()
         before = set(cwd.iterdir()) | set(dumped)
@@ -371,14 +376,14 @@ def test_crash_leaves_no_core_dump(stage: Stage, tmp_path: Path) -> None:
         assert status == -signal.SIGABRT
         places = {cwd, *(path.parent for path in dumped)}
         new = {path for place in places for path in place.iterdir()} - before
-        assert [path for path in new if found_in(path, stage.needles)] == []
+        assert [path for path in new if contains_any(path, canaries.needles)] == []
         assert [path for path in new if path.name.startswith("core")] == []
-    own = mounts(stage)
-    assert files_with(stage.cluster.base, stage.needles, but=own) == []
+    own = list_mounts(canaries)
+    assert find_files_with(canaries.cluster.base, canaries.needles, excluded=own) == []
 
 
-def limit_of_dumps(pid: int) -> int:
-    """Return the soft limit of core size of a process."""
+def read_core_limit(pid: int) -> int:
+    """Return a process's soft limit on the size of core dumps, or -1 if it is unlimited."""
     for line in Path(f"/proc/{pid}/limits").read_text().splitlines():
         if line.startswith("Max core file size"):
             soft = line.split()[4]
@@ -386,13 +391,13 @@ def limit_of_dumps(pid: int) -> int:
     raise AssertionError("no such limit")
 
 
-def crash_of_a_plain_process(directory: Path) -> list[Path]:
-    """Return the core files that an unhardened process leaves where the kernel writes files."""
+def crash_unhardened_process(directory: Path) -> list[Path]:
+    """Abort an unhardened process and return its core files; none if the kernel pipes dumps."""
     pattern = Path("/proc/sys/kernel/core_pattern").read_text().strip()
     script = "import os, sys; sys.stdin.read(); os.abort()"
     command = [sys.executable, "-c", script]
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE) as crashed:
-        assert limit_of_dumps(crashed.pid) != 0
+        assert read_core_limit(crashed.pid) != 0
         assert is_open_to_its_user(crashed.pid)
     assert crashed.returncode == -signal.SIGABRT
     if pattern.startswith("|"):

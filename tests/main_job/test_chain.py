@@ -1,5 +1,7 @@
-"""The main job, as shipped: a sealed store issues secrets to services on a tmpfs, and rotates them
-in place. Without the right to mount, the agents run as in `strongroom dev`."""
+"""Real managers and agents deliver a secret to a service's tmpfs and rotate it in place.
+
+Without the right to mount, the agents run as in `strongroom dev`.
+"""
 
 import shutil
 
@@ -9,8 +11,6 @@ from tests.harness.clusters.running import running_cluster, wait_until
 
 
 def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
-    """One manager on SQLite, one agent: create, place, mount, rotate; the file changes, the mount
-    does not."""
     with running_cluster(agents=1, needs_isolation=False) as cluster:
         (agent,) = cluster.agents
         cluster.create_secret("db-password", b"\x00first\xff")
@@ -26,9 +26,7 @@ def test_a_secret_reaches_its_service_and_is_rotated_in_place() -> None:
         assert reference["version_mounted"] == 2
 
 
-def test_three_managers_lose_their_leader_and_nothing_else() -> None:
-    """Kill -9 of the leader: the files stay, a rotation succeeds; the restarted manager is locked
-    until unlocked."""
+def test_files_and_rotations_survive_a_killed_leader() -> None:
     with running_cluster(managers=3, engine="etcd", agents=2, needs_isolation=False) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_003, "credential", replicas=2)
@@ -47,8 +45,7 @@ def test_three_managers_lose_their_leader_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_a_manager_whose_engine_lost_its_data_makes_no_cluster_of_its_own(engine: str) -> None:
-    """Unlocking says what is gone, and leaves the place as it is."""
+def test_unlock_fails_instead_of_recreating_deleted_engine_data(engine: str) -> None:
     with running_cluster(engine=engine) as cluster:
         (manager,) = cluster.managers
         manager.kill()

@@ -1,4 +1,4 @@
-"""The program of the five ideas prints what it should, and the reading path names what runs."""
+"""Check the output of docs/examples/five_ideas.py, and the functions that the docs say it calls."""
 
 import re
 import subprocess
@@ -44,7 +44,7 @@ WITHOUT_ROOT = "  NOT SHOWN: the service's own tmpfs, and another uid; try `sudo
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
-    """Return what the program printed, and its calls."""
+    """Run five_ideas.py; return its output and the names of the functions that it called."""
     if not etcd_binaries():
         pytest.skip("no etcd; run `make tools`")
     trace = tmp_path_factory.mktemp("five-ideas") / "trace"
@@ -55,14 +55,14 @@ def run(tmp_path_factory):
     return done.stdout, trace.read_text().splitlines()
 
 
-def test_program_shows_each_idea_with_its_refusal(run):
+def test_five_ideas_example_prints_the_expected_output(run):
     printed, _ = run
     last = WITH_ROOT if can_mount() else WITHOUT_ROOT
     assert re.sub(r"node/\w+", "node/ID", printed) == OUTPUT + last
 
 
 @pytest.mark.parametrize("heading", IDEAS)
-def test_functions_that_the_page_names_for_an_idea_run_for_it(run, heading):
+def test_example_calls_the_functions_documented_for_each_idea(run, heading):
     _, calls = run
     starts = [calls.index(f"{PROGRAM}::{function}") for function in IDEAS.values()]
     start, end = [*starts, len(calls)][list(IDEAS).index(heading) :][:2]

@@ -1,8 +1,8 @@
-"""Floods of connections, handshakes and requests: agents and operators go on, and it is counted.
+"""A flooded manager keeps serving agents and operators, and counts the refused connections.
 
-The manager has a thousand descriptors here, as a process has where nobody raised the limit: more
-connections are tried than that. During each flood a rotation reaches the node and an operator is
-answered; afterwards nothing of it is left.
+The manager has the usual limit of 1,024 file descriptors, and the tests try more connections than
+that. During each flood, a rotation must reach the node and an operator must get a response.
+Afterwards, the manager must close the flood's connections.
 """
 
 import contextlib
@@ -38,7 +38,7 @@ ADDRESSES: Final = 24
 
 @pytest.fixture(scope="module", autouse=True)
 def descriptors() -> Iterator[None]:
-    """Let this process open what it floods with."""
+    """Raise this process's limit of file descriptors, so that it can open a flood's sockets."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     yield
@@ -57,33 +57,33 @@ def cluster() -> Iterator[RunningCluster]:
         assert "link.opened" in cluster.agents[0].text()
 
 
-def goes_on(cluster: RunningCluster) -> None:
-    """Rotate, and see it arrive over the session that was there before."""
-    links = cluster.agents[0].text().count("link.opened")
+def assert_still_serving(cluster: RunningCluster) -> None:
+    """Assert that a rotation arrives over the agent's existing session, and that status works."""
+    sessions = cluster.agents[0].text().count("link.opened")
     number = cluster.rotate("held", b"new")
     value = b"value-%d" % number
     cluster.rotate("held", value)
     assert cluster.agents[0].read("red", "held") == value
     assert cluster.call("GET", "/v1/status").status == 200
-    assert cluster.agents[0].text().count("link.opened") == links, "the agent lost its session"
+    assert cluster.agents[0].text().count("link.opened") == sessions, "the agent lost its session"
 
 
-def settles(cluster: RunningCluster, before: int) -> None:
-    """Wait until the manager holds no more than it did."""
+def wait_until_descriptors_closed(cluster: RunningCluster, before: int) -> None:
+    """Wait until the manager has at most ten more open file descriptors than `before`."""
     pid = cluster.managers[0].pid
     wait_until(lambda: open_files(pid) <= before + 10, "the manager closed what the flood opened")
 
 
-def refused(manager: ManagerProcess) -> int:
-    """Return how many connections the manager says that it has closed at the door."""
+def count_logged_refusals(manager: ManagerProcess) -> int:
+    """Return the number of refused connections that the manager has logged."""
     events = [
         json.loads(line) for line in manager.text().splitlines() if "connections.refused" in line
     ]
     return sum(int(event["count"]) for event in events)
 
 
-def counted(cluster: RunningCluster, listener: str) -> Counter[str]:
-    """Return how many a listener says in its metrics that it turned away, by reason."""
+def fetch_refusal_counts(cluster: RunningCluster, listener: str) -> Counter[str]:
+    """Return a listener's refusals from the metrics, counted by reason."""
     text = cluster.call("GET", "/metrics").body["value"].decode()
     return Counter(
         {
@@ -95,66 +95,68 @@ def counted(cluster: RunningCluster, listener: str) -> Counter[str]:
     )
 
 
-def connections(port: int, count: int, addresses: int) -> Iterator[socket.socket]:
-    """Begin connections from several addresses of loopback, without waiting for them."""
+def open_connections(port: int, count: int, addresses: int) -> Iterator[socket.socket]:
+    """Yield non-blocking sockets that are connecting from several loopback addresses."""
     for number in range(count):
-        one = socket.socket()
-        one.setblocking(False)
-        one.bind((f"127.0.3.{number % addresses + 1}", 0))
+        connection = socket.socket()
+        connection.setblocking(False)
+        connection.bind((f"127.0.3.{number % addresses + 1}", 0))
         with contextlib.suppress(BlockingIOError):
-            one.connect(("127.0.0.1", port))
-        yield one
+            connection.connect(("127.0.0.1", port))
+        yield connection
 
 
 @pytest.mark.parametrize(("listener", "addresses"), [("api", 1), ("join", ADDRESSES)])
-def test_silent_connections(cluster: RunningCluster, listener: str, addresses: int) -> None:
-    """More than there are descriptors, from one address and from many; none says a word."""
+def test_manager_serves_during_a_flood_of_idle_connections(
+    cluster: RunningCluster, listener: str, addresses: int
+) -> None:
     manager = cluster.managers[0]
     port = manager.api_port if listener == "api" else manager.join_port
-    before, told = open_files(manager.pid), refused(manager)
-    counts = counted(cluster, listener)
+    before, logged = open_files(manager.pid), count_logged_refusals(manager)
+    counts = fetch_refusal_counts(cluster, listener)
     with contextlib.ExitStack() as stack:
-        for one in connections(port, SILENT, addresses):
-            stack.enter_context(one)
-        goes_on(cluster)
+        for connection in open_connections(port, SILENT, addresses):
+            stack.enter_context(connection)
+        assert_still_serving(cluster)
         assert open_files(manager.pid) < DESCRIPTORS - 200
-        # Nothing closes before the flood was at the doors, however slowly it arrives there.
+        # Keep the sockets open until the flood has reached the listener, however slowly.
         wait_until(
-            lambda: (counted(cluster, listener) - counts)["crowd"] > SILENT // 4,
-            "the doors turned the crowd away",
+            lambda: (fetch_refusal_counts(cluster, listener) - counts)["crowd"] > SILENT // 4,
+            "the listener refuses the excess connections",
         )
-    settles(cluster, before)
-    wait_until(lambda: refused(manager) > told, "what was refused is told")
-    more = counted(cluster, listener) - counts
-    # Of those, the doors took some in at a time; each that went away by itself is a handshake.
+    wait_until_descriptors_closed(cluster, before)
+    wait_until(lambda: count_logged_refusals(manager) > logged, "what was refused is told")
+    more = fetch_refusal_counts(cluster, listener) - counts
+    # An accepted connection that the client closes counts as a failed handshake.
     assert more["crowd"] + more["handshake"] <= SILENT + 10, more
 
 
-def test_slow_requests(cluster: RunningCluster) -> None:
-    """Finished handshakes from many addresses, each with a request that never ends."""
+def test_manager_serves_during_a_flood_of_unfinished_requests(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), counted(cluster, "join")
+    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "join")
     context = bare(cluster).context()
     with contextlib.ExitStack() as stack:
         held = 0
         for number in range(SLOW):
             with contextlib.suppress(OSError):
                 source = f"127.0.4.{number % ADDRESSES + 1}"
-                one = stack.enter_context(tls_connection(manager.join, context, source))
-                one.sendall(b"POST /v1/join HTTP/1.1\r\nhost: x\r\nx-slow: ")
+                connection = stack.enter_context(tls_connection(manager.join, context, source))
+                connection.sendall(b"POST /v1/join HTTP/1.1\r\nhost: x\r\nx-slow: ")
                 held += 1
             if number % 300 == 0:
-                goes_on(cluster)
+                assert_still_serving(cluster)
         assert held > 100, "the flood was none"
-        goes_on(cluster)
+        assert_still_serving(cluster)
         assert open_files(manager.pid) < DESCRIPTORS - 200
-    settles(cluster, before)
-    more = counted(cluster, "join") - counts
+    wait_until_descriptors_closed(cluster, before)
+    more = fetch_refusal_counts(cluster, "join") - counts
     assert more["connections"] + more["slow"] > 50, more
 
 
-def flooding(work: Callable[[int], None], count: int, threads: int = 4) -> Iterator[None]:
-    """Do `work` again and again beside what the block does."""
+def flood_in_background(
+    work: Callable[[int], None], count: int, threads: int = 4
+) -> Iterator[None]:
+    """Call `work` up to `count` times in background threads, while the caller's block runs."""
     ended = threading.Event()
 
     def run(first: int) -> None:
@@ -165,72 +167,69 @@ def flooding(work: Callable[[int], None], count: int, threads: int = 4) -> Itera
                 work(number)
 
     running = [threading.Thread(target=run, args=(first,)) for first in range(threads)]
-    for one in running:
-        one.start()
+    for thread in running:
+        thread.start()
     try:
         yield
     finally:
         ended.set()
-        for one in running:
-            one.join()
+        for thread in running:
+            thread.join()
 
 
-def test_handshakes_without_a_certificate(cluster: RunningCluster) -> None:
-    """Whole handshakes on the port that demands a certificate, one after another."""
+def test_manager_serves_during_a_flood_of_anonymous_tls_handshakes(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), counted(cluster, "api")
+    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "api")
     context = bare(cluster).context()
     done: list[int] = []
 
-    def shake(number: int) -> None:
+    def complete_handshake(number: int) -> None:
         with tls_connection(manager.api, context, f"127.0.5.{number % ADDRESSES + 1}"):
             done.append(number)
 
-    with contextlib.contextmanager(flooding)(shake, HANDSHAKES):
+    with contextlib.contextmanager(flood_in_background)(complete_handshake, HANDSHAKES):
         wait_until(lambda: len(done) > 20, "handshakes are going on")
-        goes_on(cluster)
-    settles(cluster, before)
+        assert_still_serving(cluster)
+    wait_until_descriptors_closed(cluster, before)
     wait_until(
-        lambda: (counted(cluster, "api") - counts)["handshake"] >= len(done) // 2,
+        lambda: (fetch_refusal_counts(cluster, "api") - counts)["handshake"] >= len(done) // 2,
         "handshakes that came to nothing are counted",
     )
 
 
-def test_joins_with_guessed_tokens(cluster: RunningCluster) -> None:
-    """They are refused before any work once an address asks too often, and leave a few entries."""
+def test_flood_of_joins_with_guessed_tokens_is_rate_limited(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), counted(cluster, "join")
+    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "join")
     context = bare(cluster).context()
     body = json.dumps({"token": "SRTKN-1-x", "csr": "AAAA", "name": "n"}).encode()
     head = b"POST /v1/join HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(body)
-    answers: list[bytes] = []
+    statuses: list[bytes] = []
 
-    def ask(number: int) -> None:
+    def send_join(number: int) -> None:
         source = f"127.0.6.{number % 4 + 1}"
         with tls_connection(manager.join, context, source) as connection:
             connection.sendall(head + body)
-            answers.append(connection.recv(4096)[9:12])
+            statuses.append(connection.recv(4096)[9:12])
 
-    with contextlib.contextmanager(flooding)(ask, JOINS):
-        wait_until(lambda: b"429" in answers, "an address has asked too often")
-        goes_on(cluster)
-    assert {*answers} <= {b"400", b"403", b"429", b""}
-    settles(cluster, before)
+    with contextlib.contextmanager(flood_in_background)(send_join, JOINS):
+        wait_until(lambda: b"429" in statuses, "an address has asked too often")
+        assert_still_serving(cluster)
+    assert {*statuses} <= {b"400", b"403", b"429", b""}
+    wait_until_descriptors_closed(cluster, before)
     assert cluster.node("n1")["state"] == "ready"
-    assert (counted(cluster, "join") - counts)["rate"] >= answers.count(b"429")
+    assert (fetch_refusal_counts(cluster, "join") - counts)["rate"] >= statuses.count(b"429")
 
 
-def test_one_agents_connections_leave_room_for_others(cluster: RunningCluster) -> None:
-    """A node with a valid certificate opens what it can; operators and its neighbour go on."""
+def test_manager_limits_the_connections_of_an_authenticated_node(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
     thief, _ = join_node(cluster, "thief")
-    before, counts = open_files(manager.pid), counted(cluster, "api")
+    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "api")
     context: ssl.SSLContext = thief.context()
     with contextlib.ExitStack() as stack:
         for _ in range(300):
             with contextlib.suppress(OSError):
                 stack.enter_context(tls_connection(manager.api, context))
-        goes_on(cluster)
+        assert_still_serving(cluster)
         assert open_files(manager.pid) < before + 200
-    settles(cluster, before)
-    assert (counted(cluster, "api") - counts)["connections"] > 100
+    wait_until_descriptors_closed(cluster, before)
+    assert (fetch_refusal_counts(cluster, "api") - counts)["connections"] > 100

@@ -1,4 +1,4 @@
-"""The README's demo and its small cluster, side by side in a real engine."""
+"""Run the README's demo and its small cluster side by side in a real Docker engine."""
 
 from collections.abc import Iterator
 
@@ -30,10 +30,11 @@ def example() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("example")
-def test_tutorial_does_what_it_says_and_leaves_the_cluster_alone() -> None:
-    before = containers_of(CLUSTER), ok("docker volume ls -q")
+def test_demo_tutorial_works_and_leaves_the_small_cluster_unchanged() -> None:
+    containers, volumes = containers_of(CLUSTER), ok("docker volume ls -q")
     tutorial.follow_page()
-    assert (containers_of(CLUSTER), ok("docker volume ls -q")) == before
+    assert containers_of(CLUSTER) == containers
+    assert ok("docker volume ls -q") == volumes
     assert_rotation_arrives("cluster-first")
 
 
@@ -43,14 +44,15 @@ def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
     admin = "cat /run/secrets/admin-password"
     before, old = container("web"), inside("web", admin)
     strongroom("secret rotate admin-password --generate password")
-    assert inside("web", admin) != old != ""
+    assert old != ""
+    assert inside("web", admin) != old
     assert container("web") == before
     web, db = container("web")[:12], container("db")[:12]
     wait_until(lambda: web in strongroom("service ps web"), "the service's container is named")
     wait_until(lambda: db in strongroom("secret where db-password"), "the database's is named")
     assert db in strongroom("node exposure node1")
     mounts = inside("db", "cat /proc/self/mountinfo").splitlines()
-    (mount,) = [one for one in mounts if " /run/secrets " in one]
+    (mount,) = [line for line in mounts if " /run/secrets " in line]
     assert "ro,nosuid,nodev,noexec" in mount
 
 

@@ -1,4 +1,4 @@
-"""A third party whose credentials a hook rotates."""
+"""Run the lab's third-party API, with a rotation hook that changes its credentials."""
 
 import contextlib
 import subprocess
@@ -23,7 +23,7 @@ echo "$call" | {python} -I {api} hook {base}/console
 
 
 class CredentialIssuer:
-    """The lab's API, and the hook that speaks to its console."""
+    """The lab's third-party API, and a rotation hook that tests can pause at each action."""
 
     def __init__(self, base: Path) -> None:
         self.base = base
@@ -38,7 +38,7 @@ class CredentialIssuer:
         hook.chmod(0o755)
 
     @contextlib.contextmanager
-    def serving(self) -> Iterator[None]:
+    def serve(self) -> Iterator[None]:
         child = subprocess.Popen([sys.executable, "-I", API, "serve", str(self.port), self.socket])
         try:
             wait_until(lambda: Path(self.socket).exists(), "the third party serves")
@@ -47,17 +47,17 @@ class CredentialIssuer:
             child.kill()
             child.wait()
 
-    def console(self, *words: str) -> str:
+    def run_console(self, *words: str) -> str:
         argv = [sys.executable, "-I", str(API), words[0], self.socket, *words[1:]]
         return subprocess.check_output(argv, text=True)
 
-    def calls(self) -> list[str]:
-        """Return what the hook was told: `OPERATION ACTION`."""
+    def list_calls(self) -> list[str]:
+        """Return the hook's calls so far, each as `OPERATION ACTION`."""
         path = self.base / "calls"
         return path.read_text().splitlines() if path.exists() else []
 
-    def wait_told(self, told: str, times: int = 1) -> None:
-        wait_until(lambda: self.calls().count(told) >= times, f"the hook is told: {told}")
+    def wait_for_call(self, call: str, times: int = 1) -> None:
+        wait_until(lambda: self.list_calls().count(call) >= times, f"the hook is told: {call}")
 
     def hold(self, action: str) -> None:
         (self.base / f"hold-{action}").touch()

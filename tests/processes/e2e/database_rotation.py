@@ -1,4 +1,4 @@
-"""Steps of a rotation at a real database."""
+"""Helpers for tests that rotate a password in a real database."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -23,7 +23,7 @@ def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
 
 
 def rotate(cluster: RunningCluster) -> None:
-    """Rotate as the schedule would, and wait until the old password is retired."""
+    """Start a rotation of db-password, and wait until the old password is retired."""
     path = "/v1/secrets/db-password/rotation"
     cluster.ok("POST", path, {})
 

@@ -1,5 +1,5 @@
-"""A cluster of machines on which the commands of docs/how-to are typed, and what its pages take for
-granted."""
+"""Build the cluster on which tests run the commands of docs/how-to, and each page's
+prerequisites."""
 
 import json
 import re
@@ -18,18 +18,19 @@ RUN_ON: Final = (
     "strongroom audit tail -f",
 )
 FINDINGS: Final = ("strongroom doctor", "strongroom-agent doctor")
-"""They end with 1 where this machine is weak, which is not their page's fault."""
+"""These commands may exit with 1 because the test machine is not hardened."""
 
 
 def type_on(
     machine: Machine, command: str, codes: frozenset[int] = frozenset({0}), stdin: bytes = b""
 ) -> str:
-    """Type a command of a page; one that runs on is left running."""
+    """Run a documented command and return its output. Long-running commands stay in the
+    background."""
     command = command.replace("/root/", "").removeprefix("sudo ")
     if command.startswith(RUN_ON):
         process = machine.start(command)
         if command.startswith(RUN_ON[:3]):
-            wait_until(lambda: not process.running or _serves(machine, command), command)
+            wait_until(lambda: not process.running or _is_serving(machine, command), command)
         assert process.running, (command, process.text())
         return ""
     done = machine.run(command, stdin)
@@ -38,35 +39,35 @@ def type_on(
     return done.stdout.decode()
 
 
-def _serves(machine: Machine, command: str) -> bool:
+def _is_serving(machine: Machine, command: str) -> bool:
     if "manager" in command:
         return machine.run("test -S /run/strongroom/admin.sock").returncode == 0
-    said = "spiffe.started" if "spiffe" in command else "session.opened"
-    return said in machine.started[command].text()
+    event = "spiffe.started" if "spiffe" in command else "session.opened"
+    return event in machine.started[command].text()
 
 
-def first_cluster(site: Site) -> None:
+def install_cluster(site: Site) -> None:
     """Follow the pages on installing: one machine, its reboot, two nodes and two more managers.
 
     These machines have no systemd, so the steps by hand stand in for setup (see test_setup.py).
     """
     first, *managers = (site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3))
     nodes = [site.add(f"n{number}", f"10.0.0.1{number}") for number in (1, 2)]
-    _first_machine(first)
-    for command in _installing("grow#more-nodes"):
+    _install_first_machine(first)
+    for command in _list_install_commands("grow#more-nodes"):
         if command.startswith(SETUP):
             for node in nodes:
                 type_on(node, command.replace(SETUP, f"strongroom-agent join --name {node.name}"))
                 type_on(node, "strongroom-agent run")
         else:
             type_on(first, command)
-    for command in _installing("grow#two-more-managers"):
+    for command in _list_install_commands("grow#two-more-managers"):
         if command.startswith(SETUP):
             for machine in managers:
                 _join_manager(machine, command)
         else:
             type_on(first, command)
-    for command in _installing("grow#more-operators"):
+    for command in _list_install_commands("grow#more-operators"):
         type_on(first, command)
     for node in nodes:
         read = "strongroom-agent exec --service red -- cat /run/secrets/db-password"
@@ -77,11 +78,11 @@ def first_cluster(site: Site) -> None:
     first.ok("strongroom node rm m1")
 
 
-def _first_machine(first: Machine) -> None:
-    for command in _installing("install#by-hand"):
+def _install_first_machine(first: Machine) -> None:
+    for command in _list_install_commands("install#by-hand"):
         if key := re.search(r"SRUNLK-\S+", type_on(first, command)):
             first.ok("umask 077; cat > unlock.key", f"{key[0]}\n".encode())
-    for command in _installing("install#one-machine"):
+    for command in _list_install_commands("install#one-machine"):
         if command == "sudo strongroom unlock":
             _reboot_and_unlock(first, command)
         elif command == "strongroom key unlock verify":
@@ -91,7 +92,7 @@ def _first_machine(first: Machine) -> None:
             assert printed == "s3cret" or "strongroom-agent exec" not in command
 
 
-def _installing(place: str) -> list[str]:
+def _list_install_commands(place: str) -> list[str]:
     return [command for command in commands_of(place) if not typed_elsewhere(place, command)]
 
 
@@ -104,7 +105,7 @@ def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
     type_on(machine, manager)
     machine.start(agent)
     type_on(machine, unlock, stdin=(machine.home / "unlock.key").read_bytes())
-    wait_until(lambda: _serves(machine, agent), agent)
+    wait_until(lambda: _is_serving(machine, agent), agent)
 
 
 def _join_manager(machine: Machine, setup: str) -> None:
@@ -113,8 +114,8 @@ def _join_manager(machine: Machine, setup: str) -> None:
     type_on(machine, join.replace("m2", machine.name))
 
 
-def sealed_site(home: Path) -> Site:
-    """Return one machine with a manager on SQLite and hooks."""
+def create_single_manager_site(home: Path) -> Site:
+    """Return a site of one machine, whose manager uses SQLite and has a rotation hook."""
     site = Site(home)
     machine = site.add("s1", "10.0.0.21")
     hooks = home / "hooks"
@@ -128,21 +129,21 @@ def sealed_site(home: Path) -> Site:
     return site
 
 
-# --- what a page takes for granted --------------------------------------------------------------
+# Prerequisites of the pages.
 
 
-def secrets(site: Site, *names: str) -> None:
+def create_secrets(site: Site, *names: str) -> None:
     for name in names:
         site["m1"].ok(f"strongroom secret create {name} -", b"a value")
 
 
-def files(site: Site, *names: str) -> None:
+def write_files(site: Site, *names: str) -> None:
     for name in names:
         (site.home / name).write_text(f"the content of {name}")
 
 
-def clean(site: Site) -> None:
-    """Remove what the page before made, and bring all nodes and managers back."""
+def reset_site(site: Site) -> None:
+    """Remove all services, secrets and token files, and make sure that three nodes are ready."""
     first = site["m1"]
     for kind in ("service", "secret"):
         for name in first.ok(f"strongroom {kind} ls -q").split():
@@ -154,15 +155,15 @@ def clean(site: Site) -> None:
 
 
 def ensure_node(site: Site, name: str) -> None:
-    """Have a node ready, as a new one where the old one was removed."""
+    """Make sure that the node is ready, by joining it again if necessary."""
     if name not in site.machines:
         site.add(name, f"10.0.0.1{name[1:]}")
     machine, first = site[name], site["m1"]
     nodes = json.loads(first.ok("strongroom node ls --format json"))
     runs = any("strongroom-agent run" in command for command in machine.started)
-    if runs and any(one["name"] == name and one["state"] == "ready" for one in nodes):
+    if runs and any(node["name"] == name and node["state"] == "ready" for node in nodes):
         return
-    retire(site, name)
+    remove_node(site, name)
     first.ok(f"strongroom token create --role worker --name {name} --output {name}.join")
     machine.ok(
         f"strongroom-agent join --manager 10.0.0.1:7444 --name {name} --token-file {name}.join"
@@ -171,15 +172,15 @@ def ensure_node(site: Site, name: str) -> None:
     type_on(machine, "strongroom-agent run")
 
 
-def retire(site: Site, name: str) -> None:
-    """Remove a node and what its machine knows of the cluster."""
+def remove_node(site: Site, name: str) -> None:
+    """Remove a node from the cluster, and delete its agent's data directory."""
     site[name].end("strongroom-agent run")
     site["m1"].run(f"strongroom node rm {name}")
     site[name].ok("rm -rf /var/lib/strongroom-agent")
 
 
 def ensure_manager(site: Site, name: str) -> None:
-    """Join a manager anew that was removed."""
+    """Delete a removed manager's data, and join it to the cluster again."""
     machine, number = site[name], name[1:]
     machine.end("strongroom manager run")
     machine.ok("rm -rf /var/lib/strongroom")
@@ -190,8 +191,8 @@ def ensure_manager(site: Site, name: str) -> None:
     (site.home / f"{name}.new").unlink()
 
 
-def serving_health(site: Site) -> None:
-    """Have an application on each node that says it is well, and a program that checks one."""
+def serve_health_checks(site: Site) -> None:
+    """Give each node an HTTP health endpoint and the health command `check-database`."""
     for name in ("n1", "n2", "n3"):
         machine = site[name]
         machine.program("check-database", "#!/bin/sh\n! grep -q bad /run/secrets/db\n")

@@ -1,5 +1,4 @@
-"""How the commands of each page of docs/how-to come to be typed: what is there before, and what is
-typed for placeholders."""
+"""The setup and the placeholder values that each section of docs/how-to needs to be run."""
 
 import re
 from collections.abc import Callable
@@ -8,135 +7,143 @@ from typing import Final
 
 from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_site import (
-    files,
-    secrets,
-    serving_health,
+    create_secrets,
+    serve_health_checks,
     type_on,
+    write_files,
 )
 
 
 @dataclass
 class Story:
-    """How a page's commands are typed."""
+    """The setup and the options for running the commands of one section of the manual."""
 
     prepare: Callable[[Site], None] = lambda _: None
-    """Brings about what the page takes for granted."""
+    """Creates the objects and files that the section assumes."""
     node: str = "n1"
-    """The machine of `strongroom-agent` and of what is done to its files."""
+    """The machine on which the agent's commands run."""
     instead: dict[str, Callable[[Site], str]] = field(default_factory=dict)
-    """Placeholders and times of the page -> what is typed for them."""
+    """Maps a placeholder or duration in a command to a function that returns its replacement."""
     codes: dict[str, frozenset[int]] = field(default_factory=dict)
-    """Commands that do not end with 0."""
+    """The allowed exit codes of commands that may fail."""
     before: dict[int, Callable[[Site], None]] = field(default_factory=dict)
-    """What happens before the command of that number."""
+    """Maps a command's index to an action that runs just before that command."""
     stdin: str = ""
-    """The file that is typed into each command."""
+    """The name of the file that each command gets as standard input."""
     on_m3: tuple[str, ...] = ()
-    """How the commands begin that are typed on the third manager's machine."""
+    """The prefixes of the commands that run on the third manager's machine."""
 
 
-def _compromised(site: Site) -> None:
-    secrets(site, "db-password", "api-key")
-    files(site, "new-key.txt")
+def _create_exposed_services(site: Site) -> None:
+    create_secrets(site, "db-password", "api-key")
+    write_files(site, "new-key.txt")
     web = "strongroom service create web --secret db-password --global"
     site["m1"].ok(web)
     only = "--constraint node.name==n2"
     site["m1"].ok(f"strongroom service create worker --secret api-key {only}")
 
 
-def _web(site: Site) -> None:
-    serving_health(site)
-    secrets(site, "db")
+def _create_checked_service(site: Site) -> None:
+    serve_health_checks(site)
+    create_secrets(site, "db")
     site["m1"].ok("strongroom service create web --secret db --global")
-    files(site, "new.txt")
+    write_files(site, "new.txt")
 
 
-def _in_use(site: Site) -> None:
-    secrets(site, "db-password")
+def _create_service_with_secret(site: Site) -> None:
+    create_secrets(site, "db-password")
     site["m1"].ok("strongroom service create web --secret db-password")
 
 
-def _certified(site: Site) -> None:
+def _create_service_with_certificate(site: Site) -> None:
     site["m1"].ok("strongroom service create red --certificate --replicas 2")
 
 
-def _spiffe(site: Site) -> None:
-    secrets(site, "db-password")
+def _create_spiffe_service(site: Site) -> None:
+    create_secrets(site, "db-password")
     create = "strongroom service create red --secret db-password --certificate"
     site["m1"].ok(f"{create} --constraint node.name==n1")
     site["n1"].program("red", "#!/bin/sh\ntest -S /run/strongroom/spiffe.sock\n")
 
 
-def _audited(site: Site) -> None:
-    secrets(site, "db")
+def _create_audit_entry(site: Site) -> None:
+    create_secrets(site, "db")
 
 
-def _request_id(site: Site) -> str:
+def _fetch_failed_request_id(site: Site) -> str:
     (site.home / "none").write_bytes(b"")
     done = site["m1"].run("strongroom secret rm nothing-of-that-name")
     (found,) = re.findall(r"[a-z2-7]{26}", done.stderr.decode())
     return str(found)
 
 
-def _locked(site: Site) -> None:
+def _lock_manager(site: Site) -> None:
     machine = site["m1"]
-    (command,) = [one for one in machine.started if one.startswith("strongroom manager run")]
+    (command,) = [
+        command for command in machine.started if command.startswith("strongroom manager run")
+    ]
     machine.end(command)
     type_on(machine, command)
 
 
-def _zones(site: Site) -> None:
-    secrets(site, "db")
-    serving_health(site)
+def _create_service_on_labelled_nodes(site: Site) -> None:
+    create_secrets(site, "db")
+    serve_health_checks(site)
     for name in ("n1", "n2", "n3"):
         site["m1"].ok(f"strongroom node update {name} --label-add zone=a --label-add rack=1")
     site["m1"].ok("strongroom service create web --secret db --replicas 2")
 
 
-def _bad_value(site: Site) -> None:
+def _write_bad_value(site: Site) -> None:
     (site.home / "new.txt").write_text("a bad one")
 
 
-def _dead(site: Site) -> None:
+def _destroy_third_manager(site: Site) -> None:
     site["m3"].end("strongroom manager run")
     site["m3"].ok("rm -rf /var/lib/strongroom")
 
 
-def _stolen(site: Site) -> None:
+def _add_operator_eve(site: Site) -> None:
     site["m1"].ok("strongroom operator add eve --role auditor")
 
 
 STORIES: Final = {
-    "nodes#compromised": Story(_compromised),
-    "certificates#certificates-in-files": Story(_certified),
-    "nodes#leases": Story(lambda site: secrets(site, "card-key", "db")),
+    "nodes#compromised": Story(_create_exposed_services),
+    "certificates#certificates-in-files": Story(_create_service_with_certificate),
+    "nodes#leases": Story(lambda site: create_secrets(site, "card-key", "db")),
     "install#back-up": Story(),
     "install#doctor": Story(),
     "managers#the-engine-is-full": Story(),
     "nodes#expired-certificates": Story(),
     "audit#events": Story(),
-    "services#health-checks": Story(_web),
+    "services#health-checks": Story(_create_checked_service),
     "nodes#lost-or-stolen": Story(
-        _stolen,
+        _add_operator_eve,
         node="n3",
         before={3: lambda site: site["n3"].end("strongroom-agent run")},
     ),
-    "audit#read-the-audit": Story(_audited, instead={"3kqd...": _request_id}),
-    "managers#replace-a-manager": Story(_dead, on_m3=("strongroom manager run", "strongroom join")),
+    "audit#read-the-audit": Story(
+        _create_audit_entry, instead={"3kqd...": _fetch_failed_request_id}
+    ),
+    "managers#replace-a-manager": Story(
+        _destroy_third_manager, on_m3=("strongroom manager run", "strongroom join")
+    ),
     "grow#roll-out-safely": Story(
-        _web,
+        _create_checked_service,
         instead={"10s": lambda _: "1s", "30s": lambda _: "1s", "1m": lambda _: "1s"},
-        before={2: _bad_value},
+        before={2: _write_bad_value},
         codes={"strongroom secret rotate db new.txt": frozenset({0, 6})},
     ),
-    "rotate#notify-applications": Story(_in_use),
-    "services#use-an-existing-account": Story(_in_use, instead={"www-data": lambda _: "daemon"}),
-    "certificates#spiffe-workload-api": Story(_spiffe),
-    "grow#place-tasks": Story(_zones),
-    "managers#unlock": Story(_locked, stdin="unlock.key"),
+    "rotate#notify-applications": Story(_create_service_with_secret),
+    "services#use-an-existing-account": Story(
+        _create_service_with_secret, instead={"www-data": lambda _: "daemon"}
+    ),
+    "certificates#spiffe-workload-api": Story(_create_spiffe_service),
+    "grow#place-tasks": Story(_create_service_on_labelled_nodes),
+    "managers#unlock": Story(_lock_manager, stdin="unlock.key"),
 }
-ALONE: Final = (
+SINGLE_MANAGER_SECTIONS: Final = (
     "managers#move-from-sqlite-to-etcd",
     "hooks#use-a-hook",
 )
-"""Pages and sections about one manager."""
+"""The sections whose commands run on a separate cluster with a single manager."""

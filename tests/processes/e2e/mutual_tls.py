@@ -59,8 +59,8 @@ while True:
             with made.wrap_socket(plain, server_hostname="red") as tls:
                 peer = tls.getpeercert()
                 tls.sendall(b"hello")
-                answered = tls.recv(5) == b"hello"
-        say(serial=peer["serialNumber"], red=RED in peer["subjectAltName"], answered=answered)
+                echoed = tls.recv(5) == b"hello"
+        say(serial=peer["serialNumber"], red=RED in peer["subjectAltName"], echoed=echoed)
     except OSError as error:
         say(error=repr(error))
     time.sleep(0.05)
@@ -83,16 +83,16 @@ class App(Process):
         super().__init__(service, argv, cluster.base / f"app-{number}.log", cluster.env)
 
     def lines(self) -> list[dict[str, Any]]:
-        """Return what it has said so far."""
+        """Return the JSON lines that the program has printed so far."""
         return [json.loads(line) for line in self.text().splitlines() if line.startswith("{")]
 
     def serials(self) -> set[str]:
-        """Return the serials it has seen at the other end."""
+        """Return the serial numbers of the peer certificates that the program has seen."""
         return {line["serial"] for line in self.lines() if "serial" in line}
 
 
 @contextmanager
-def app(
+def run_app(
     cluster: RunningCluster, agent: AgentProcess, service: str, program: str, port: int
 ) -> Iterator[App]:
     made = App(cluster, agent, service, program, port)

@@ -21,7 +21,7 @@ while True:
 
 
 class Service(Process):
-    """A program under `strongroom-agent exec` that prints what it reads, again and again."""
+    """A program under `strongroom-agent exec` that prints its secret in a loop."""
 
     def __init__(self, cluster: RunningCluster, agent: AgentProcess, name: str, file: str) -> None:
         argv = [
@@ -32,11 +32,11 @@ class Service(Process):
         super().__init__(name, argv, cluster.base / f"{name}.log", cluster.env)
 
     def lines(self) -> list[list[str]]:
-        """Return what it printed, each line in words: pid, uid, signals taken, value."""
+        """Return the program's output lines, each as [pid, uid, number of SIGHUPs, value]."""
         return [line.split(" ", 3) for line in self.text().splitlines()]
 
     def values(self) -> list[str]:
-        """Return the values it read, in order, repetitions once."""
+        """Return the values that the program has read, without consecutive duplicates."""
         seen: list[str] = []
         for *_, value in self.lines():
             if seen[-1:] != [value]:

@@ -1,4 +1,4 @@
-"""The commands of a restore under a running node."""
+"""Helpers that restore a manager from a backup while a node keeps running."""
 
 import shutil
 from pathlib import Path
@@ -8,7 +8,7 @@ from tests.harness.release.releases import NEW, Shell, Site
 
 
 def restore(site: Site, backup: Path, name: str) -> Shell:
-    """Lose the manager with its disk, restore it, and return the new admin's shell."""
+    """Kill the manager, delete its data, restore the backup, and return the new admin's shell."""
     manager = site.cluster.managers[0]
     manager.kill()
     shutil.rmtree(manager.base / "data")

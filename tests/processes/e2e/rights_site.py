@@ -1,4 +1,4 @@
-"""A real manager with an identity provider, and ways to try every kind of credential at it."""
+"""A real manager with an identity provider, and helpers that check which credentials it accepts."""
 
 import base64
 import shutil
@@ -32,7 +32,7 @@ _NUMBERS = count()
 
 @dataclass
 class RightsSite:
-    """Every context and key file is in the home of `shell`; the admin's context is the default."""
+    """A cluster with an identity provider and an admin's shell, whose home has all key files."""
 
     cluster: RunningCluster
     provider: SigningProvider
@@ -45,9 +45,9 @@ class RightsSite:
     def add_operator(self, name: str, role: str, *flags: str) -> None:
         """Add an operator, and enrol them in a context of their name."""
         self.shell.ok("operator", "add", name, "--role", role, "--output", f"{name}.token", *flags)
-        assert self.enrols(f"{name}.token", name)
+        assert self.try_enrol(f"{name}.token", name)
 
-    def enrols(self, token_file: str, context: str) -> bool:
+    def try_enrol(self, token_file: str, context: str) -> bool:
         join = ("--manager", self.cluster.managers[0].join, "--token-file", token_file)
         return self.shell.run("operator", "enrol", *join, "--context", context).code == 0
 
@@ -59,18 +59,20 @@ class RightsSite:
         )  # fmt: skip
 
     def sign_on(self, name: str, group: str, **claims: str) -> Credential | None:
-        """Return the certificate that a person of the provider gets, if any."""
+        """Sign a user on with an ID token; return their credential, or None if refused."""
         key = new_key()
         csr = make_csr(key)
         nonce = Request.of(csr).digest
-        said = claims_of(name, nonce, time.time(), self.provider.issuer, groups=[group], **claims)
-        token = id_token(self.provider.signers[0], said)
+        token_claims = claims_of(
+            name, nonce, time.time(), self.provider.issuer, groups=[group], **claims
+        )
+        token = id_token(self.provider.signers[0], token_claims)
         body = {"id_token": token, "csr": base64.b64encode(csr).decode()}
         reply = stranger_call(self.cluster, self.cluster.managers[0], "POST", "/v1/login", body)
         return credential_of(reply.body, key_to_pem(key)) if reply.status == 200 else None
 
     def join(self, token_file: str, name: str) -> bool:
-        """Return whether a token admits a node."""
+        """Try to join a node with the token in a file; return whether that succeeded."""
         token = (self.shell.home / token_file).read_text().strip()
         body = {"token": token, "csr": base64.b64encode(make_csr(new_key())).decode(), "name": name}
         manager = self.cluster.managers[0]
@@ -87,8 +89,9 @@ class RightsSite:
 
         return set(filter(opens, key_files))
 
-    def unlocks(self, key_file: str) -> bool:
-        """Return whether a key unlocks the manager after a restart; it serves again in any case."""
+    def try_unlock(self, key_file: str) -> bool:
+        """Restart the manager; return whether the key unlocks it. The manager always ends
+        unlocked."""
         (manager,) = self.cluster.managers
         manager.stop()
         manager.start()
@@ -98,7 +101,7 @@ class RightsSite:
         return False
 
     def restore(self, backup: str) -> str:
-        """Lose the manager's disk, restore, and return what that printed."""
+        """Delete the manager's data, restore the backup, and return the command's output."""
         (manager,) = self.cluster.managers
         manager.kill()
         shutil.rmtree(manager.base / "data")
@@ -106,8 +109,10 @@ class RightsSite:
         flags = ("--engine", "sqlite", "--unlock-key-file", "first.key", *self.as_root)
         return self.shell.ok("backup", "restore", backup, *flags)
 
-    def findings(self, *flags: str) -> str:
-        return "\n".join(one["why"] for one in self.shell.json("status", *flags)["findings"])
+    def fetch_findings(self, *flags: str) -> str:
+        return "\n".join(
+            finding["why"] for finding in self.shell.json("status", *flags)["findings"]
+        )
 
 
 @contextmanager

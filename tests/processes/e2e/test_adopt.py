@@ -1,4 +1,4 @@
-"""`compose adopt --apply` with the real compose, a manager and an agent; no engine is needed."""
+"""Test `compose adopt --apply` with real docker compose, a manager and an agent, but no dockerd."""
 
 import json
 import os
@@ -47,7 +47,8 @@ def agent(cluster):
 
 @pytest.fixture
 def run(admin, tmp_path_factory, monkeypatch, capfd):
-    """Run a command; return its exit code and all that it printed, which has no value."""
+    """Return a function that runs a command, checks that no secret is printed, and returns the exit
+    code and the output."""
     monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(admin.home))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
@@ -68,7 +69,7 @@ def write_project(directory: Path, password=PASSWORD) -> Path:
     return directory
 
 
-def files_of(directory):
+def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
@@ -76,28 +77,32 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent
     shop = write_project(tmp_path / "shop")
     (shop / "notes.txt").write_text(f"first\nthe password is {PASSWORD}\n")
     (shop / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
-    before = files_of(shop)
+    before = read_files(shop)
 
     def adopt(*words):
-        code, said = run("compose", "adopt", shop, "--json", *words)
-        assert code == 0, said
-        return json.loads(said)
+        code, output = run("compose", "adopt", shop, "--json", *words)
+        assert code == 0, output
+        return json.loads(output)
 
-    def objects():
+    def list_objects():
         kinds = ("secret", "config", "service")
         found = (
-            one for kind in kinds for one in json.loads(run(kind, "ls", "--format", "json")[1])
+            row for kind in kinds for row in json.loads(run(kind, "ls", "--format", "json")[1])
         )
-        return [(one["id"], len(one.get("versions", ())), one.get("spec_number")) for one in found]
+        return [(row["id"], len(row.get("versions", ())), row.get("spec_number")) for row in found]
 
     plan = adopt()
-    places = [(one["kind"], one["where"], one["lines"]) for one in plan["on_disk"] if one["lines"]]
+    places = [
+        (place["kind"], place["where"], place["lines"])
+        for place in plan["on_disk"]
+        if place["lines"]
+    ]
     assert places == [
         ("compose file", "compose.yaml", [7]),
         ("env file", ".env", [1]),
         ("other file", "notes.txt", [2]),
     ]
-    assert files_of(shop) == before
+    assert read_files(shop) == before
     assert run("secret", "ls", "-q", "--filter", "name=shop") == (0, "")
 
     applied = adopt("--apply", "--exclude", "feeds")
@@ -111,43 +116,46 @@ def test_apply_delivers_the_values_and_a_second_run_changes_nothing(admin, agent
     run_twice(
         f"compose adopt {shop} --json --apply --include feeds",
         lambda line: results.append(json.loads(run(*line.split())[1])["result"]),
-        lambda: (objects(), files_of(shop)),
+        lambda: (list_objects(), read_files(shop)),
     )
     assert results == ["applied", "unchanged"]
     url = agent.read("shop-feeds", "DATABASE_URL.value")
     assert url == b"postgres://app:c4n4ry%2Furl@db/app"
-    after = files_of(shop)
+    after = read_files(shop)
     assert "c4n4ry" not in after.pop("compose.strongroom.yaml")
     assert after == before
 
     admin.ok("secret", "rotate", "shop-database-url-password", "-", stdin=b"new@1")
     assert agent.read("shop-feeds", "DATABASE_URL.value") == b"postgres://app:new%401@db/app"
-    state = objects(), files_of(shop)
+    objects, files = list_objects(), read_files(shop)
     assert adopt("--apply")["result"] == "unchanged"
-    assert (objects(), files_of(shop)) == state
+    assert list_objects() == objects
+    assert read_files(shop) == files
 
     # An interrupted run has stored the secrets, and not yet written the override.
     (shop / "compose.strongroom.yaml").unlink()
     assert "not known to have the value" in run("compose", "adopt", shop, "--apply")[1]
     assert adopt("--apply", "--exclude", "feeds")["result"] == "applied"
-    assert objects() == state[0]
+    assert list_objects() == objects
 
 
 @pytest.mark.threat("T-125")
 @pytest.mark.control("T-125", without="cluster/features/adopt/storing.py::is_owned")
-def test_a_name_is_not_ownership(admin, agent, run, tmp_path, monkeypatch):
-    """Without the check, the password goes to a service that somebody else has prepared."""
+def test_adopt_refuses_existing_objects_that_it_did_not_create(
+    admin, agent, run, tmp_path, monkeypatch
+):
+    """Without the ownership check, the password goes to a service that somebody else created."""
     blog = write_project(tmp_path / "blog")
     admin.ok("secret", "create", "bait", "-", stdin=b"of somebody else")
     admin.ok("service", "create", "blog-db", "--secret", "bait", "-l", "adopted=blog")
-    code, said = run("compose", "adopt", blog, "--apply")
+    code, output = run("compose", "adopt", blog, "--apply")
     assert code == 1
-    assert "service blog-db exists" in said
+    assert "service blog-db exists" in output
     names = ("--prefix", "other", "--secret-name", "DB_PASSWORD=bait")
-    code, said = run("compose", "adopt", blog, "--apply", *names)
+    code, output = run("compose", "adopt", blog, "--apply", *names)
     assert code == 1
-    assert "secret bait exists" in said
-    assert sorted(files_of(blog)) == [".env", "compose.yaml"]
+    assert "secret bait exists" in output
+    assert sorted(read_files(blog)) == [".env", "compose.yaml"]
     assert agent.read("blog-db", "blog-db-password") is None
 
     monkeypatch.setattr(storing, "is_owned", lambda *_: True)
@@ -155,7 +163,7 @@ def test_a_name_is_not_ownership(admin, agent, run, tmp_path, monkeypatch):
     assert agent.read("blog-db", "blog-db-password") == PASSWORD.encode()
 
 
-def test_a_service_with_commands_or_other_labels_gets_nothing(admin, run, tmp_path):
+def test_adopt_refuses_service_with_health_command_or_other_labels(admin, run, tmp_path):
     wiki = write_project(tmp_path / "wiki")
     apply = ("compose", "adopt", wiki, "--apply", "--exclude", "feeds", "--label")
     assert run(*apply, "team=blue")[0] == 0
@@ -168,7 +176,7 @@ def test_a_service_with_commands_or_other_labels_gets_nothing(admin, run, tmp_pa
     assert [reference["target"] for reference in references] == ["with-secrets"]
 
 
-def test_two_directories_of_one_name_share_nothing(agent, run, tmp_path):
+def test_adopt_refuses_second_project_with_the_same_directory_name(agent, run, tmp_path):
     first = write_project(tmp_path / "a" / "docker")
     second = write_project(tmp_path / "b" / "docker", "c4n4ry-other")
     assert run("compose", "adopt", first, "--apply")[0] == 0
@@ -179,8 +187,8 @@ def test_two_directories_of_one_name_share_nothing(agent, run, tmp_path):
 
 @pytest.mark.threat("T-126")
 @pytest.mark.control("T-126", without="cluster/features/adopt/project.py::run_program")
-def test_errors_quote_no_value(run, tmp_path, monkeypatch, capfd):
-    """Without the capture of its errors, compose prints the password."""
+def test_adopt_errors_contain_no_secret_value(run, tmp_path, monkeypatch, capfd):
+    """docker compose would print the password if `adopt` did not capture its standard error."""
     broken = write_project(tmp_path / "broken")
     assert "number 1 names nothing" in run("compose", "adopt", broken, "--include", PASSWORD)[1]
     (broken / ".env").write_text(f'DB_PASSWORD="{PASSWORD}\n')
@@ -215,7 +223,7 @@ def test_a_rotation_warns_if_the_value_may_encrypt_data(admin, run, tmp_path):
     assert "stored data may depend" in rotated.stderr
 
 
-def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tmp_path):
+def test_second_adopt_applies_an_edited_url_but_not_an_edited_password(agent, run, tmp_path):
     mail = write_project(tmp_path / "mail")
     apply = ("compose", "adopt", mail, "--apply", "--json")
     assert run(*apply)[0] == 0
@@ -232,8 +240,10 @@ def test_an_edit_reaches_the_file_of_a_url_but_no_edit_of_a_value(agent, run, tm
 
 @pytest.mark.threat("T-194")
 @pytest.mark.control("T-194", without="cluster/features/adopt/merging.py::require_same_values")
-def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, monkeypatch):
-    """Without the comparison, the client gets the superuser's new password."""
+def test_adopt_merges_secrets_only_if_their_values_are_known_to_match(
+    admin, agent, run, tmp_path, monkeypatch
+):
+    """Without the comparison of values, the client service gets the superuser's new password."""
     news = write_project(tmp_path / "news", "c4n4ry/url")
     apply = ("compose", "adopt", news, "--apply")
     assert "have the same value" in run(*apply)[1]
@@ -247,7 +257,7 @@ def test_a_merge_gives_no_service_another_value(admin, agent, run, tmp_path, mon
     assert b":superuser@" in agent.read("news-feeds", "DATABASE_URL.value")
 
 
-def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, run, tmp_path):
+def test_adopt_updates_the_wrapper_script_after_a_url_is_edited(admin, agent, run, tmp_path):
     # There is no engine: every image has a shell, and no container exists.
     docker = Path(os.get_exec_path()[0], "docker")
     docker.write_text('#!/bin/sh\n[ $1 != image ] || echo "[{}]"\n[ $1 != compose ]\n')
@@ -275,7 +285,9 @@ def test_the_script_follows_a_url_that_is_changed_in_both_files(admin, agent, ru
 
 
 @pytest.mark.parametrize("state", ["new", "edited"])
-def test_databases_join_the_hooks_network_and_keep_their_own(run, tmp_path, monkeypatch, state):
+def test_hook_network_flag_adds_a_network_and_keeps_existing_ones(
+    run, tmp_path, monkeypatch, state
+):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
     shop = tmp_path / f"network-{state}"
     shop.mkdir()
@@ -323,7 +335,9 @@ def test_databases_join_the_hooks_network_and_keep_their_own(run, tmp_path, monk
 
 
 @pytest.mark.parametrize("state", ["new", "adopted", "edited"])
-def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch, state):
+def test_restart_on_change_flag_gives_wrapped_services_a_restarting_volume(
+    run, tmp_path, monkeypatch, state
+):
     monkeypatch.setattr(command, "inspect_image", lambda _: Image(("app",), (), (), has_shell=True))
     shop = write_project(tmp_path / f"restart-{state}")
     override = shop / "compose.override.yaml"
@@ -333,9 +347,9 @@ def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch
             file.write(f"  {name}: {{image: app, environment: {{TOKEN: c4n4ry-{name}}}}}\n")
 
     def apply(*flags):
-        code, said = run("compose", "adopt", shop, "--apply", "--json", *flags)
-        assert code == 0, said
-        return json.loads(said)
+        code, output = run("compose", "adopt", shop, "--apply", "--json", *flags)
+        assert code == 0, output
+        return json.loads(output)
 
     def find_restarting():
         config = subprocess.check_output(["docker-compose", "config", "--format=json"], cwd=shop)
@@ -361,8 +375,8 @@ def test_wrappers_get_a_new_volume_that_restarts_them(run, tmp_path, monkeypatch
         assert find_restarting() == {"web-strongroom-restart", "job-strongroom-restart"}
 
 
-def test_printed_commands_are_complete(admin, agent, tmp_path, run):
-    """The project has an override of its own, and is not the working directory."""
+def test_commands_suggested_by_adopt_work_from_another_directory(admin, agent, tmp_path, run):
+    """The project has its own override file, and a space in its path."""
     wiki = write_project(tmp_path / "my files/wiki", "c4n4ry/url")
     (wiki / "compose.override.yaml").write_text("services: {db: {hostname: mine}}\n")
 

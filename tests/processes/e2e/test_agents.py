@@ -1,4 +1,4 @@
-"""Agents that die, return and lose their mounts, beside services that notice nothing."""
+"""Test real agents: restarts, reboots, `exec`, notifications and health checks."""
 
 import json
 import stat
@@ -28,7 +28,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def agent(cluster: RunningCluster) -> AgentProcess:
-    """The agent, running."""
+    """The cluster's agent, restarted if an earlier test left it stopped."""
     (agent,) = cluster.agents
     if not agent.running:
         agent.start()
@@ -36,7 +36,7 @@ def agent(cluster: RunningCluster) -> AgentProcess:
 
 
 @contextmanager
-def _service(
+def _run_service(
     cluster: RunningCluster, agent: AgentProcess, name: str, file: str
 ) -> Iterator[Service]:
     service = Service(cluster, agent, name, file)
@@ -48,14 +48,12 @@ def _service(
         service.stop()
 
 
-def test_an_agent_that_dies_is_not_noticed_by_its_service(
+def test_program_keeps_reading_its_secret_while_agent_is_killed_and_restarted(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """kill -9 and a new agent: the same pid reads the file at every moment, through a rotation made
-    by the new agent."""
     cluster.create_secret("steady", b"one")
     cluster.create_service("steady", 24_001, "steady")
-    with _service(cluster, agent, "steady", "steady") as service:
+    with _run_service(cluster, agent, "steady", "steady") as service:
         device = agent.mount("steady").stat().st_dev
         agent.kill()
         seen = len(service.lines())
@@ -70,10 +68,9 @@ def test_an_agent_that_dies_is_not_noticed_by_its_service(
         assert agent.mount("steady").stat().st_dev == device
 
 
-def test_a_rebooted_node_mounts_again_by_itself(
+def test_agent_mounts_secrets_again_after_a_reboot(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """Agent killed, mounts gone with the memory: started again, it mounts what it should."""
     cluster.create_secret("booted", b"value")
     cluster.create_service("booted", 24_010, "booted")
     agent.lose_power()
@@ -82,10 +79,9 @@ def test_a_rebooted_node_mounts_again_by_itself(
     wait_until(lambda: agent.read("booted", "booted") == b"value", "it is mounted again")
 
 
-def test_changes_made_while_an_agent_is_away_reach_it(
+def test_restarted_agent_applies_the_changes_that_it_missed(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """A rotation, a new service and a removed one: the next snapshot brings all of it."""
     cluster.create_secret("awaited", b"one")
     cluster.create_service("awaited", 24_020, "awaited")
     cluster.create_service("dropped", 24_021, "awaited")
@@ -105,8 +101,9 @@ def test_changes_made_while_an_agent_is_away_reach_it(
     assert agent.read("awaited", "awaited") == b"two"
 
 
-def test_a_service_reads_by_file_get_and_ls(cluster: RunningCluster, agent: AgentProcess) -> None:
-    """Inside `exec`: the file, `strongroom-agent get` and `ls`, and nothing of another service."""
+def test_exec_runs_unprivileged_and_sees_only_its_own_secrets(
+    cluster: RunningCluster, agent: AgentProcess
+) -> None:
     cluster.create_secret("mine", b"\x00mine\xff")
     cluster.create_secret("theirs", b"theirs")
     cluster.create_service("reads", 24_030, "mine")
@@ -115,7 +112,7 @@ def test_a_service_reads_by_file_get_and_ls(cluster: RunningCluster, agent: Agen
     zipapp.build(archive)
     archive.chmod(0o755)
 
-    def inside(*words: str) -> tuple[int, bytes, bytes]:
+    def run_as_service(*words: str) -> tuple[int, bytes, bytes]:
         done = subprocess.run(
             [
                 agent.argv[0], "exec", "--service", "reads",
@@ -126,40 +123,41 @@ def test_a_service_reads_by_file_get_and_ls(cluster: RunningCluster, agent: Agen
         return done.returncode, done.stdout, done.stderr
 
     command = (PYTHON, "-I", str(archive))
-    assert inside("/bin/cat", "/run/secrets/mine")[:2] == (0, b"\x00mine\xff")
-    assert inside(*command, "get", "mine") == (0, b"\x00mine\xff", b"")
-    code, listed, _ = inside(*command, "ls", "-q")
+    assert run_as_service("/bin/cat", "/run/secrets/mine")[:2] == (0, b"\x00mine\xff")
+    assert run_as_service(*command, "get", "mine") == (0, b"\x00mine\xff", b"")
+    code, listed, _ = run_as_service(*command, "ls", "-q")
     assert code == 0
     assert listed == b"mine\n"
-    code, value, said = inside(*command, "get", "theirs")
+    code, value, errors = run_as_service(*command, "get", "theirs")
     assert code != 0
     assert value == b""
-    assert said
-    assert inside("/bin/ls", "/run/secrets")[1].split() == [b"mine"]
-    assert inside("/usr/bin/id", "-u")[1] == b"24030\n"
-    assert inside("/bin/sh", "-c", "exit 7")[0] == 7
-    kept = inside("/bin/grep", "-E", "^(NoNewPrivs|CapEff|Seccomp):", "/proc/self/status")[1]
+    assert errors
+    assert run_as_service("/bin/ls", "/run/secrets")[1].split() == [b"mine"]
+    assert run_as_service("/usr/bin/id", "-u")[1] == b"24030\n"
+    assert run_as_service("/bin/sh", "-c", "exit 7")[0] == 7
+    kept = run_as_service("/bin/grep", "-E", "^(NoNewPrivs|CapEff|Seccomp):", "/proc/self/status")[
+        1
+    ]
     facts = dict(line.split(":\t") for line in kept.decode().splitlines())
     assert facts["NoNewPrivs"] == "1"
     assert int(facts["CapEff"], 16) == 0
 
 
-def test_a_rotation_signals_the_service(cluster: RunningCluster, agent: AgentProcess) -> None:
-    """on_change HUP: the running program takes one signal for each swap, after the new value is
-    there."""
+def test_each_rotation_sends_one_on_change_signal(
+    cluster: RunningCluster, agent: AgentProcess
+) -> None:
     cluster.create_secret("signalled", b"one")
     cluster.create_service("told", 24_040, "signalled", on_change={"signal": "HUP"})
-    with _service(cluster, agent, "told", "signalled") as service:
+    with _run_service(cluster, agent, "told", "signalled") as service:
         cluster.rotate("signalled", b"two")
         wait_until(lambda: service.lines()[-1][2:] == ["1", "two"], "the signal arrived")
         cluster.rotate("signalled", b"three")
         wait_until(lambda: service.lines()[-1][2:] == ["2", "three"], "the next one too")
 
 
-def test_a_rotation_runs_a_command_as_the_service(
+def test_on_change_command_runs_as_the_service_and_has_a_timeout(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """The command has the service's uid and sees the new file; one that hangs is ended."""
     place = cluster.base / "noted"
     place.mkdir()
     place.chmod(0o777 | stat.S_ISVTX)
@@ -191,41 +189,41 @@ def test_a_rotation_runs_a_command_as_the_service(
         ),
         "operators are told",
     )
-    findings = [one["why"] for one in cluster.ok("GET", "/v1/status")["findings"]]
+    findings = [finding["why"] for finding in cluster.ok("GET", "/v1/status")["findings"]]
     (named,) = [why for why in findings if "on-change failed: the command timed out" in why]
     assert "`strongroom service ps hanging`" in named
 
 
-def test_a_service_that_refuses_a_value_is_shown_unhealthy(
+def test_failed_health_check_is_reported_even_after_an_agent_restart(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """The service's own check judges each value; a new session is told what the last one was."""
     script = "grep -q ^good- /run/secrets/judged || exit 3"
     health = {"command": ["/bin/sh", "-c", script], "interval_s": 0.5, "retries": 2}
     cluster.create_secret("judged", b"good-1")
     cluster.create_service("judges", 24_070, "judged", health=health)
 
-    def shown() -> tuple[object, ...]:
+    def fetch_health() -> tuple[object, ...]:
         (task,) = cluster.ok("GET", "/v1/services/judges/tasks")["tasks"]
         (reference,) = task["references"]
         return reference["version_mounted"], task["health"], task["health_detail"]
 
-    wait_until(lambda: shown() == (1, "healthy", ""), "the first value is taken")
+    wait_until(lambda: fetch_health() == (1, "healthy", ""), "the first value is taken")
     cluster.ok("POST", "/v1/secrets/judged/versions", b"bad")
-    wait_until(lambda: shown() == (2, "unhealthy", "exit status 3"), "the bad one is refused")
+    wait_until(
+        lambda: fetch_health() == (2, "unhealthy", "exit status 3"), "the bad one is refused"
+    )
     agent.kill()
     failed = agent.text().count("health.failed")
     agent.start()
     wait_until(lambda: agent.text().count("health.failed") > failed, "a new agent checks anew")
-    assert shown() == (2, "unhealthy", "exit status 3")
+    assert fetch_health() == (2, "unhealthy", "exit status 3")
     cluster.ok("POST", "/v1/secrets/judged/versions", b"good-3")
-    wait_until(lambda: shown() == (3, "healthy", ""), "the next one is taken")
+    wait_until(lambda: fetch_health() == (3, "healthy", ""), "the next one is taken")
 
 
-def test_a_hanging_check_ends_with_its_killed_agent(
+def test_killing_the_agent_ends_a_health_check_but_not_the_program(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """What the agent runs in a service never outlives it; the service's own program does."""
     place = cluster.base / "hung"
     place.mkdir()
     place.chmod(0o777 | stat.S_ISVTX)
@@ -234,19 +232,19 @@ def test_a_hanging_check_ends_with_its_killed_agent(
     health = {"command": ["/bin/sh", "-c", script], "timeout_s": 300.0}
     cluster.create_secret("hung", b"value")
     cluster.create_service("hangs-on", 24_080, "hung")
-    with _service(cluster, agent, "hangs-on", "hung") as service:
+    with _run_service(cluster, agent, "hangs-on", "hung") as service:
         draft = {"name": "hangs-on", "uid": 24_080, "gid": 24_080, "health": health}
         spec = {**draft, "references": [{"source": "hung"}]}
         cluster.ok("PUT", "/v1/services/hangs-on", {"spec": spec, "expected_spec_number": 1})
         wait_until(began.exists, "the check hangs")
-        assert _commands_of(24_080, b"1001")
+        assert _find_processes(24_080, b"1001")
         agent.kill()
-        wait_until(lambda: not _commands_of(24_080, b"1001"), "it went with the agent")
+        wait_until(lambda: not _find_processes(24_080, b"1001"), "it went with the agent")
         seen = len(service.lines())
         wait_until(lambda: len(service.lines()) > seen, "the service runs on")
 
 
-def _commands_of(uid: int, word: bytes) -> list[str]:
+def _find_processes(uid: int, word: bytes) -> list[str]:
     """Return the processes of a uid that have `word` on their command line."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
@@ -259,7 +257,6 @@ def _commands_of(uid: int, word: bytes) -> list[str]:
 def test_a_stopped_agent_keeps_the_files_of_its_services(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """SIGTERM is no eviction: the mounts stay, also those with a file of mode 0400."""
     cluster.create_secret("kept", b"value")
     cluster.create_service("keeps", 24_060, "kept")
     assert agent.stop() == 0
@@ -269,8 +266,8 @@ def test_a_stopped_agent_keeps_the_files_of_its_services(
     assert agent.read("keeps", "kept") == b"value"
 
 
-def test_join_that_cannot_print_says_so_and_can_be_repeated(cluster: RunningCluster) -> None:
-    """The node has joined; its id is what could not be told."""
+def test_join_reports_unwritable_stdout_and_can_be_repeated(cluster: RunningCluster) -> None:
+    """The first attempt joins the node, and fails only to print the node's id."""
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     argv = [
         cluster.agents[0].argv[0], "join", "--name", "unheard",
@@ -296,10 +293,9 @@ def test_join_that_cannot_print_says_so_and_can_be_repeated(cluster: RunningClus
     cluster.ok("DELETE", "/v1/nodes/unheard")
 
 
-def test_a_manager_that_stops_logs_events_and_no_exception(
+def test_stopping_a_manager_with_a_connected_agent_logs_no_exception(
     cluster: RunningCluster, agent: AgentProcess
 ) -> None:
-    """Its agent is connected: the session's end is no error."""
     (manager,) = cluster.managers
     wait_until(lambda: "link.opened" in agent.text(), "the agent is connected")
     manager.stop()

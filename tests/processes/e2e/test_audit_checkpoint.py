@@ -1,4 +1,4 @@
-"""A data directory that is put back to an earlier copy, against a signed checkpoint."""
+"""A signed audit checkpoint reveals that a manager's data was replaced by an older copy."""
 
 import json
 import shutil
@@ -11,8 +11,8 @@ from tests.harness.clusters.running import empty_cluster
 
 
 @pytest.mark.threat("T-55")
-def test_data_directory_that_was_put_back_is_found(tmp_path: Path) -> None:
-    """Everything in it is of one moment, so the cluster itself finds nothing wrong."""
+def test_audit_checkpoint_detects_a_reverted_data_directory(tmp_path: Path) -> None:
+    """The older copy is consistent in itself, so the cluster alone cannot detect the reversion."""
     with empty_cluster() as cluster:
         manager = cluster.add_manager()
         admin = CommandLine(cluster.base / "admin")
@@ -40,6 +40,7 @@ def test_data_directory_that_was_put_back_is_found(tmp_path: Path) -> None:
                      "--format", "json")
         )  # fmt: skip
         stated = {head["chain"]: head["last_link"] for head in last["chains"]}
+        assert exported
         assert all(entry["link"] <= stated[entry["chain"]] for entry in exported)
 
         manager.stop()
@@ -51,9 +52,9 @@ def test_data_directory_that_was_put_back_is_found(tmp_path: Path) -> None:
         assert json.loads(admin.run(
             "audit", "verify", "--checkpoint", "kept.json", "--format", "json"
         ).stdout)["whole"] is False  # fmt: skip
-        said = admin.run("audit", "verify", "--checkpoint", "kept.json")
-        assert said.code == 1, said
-        assert "but the signed checkpoint has them" in said.stdout
-        # The control: without the file, and for somebody who saw nothing of it, all is whole.
+        result = admin.run("audit", "verify", "--checkpoint", "kept.json")
+        assert result.code == 1, result
+        assert "but the signed checkpoint has them" in result.stdout
+        # Control: a client without the checkpoint and without cached history detects nothing.
         shutil.rmtree(seen)
         assert admin.json("audit", "verify")["whole"]

@@ -1,4 +1,4 @@
-"""The script of docs/how-to/automate.md, unchanged, as a job runs it: twice, and for 90 days."""
+"""Run the provisioning script of docs/how-to/automate.md repeatedly, as a CI job would."""
 
 import json
 import re
@@ -16,7 +16,7 @@ LONGEST_PAUSE_DAYS = 5
 
 
 class Job(CommandLine):
-    """An account that has enrolled as the page says, with the script and its input files."""
+    """The shell of a CI job: an enrolled operator, the provisioning script and its input files."""
 
     def __init__(self, cluster):
         scripts = cluster.base / "bin"
@@ -73,7 +73,7 @@ def type_line(shell, line):
     return done.stdout
 
 
-def test_a_second_run_changes_nothing_and_keeps_the_rollbacks():
+def test_rerun_of_provisioning_script_adds_no_version_and_keeps_rollbacks():
     with running_cluster(agents=1) as cluster:
         job = Job(cluster)
         job.provision()
@@ -105,7 +105,7 @@ def go_to_day(cluster, clock, day):
 
 
 @pytest.mark.long
-def test_the_script_works_for_90_days_and_each_renewal_is_announced(tmp_path):
+def test_provisioning_works_for_90_days_and_reports_certificate_renewals(tmp_path):
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
         job, renewals = Job(cluster), 0
@@ -114,11 +114,11 @@ def test_the_script_works_for_90_days_and_each_renewal_is_announced(tmp_path):
         generated, expires = job.read_delivered(["shop-session-key"]), job.read_expiry()
         for day in range(LONGEST_PAUSE_DAYS, 91, LONGEST_PAUSE_DAYS):
             go_to_day(cluster, clock, day)
-            said = job.provision()
+            errors = job.provision()
             previous, expires = expires, job.read_expiry()
             is_renewed = expires != previous
-            assert (previous in said) == is_renewed, (day, said)
-            assert ("--rotate" in said) == is_renewed, (day, said)
+            assert (previous in errors) == is_renewed, (day, errors)
+            assert ("--rotate" in errors) == is_renewed, (day, errors)
             renewals += is_renewed
             assert job.fetch_version() == 1 + renewals, day
             assert job.read_delivered() == {b"first"}
@@ -132,7 +132,7 @@ def test_the_script_works_for_90_days_and_each_renewal_is_announced(tmp_path):
 
 
 @pytest.mark.long
-def test_a_job_that_restores_a_copy_is_warned_of_the_day_on_which_it_fails(tmp_path):
+def test_job_with_a_stale_context_copy_is_warned_of_its_expiry_date(tmp_path):
     clock = tmp_path / "clock"
     with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
         job = Job(cluster)

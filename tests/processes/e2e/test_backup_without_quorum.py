@@ -1,4 +1,4 @@
-"""The last manager backs up what it has, with the audit that a lost manager exported."""
+"""A manager without a quorum can back up its secrets and a lost manager's audit exports."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster, wait_until
 
 
-def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_exported() -> None:
+def test_backup_without_quorum_has_secrets_and_other_managers_audit_exports() -> None:
     with running_cluster(managers=2, engine="etcd") as cluster:
         lost, survivor = cluster.managers  # the first one has the duties
         shell = CommandLine(cluster.base / "operator", cluster.env)
@@ -21,8 +21,8 @@ def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_export
         assert "a backup is due, because these changed since the last one: root key" in shell.ok(
             "status", *local
         )
-        (export,) = wait_until(lambda: exports_of(survivor.base), "the export is copied")
-        assert [export] == exports_of(lost.base)
+        (export,) = wait_until(lambda: list_audit_exports(survivor.base), "the export is copied")
+        assert [export] == list_audit_exports(lost.base)
         assert shell.run("backup", "create", "whole", *local).stderr == ""
         assert "a backup is due" not in shell.ok("status", *local)
         assert cluster.call("GET", "/v1/audit-exports").status == 403
@@ -46,7 +46,9 @@ def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_export
         assert "has no quorum" in restarted.stderr, restarted
         assert "lacks audit exports" not in restarted.stderr
         engine = survivor.base / "data/engine"
-        wait_until(lambda: [one.name for one in engine.iterdir()] == ["member"], "the copy is gone")
+        wait_until(
+            lambda: [path.name for path in engine.iterdir()] == ["member"], "the copy is gone"
+        )
 
         empty = cluster.add_manager()
         restored = ("--admin-socket", str(empty.admin_socket))
@@ -64,5 +66,5 @@ def test_survivor_backs_up_the_secrets_and_the_audit_that_another_manager_export
         assert cluster.ok("GET", "/v1/secrets/newest")["name"] == "newest"
 
 
-def exports_of(manager: Path) -> list[str]:
+def list_audit_exports(manager: Path) -> list[str]:
     return [path.name for path in manager.glob("data/audit/*.links")]

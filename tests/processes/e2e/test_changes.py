@@ -1,4 +1,4 @@
-"""Commands name what they changed, and the undo or the way back that they print works."""
+"""Update commands list what they changed, and the undo commands that they suggest work."""
 
 import re
 import shlex
@@ -100,115 +100,119 @@ def shell(cluster):
     return admin
 
 
-def notes(shell, line):
+def run_for_notes(shell, line):
     """Run a command that must succeed; return its lines on standard error."""
     done = shell.run(*shlex.split(line))
     assert done.code == 0, done
     return [note.removeprefix("strongroom: ") for note in done.stderr.splitlines()]
 
 
-def undo(shell, said):
-    assert said[-1].startswith(UNDO), said
-    return notes(shell, said[-1].removeprefix(UNDO) + " --detach" * ("service r" in said[-1]))
+def run_suggested_undo(shell, messages):
+    assert messages[-1].startswith(UNDO), messages
+    return run_for_notes(
+        shell, messages[-1].removeprefix(UNDO) + " --detach" * ("service r" in messages[-1])
+    )
 
 
-def service(shell, name):
+def inspect_service(shell, name):
     shown = shell.json("service", "inspect", name)
     return {key: shown[key] for key in ("spec", "previous_spec", "spec_number")}
 
 
-def test_the_updates_use_every_flag_of_the_spec():
+def test_update_cases_cover_every_spec_flag_of_service_update():
     parsers = {leaf.prog: leaf for pair in operator_parsers() for leaf, _ in leaves(*pair)}
     used = set(" ".join([CREATE, *UPDATES]).split())
     flags = actions_of(parsers["strongroom service update"])
-    unused = {one.dest for one in flags if used.isdisjoint(one.option_strings)}
+    unused = {flag.dest for flag in flags if used.isdisjoint(flag.option_strings)}
     assert unused <= {"name", "verbose", *NOT_OF_THE_SPEC.split()}
 
 
 @pytest.mark.parametrize(("number", "flags"), list(enumerate(UPDATES)), ids=range(len(UPDATES)))
-def test_an_update_does_what_its_dry_run_says_and_the_undo_restores_the_spec(shell, number, flags):
+def test_service_update_matches_its_dry_run_and_undo_restores_the_spec(shell, number, flags):
     name = f"web{number}"
-    notes(shell, f"service create {name} {CREATE}")
-    before = service(shell, name)
+    run_for_notes(shell, f"service create {name} {CREATE}")
+    before = inspect_service(shell, name)
     shown = shell.ok("service", "update", name, *shlex.split(flags), "--dry-run").splitlines()
     assert shown == [*UPDATES[flags], "nothing was changed (--dry-run)"]
-    assert service(shell, name) == before
+    assert inspect_service(shell, name) == before
 
-    said = notes(shell, f"service update {name} {flags} --detach")
-    assert said[:-1] == UPDATES[flags]
+    messages = run_for_notes(shell, f"service update {name} {flags} --detach")
+    assert messages[:-1] == UPDATES[flags]
     back = shell.ok("service", "rollback", name, "--dry-run").splitlines()[:-1]
-    assert undo(shell, said) == back != []
-    assert service(shell, name)["spec"] == before["spec"]
+    assert run_suggested_undo(shell, messages) == back != []
+    assert inspect_service(shell, name)["spec"] == before["spec"]
 
 
-def test_the_same_spec_in_other_words_has_no_differences_and_no_undo(shell):
-    notes(shell, f"service create same {CREATE} --on-change-timeout 10")
+def test_update_to_an_equivalent_spec_reports_no_change_and_no_undo(shell):
+    run_for_notes(shell, f"service create same {CREATE} --on-change-timeout 10")
     flags = "--secret-add source=tls,target=tls,mode=400 --constraint 'node.name != n9'"
     assert "nothing to change" in shell.ok(*shlex.split(f"service update same {flags} --dry-run"))
-    assert notes(shell, f"service update same {flags} --detach") == []
+    assert run_for_notes(shell, f"service update same {flags} --detach") == []
 
 
-def test_a_dry_run_is_refused_as_the_update_would_be(shell):
-    notes(shell, "service create strict --detach")
+def test_dry_run_fails_with_the_same_error_as_the_real_command(shell):
+    run_for_notes(shell, "service create strict --detach")
     for words in (("update", "strict", "--secret-add=absent"), ("rollback", "strict")):
         real, dry = (shell.refused(1, "service", *words, *more) for more in ((), ("--dry-run",)))
         assert real.startswith(dry.partition(" (request")[0].strip())
 
 
-def test_programs_get_no_new_output_and_a_dry_run_as_json(shell):
-    notes(shell, "service create quiet --secret db --detach")
-    assert notes(shell, "service update quiet --secret api --detach -q") == []
-    assert notes(shell, "service rollback quiet --detach --format json") == []
-    notes(shell, "team create signers")
+def test_quiet_and_json_modes_print_no_change_notes_except_in_a_dry_run(shell):
+    run_for_notes(shell, "service create quiet --secret db --detach")
+    assert run_for_notes(shell, "service update quiet --secret api --detach -q") == []
+    assert run_for_notes(shell, "service rollback quiet --detach --format json") == []
+    run_for_notes(shell, "team create signers")
     preview = shell.json("service", "update", "quiet", "--signed-by=signers", "--dry-run")
     both = shell.json("service", "update", "quiet", "--signed-by=signers", "--dry-run", "--logs")
     added = [{"change": "added", "kind": "setting", "entries": ["logs"]}]
     assert "changes" not in preview
     assert both == {**preview, "changes": added}
-    assert notes(shell, "team update signers --group ops -q") == []
-    said = notes(shell, "service update quiet --signed-by signers --logs --detach")
-    assert said[-1] == "added setting: logs", "a rollback would leave the policy"
+    assert run_for_notes(shell, "team update signers --group ops -q") == []
+    messages = run_for_notes(shell, "service update quiet --signed-by signers --logs --detach")
+    assert messages[-1] == "added setting: logs", "a rollback would leave the policy"
 
 
 @pytest.mark.parametrize("flags", ["--account-rm", "--account www", "--constraint-add node.id!=x"])
 def test_no_undo_is_offered_if_a_rollback_would_not_restore_everything(shell, flags):
     name = f"as-{len(flags)}"
-    notes(shell, f"service create {name} --account postgres --detach")
-    before = service(shell, name)["spec"]
-    said = notes(shell, f"service update {name} {flags} --logs --detach")
-    assert [line for line in said if UNDO in line] == []
+    run_for_notes(shell, f"service create {name} --account postgres --detach")
+    before = inspect_service(shell, name)["spec"]
+    messages = run_for_notes(shell, f"service update {name} {flags} --logs --detach")
+    assert [line for line in messages if UNDO in line] == []
     back = shell.ok("service", "update", name, "--rollback", "--dry-run").splitlines()[:-1]
-    assert notes(shell, f"service rollback {name} --detach") == back
-    assert service(shell, name)["spec"] != before
+    assert run_for_notes(shell, f"service rollback {name} --detach") == back
+    assert inspect_service(shell, name)["spec"] != before
 
 
-def test_no_undo_is_offered_to_somebody_who_may_not_set_a_label_again(cluster, shell):
+def test_no_undo_is_offered_if_the_operator_may_not_restore_a_label(cluster, shell):
     token = shell.ok("operator", "add", "dan", "--role", "deployer", "--label", "team=shop")
     join = cluster.managers[0].join
     shell.ok("operator", "enrol", "--manager", join, "--context", "dan", stdin=token.encode())
     shell.ok("context", "use", "default")
     shell.ok("token", "create", "--role", "worker", "--reserve", "env=prod")
-    notes(shell, "service create dans -l team=shop -l env=prod -l a=b --detach")
-    said = notes(shell, "service update dans --label-rm a --detach --context dan")
-    assert said[-1] == f"{UNDO}service rollback dans --context dan"
-    said = notes(shell, "service update dans --label-rm env --detach --context dan")
-    assert said == ["removed label: env=prod"]
+    run_for_notes(shell, "service create dans -l team=shop -l env=prod -l a=b --detach")
+    messages = run_for_notes(shell, "service update dans --label-rm a --detach --context dan")
+    assert messages[-1] == f"{UNDO}service rollback dans --context dan"
+    messages = run_for_notes(shell, "service update dans --label-rm env --detach --context dan")
+    assert messages == ["removed label: env=prod"]
     shell.refused(3, "service", "rollback", "dans", "--context", "dan")
 
 
 def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
     for name in ("alice", "bob", "carol"):
         shell.ok("operator", "add", name, "--role", "member")
-    notes(shell, "secret create till --generate hex --label app=till")
-    notes(shell, "team create red --member alice:view --member bob --group=-a:use --grant a=b:use")
-    notes(shell, "service create till --secret till --label app=till --detach")
+    run_for_notes(shell, "secret create till --generate hex --label app=till")
+    run_for_notes(
+        shell, "team create red --member alice:view --member bob --group=-a:use --grant a=b:use"
+    )
+    run_for_notes(shell, "service create till --secret till --label app=till --detach")
     before = shell.json("team", "inspect", "red")
-    said = notes(
+    messages = run_for_notes(
         shell,
         "team update red --member alice --no-member bob --member carol:use --no-group=-a "
         "--group 'cn=ops team' --grant app=till:control --no-grant a=b",
     )
-    assert said[:-1] == [
+    assert messages[:-1] == [
         "added member: carol:use",
         "removed member: bob:control",
         "changed member: alice:view -> control",
@@ -217,19 +221,19 @@ def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
         "added grant: app=till:control",
         "removed grant: a=b:use",
     ]
-    undo(shell, said)
+    run_suggested_undo(shell, messages)
     assert shell.json("team", "inspect", "red") == before
     assert ":view, :use or :control" in shell.refused(
         1, "team", "update", "red", "--member=bob:admin"
     )
-    said = notes(shell, "team update red --no-member bbo")
-    assert said == [
+    messages = run_for_notes(shell, "team update red --no-member bbo")
+    assert messages == [
         "team red has no member bbo; it has alice:view, bob:control",
         "no member, group or grant has changed",
     ]
 
 
-def test_the_last_admin_is_told_the_way_back_and_it_works():
+def test_removing_the_last_admin_prints_working_recovery_commands():
     with running_cluster(agents=0) as cluster:
         shell, root = admin_shell(cluster), CommandLine(cluster.base / "root")
         socket = str(cluster.managers[0].admin_socket)
@@ -238,8 +242,8 @@ def test_the_last_admin_is_told_the_way_back_and_it_works():
         shell.ok("operator", "add", "ada", "--role", "admin")
         for source in ("removal", "error"):
             removal = shell.run("operator", "rm", "admin")
-            said = removal.stderr if source == "removal" else shell.refused(3, "secret", "ls")
-            add, enrol = re.findall(r"`strongroom ([^`]*--[^`]*)`", said)[-2:]
+            messages = removal.stderr if source == "removal" else shell.refused(3, "secret", "ls")
+            add, enrol = re.findall(r"`strongroom ([^`]*--[^`]*)`", messages)[-2:]
             token = root.ok(*add.split(), socket)
             shell.ok(*enrol.split(), stdin=token.encode())
             assert removal.code == 0

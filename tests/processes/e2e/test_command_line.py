@@ -1,5 +1,4 @@
-"""The commands of README and tutorial against a real manager and agent: results, `--format json`,
-`-q`, exit codes."""
+"""Run documented commands against a real manager and agent; check their output and exit codes."""
 
 import json
 import re
@@ -26,8 +25,8 @@ from tests.harness.training.lab_place import REPOSITORY
 
 
 @dataclass(frozen=True, slots=True)
-class Typed:
-    """A cluster built by typing commands."""
+class CommandLineSite:
+    """A cluster that was set up through the CLI alone, with its admin's shell and its agent."""
 
     cluster: RunningCluster
     admin: CommandLine
@@ -44,24 +43,24 @@ class Typed:
         """The manager's join listener."""
         return self.cluster.managers[0].join
 
-    def shell(self, name: str) -> CommandLine:
-        """Return another person's shell."""
+    def open_shell(self, name: str) -> CommandLine:
+        """Return a shell with a separate home directory, for another operator."""
         return CommandLine(self.cluster.base / name)
 
 
 @pytest.fixture(scope="module")
-def typed() -> Iterator[Typed]:
-    """`strongroom init`, `token create`, `strongroom-agent join`: nothing but commands."""
+def site() -> Iterator[CommandLineSite]:
+    """Set up a cluster with `strongroom init`, `token create` and `strongroom-agent join`."""
     with empty_cluster() as cluster:
         manager = cluster.add_manager()
         admin = CommandLine(cluster.base / "admin")
         key_file = admin.home / "unlock.key"
         socket = str(manager.admin_socket)
-        said = admin.ok(
+        output = admin.ok(
             "init", "--engine", "sqlite", "--trust-domain", "typed.test",
             "--unlock-key-file", str(key_file), "--admin-socket", socket,
         )  # fmt: skip
-        assert "context default is ready" in said
+        assert "context default is ready" in output
         assert key_file.stat().st_mode & 0o777 == 0o600
         cluster.unlock_key = key_file.read_text().strip()
         agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
@@ -74,11 +73,11 @@ def typed() -> Iterator[Typed]:
         assert joined.code == 0, joined
         agent.start()
         wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 is ready")
-        yield Typed(cluster, admin, agent, key_file)
+        yield CommandLineSite(cluster, admin, agent, key_file)
 
 
-def typed_on(place: str) -> Iterator[tuple[str, str]]:
-    """Yield each command that a section of docs/how-to has typed, and the answer it quotes."""
+def list_documented_commands(place: str) -> Iterator[tuple[str, str]]:
+    """Yield each command in a section of docs/how-to, with its documented output."""
     text = section(REPOSITORY / "docs" / "how-to", place)
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
@@ -86,46 +85,45 @@ def typed_on(place: str) -> Iterator[tuple[str, str]]:
             yield command, quoted
 
 
-def plain(text: str) -> str:
-    """Return an answer without what differs between two runs."""
+def normalise_output(text: str) -> str:
+    """Replace the durations and request ids in a command's output with placeholders."""
     text = re.sub(r"[0-9.]+ m?s$", "TIME", text, flags=re.MULTILINE)
     # A terminal gets these lines in the result, a pipe on standard error.
     text = re.sub(r"(?m)^strongroom: (?=attached|detached|removed|to undo)", "", text)
     return re.sub(r"request [a-z2-7]{26}", "request REQUEST-ID", text)
 
 
-def type_as_quoted(admin: CommandLine, command: str, quoted: str) -> None:
-    """Type a command of a page, which must answer as the page says."""
+def assert_documented_output(admin: CommandLine, command: str, quoted: str) -> None:
+    """Run a command of the manual, and assert that it prints the documented output."""
     done = subprocess.run(
         ["sh", "-c", f"{command} 2>&1"],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
         env={**admin.env, "PATH": f"{SCRIPTS}:{admin.env['PATH']}"},
         cwd=admin.home, timeout=RUN_TIMEOUT_S,
     )  # fmt: skip
-    assert plain(done.stdout) == plain(quoted), command
+    assert normalise_output(done.stdout) == normalise_output(quoted), command
 
 
-def test_the_page_on_imports_shows_what_happens(typed: Typed) -> None:
-    """A second import knows the values that the managers have, and a service gets the newest."""
-    admin = typed.admin
-    for command, quoted in typed_on("imports#import"):
-        type_as_quoted(admin, command, quoted)
+def test_import_examples_print_the_documented_output(site: CommandLineSite) -> None:
+    admin = site.admin
+    for command, quoted in list_documented_commands("imports#import"):
+        assert_documented_output(admin, command, quoted)
     admin.ok("service", "create", "imported", "--secret", "db-password", "--secret", "api-key")
-    assert typed.agent.read("imported", "db-password") == b"second"
-    assert typed.agent.read("imported", "api-key") == b"4711"
+    assert site.agent.read("imported", "db-password") == b"second"
+    assert site.agent.read("imported", "api-key") == b"4711"
     assert "exists already" in admin.refused(1, "secret", "import", "-", stdin=b"API_KEY=other")
     admin.ok("service", "rm", "imported")
     for name in ("db-password", "api-key"):
         wait_until(lambda name=name: admin.run("secret", "rm", name).code == 0, "removed")
 
 
-def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
+def test_documented_export_commands_return_the_stored_values(site: CommandLineSite) -> None:
     """A generated password is read through a service, exported, and imported under a new name."""
-    admin, printed = typed.admin, {}
-    memory = f"/dev/shm/{typed.cluster.base.name}"
+    admin, printed = site.admin, {}
+    memory = f"/dev/shm/{site.cluster.base.name}"
     for command in commands_of("secrets#read-a-value") + commands_of("imports#get-your-values-out"):
         line = command.replace("/dev/shm/exported", memory)
-        line = line.replace(" exec ", f" exec --run-dir {typed.agent.run_dir} ")
+        line = line.replace(" exec ", f" exec --run-dir {site.agent.run_dir} ")
         done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
         assert done.code == 0, (command, done)
         printed["public" if "--public-key" in command else command.split()[0]] = done.stdout
@@ -139,9 +137,9 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
         "--secret",
         "source=deploy-key,mode=0400",
     )
-    password = typed.agent.read("copied", "copy-admin-password")
+    password = site.agent.read("copied", "copy-admin-password")
     assert password == printed["strongroom-agent"].encode() != b""
-    derive = (need_ssh_keygen(), "-y", "-f", str(typed.agent.mount("copied") / "deploy-key"))
+    derive = (need_ssh_keygen(), "-y", "-f", str(site.agent.mount("copied") / "deploy-key"))
     assert admin.run_program(*derive).stdout == printed["public"]
     admin.ok("secret", "rotate", "deploy-key", "--generate", "ssh-ed25519")
     rotated = admin.ok("secret", "inspect", "deploy-key", "--public-key")
@@ -155,19 +153,18 @@ def test_the_page_on_exports_gives_the_values(typed: Typed) -> None:
     admin.ok("secret", "rm", *copies, "admin-password", "deploy-key")
 
 
-def test_a_compose_file_gets_its_service(typed: Typed) -> None:
-    """The calls of docker compose, in its words: up twice, down; and what the person reads."""
-    admin = typed.admin
+def test_compose_up_and_down_manage_only_their_own_projects_service(site: CommandLineSite) -> None:
+    admin = site.admin
 
     def call(verb: str, *options: str, project: str = "shop") -> tuple[int, list[tuple[str, str]]]:
         words = [f"--project-name={project}", verb, "--service=shop", "--node=n1", *options]
         done = admin.run("compose", *words, "secrets")
-        told = [json.loads(line) for line in done.stdout.splitlines()]
-        return done.code, [(one["type"], one["message"]) for one in told]
+        events = [json.loads(line) for line in done.stdout.splitlines()]
+        return done.code, [(event["type"], event["message"]) for event in events]
 
-    code, told = call("up", "--secret=shop-key", "--secret=source=shop-db,target=db.txt")
+    code, events = call("up", "--secret=shop-key", "--secret=source=shop-db,target=db.txt")
     assert code == 1
-    ((kind, message),) = told
+    ((kind, message),) = events
     assert kind == "error"
     assert "create shop-key FILE`, `strongroom secret create shop-db FILE`" in message
     for name in ("shop-key", "shop-db"):
@@ -181,44 +178,46 @@ def test_a_compose_file_gets_its_service(typed: Typed) -> None:
     assert "`strongroom service rm shop` removes it" in call("down")[1][0][1]
     admin.ok("service", "rm", "shop")
     assert call("up", *options) == (0, [("info", "service shop created"), there])
-    assert typed.agent.read("shop", "db.txt") == b"shop-db"
+    assert site.agent.read("shop", "db.txt") == b"shop-db"
     assert call("up", *reversed(options)) == (0, [there])
     assert call("up", options[0]) == (0, [("info", "service shop updated"), there])
     assert call("up", project="other") == (0, [there])
-    code, told = call("up", options[0], project="other")
+    code, events = call("up", options[0], project="other")
     assert code == 1
-    assert told[0][0] == "error"
-    assert "was not created by this project" in told[0][1]
+    assert events[0][0] == "error"
+    assert "was not created by this project" in events[0][1]
     assert "stays as it is" in call("down", project="other")[1][0][1]
     assert call("down") == (0, [("info", "service shop removed")])
     assert "shop" not in admin.ok("service", "ls", "-q").split()
 
 
-def test_the_page_on_configs_shows_what_happens(typed: Typed) -> None:
-    """Each command, in order, answers as the page quotes, and the file says so too."""
-    admin = typed.admin
+def test_config_examples_print_the_documented_output_and_update_the_file(
+    site: CommandLineSite,
+) -> None:
+    admin = site.admin
     files = []
-    for command, quoted in typed_on("secrets#configs"):
-        type_as_quoted(admin, command, quoted)
+    for command, quoted in list_documented_commands("secrets#configs"):
+        assert_documented_output(admin, command, quoted)
         if re.match(r"strongroom service (create|update)", command):
-            files.append(typed.agent.read("proxy", "nginx.conf"))
+            files.append(site.agent.read("proxy", "nginx.conf"))
     admin.ok("service", "rollback", "proxy")
-    files.append(typed.agent.read("proxy", "nginx.conf"))
+    files.append(site.agent.read("proxy", "nginx.conf"))
     assert files == [b"listen 8080;\n", b"listen 9090;\n", b"listen 8080;\n"]
     assert "in use" in admin.refused(1, "config", "rm", "nginx-1")
     assert admin.ok("service", "rm", "proxy") == "service proxy removed\n"
     assert admin.ok("config", "rm", "nginx-2") == "config nginx-2 removed\n"
 
 
-def test_the_page_on_templates_shows_what_happens(typed: Typed) -> None:
-    """The file has the present value, also after a rotation."""
-    for command, quoted in typed_on("secrets#a-secret-inside-a-config-file"):
-        type_as_quoted(typed.admin, command, quoted)
-    password = typed.agent.read("app", "app-db")
+def test_documented_template_renders_the_secret_and_follows_a_rotation(
+    site: CommandLineSite,
+) -> None:
+    for command, quoted in list_documented_commands("secrets#a-secret-inside-a-config-file"):
+        assert_documented_output(site.admin, command, quoted)
+    password = site.agent.read("app", "app-db")
     assert password
-    assert typed.agent.read("app", "env") == b"DB_PASSWORD='%s'\n" % password
-    typed.admin.ok("secret", "rotate", "app-db", "-", stdin=b"it's new")
-    assert typed.agent.read("app", "env") == b"DB_PASSWORD='it'\\''s new'\n"
+    assert site.agent.read("app", "env") == b"DB_PASSWORD='%s'\n" % password
+    site.admin.ok("secret", "rotate", "app-db", "-", stdin=b"it's new")
+    assert site.agent.read("app", "env") == b"DB_PASSWORD='it'\\''s new'\n"
 
 
 REFUSED = {
@@ -234,53 +233,54 @@ REFUSED = {
         "project 'blue' (team=blue) has 1 of 1 secrets and configs",
     ),
 }  # fmt: skip
-"""Commands of the page on teams, and what is refused before each of them."""
+"""Maps a command of teams.md to a command that must fail just before it, and to its error."""
 
 
-def test_the_page_on_teams_shows_what_happens(typed: Typed) -> None:
-    """To a member who enrolled as the page says. What the page only mentions is refused."""
-    admin = typed.admin
+def test_team_and_project_examples_print_the_documented_output(site: CommandLineSite) -> None:
+    admin = site.admin
     admin.ok("secret", "create", "shared-key", "--label", "env=shared", "--generate", "password")
     admin.ok("operator", "add", "alice", "--role", "member", "--output", "alice.token")
-    enrol = ("operator", "enrol", "--manager", typed.join_address, "--context", "alice")
+    enrol = ("operator", "enrol", "--manager", site.join_address, "--context", "alice")
     admin.ok(*enrol, "--token-file", "alice.token")
     admin.ok("context", "use", "default")
-    commands = [*typed_on("teams#give-a-team-access"), *typed_on("teams#set-quotas-with-projects")]
+    commands = [
+        *list_documented_commands("teams#give-a-team-access"),
+        *list_documented_commands("teams#set-quotas-with-projects"),
+    ]
     assert set(REFUSED) <= {command for command, _ in commands}
     for command, quoted in commands:
         if command in REFUSED:
-            words, said = REFUSED[command]
-            assert said in admin.refused(1, *words)
-        type_as_quoted(admin, command, quoted)
+            words, output = REFUSED[command]
+            assert output in admin.refused(1, *words)
+        assert_documented_output(admin, command, quoted)
     rotate = ("--context", "alice", "secret", "rotate", "shared-key", "--generate", "password")
     assert "`strongroom team ls` shows what your teams grant" in admin.refused(3, *rotate)
     admin.ok("project", "rm", "blue")
     admin.ok("team", "rm", "blue", "--keep-services")
 
 
-def clean(admin: CommandLine) -> None:
-    """Remove what the pages and tests before left."""
+def remove_all_objects(admin: CommandLine) -> None:
+    """Remove the services, configs and secrets that earlier tests left."""
     for kind in ("service", "config", "secret"):
         for name in admin.ok(kind, "ls", "-q").split():
             remove = (kind, "rm", name)
             wait_until(lambda remove=remove: admin.run(*remove).code == 0, f"{name} is removed")
 
 
-def test_a_secret_from_creation_to_removal(typed: Typed) -> None:
-    """create, service create, ps, rotate, rm: each line is true when it is printed."""
-    admin = typed.admin
-    clean(admin)
+def test_commands_create_deliver_rotate_and_remove_a_secret(site: CommandLineSite) -> None:
+    admin = site.admin
+    remove_all_objects(admin)
     (admin.home / "password.txt").write_bytes(b"first")
     assert (
         admin.ok("secret", "create", "db-password", "password.txt", "--label", "app=web")
         == "secret db-password created, version 1\n"
     )
-    said = admin.ok("service", "create", "web", "--secret", "db-password", "--uid", "23001")
-    assert re.fullmatch(r"service web on 1 of 1 node in .*s\n", said), said
-    assert typed.agent.read("web", "db-password") == b"first"
-    said = admin.ok("secret", "rotate", "db-password", "-", stdin=b"second")
-    assert re.fullmatch(r"version 2 on 1 of 1 node in .*s\n", said), said
-    assert typed.agent.read("web", "db-password") == b"second"
+    output = admin.ok("service", "create", "web", "--secret", "db-password", "--uid", "23001")
+    assert re.fullmatch(r"service web on 1 of 1 node in .*s\n", output), output
+    assert site.agent.read("web", "db-password") == b"first"
+    output = admin.ok("secret", "rotate", "db-password", "-", stdin=b"second")
+    assert re.fullmatch(r"version 2 on 1 of 1 node in .*s\n", output), output
+    assert site.agent.read("web", "db-password") == b"second"
     table = admin.ok("service", "ps", "web").splitlines()
     assert table[0].split()[:2] == ["NODE", "NODE"]
     assert re.match(r"n1 +ready +running +db-password +db-password +2 +2 +", table[1]), table
@@ -291,16 +291,18 @@ def test_a_secret_from_creation_to_removal(typed: Typed) -> None:
     assert shown["name"] == "db-password"
     assert shown["used_by"] == ["web"]
     assert "web" in admin.refused(1, "secret", "rm", "db-password")
-    said = admin.ok("service", "update", "web", "--constraint", "node.name==n1")
-    assert said.startswith("spec 2 on 1 of 1 node")
+    output = admin.ok("service", "update", "web", "--constraint", "node.name==n1")
+    assert output.startswith("spec 2 on 1 of 1 node")
     assert admin.ok("service", "rollback", "web").startswith("spec 3 on 1 of 1 node")
     assert admin.ok("service", "rm", "web") == "service web removed\n"
     wait_until(lambda: admin.run("secret", "rm", "db-password").code == 0, "it can be removed")
 
 
-def test_the_exit_codes_say_what_happened(typed: Typed) -> None:
-    """1 refused, 2 usage, 3 not permitted, 5 nobody answers; 4 is in test_waiting."""
-    admin = typed.admin
+def test_exit_codes_distinguish_refusal_bad_usage_and_unreachable_manager(
+    site: CommandLineSite,
+) -> None:
+    """test_waiting.py covers exit code 4."""
+    admin = site.admin
     assert "secret ls" in admin.refused(1, "secret", "inspect", "nothing")
     assert "--help" in admin.refused(2, "secret", "frobnicate")
     secret_argument = admin.refused(2, "secret", "create", "named", "file", "typed-by-mistake")
@@ -309,9 +311,9 @@ def test_the_exit_codes_say_what_happened(typed: Typed) -> None:
     admin.refused(1, "secret", "create", "bad/name", "-", stdin=b"value")
     assert "empty" in admin.refused(1, "secret", "create", "named", "-", stdin=b"")
     assert "too large" in admin.refused(1, "secret", "create", "named", "-", stdin=bytes(512_000))
-    stranger = typed.shell("stranger")
-    stranger.refused(1, "secret", "ls")
-    manager = typed.cluster.managers[0]
+    without_context = site.open_shell("stranger")
+    without_context.refused(1, "secret", "ls")
+    manager = site.cluster.managers[0]
     manager.stop()
     try:
         admin.refused(5, "secret", "ls")
@@ -321,33 +323,31 @@ def test_the_exit_codes_say_what_happened(typed: Typed) -> None:
     finally:
         if not manager.running:
             manager.start()
-        said = admin.ok(
-            "unlock", "--key-file", str(typed.key_file), "--admin-socket", typed.admin_socket
+        output = admin.ok(
+            "unlock", "--key-file", str(site.key_file), "--admin-socket", site.admin_socket
         )
-        assert said.endswith("unlocked\n")
+        assert output.endswith("unlocked\n")
     admin.ok("secret", "ls")
 
 
-def test_unlock_with_the_wrong_key_is_refused(typed: Typed) -> None:
-    """The manager stays locked, and the right key still opens it."""
-    manager = typed.cluster.managers[0]
+def test_unlock_with_the_wrong_key_is_refused(site: CommandLineSite) -> None:
+    manager = site.cluster.managers[0]
     manager.kill()
     manager.start()
     wrong = manager.admin("POST", "/admin/unlock-key").body["unlock_key"]
-    socket = typed.admin_socket
-    typed.admin.refused(3, "unlock", "--admin-socket", socket, stdin=wrong.encode())
+    socket = site.admin_socket
+    site.admin.refused(3, "unlock", "--admin-socket", socket, stdin=wrong.encode())
     assert manager.state() == "locked"
-    typed.admin.refused(1, "unlock", "--admin-socket", socket, stdin=b"no key at all")
-    assert "locked" in typed.admin.ok("status", "--admin-socket", socket)
-    key = typed.key_file.read_bytes()
-    typed.admin.ok("unlock", "--admin-socket", socket, stdin=key)
-    typed.admin.ok("secret", "ls")
+    site.admin.refused(1, "unlock", "--admin-socket", socket, stdin=b"no key at all")
+    assert "locked" in site.admin.ok("status", "--admin-socket", socket)
+    key = site.key_file.read_bytes()
+    site.admin.ok("unlock", "--admin-socket", socket, stdin=key)
+    site.admin.ok("secret", "ls")
 
 
-def test_init_is_refused_over_existing_data(typed: Typed) -> None:
-    """An initialised manager is never founded again, and the context stays as it is."""
-    admin = typed.admin
-    flags = ("init", "--engine", "sqlite", "--admin-socket", typed.admin_socket)
+def test_init_is_refused_over_existing_data(site: CommandLineSite) -> None:
+    admin = site.admin
+    flags = ("init", "--engine", "sqlite", "--admin-socket", site.admin_socket)
     refused = admin.refused(
         1, *flags, "--context", "second", "--unlock-key-file", str(admin.home / "second.key")
     )
@@ -358,10 +358,9 @@ def test_init_is_refused_over_existing_data(typed: Typed) -> None:
     assert "context" in admin.refused(1, *flags, "--unlock-key-file", key)
 
 
-def test_tokens_are_listed_spent_and_removed(typed: Typed) -> None:
-    """A token is shown once; ls shows what still admits; rm ends it; a manager token on SQLite
-    points to the migration."""
-    admin = typed.admin
+def test_removed_join_token_is_unlisted_and_admits_no_node(site: CommandLineSite) -> None:
+    """On SQLite, a request for a manager token is also refused, with the advice to migrate."""
+    admin = site.admin
     token = admin.ok("token", "create", "--role", "worker", "--ttl", "10m", "--uses", "2")
     assert re.fullmatch(r"SRTKN-1-\S+\n", token)
     (listed,) = admin.json("token", "ls")
@@ -371,16 +370,15 @@ def test_tokens_are_listed_spent_and_removed(typed: Typed) -> None:
     assert admin.json("token", "ls") == []
     late = admin.run(
         "join", "--name", "late", "--data-dir", str(admin.home / "late"),
-        "--manager", typed.join_address, stdin=token.encode(), program="strongroom-agent",
+        "--manager", site.join_address, stdin=token.encode(), program="strongroom-agent",
     )  # fmt: skip
     assert late.code != 0
     assert "token" in late.stderr
     assert "strongroom store migrate" in admin.refused(1, "token", "create", "--role", "manager")
 
 
-def test_operators_have_roles_and_come_back(typed: Typed) -> None:
-    """add, enrol, what each role may do, renew on the admin socket, rm."""
-    admin = typed.admin
+def test_operator_roles_limit_commands_and_removal_ends_access(site: CommandLineSite) -> None:
+    admin = site.admin
     admin.ok("secret", "create", "web-key", "-", "--label", "app=web", stdin=b"w")
     admin.ok("secret", "create", "ops-key", "-", "--label", "app=ops", stdin=b"o")
     people = {}
@@ -389,10 +387,10 @@ def test_operators_have_roles_and_come_back(typed: Typed) -> None:
         "dirk": ("--role", "deployer", "--label", "app=web"),
     }.items():
         token = admin.ok("operator", "add", name, *words)
-        people[name] = typed.shell(name)
-        enrol = ("operator", "enrol", "--manager", typed.join_address)
+        people[name] = site.open_shell(name)
+        enrol = ("operator", "enrol", "--manager", site.join_address)
         people[name].ok(*enrol, stdin=token.encode())
-        again = typed.shell(f"{name}-again")
+        again = site.open_shell(f"{name}-again")
         again.refused(3, *enrol, stdin=token.encode())
     anna, dirk = people["anna"], people["dirk"]
     assert anna.ok("secret", "ls", "-q").split() == ["ops-key", "web-key"]
@@ -404,22 +402,23 @@ def test_operators_have_roles_and_come_back(typed: Typed) -> None:
     roles = {row["name"]: row["role"] for row in admin.json("operator", "ls")}
     assert {"admin": "admin", "anna": "auditor", "dirk": "deployer"}.items() <= roles.items()
 
-    socket = typed.admin_socket
+    socket = site.admin_socket
     dirk.ok("operator", "renew", "dirk", "--admin-socket", socket)
     dirk.ok("secret", "rotate", "web-key", "-", stdin=b"y")
     admin.ok("operator", "rm", "dirk")
     dirk.refused(3, "secret", "ls")
 
 
-def test_name_of_a_removed_service_stays_with_its_team(typed: Typed) -> None:
-    """Others are refused as for a name in use, until its team or an admin gives it up."""
-    admin = typed.admin
+def test_removed_services_name_is_reserved_for_its_team_until_released(
+    site: CommandLineSite,
+) -> None:
+    admin = site.admin
     teams = {}
     for team in ("red", "blue"):
         words = ("--role", "deployer", "--label", f"team={team}")
         token = admin.ok("operator", "add", f"of-{team}", *words)
-        teams[team] = typed.shell(f"of-{team}")
-        enrol = ("operator", "enrol", "--manager", typed.join_address)
+        teams[team] = site.open_shell(f"of-{team}")
+        enrol = ("operator", "enrol", "--manager", site.join_address)
         teams[team].ok(*enrol, stdin=token.encode())
     red, blue = teams["red"], teams["blue"]
     pay = ("service", "create", "pay", "--certificate", "--detach")
@@ -440,10 +439,9 @@ def test_name_of_a_removed_service_stays_with_its_team(typed: Typed) -> None:
     assert "pay" not in admin.ok("service", "names", "-q").split()  # others of this file are kept
 
 
-def test_contexts_are_private_and_chosen(typed: Typed) -> None:
-    """0600 in a 0700 directory; use, show without the key, rm."""
-    shell = typed.shell("contexts")
-    socket = typed.admin_socket
+def test_contexts_have_private_files_and_can_be_selected_and_removed(site: CommandLineSite) -> None:
+    shell = site.open_shell("contexts")
+    socket = site.admin_socket
     for name in ("one", "two"):
         shell.ok("operator", "renew", "admin", "--context", name, "--admin-socket", socket)
     assert shell.ok("context", "ls", "-q").split() == ["one", "two"]
@@ -457,12 +455,11 @@ def test_contexts_are_private_and_chosen(typed: Typed) -> None:
     shell.ok("context", "rm", "two")
     shell.refused(1, "--context", "two", "secret", "ls")
     # The harness's own certificate is the admin's third newest by now.
-    typed.admin.ok("operator", "renew", "admin", "--context", "default", "--admin-socket", socket)
+    site.admin.ok("operator", "renew", "admin", "--context", "default", "--admin-socket", socket)
 
 
-def test_status_and_nodes_are_shown(typed: Typed) -> None:
-    """Managers, engine, lock state and agents; nodes with their states."""
-    admin = typed.admin
+def test_status_and_node_commands_show_the_cluster_state(site: CommandLineSite) -> None:
+    admin = site.admin
     status = admin.json("status")
     assert status["engine"]["kind"] == "sqlite"
     assert len(status["managers"]) == 1
@@ -479,23 +476,25 @@ def test_status_and_nodes_are_shown(typed: Typed) -> None:
     assert admin.ok("manager", "ls", "-q") == "m1\n"
 
 
-def test_backup_is_restored_into_an_empty_manager(typed: Typed) -> None:
-    """The role backup creates it and reads nothing else, both keys open it on any machine, and the
-    restored cluster serves the node's running services once it is admitted. Last in this file."""
-    admin = typed.admin
+def test_backup_is_restored_into_an_empty_manager(site: CommandLineSite) -> None:
+    """The restored cluster serves the node's running services once the node is admitted.
+
+    This test replaces the shared cluster, so it must be the last in this file.
+    """
+    admin = site.admin
     admin.ok("secret", "create", "kept", "-", stdin=b"canary-of-the-backup")
     admin.ok("service", "create", "keeper", "--secret", "kept")
     admin.ok("backup", "key", "create", "--output", "recovery.key")
     (recovery_key,) = admin.json("backup", "key", "ls")
     token = admin.ok("operator", "add", "nightly", "--role", "backup")
-    nightly = typed.shell("nightly")
-    nightly.ok("operator", "enrol", "--manager", typed.join_address, stdin=token.encode())
+    nightly = site.open_shell("nightly")
+    nightly.ok("operator", "enrol", "--manager", site.join_address, stdin=token.encode())
     nightly.refused(3, "secret", "ls")
     nightly.ok("backup", "create", "today.backup")
     path = str(nightly.home / "today.backup")
     assert b"canary" not in Path(path).read_bytes()
-    admin.ok("backup", "create", "--admin-socket", typed.admin_socket, "by-root.backup")
-    keys = {"unlock": str(typed.key_file), "recovery": str(admin.home / "recovery.key")}
+    admin.ok("backup", "create", "--admin-socket", site.admin_socket, "by-root.backup")
+    keys = {"unlock": str(site.key_file), "recovery": str(admin.home / "recovery.key")}
     for name, key in keys.items():
         shown = nightly.json("backup", "verify", path, f"--{name}-key-file", key)
         assert shown["contains"]["secret"] == len(admin.json("secret", "ls"))
@@ -508,17 +507,17 @@ def test_backup_is_restored_into_an_empty_manager(typed: Typed) -> None:
     admin.ok("secret", "rotate", "kept", "-", stdin=b"lost with the store")
     admin.ok("secret", "create", "late", "-", stdin=b"lost too")
     admin.ok("service", "create", "latecomer", "--secret", "late")
-    (manager,), agent = typed.cluster.managers, typed.agent
+    (manager,), agent = site.cluster.managers, site.agent
     manager.stop()
     shutil.rmtree(manager.base / "data")
     manager.start()
-    socket, root = ("--admin-socket", str(manager.admin_socket)), typed.shell("restored")
+    socket, root = ("--admin-socket", str(manager.admin_socket)), site.open_shell("restored")
     command = (
         "backup", "restore", path, increment, "--engine", "sqlite", *socket, "--recovery-key-file",
     )  # fmt: skip
-    said = root.ok(*command, keys["recovery"], "--new-unlock-key-file", "new.key")
-    assert "strongroom operator add nightly --role backup --output nightly.token" in said
-    assert "strongroom node admit n1\n" in said
+    output = root.ok(*command, keys["recovery"], "--new-unlock-key-file", "new.key")
+    assert "strongroom operator add nightly --role backup --output nightly.token" in output
+    assert "strongroom node admit n1\n" in output
     root.refused(1, *command, keys["recovery"], "--new-unlock-key-file", "2.key", "--context", "b")
     root.ok("unlock", *socket, "--unlock-key-file", "new.key")
     assert "later" in root.ok("secret", "ls", "-q").split()

@@ -1,4 +1,4 @@
-"""Three managers with a damaged secret, and the steps of docs/how-to/audit.md#integrity."""
+"""Corrupt a secret's record on three managers, then follow docs/how-to/audit.md#integrity."""
 
 import asyncio
 import json
@@ -44,7 +44,7 @@ def as_root(manager: ManagerProcess) -> tuple[str, str]:
 
 
 def flip_bit_of_largest_record(manager: ManagerProcess) -> None:
-    """Damage it; a second call restores it."""
+    """Flip one bit of the largest record in etcd. A second call restores the record."""
 
     async def flip(socket: Path) -> None:
         channel = EtcdChannel(socket)
@@ -72,14 +72,17 @@ def holds_duties(cluster: RunningCluster, manager: ManagerProcess) -> bool:
     return b"\nstrongroom_duty_holder 1" in metrics
 
 
-def test_all_managers_report_it_and_a_restore_repairs_it(cluster: RunningCluster) -> None:
+def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
+    cluster: RunningCluster,
+) -> None:
     shell, (agent,), (first, *others) = admin_shell(cluster), cluster.agents, cluster.managers
     shell.ok("backup", "create", "before.backup")
     cluster.add_agent()
     flip_bit_of_largest_record(first)
     for manager in cluster.managers:
         wait_until(
-            lambda one=manager: REPORT in shell.ok("status", *as_root(one)), "it is reported"
+            lambda manager=manager: REPORT in shell.ok("status", *as_root(manager)),
+            "it is reported",
         )
     wait_until(lambda: "damaged data: m2, m3" in shell.ok("status", *as_root(first)), "by all")
     assert "integrity" in shell.run("secret", "inspect", "map").stderr
@@ -120,19 +123,21 @@ def test_all_managers_report_it_and_a_restore_repairs_it(cluster: RunningCluster
 
 
 def test_intact_managers_take_over_and_the_damaged_one_is_replaced(cluster: RunningCluster) -> None:
-    """Managers that start after the record was put back are intact; the third has seen it."""
+    """Two managers restart after the record is restored, so only the third reports damage."""
     shell, (agent,) = admin_shell(cluster), cluster.agents
     damaged = wait_until(
-        lambda: next((one for one in cluster.managers if holds_duties(cluster, one)), None),
+        lambda: next(
+            (manager for manager in cluster.managers if holds_duties(cluster, manager)), None
+        ),
         "a manager holds the duties",
     )
-    intact = [one for one in cluster.managers if one is not damaged]
+    intact = [manager for manager in cluster.managers if manager is not damaged]
     flip_bit_of_largest_record(damaged)
     wait_until(lambda: REPORT in shell.ok("status", *as_root(damaged)), "it is reported")
     flip_bit_of_largest_record(damaged)
     for manager in intact:
         restart(cluster, manager)
-    wait_until(lambda: any(holds_duties(cluster, one) for one in intact), "the duties move")
+    wait_until(lambda: any(holds_duties(cluster, manager) for manager in intact), "the duties move")
     named = f"other managers report damaged data: {damaged.name};"
     wait_until(lambda: named in shell.ok("status", *as_root(intact[0])), "the others name it")
     assert cluster.call("POST", "/v1/secrets/map/versions", b"next", managers=intact).status < 300
@@ -144,4 +149,4 @@ def test_intact_managers_take_over_and_the_damaged_one_is_replaced(cluster: Runn
     damaged.start()
     cluster.join_manager(damaged)
     wait_until(lambda: "damaged" not in shell.ok("status", *as_root(damaged)), "nobody reports it")
-    assert all(one.admin("GET", "/admin/status").body["ready"] for one in cluster.managers)
+    assert all(manager.admin("GET", "/admin/status").body["ready"] for manager in cluster.managers)

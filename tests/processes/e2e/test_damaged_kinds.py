@@ -1,4 +1,5 @@
-"""A damaged record of each kind: the manager stays up, reports it, and refuses only what needs it.
+"""Corrupt a record of each kind: the manager must report it, and serve requests that do not need
+it.
 
 The manager runs in this process, so that the test can drive each of its tasks. Its store is a copy
 of one that real commands and agents have filled.
@@ -45,7 +46,7 @@ TASKS = {
     "placement", "authorities", "rotation", "orphans", "audit", "root-key", "presence", "refusals",
     "root-key-shares", "member-removal", "writability", "archives", "backups", "damage",
 }  # fmt: skip
-"""The tasks that repeat after a pause. Others are driven too; these prove that driving works."""
+"""The manager's periodic background tasks. The test waits until each of them has run."""
 REQUESTS = {
     "status": ("GET", "/v1/status", b""),
     "metrics": ("GET", "/metrics", b""),
@@ -75,23 +76,23 @@ REFUSED = {
     "team": {"operator rm"},
     "audit-stream": {"verify"},
 }
-"""What a damaged record refuses to an admin, about other objects than its own."""
+"""For each kind of damaged record, the admin's requests about other objects that then fail."""
 WITHOUT_EVICTION = {"cluster", "keyring"}
 
 
 @dataclass(frozen=True)
-class Filled:
-    """A stopped manager's data directory, and what opens it."""
+class PopulatedStore:
+    """A stopped manager's data directory, with its unlock key and an admin's credential."""
 
     data_dir: Path
     unlock_key: str
     admin: Credential
     nodes: dict[str, str]
-    """Id by name."""
+    """Maps each node's name to its id."""
 
 
 @pytest.fixture(scope="module")
-def filled() -> Iterator[Filled]:
+def filled() -> Iterator[PopulatedStore]:
     with running_cluster(agents=2) as cluster:
         (manager,), shell = cluster.managers, CommandLine(cluster.base / "shell")
         cluster.ok("POST", "/v1/secrets?name=db", b"first")
@@ -112,13 +113,13 @@ def filled() -> Iterator[Filled]:
         nodes = {name: cluster.node(name)["id"] for name in ("n1", "n2")}
         assert manager.stop() == 0
         assert cluster.operator is not None
-        yield Filled(manager.base / "data", cluster.unlock_key, cluster.operator, nodes)
+        yield PopulatedStore(manager.base / "data", cluster.unlock_key, cluster.operator, nodes)
 
 
-class Trial:
-    """A copy of the filled manager."""
+class DamageTrial:
+    """Runs a manager in this process on a copy of the populated store, and damages its records."""
 
-    def __init__(self, filled: Filled, directory: Path) -> None:
+    def __init__(self, filled: PopulatedStore, directory: Path) -> None:
         self.filled = filled
         self.clock = ManualClock.from_here()
         self.entropy = Entropy()
@@ -133,7 +134,7 @@ class Trial:
         )  # fmt: skip
 
     @asynccontextmanager
-    async def started(self) -> AsyncIterator[Lifecycle]:
+    async def run_manager(self) -> AsyncIterator[Lifecycle]:
         life = Lifecycle(self.config, self.clock, self.entropy)
         try:
             yield life
@@ -162,13 +163,15 @@ class Trial:
         await store.view.wait_for(outcome.revision, PATIENCE_S)
 
     def _choose_key(self, store: SealedStore, kind: str) -> bytes:
-        """Return the key of the record that most depends on: of n1, db, web or the admin."""
+        """Return the engine key of the record to damage, preferring n1, db, web or the admin."""
         view, keyring = store.view, store.keyring
         db, web = view.secret_by_name("db").record, view.service_by_name("web").record
         if kind == "keyring":
             return KEYRING_KEY
         if kind in {"audit", PRESENT_CHAIN}:
-            streams = sorted(view.audit_streams.values(), key=lambda one: one.record.started_at)
+            streams = sorted(
+                view.audit_streams.values(), key=lambda stream: stream.record.started_at
+            )
             return keyring.stream_key(streams[0 if kind == "audit" else -1].record.id, 1)
         if kind == Kind.SECRET_VALUE:
             return keyring.engine_key(kind, value_id(db.id, db.primary.number))
@@ -180,7 +183,7 @@ class Trial:
         return keyring.engine_key(kind, records[0].id if records else "forged")
 
     async def run_every_task(self, life: Lifecycle) -> None:
-        """Make heartbeat, backup and removal of old records due, and run each task's passes."""
+        """Advance the clock until periodic work is due, and run each of the manager's tasks."""
         loop = asyncio.get_running_loop()
         assert isinstance(loop, DrivenLoop)
         self.clock.advance(timedelta(minutes=11))
@@ -191,7 +194,7 @@ class Trial:
                 await asyncio.sleep(0.002)
         assert not life.failed.is_set()
 
-    async def refused_requests(self, phase: str) -> set[str]:
+    async def find_refused_requests(self, phase: str) -> set[str]:
         """Send each request as the admin; return those that are refused because of damage."""
         context, refused = self.filled.admin.context(), set()
         for name, (method, path, body) in REQUESTS.items():
@@ -207,7 +210,7 @@ class Trial:
                 refused.add(name)
         return refused
 
-    async def is_evicted(self, life: Lifecycle, name: str) -> bool:
+    async def try_evict(self, life: Lifecycle, name: str) -> bool:
         """Remove a node as root, by its id; return whether that worked."""
         node_id = self.filled.nodes[name]
         context = RequestContext(LOCAL_ROOT, self.entropy.id(), "digest")
@@ -218,28 +221,28 @@ class Trial:
         return life.serving().store.view.nodes.get(node_id).record.revoked_at is not None
 
 
-async def require_report(life: Lifecycle, kind: str) -> None:
-    """Root's status and the metrics name the damage."""
+async def assert_damage_reported(life: Lifecycle, kind: str) -> None:
+    """Assert that the admin socket's status and the metrics report the damaged record."""
     status: Any = await life.status()
     assert status["state"] == "serving"
     assert status["ready"] is False
-    found = [one["why"] for one in status["cluster"]["findings"]]
+    found = [finding["why"] for finding in status["cluster"]["findings"]]
     assert any(f"kind {kind} failed its integrity check" in why for why in found), found
     assert re.search(
         rb"^strongroom_integrity_faults [1-9]", await life.monitor.read(), re.MULTILINE
     )
 
 
-async def try_damage(trial: Trial, kind: str) -> None:
-    async with trial.started() as life:
+async def try_damage(trial: DamageTrial, kind: str) -> None:
+    async with trial.run_manager() as life:
         await trial.unlock(life)
         assert life.health() == (True, "")
         await trial.damage(life.serving().store, kind)
         await trial.run_every_task(life)
-        await require_report(life, kind)
-        assert await trial.refused_requests("running") == REFUSED.get(kind, set())
-        assert await trial.is_evicted(life, "n2") is (kind not in WITHOUT_EVICTION)
-    async with trial.started() as life:
+        await assert_damage_reported(life, kind)
+        assert await trial.find_refused_requests("running") == REFUSED.get(kind, set())
+        assert await trial.try_evict(life, "n2") is (kind not in WITHOUT_EVICTION)
+    async with trial.run_manager() as life:
         if kind == "keyring":
             with pytest.raises(IntegrityError, match="kind keyring"):
                 await trial.unlock(life)
@@ -249,13 +252,13 @@ async def try_damage(trial: Trial, kind: str) -> None:
             return
         await trial.unlock(life)
         await trial.run_every_task(life)
-        await require_report(life, kind)
-        assert await trial.refused_requests("restarted") == REFUSED.get(kind, set())
-        assert await trial.is_evicted(life, "n1") is (kind not in {*WITHOUT_EVICTION, "node"})
+        await assert_damage_reported(life, kind)
+        assert await trial.find_refused_requests("restarted") == REFUSED.get(kind, set())
+        assert await trial.try_evict(life, "n1") is (kind not in {*WITHOUT_EVICTION, "node"})
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_page_says_what_stops(kind: str) -> None:
+def test_recovery_page_documents_each_kind_of_damaged_record(kind: str) -> None:
     rows = PAGE.read_text().partition("## What a damaged record stops")[2].splitlines()
     assert any(f"`{kind}`" in row.split("|")[1] for row in rows if row.startswith("|"))
 
@@ -264,28 +267,28 @@ def test_page_says_what_stops(kind: str) -> None:
 @pytest.mark.needs_root
 @pytest.mark.parametrize("kind", KINDS)
 def test_manager_survives_damage_while_running_and_at_its_start(
-    filled: Filled, tmp_path: Path, kind: str
+    filled: PopulatedStore, tmp_path: Path, kind: str
 ) -> None:
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
-        runner.run(try_damage(Trial(filled, tmp_path), kind))
+        runner.run(try_damage(DamageTrial(filled, tmp_path), kind))
 
 
-async def try_broken_present_chain(trial: Trial) -> None:
-    async with trial.started() as life:
+async def try_broken_present_chain(trial: DamageTrial) -> None:
+    async with trial.run_manager() as life:
         await trial.unlock(life)
         await trial.damage(life.serving().store, PRESENT_CHAIN)
-        assert await trial.refused_requests("running") == set()
-    async with trial.started() as life:
+        assert await trial.find_refused_requests("running") == set()
+    async with trial.run_manager() as life:
         await trial.unlock(life)
         await trial.run_every_task(life)
-        await require_report(life, "audit")
-        assert await trial.refused_requests("restarted") == EVERY_REQUEST
+        await assert_damage_reported(life, "audit")
+        assert await trial.find_refused_requests("restarted") == EVERY_REQUEST
 
 
 @pytest.mark.needs_root
-def test_a_broken_chain_that_hides_an_operators_removal_leaves_only_roots_status(
-    filled: Filled, tmp_path: Path
+def test_broken_current_audit_chain_refuses_all_operators_after_restart(
+    filled: PopulatedStore, tmp_path: Path
 ) -> None:
-    """After a restart, no readable link confirms the operators' records. The manager stays up."""
+    """The broken chain could hide an operator's removal. Root can still read the status."""
     with asyncio.Runner(loop_factory=DrivenLoop) as runner:
-        runner.run(try_broken_present_chain(Trial(filled, tmp_path)))
+        runner.run(try_broken_present_chain(DamageTrial(filled, tmp_path)))

@@ -1,6 +1,6 @@
-"""A password that the cluster changes at a database: real servers, and the hooks as they come.
+"""Rotate passwords in real databases with the built-in hooks.
 
-An application logs in with what its file holds, again and again; no login is ever refused.
+An application keeps logging in with the password in its file, and no login may fail.
 """
 
 import contextlib
@@ -122,7 +122,7 @@ class Application(threading.Thread):
 
 
 def set_up_existing_database(server: PostgreSQL) -> None:
-    """A role with a password and a schema of its own; the hook's login, as the manual says."""
+    """Create an application's role with a password and a schema, and the hook's login role."""
     password = MANAGERS.replace("'", "''")
     server.query(
         "CREATE ROLE web LOGIN PASSWORD 'first'; ALTER ROLE web SET search_path = shop;"
@@ -140,7 +140,10 @@ def set_up_existing_database(server: PostgreSQL) -> None:
 
 
 def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> None:
-    """The role's own password is refused; a secret that the server does not know is rotated."""
+    """Create a secret that the hook rotates, and a service with a template of the database URL.
+
+    First check that the hook's test rejects the role's existing password as the secret's value.
+    """
     cluster.create_secret("db-password", b"first")
     assert "is an ordinary password" in cluster.ok("POST", "/v1/hooks/db/test")["problem"]
     cluster.ok("DELETE", "/v1/secrets/db-password")

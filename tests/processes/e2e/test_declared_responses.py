@@ -48,19 +48,19 @@ NOT_CALLED = {
     "revoke_lost_credential": "needs a PostgreSQL role that was created after the backup",
 }
 HOOKS = {"party": "! grep -q '\"retire\"'", "down": "exit 1"}
-"""One that refuses only to revoke, and one that refuses everything."""
+"""Hook scripts by name: `party` fails only to revoke, and `down` always fails."""
 
 
-def text(der: bytes) -> str:
+def encode_base64(der: bytes) -> str:
     return b64encode(der).decode()
 
 
-def as_stranger(cluster: RunningCluster, method: str, path: str, body: Any = None) -> Any:
+def send_anonymously(cluster: RunningCluster, method: str, path: str, body: Any = None) -> Any:
     return stranger_call(cluster, cluster.managers[0], method, path, body)
 
 
 def replay_authorisation_rows(cluster: RunningCluster) -> None:
-    """Create what the rows name, and send each row as an admin."""
+    """Send the authorisation table's requests as an admin, after creating the objects they use."""
     for name in ("held", "idle", "past-admin"):
         cluster.ok("POST", f"/v1/secrets?name={name}&label=team=red", b"value")
     for name in ("plain", "old-admin", "past-admin"):
@@ -127,11 +127,11 @@ def change_members_and_keys(cluster: RunningCluster) -> None:
     cluster.ok("POST", "/v1/nodes/evicted/evict", {"rotate": True})
     _, node_id = join_node(cluster, "trusted")
     token = cluster.ok("POST", "/v1/nodes/trusted/trust", {})["token"]
-    as_stranger(
+    send_anonymously(
         cluster,
         "POST",
         "/v1/trust",
-        {"token": token, "csr": text(make_csr(new_key())), "node_id": node_id},
+        {"token": token, "csr": encode_base64(make_csr(new_key())), "node_id": node_id},
     )
     cluster.ok("DELETE", "/v1/nodes/removed")
     cluster.ok("DELETE", f"/v1/tokens/{cluster.ok('POST', '/v1/tokens', {'role': 'worker'})['id']}")
@@ -152,7 +152,7 @@ def change_members_and_keys(cluster: RunningCluster) -> None:
     cluster.ok("DELETE", "/v1/unlock-keys/bob")
     cluster.ok("POST", "/v1/audit/verification", cluster.ok("GET", "/v1/audit/checkpoint"))
     for path in ("/v1/ca", "/healthz", "/readyz"):
-        as_stranger(cluster, "GET", path)
+        send_anonymously(cluster, "GET", path)
 
 
 def sign_on(cluster: RunningCluster, directory: Path) -> None:
@@ -160,21 +160,21 @@ def sign_on(cluster: RunningCluster, directory: Path) -> None:
         settings = provider.record()
         draft = {name: getattr(settings, name) for name in ("issuer", "client_id", "authorities")}
         cluster.ok("PUT", "/v1/sign-on", draft)
-        as_stranger(cluster, "GET", "/v1/login")
+        send_anonymously(cluster, "GET", "/v1/login")
         csr = make_csr(new_key())
         claims = claims_of("ada", Request.of(csr).digest, time.time(), provider.issuer)
-        login = {"id_token": id_token(provider.signers[0], claims), "csr": text(csr)}
-        as_stranger(cluster, "POST", "/v1/login", login)
+        login = {"id_token": id_token(provider.signers[0], claims), "csr": encode_base64(csr)}
+        send_anonymously(cluster, "POST", "/v1/login", login)
         provider.replies = [
             {"error": "invalid_grant"},
             {"device_code": "d"},
             {"error": "slow_down"},
         ]
         cluster.ok("PUT", "/v1/sign-on", {**draft, "client_secret": "s", "device_codes": True})
-        start = {"csr": text(csr), "code_challenge": "c" * 43}
-        as_stranger(cluster, "POST", "/v1/login/device", start)
-        code = {"csr": text(csr), "code": "d", "code_verifier": "v" * 43}
-        as_stranger(cluster, "POST", "/v1/login/code", code)
+        start = {"csr": encode_base64(csr), "code_challenge": "c" * 43}
+        send_anonymously(cluster, "POST", "/v1/login/device", start)
+        code = {"csr": encode_base64(csr), "code": "d", "code_verifier": "v" * 43}
+        send_anonymously(cluster, "POST", "/v1/login/code", code)
     cluster.ok("GET", "/v1/sign-on")
     cluster.ok("DELETE", "/v1/sign-on")
 
@@ -188,9 +188,9 @@ def sign_on_at_a_directory(cluster: RunningCluster, directory: Path) -> None:
         login = {
             "user": "grace",
             "password": password_of("grace"),
-            "csr": text(make_csr(new_key())),
+            "csr": encode_base64(make_csr(new_key())),
         }
-        as_stranger(cluster, "POST", "/v1/login/password", login)
+        send_anonymously(cluster, "POST", "/v1/login/password", login)
         cluster.ok("DELETE", "/v1/sign-on")
 
 
@@ -221,8 +221,12 @@ def return_node(cluster: RunningCluster, node: Credential) -> None:
     csr = make_csr(new_key())
     leaf = x509.load_pem_x509_certificate(node.chain_pem).public_bytes(Encoding.DER)
     signature = sign_return_request(key_from_pem(node.key_pem), csr)
-    body = {"csr": text(csr), "certificate": text(leaf), "signature": text(signature)}
-    as_stranger(cluster, "POST", "/v1/return", body)
+    body = {
+        "csr": encode_base64(csr),
+        "certificate": encode_base64(leaf),
+        "signature": encode_base64(signature),
+    }
+    send_anonymously(cluster, "POST", "/v1/return", body)
 
 
 def restore(old: RunningCluster, new: RunningCluster) -> None:
@@ -240,12 +244,12 @@ def restore(old: RunningCluster, new: RunningCluster) -> None:
         "unlock_key": new.unlock_key,
         "engine": "sqlite",
         "operator": "root",
-        "csr": text(make_csr(key)),
+        "csr": encode_base64(make_csr(key)),
     }
     (restored,) = (line for line in manager.admin_steps("/admin/restore", body) if "reply" in line)
     new.operator = credential_of(restored["reply"], key_to_pem(key))
     rights = new.ok("GET", "/v1/waiting-rights")["rights"]
-    first, last = (one for one in rights if one["id"].startswith("recovery-key/"))
+    first, last = (right for right in rights if right["id"].startswith("recovery-key/"))
     new.ok("POST", "/v1/waiting-rights/discard", {"id": last["id"]})
     new.ok("POST", "/v1/waiting-rights/admit", {"id": first["id"]})
     return_node(new, node)  # refused, but the manager has now seen its certificate
@@ -275,11 +279,13 @@ def change_managers(cluster: RunningCluster) -> None:
     second.stop()
     wait_until(lambda: first.admin("GET", "/admin/lost-quorum").status == 200, "the quorum is lost")
     first.admin_steps("/admin/recover-quorum", {"data_may_be_lost": True})
-    first.admin("POST", "/admin/operator-renew", {"name": "root", "csr": text(make_csr(new_key()))})
+    first.admin(
+        "POST", "/admin/operator-renew", {"name": "root", "csr": encode_base64(make_csr(new_key()))}
+    )
 
 
 @pytest.mark.needs_root
-def test_every_operation_responds_as_declared(tmp_path: Path) -> None:
+def test_every_api_response_matches_its_declared_schema(tmp_path: Path) -> None:
     SEEN.clear()
     with empty_cluster("sqlite") as cluster, empty_cluster("etcd") as restored:
         hooks = cluster.base / "hooks"
@@ -300,5 +306,7 @@ def test_every_operation_responds_as_declared(tmp_path: Path) -> None:
         cluster.ok("POST", "/v1/keys/root/rotate?again=true")
         change_managers(restored)
     # A file has no fields to validate.
-    described = {one.name for one in declared_operations() if one.response is not bytes}
+    described = {
+        operation.name for operation in declared_operations() if operation.response is not bytes
+    }
     assert sorted(described - SEEN) == sorted(NOT_CALLED)

@@ -1,4 +1,4 @@
-"""`strongroom dev`, as installed: its shell, scripts, and every way to end it."""
+"""Test the installed `strongroom dev`: its shell, its scripts, and its cleanup after any exit."""
 
 import os
 import re
@@ -43,7 +43,7 @@ def run_script(user, script, before=(), stdin=b"", flags=()):
 
 
 def start_idle(user, prepare=""):
-    """Return a dev cluster whose command waits for its input, and its directory."""
+    """Start `strongroom dev` with a command that blocks; return the process and its directory."""
     script = f'{prepare}\nsleep 600 & echo "$STRONGROOM_DEV"; exec cat'
     process = user.start(STRONGROOM, "dev", "-q", "--", "sh", "-ec", script)
     directory = process.stdout.readline().decode().strip()
@@ -52,7 +52,7 @@ def start_idle(user, prepare=""):
 
 
 @pytest.mark.threat("T-128")
-def test_shell_uses_the_temporary_cluster_whatever_its_start_files_select(user):
+def test_dev_shell_ignores_a_context_selected_in_bashrc(user):
     own = user.home / ".config/strongroom/contexts/production.json"
     own.parent.mkdir(parents=True)
     own.write_text("reading this would fail")
@@ -95,7 +95,7 @@ def test_example_of_the_help_prints_the_secret(user):
 
 
 def fetch_page(address, path):
-    """Enter the web page by its one-time address, and return one of its views."""
+    """Log in to the web UI with its one-time URL, and return the HTML at `path`."""
     parts = urlsplit(address)
     headers = {"host": parts.netloc}
     for target in (parts.path, path):
@@ -112,7 +112,7 @@ def is_running(user, command):
     return any(line.startswith(command) for line in lines)
 
 
-def test_ordinary_account_reads_a_secret_in_every_way_and_is_notified(user):
+def test_unprivileged_user_can_read_secrets_and_run_on_change_commands(user):
     script = """
 printf first | strongroom secret create db-password
 strongroom service create web --secret db-password
@@ -157,7 +157,7 @@ cat seen
     assert "outstanding" not in done.stderr, "a rotation has waited for the whole patience"
 
 
-def test_emulator_that_refuses_to_adopt_orphans_costs_only_a_warning(user):
+def test_dev_only_warns_on_an_emulator_without_subreaper_support(user):
     script = f"""{CREATE}
 strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 """
@@ -170,7 +170,7 @@ strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
-def test_script_of_root_has_its_streams_isolated_services_and_only_loopback(user):
+def test_dev_as_root_passes_stdio_isolates_services_and_listens_on_loopback(user):
     (example,) = commands_of("dev#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
@@ -205,7 +205,7 @@ exit 7
 
 
 @pytest.mark.needs_root
-def test_root_of_a_container_gets_its_files_and_is_told_what_is_missing(user):
+def test_dev_without_namespaces_delivers_files_and_reports_its_limits(user):
     script = f"""{CREATE}
 cat "$STRONGROOM_DEV/secrets/web/db"
 strongroom-agent exec --service web -- strongroom-agent get db
@@ -227,7 +227,7 @@ until strongroom service ps web | grep -q "signals need isolated"; do sleep 0.5;
 
 
 @pytest.mark.needs_root
-def test_root_without_noswap_is_told_to_turn_swap_off_and_then_has_isolation(user):
+def test_dev_without_noswap_advises_swapoff_and_isolates_once_swap_is_off(user):
     script = f"{CREATE}strongroom-agent exec --service web -- sh -c 'id -u; cat /run/secrets/db'"
     done = run_script(user, script, without_noswap(user.home, has_swap=True))
     assert done.returncode == 0, done.stderr
@@ -242,7 +242,7 @@ def test_root_without_noswap_is_told_to_turn_swap_off_and_then_has_isolation(use
 
 
 @pytest.mark.needs_root
-def test_root_that_may_not_mount_is_not_told_to_turn_swap_off(user):
+def test_dev_without_the_right_to_mount_does_not_advise_swapoff(user):
     done = run_script(user, "true", (*without_noswap(user.home, has_swap=True), *NO_NAMESPACES))
     assert done.returncode == 0, done.stderr
     assert "right to mount" in done.stderr
@@ -274,14 +274,14 @@ def test_next_start_removes_a_killed_cluster_and_leaves_a_running_one(user):
     wait_until(lambda: not user.find_leftovers(), "the supervisor has cleaned up")
 
 
-def test_nothing_is_left_when_the_supervisor_is_killed(user):
+def test_dev_cleans_up_when_its_supervisor_is_killed(user):
     process, _ = start_idle(user)
     os.kill(*children_of(process.pid), signal.SIGKILL)
     assert process.wait(TIMEOUT_S) == 128 + signal.SIGKILL
     assert user.find_leftovers() == []
 
 
-def test_nothing_is_left_when_the_terminal_closes(user):
+def test_dev_cleans_up_when_its_terminal_closes(user):
     terminal = Terminal(user, STRONGROOM, "dev", env=user.environment | {"SHELL": "/bin/sh"})
     terminal.read_until("(strongroom dev) ")
     terminal.type("sleep 600 & echo started$?\n")
@@ -292,7 +292,7 @@ def test_nothing_is_left_when_the_terminal_closes(user):
 
 
 @pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
-def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
+def test_parent_shell_regains_the_terminal_after_dev_is_killed(user):
     (user.home / ".zshrc").write_text("zshexit() { sleep 1 }")  # it ends after the caller resumes
     terminal = Terminal(user, "bash", "--norc", env=user.environment | {"PS1": "outer> "})
     terminal.type(f"SHELL=zsh {STRONGROOM} dev\n")
@@ -305,7 +305,7 @@ def test_callers_shell_has_its_terminal_after_dev_is_killed(user):
 
 
 @pytest.mark.parametrize("through_exec", [False, True])
-def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, through_exec):
+def test_command_under_dev_receives_signals_and_obeys_job_control(user, through_exec):
     before = ["env", "--ignore-signal=QUIT", *ORDINARY, STRONGROOM, "dev", "-q", "--"]
     if through_exec:
         script = f'{CREATE}exec strongroom-agent exec --service web --secrets-as-env -- "$@"'
@@ -319,7 +319,7 @@ def test_command_gets_every_signal_and_is_a_job_of_the_callers_shell(user, throu
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("is_isolated", [False, True])
-def test_exec_runs_the_program_on_the_callers_path_or_says_why_not(user, is_isolated):
+def test_exec_searches_callers_path_and_reports_inaccessible_programs(user, is_isolated):
     with reachable_directory() as base:
         script = f"""{CREATE}
 cd {base}; mkdir -m 755 open; mkdir -m 700 closed
@@ -342,7 +342,7 @@ def test_ctrl_c_ends_a_loop_around_dev(user):
     Job(user, [STRONGROOM, "dev", "-q", "--"], "for round in 1 2; do {}; done").check_interrupt()
 
 
-def test_ctrl_c_during_the_start_leaves_nothing(user):
+def test_dev_cleans_up_after_ctrl_c_during_startup(user):
     terminal = Terminal(user, STRONGROOM, "dev", "--", "touch", "ran")
     wait_until(lambda: list(user.runtime.glob("*/log/page.log")), "the processes are started")
     terminal.type("\x03")

@@ -1,4 +1,4 @@
-"""Rotation hooks in `strongroom dev`: the built-in one for Redis, and a program."""
+"""Test rotation hooks in `strongroom dev`: the built-in Redis hook, and a custom program."""
 
 import base64
 import json
@@ -18,7 +18,7 @@ cp "$STRONGROOM_DEV/secrets/web/db" new
 """
 
 
-def test_a_failed_creation_can_be_completed_and_then_rotates_a_redis_password(user):
+def test_rotate_sets_the_redis_password_after_the_hook_failed_at_creation(user):
     with redis("user web off") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -41,7 +41,7 @@ def test_a_failed_creation_can_be_completed_and_then_rotates_a_redis_password(us
         assert not redis_admits(server, "web", (user.home / "old").read_text())
 
 
-def test_an_ordinary_account_uses_a_program_in_its_own_directory(user):
+def test_unprivileged_user_can_run_hooks_from_their_own_directory(user):
     hook = user.home / "hooks/party"
     hook.parent.mkdir(mode=0o700)
     hook.write_text(f"#!/bin/sh\ncat >{user.home}/last-call\n")

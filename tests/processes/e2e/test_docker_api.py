@@ -1,4 +1,4 @@
-"""Docker's routes at a real manager: versions, rights, audit and filters."""
+"""Test a real manager's Docker-compatible API: object versions, permissions, audit and filters."""
 
 import json
 import time
@@ -29,54 +29,55 @@ def red(cluster):
     return enrol_operator(cluster, "red", "deployer", team="red")
 
 
-def update(cluster, service, query="", **more):
+def update_service(cluster, service, query="", **more):
     path = f"/services/{service['ID']}/update?version={service['Version']['Index']}{query}"
     return cluster.call("POST", path, service["Spec"], **more)
 
 
-def listed(cluster, path, credential=None, **filters):
-    query = quote(json.dumps({key.replace("_", "-"): [one] for key, one in filters.items()}))
+def list_objects(cluster, path, credential=None, **filters):
+    query = quote(json.dumps({key.replace("_", "-"): [value] for key, value in filters.items()}))
     mark = "&" if "?" in path else "?"
     return cluster.call("GET", f"{path}{mark}filters={query}", credential=credential)
 
 
-def test_a_stale_version_changes_nothing(cluster):
+def test_service_update_with_a_stale_version_is_refused(cluster):
     service = cluster.ok("GET", "/services/web")
     service["Spec"]["Labels"]["a"] = "1"
-    assert update(cluster, service).status == 200
+    assert update_service(cluster, service).status == 200
     service["Spec"]["Labels"]["a"] = "2"
     for query in ("", "&rollback=previous"):
-        refused = update(cluster, service, query)
+        refused = update_service(cluster, service, query)
         assert refused.status == 409
         assert "update out of sequence" in str(refused.body)
     assert cluster.ok("GET", "/v1/services/web")["spec"]["labels"] == {**RED, "a": "1"}
 
 
 @pytest.mark.threat("T-167")
-def test_a_deployer_gains_nothing_over_v1(cluster, red):
+def test_docker_api_gives_a_deployer_no_access_to_other_teams(cluster, red):
     blue = cluster.ok("GET", "/secrets/blue")["ID"]
     refusals = []
     for name, secret_id in (("blue", blue), ("blue", "x"), ("none", "x")):
         service = cluster.ok("GET", "/services/web")
         added = {"SecretName": name, "SecretID": secret_id, "File": {"Name": "loot"}}
         service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"].append(added)
-        refused = update(cluster, service, credential=red)
+        refused = update_service(cluster, service, credential=red)
         refusals.append((refused.status, refused.body["message"].replace(name, "")))
     assert len(set(refusals)) == 1
     assert cluster.agents[0].read("web", "loot") is None
 
     other = cluster.ok("GET", "/services/other")
-    assert update(cluster, other, credential=red).status == 403
+    assert update_service(cluster, other, credential=red).status == 403
     assert cluster.call("DELETE", f"/services/{other['ID']}", credential=red).status == 403
     exists, absent = (
-        cluster.call("GET", f"/secrets/{one}", credential=red) for one in (blue[:12], "a" * 12)
+        cluster.call("GET", f"/secrets/{prefix}", credential=red)
+        for prefix in (blue[:12], "a" * 12)
     )
     assert exists.status == absent.status
     assert exists.body == absent.body
-    assert listed(cluster, "/secrets", red, id=blue[:12]).body == []
+    assert list_objects(cluster, "/secrets", red, id=blue[:12]).body == []
 
 
-def test_vaults_routes_show_an_operator_only_their_own(cluster, red):
+def test_vault_api_shows_a_deployer_only_their_teams_metadata(cluster, red):
     assert cluster.call("GET", "/v1/secret/metadata", credential=red).body["data"]["keys"] == [
         "red"
     ]
@@ -87,7 +88,7 @@ def test_vaults_routes_show_an_operator_only_their_own(cluster, red):
         assert cluster.call("GET", f"/v1/{path}", credential=node).status == 403
 
 
-def test_a_deployer_sees_of_nodes_only_what_tasks_show(cluster, red):
+def test_deployer_sees_node_names_and_states_but_no_labels_or_addresses(cluster, red):
     cluster.ok("PATCH", "/v1/nodes/n1", {"add_labels": {"zone": "a"}})
     (node,) = cluster.call("GET", "/nodes", credential=red).body
     assert node["Description"]["Hostname"] == "n1"
@@ -95,24 +96,26 @@ def test_a_deployer_sees_of_nodes_only_what_tasks_show(cluster, red):
     assert node["Spec"]["Labels"] == {}
     assert node["Status"]["Addr"] == ""
     assert cluster.call("GET", "/nodes/m1", credential=red).status == 403
-    assert listed(cluster, "/nodes", red, label="zone=a").status == 400
+    assert list_objects(cluster, "/nodes", red, label="zone=a").status == 400
 
 
-def test_a_change_is_audited_as_one_of_v1(cluster, red):
+def test_docker_api_changes_are_audited_like_native_api_changes(cluster, red):
     cluster.create_service("audited", 24_403, labels=RED, replicas=0)
     service = cluster.ok("GET", "/services/audited")
     service["Spec"]["Labels"]["a"] = "b"
-    assert update(cluster, service, credential=red).status == 200
+    assert update_service(cluster, service, credential=red).status == 200
     service["Version"]["Index"] += 1
-    assert update(cluster, service, "&rollback=previous", credential=red).status == 200
+    assert update_service(cluster, service, "&rollback=previous", credential=red).status == 200
     assert cluster.call("DELETE", "/services/audited", credential=red).status == 200
     entries = cluster.ok("GET", "/v1/audit")["entries"]
-    actions = {one["action"] for one in entries if "audited" in str(one) and "red" in one["caller"]}
+    actions = {
+        entry["action"] for entry in entries if "audited" in str(entry) and "red" in entry["caller"]
+    }
     assert actions == {"service.update", "service.rollback", "service.remove"}
 
 
 @pytest.mark.parametrize(("kind", "uid"), [("Secret", 24_405), ("Config", 24_406)])
-def test_the_old_object_can_be_removed_after_a_swap(cluster, red, kind, uid):
+def test_secret_or_config_can_be_removed_once_its_service_uses_another(cluster, red, kind, uid):
     name, path = f"swap-{uid}", f"/{kind.lower()}s"
     cluster.create_service(name, uid, labels=RED)
     for source in ("old", "new"):
@@ -120,7 +123,7 @@ def test_the_old_object_can_be_removed_after_a_swap(cluster, red, kind, uid):
         service = cluster.ok("GET", f"/services/{name}")
         reference = {f"{kind}Name": source, "File": {"Name": "file"}}
         service["Spec"]["TaskTemplate"]["ContainerSpec"][f"{kind}s"] = [reference]
-        assert update(cluster, service).status == 200
+        assert update_service(cluster, service).status == 200
     wait_until(lambda: cluster.agents[0].read(name, "file") == b"new", "the node has swapped")
     assert cluster.call("DELETE", f"{path}/new", credential=red).status == 400
     assert cluster.call("DELETE", f"{path}/old", credential=red).status == 204
@@ -129,7 +132,7 @@ def test_the_old_object_can_be_removed_after_a_swap(cluster, red, kind, uid):
     cluster.ok("DELETE", f"/services/{name}")
 
 
-def test_reservations_and_confinements_stay_and_apply(cluster):
+def test_docker_updates_keep_node_reservations_and_secret_confinements(cluster):
     node, confined = cluster.add_agent(), {"add": ["node.name==n1"], "confirmed": True}
     cluster.ok("PATCH", "/v1/nodes/n2/reservation", {"add": ["team=green"], "confirmed": True})
     cluster.ok("POST", "/v1/secrets?name=confined&label=team=green", b"v")
@@ -144,13 +147,13 @@ def test_reservations_and_confinements_stay_and_apply(cluster):
     cluster.create_service("green", 24_404, labels={"team": "green"}, replicas=2)
     service = cluster.ok("GET", "/services/green")
     service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "confined"}]
-    assert update(cluster, service).status == 200
+    assert update_service(cluster, service).status == 200
     wait_until(lambda: cluster.agents[0].read("green", "confined"), "the allowed node has it")
     wait_until(lambda: not node.mount("green").exists(), "the other node lost the service")
     cluster.ok("DELETE", "/services/green")
 
 
-def test_who_may_only_view_a_config_gets_it_without_its_data(cluster, red):
+def test_auditor_gets_a_config_without_its_data(cluster, red):
     auditor = enrol_operator(cluster, "auditor", "auditor")
     assert cluster.call("GET", "/configs/site", credential=auditor).body["Spec"] == {
         "Name": "site", "Labels": RED,
@@ -166,8 +169,8 @@ def test_objects_are_found_by_name_id_and_id_prefix(cluster, path, name):
     found = cluster.ok("GET", f"{path}/{name}")["ID"]
     for text in (found, found[:8]):
         assert cluster.ok("GET", f"{path}/{text}")["ID"] == found
-        assert [one["ID"] for one in listed(cluster, path, id=text).body] == [found]
-    assert [one["ID"] for one in listed(cluster, path, name=name).body] == [found]
+        assert [row["ID"] for row in list_objects(cluster, path, id=text).body] == [found]
+    assert [row["ID"] for row in list_objects(cluster, path, name=name).body] == [found]
     assert cluster.call("DELETE", f"{path}/{found[:2]}").status == 404
 
 
@@ -188,26 +191,26 @@ FILTERS = {
 
 
 @pytest.mark.parametrize("path", FILTERS)
-def test_no_filter_is_ignored(cluster, path):
-    assert listed(cluster, path).body
+def test_list_filters_are_applied_or_refused_but_never_ignored(cluster, path):
+    assert list_objects(cluster, path).body
     for key, value in FILTERS[path].items():
-        assert listed(cluster, path, **{key: value}).body == [], key
+        assert list_objects(cluster, path, **{key: value}).body == [], key
     for key in ("unknown", "role", "mode", "runtime", "membership", "desired_state"):
-        assert listed(cluster, path, **{key: "zzz"}).status == 400
+        assert list_objects(cluster, path, **{key: "zzz"}).status == 400
 
 
 def test_tasks_are_found_by_their_service_and_node(cluster):
-    (task,) = listed(cluster, "/tasks", service="web").body
+    (task,) = list_objects(cluster, "/tasks", service="web").body
     for key, name, found in (("service", "web", task["ServiceID"]), ("node", "n1", task["NodeID"])):
         for text in (name, found, found[:8]):
-            assert [one["ID"] for one in listed(cluster, "/tasks", **{key: text}).body] == [
+            assert [row["ID"] for row in list_objects(cluster, "/tasks", **{key: text}).body] == [
                 task["ID"]
             ]
 
 
 def test_events_are_filtered_by_their_object(cluster):
     def events(**filters):
-        query = quote(json.dumps({key: [one] for key, one in filters.items()}))
+        query = quote(json.dumps({key: [value] for key, value in filters.items()}))
         found = cluster.call("GET", f"/events?since=1&until={time.time()}&filters={query}")
         return found.body["Actor"]["Attributes"]["name"] if found.body else None
 
@@ -217,7 +220,7 @@ def test_events_are_filtered_by_their_object(cluster):
     assert events(secret="red", scope="local") is None
 
 
-def test_a_config_that_is_sent_back_is_relabelled_and_a_secret_confirms_no_guess(cluster, red):
+def test_update_accepts_unchanged_config_data_but_confirms_no_guessed_secret(cluster, red):
     def relabel(path, content, labels):
         found = cluster.ok("GET", path)
         spec = {**found["Spec"], "Labels": labels, "Data": b64encode(content).decode()}
@@ -233,7 +236,7 @@ def test_a_config_that_is_sent_back_is_relabelled_and_a_secret_confirms_no_guess
         assert relabel(path, content, RED) == relabel(path, b"guess", RED)
 
 
-def test_a_refusal_names_the_command_that_does_the_job(cluster):
+def test_unsupported_docker_route_suggests_the_strongroom_command(cluster):
     for method, path, command in (
         ("POST", "services/create", "service create"),
         ("GET", "services/web/logs", "service logs"),

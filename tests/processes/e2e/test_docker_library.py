@@ -1,4 +1,4 @@
-"""docker-py, unchanged, on a cluster; Ansible's modules use it."""
+"""Run unmodified docker-py, which Ansible's modules use, against a real cluster."""
 
 import shlex
 import sys
@@ -15,10 +15,11 @@ sys.path.insert(0, sys.argv[1])
 import docker
 client = docker.from_env()
 secret = client.secrets.create(name="login", data=b"pw", labels={"team": "red"})
-assert [one.name for one in client.secrets.list(filters={"label": "team=red"})] == ["login"]
+assert [row.name for row in client.secrets.list(filters={"label": "team=red"})] == ["login"]
 seen = client.api.inspect_secret(secret.id)
 try:
     client.secrets.create(name="login", data=b"pw")
+    raise SystemExit("a duplicate name was accepted")
 except docker.errors.APIError as error:
     assert error.status_code == 409
 config = client.configs.create(name="site", data=b"text")
@@ -27,7 +28,7 @@ node = client.nodes.get("n1")
 node.update({**node.attrs["Spec"], "Labels": {"zone": "a"}})
 try:
     node.update({**node.attrs["Spec"], "Labels": {}})
-    raise SystemExit("a change by what was read before is taken")
+    raise SystemExit("a stale update was accepted")
 except docker.errors.APIError as error:
     assert error.status_code == 409, error
 node.reload()
@@ -50,7 +51,7 @@ except docker.errors.NotFound:
 """
 
 
-def test_docker_py_works_with_the_bundle():
+def test_docker_py_manages_the_cluster_with_an_exported_context():
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")

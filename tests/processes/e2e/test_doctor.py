@@ -1,4 +1,4 @@
-"""`strongroom doctor` beside a real manager: serving, locked, gone, its data open to all."""
+"""Run `strongroom doctor` on a manager that is healthy, world-readable, stopped or locked."""
 
 import json
 
@@ -6,7 +6,7 @@ from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster
 
 
-def test_doctor_tells_what_is_wrong_with_a_manager() -> None:
+def test_doctor_reports_an_open_data_directory_and_a_stopped_or_locked_manager() -> None:
     with running_cluster(agents=0) as cluster:
         (manager,) = cluster.managers
         shell = CommandLine(cluster.base / "shell")
@@ -17,7 +17,7 @@ def test_doctor_tells_what_is_wrong_with_a_manager() -> None:
             done = shell.run(*words)
             assert done.code == code, done
             found = json.loads(done.stdout)
-            return {one["name"]: (one["strength"], one["detail"]) for one in found}
+            return {check["name"]: (check["strength"], check["detail"]) for check in found}
 
         healthy = doctor(0)
         assert healthy["manager"] == ("secure", "serving")

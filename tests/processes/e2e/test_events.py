@@ -1,4 +1,4 @@
-"""Events, followed through the death of the manager that tells them."""
+"""`events --follow` continues after its manager is killed and restarted."""
 
 import pytest
 
@@ -7,9 +7,7 @@ from tests.harness.clusters.running import running_cluster, wait_until
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_a_follower_misses_nothing_when_its_manager_dies(engine: str) -> None:
-    """Killed after a change and started again, the manager goes on telling from the engine's own
-    history: each event is shown once."""
+def test_events_follow_prints_each_event_once_across_a_manager_crash(engine: str) -> None:
     with running_cluster(agents=0, engine=engine) as cluster:
         (manager,) = cluster.managers
         shell = admin_shell(cluster)
@@ -17,13 +15,13 @@ def test_a_follower_misses_nothing_when_its_manager_dies(engine: str) -> None:
         try:
             number = 0
 
-            def heard() -> bool:
+            def is_following() -> bool:
                 nonlocal number
                 number += 1
                 cluster.create_secret(f"try-{number}", b"1")
                 return "try-" in follower.text()
 
-            wait_until(heard, "the follower follows")
+            wait_until(is_following, "the follower follows")
             cluster.create_secret("before", b"1")
             manager.kill()
             manager.start()

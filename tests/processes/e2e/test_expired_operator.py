@@ -1,4 +1,4 @@
-"""An operator whose certificate has expired types what the message says."""
+"""An operator whose certificate has expired regains access with the commands in the error."""
 
 import os
 import pwd
@@ -23,7 +23,7 @@ def cluster():
         yield running
 
 
-def files_of(shell):
+def open_contexts(shell):
     return ContextFiles(Settings(shell.home / "strongroom", None))
 
 
@@ -35,21 +35,21 @@ def enrol(cluster, home, name, role):
     return shell
 
 
-def expire(shell):
-    files_of(shell).save(files_of(shell).load("work")._replace(not_after=1.0))
+def expire_context(shell):
+    open_contexts(shell).save(open_contexts(shell).load("work")._replace(not_after=1.0))
 
 
-def test_a_colleague_returns_to_their_team_and_the_old_certificate_ends(cluster, tmp_path):
+def test_enrolling_again_keeps_team_rights_and_revokes_the_old_certificate(cluster, tmp_path):
     admin, bob = admin_shell(cluster), enrol(cluster, tmp_path / "bob", "bob", "member")
     admin.ok("team", "create", "web", "--member", "bob", "--grant", "team=web:control")
     copy = CommandLine(tmp_path / "copy")
     for name in ("first", "second"):
-        files_of(copy).save(files_of(bob).load("work"))
+        open_contexts(copy).save(open_contexts(bob).load("work"))
         copy.ok("secret", "ls")
-        expire(bob)
-        said = bob.refused(3, "secret", "ls")
-        (own,) = re.findall("`strongroom ([^`]*)`", said)
-        (of_admin,) = re.findall('"strongroom ([^"]*)"', said)
+        expire_context(bob)
+        message = bob.refused(3, "secret", "ls")
+        (own,) = re.findall("`strongroom ([^`]*)`", message)
+        (of_admin,) = re.findall('"strongroom ([^"]*)"', message)
         replaced = admin.ok(*of_admin.split())
         token = admin.ok(*of_admin.split(), "--admin-socket", str(cluster.managers[0].admin_socket))
         copy.refused(3, "secret", "ls")
@@ -64,19 +64,19 @@ def test_a_colleague_returns_to_their_team_and_the_old_certificate_ends(cluster,
 
 
 @pytest.mark.needs_root
-def test_an_admin_with_sudo_gets_their_own_context_back(cluster, monkeypatch):
+def test_admin_renews_their_expired_context_with_sudo(cluster, monkeypatch):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr ") as home:
         ada = enrol(cluster, Path(home), "ada", "admin")
-        expire(ada)
+        expire_context(ada)
         for path in (ada.home, *ada.home.rglob("*")):
             os.chown(path, user.pw_uid, user.pw_gid)
         with monkeypatch.context() as as_user:
             as_user.setattr(fallback_addresses, "MANAGER_PATHS", (home,))
             as_user.setattr(os, "getuid", lambda: user.pw_uid)
             as_user.setattr(sys, "argv", [str(SCRIPTS / "strongroom")])
-            said = describe_expiry(files_of(ada).load("work"), files_of(ada))
-        (command,) = re.findall("`sudo ([^`]*)`", said)
+            message = describe_expiry(open_contexts(ada).load("work"), open_contexts(ada))
+        (command,) = re.findall("`sudo ([^`]*)`", message)
         sudo = ("env", "-i", "PATH=/usr/bin", f"HOME={cluster.base}", "SUDO_USER=nobody")
         socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
         done = ada.run_program(*sudo, *shlex.split(command), *socket)
@@ -87,14 +87,14 @@ def test_an_admin_with_sudo_gets_their_own_context_back(cluster, monkeypatch):
 
 
 @pytest.mark.needs_root
-def test_the_context_of_a_namesake_in_another_cluster_is_not_replaced(cluster, tmp_path):
+def test_renewal_does_not_overwrite_a_context_of_another_cluster(cluster, tmp_path):
     with running_cluster(agents=0) as other:
         eve = enrol(other, tmp_path, "eve", "admin")
     eve.env["SUDO_USER"] = "root"
-    before, manager = files_of(eve).load("work"), cluster.managers[0]
+    before, manager = open_contexts(eve).load("work"), cluster.managers[0]
     token = admin_shell(cluster).ok("operator", "add", "eve", "--role", "admin").encode()
     renew = ("renew", "eve", "--for-caller", "--admin-socket", str(manager.admin_socket))
     assert "operator enrol --again" in eve.run("operator", *renew).stderr
     enrolled = eve.run("operator", "enrol", "--again", "--manager", manager.join, stdin=token)
     assert "another cluster" in enrolled.stderr
-    assert files_of(eve).load("work") == before
+    assert open_contexts(eve).load("work") == before

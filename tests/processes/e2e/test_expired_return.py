@@ -1,4 +1,4 @@
-"""Three weeks switched off: certificates have expired, and agents come back by themselves."""
+"""Agents reconnect without help after their certificates became invalid while they were off."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -24,8 +24,8 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def _time_passes(process: Process, offset: str) -> None:
-    """Let a process see another date from its next start on; etcd, its child, does not."""
+def _set_clock_offset(process: Process, offset: str) -> None:
+    """Shift a process's clock from its next start on. A manager's etcd keeps the real time."""
     process.env |= {
         "LD_PRELOAD": str(need_faketime()),
         "FAKETIME": offset,
@@ -33,19 +33,18 @@ def _time_passes(process: Process, offset: str) -> None:
     }
 
 
-def _reads(agent: AgentProcess, value: bytes) -> bool:
+def _has_value(agent: AgentProcess, value: bytes) -> bool:
     return agent.read("lasting", "lasting") == value
 
 
-def test_agents_come_back_after_three_weeks_off(cluster: RunningCluster) -> None:
-    """One unlock per manager is all: expired nodes prove their old keys and mount again; the
-    removed one does not come back."""
+def test_agents_with_expired_certificates_reconnect_unless_removed(cluster: RunningCluster) -> None:
+    """After three weeks without power, the nodes authenticate with their old keys."""
     cluster.create_secret("lasting", b"one")
     cluster.create_service("lasting", 26_001, "lasting", **{"global": True})
     removed = cluster.agents[2]
     # A node whose first session opens late is no part of the service's rollout, and gets it too.
     for agent in cluster.agents:
-        wait_until(partial(_reads, agent, b"one"), f"{agent.name} has its file")
+        wait_until(partial(_has_value, agent, b"one"), f"{agent.name} has its file")
     removed.lose_power()
     cluster.ok("DELETE", f"/v1/nodes/{removed.name}")
     for agent in cluster.agents:
@@ -54,7 +53,7 @@ def test_agents_come_back_after_three_weeks_off(cluster: RunningCluster) -> None
         manager.kill()
 
     for process in (*cluster.agents, *cluster.managers):
-        _time_passes(process, "+21d")
+        _set_clock_offset(process, "+21d")
     for process in (*cluster.agents, *cluster.managers):
         process.start()
     assert {manager.state() for manager in cluster.managers} == {"locked"}
@@ -62,7 +61,7 @@ def test_agents_come_back_after_three_weeks_off(cluster: RunningCluster) -> None
 
     back = cluster.agents[:2]
     for agent in back:
-        wait_until(partial(_reads, agent, b"one"), f"{agent.name} mounts")
+        wait_until(partial(_has_value, agent, b"one"), f"{agent.name} mounts")
         assert "identity.expired" in agent.text()
         assert "identity.returned" in agent.text()
         expires = datetime.fromisoformat(cluster.node(agent.name)["certificate_expires_at"])
@@ -75,14 +74,15 @@ def test_agents_come_back_after_three_weeks_off(cluster: RunningCluster) -> None
 
 
 @pytest.mark.long
-def test_agents_come_back_once_a_clock_that_was_ahead_is_right(cluster: RunningCluster) -> None:
-    """Certificates from the wrong time begin in the future, and are replaced at once."""
+def test_agents_replace_future_dated_certificates_after_a_clock_correction(
+    cluster: RunningCluster,
+) -> None:
     back, ahead = cluster.agents[:2], (*cluster.agents[:2], *cluster.managers)
     cluster.create_secret("ahead", b"one")
     cluster.create_service("ahead", 26_002, "ahead", **{"global": True})
     for process in ahead:
         process.stop()
-        _time_passes(process, "+22d")
+        _set_clock_offset(process, "+22d")
     for process in ahead:
         process.start()
     cluster.unlock_all()
@@ -92,7 +92,7 @@ def test_agents_come_back_once_a_clock_that_was_ahead_is_right(cluster: RunningC
     for manager in cluster.managers:
         manager.stop()
     for process in ahead:
-        _time_passes(process, "+0d")
+        _set_clock_offset(process, "+0d")
         process.start()
     cluster.unlock_all()
     for agent in back:

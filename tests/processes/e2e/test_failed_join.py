@@ -55,7 +55,7 @@ def add_manager(cluster, fault):
     ],
     ids=["while it serves", "before it serves"],
 )
-def test_the_cluster_stays_writable_and_the_advice_works(fault, logged):
+def test_failed_manager_join_leaves_cluster_writable_and_can_be_retried(fault, logged):
     with running_cluster(1, 0, "etcd") as cluster:
         manager, body = add_manager(cluster, fault)
         message = manager.admin_steps("/admin/join", body)[-1]["error"]["message"]

@@ -1,5 +1,5 @@
-"""The first admin's key is made on a manager, and moves away from it by the commands that `init`
-and the manual name."""
+"""Move admin access off the manager's machine, with the commands that `init` and the manual
+give."""
 
 import json
 import re
@@ -15,18 +15,20 @@ PAGE = REPOSITORY / "docs/how-to/grow.md"
 def test_the_first_admins_key_moves_to_another_machine() -> None:
     with running_cluster(agents=0) as cluster:
         manager = cluster.add_manager()
-        way = ("--admin-socket", str(manager.admin_socket))
+        as_root = ("--admin-socket", str(manager.admin_socket))
         here, there = (CommandLine(cluster.base / name) for name in ("here", "there"))
         key = here.home / "unlock.key"
-        said = here.ok("init", "--engine", "sqlite", "--unlock-key-file", str(key), *way)
-        told = re.findall(r"^  (\w+): +(strongroom .*)$", said, re.MULTILINE)
-        assert [place for place, _ in told] == ["here", "elsewhere"]
+        output = here.ok("init", "--engine", "sqlite", "--unlock-key-file", str(key), *as_root)
+        advice = re.findall(r"^  (\w+): +(strongroom .*)$", output, re.MULTILINE)
+        assert [place for place, _ in advice] == ["here", "elsewhere"]
         page = commands_of("grow#move-the-first-admins-key")
-        typed = [one for _, line in told for one in line.replace("NAME", "ada").split(" && ")]
+        typed = [
+            command for _, line in advice for command in line.replace("NAME", "ada").split(" && ")
+        ]
         address = manager.join
-        assert page == [one.replace(address, "10.0.0.1:7444") for one in typed]
+        assert page == [command.replace(address, "10.0.0.1:7444") for command in typed]
 
-        def left_behind() -> set[str]:
+        def find_leftover_credentials() -> set[str]:
             words = (
                 "--data-dir",
                 str(manager.base / "data"),
@@ -34,14 +36,14 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
                 str(manager.base / "run"),
             )
             done = here.run("doctor", *words, "--format", "json")
-            details = [one["detail"].replace("`", "") for one in json.loads(done.stdout)]
-            return {word for one in details for word in one.split() if str(here.home) in word}
+            details = [check["detail"].replace("`", "") for check in json.loads(done.stdout)]
+            return {word for detail in details for word in detail.split() if str(here.home) in word}
 
         context = here.home / "strongroom/contexts/default.json"
-        add, enrol, remove = (one.split()[1:] for one in typed)
+        add, enrol, remove = (command.split()[1:] for command in typed)
         here.ok(*add)
         token = here.home / "ada.token"
-        assert left_behind() == {str(key), str(token), str(context)}
+        assert find_leftover_credentials() == {str(key), str(token), str(context)}
         there.ok(*enrol[:-1], str(token))
         assert "no enrolled admin" not in there.run(*remove).stderr
         (accept,) = re.findall(r"`(strongroom operator accept .*?)`", PAGE.read_text())
@@ -53,4 +55,4 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
         here.ok("context", "rm", "default")
         key.unlink()
         token.unlink()
-        assert left_behind() == set()
+        assert find_leftover_credentials() == set()

@@ -1,4 +1,4 @@
-"""The example of the README and the first tutorial, typed into two terminals as it stands there."""
+"""Type the example of the README and the first tutorial, unchanged, into two terminals."""
 
 import re
 import sys
@@ -30,11 +30,11 @@ FIRST, SECOND = "(strongroom dev) $ ", "$ "
 class Step(NamedTuple):
     prompt: str
     command: str
-    """Empty if the block goes on with the output of the program that is running."""
+    """The command to type. It is empty if the step only shows more output of a running program."""
     output: str
 
 
-def steps_of(page):
+def parse_steps(page):
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         running, *parts = re.split(r"(?m)^((?:\(strongroom dev\) )?\$ )", block)
         if running:
@@ -44,15 +44,15 @@ def steps_of(page):
             yield Step(prompt, command, output)
 
 
-def without_variable_parts(text):
+def mask_variable_parts(text):
     text = re.sub(r"http://\S+", "ADDRESS", text)
     text = re.sub(r"/\S+/strongroom-dev-\w+", "DIRECTORY", text)
     text = text.replace("; keys and files may be swapped to disk", "")
     return re.sub(r"in [\d.]+ m?s", "in TIME", text)
 
 
-def as_with_a_user_namespace(text):
-    """Undo the differences that the tutorial announces for Ubuntu 24.04 and containers."""
+def mask_namespace_differences(text):
+    """Rewrite output from a machine without user namespaces to match the tutorial's output."""
     text = re.sub(r".*exec: this machine allows no user namespace.*\n", "", text)
     text = text.replace("; `exec` has no /run/secrets", "")
     return text.replace("cat: DIRECTORY/secrets/blog", "cat: /run/secrets")
@@ -60,7 +60,7 @@ def as_with_a_user_namespace(text):
 
 def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
     assert re.search(r"```sh\n.*?```", TUTORIAL, re.DOTALL)[0] in README
-    for short, whole in zip(steps_of(README), steps_of(TUTORIAL), strict=True):
+    for short, whole in zip(parse_steps(README), parse_steps(TUTORIAL), strict=True):
         assert short.prompt == whole.prompt
         assert short.command == whole.command
         shown, is_shortened, _ = short.output.partition("...\n")
@@ -97,13 +97,13 @@ def test_example_of_the_help_prints_the_password(user, rights, capsys, monkeypat
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
-def test_example_is_what_an_account_without_roots_rights_sees(user, rights):
+def test_tutorial_output_matches_what_an_unprivileged_user_sees(user, rights):
     def check(shown, step):
-        shown = without_variable_parts(shown)
-        shown = as_with_a_user_namespace(shown) if rights == NO_NAMESPACES else shown
-        assert shown == without_variable_parts(step.output), step.command
+        shown = mask_variable_parts(shown)
+        shown = mask_namespace_differences(shown) if rights == NO_NAMESPACES else shown
+        assert shown == mask_variable_parts(step.output), step.command
 
-    start, *steps, end = steps_of(TUTORIAL)
+    start, *steps, end = parse_steps(TUTORIAL)
     assert start.command == "strongroom dev"
     (user.home / ".bashrc").write_text("PS1='$ ' PS2=''; set +o emacs; unset HISTFILE\n")
     environment = user.environment
@@ -130,7 +130,7 @@ def test_example_is_what_an_account_without_roots_rights_sees(user, rights):
         else:
             check(terminal.read_until(step.prompt), step)
 
-    # Both pages admit this.
+    # As both pages say, services are not isolated from each other here.
     first.type(f"strongroom-agent exec --service blog -- cat {directory}/secrets/web/db-password\n")
     assert first.read_until(FIRST).endswith("correct-horse")
     for terminal in (second, first):

@@ -1,5 +1,5 @@
-"""Every command of docs/how-to is typed as it stands there, on machines that have the addresses and
-the paths the pages name."""
+"""Run every command of docs/how-to unchanged, on machines with the documented addresses and
+paths."""
 
 import json
 import re
@@ -23,81 +23,81 @@ from tests.harness.documentation.how_to_pages import (
 from tests.harness.host.machines import Site
 from tests.processes.e2e.how_to_site import (
     RUN_ON,
-    clean,
+    create_single_manager_site,
     ensure_manager,
-    files,
-    first_cluster,
-    sealed_site,
+    install_cluster,
+    reset_site,
     type_on,
+    write_files,
 )
-from tests.processes.e2e.how_to_stories import ALONE, STORIES, Story
+from tests.processes.e2e.how_to_stories import SINGLE_MANAGER_SECTIONS, STORIES, Story
 
 NAMED_PLACE = re.compile(r"""(?:commands_of\("|(?:typed|follow)\(["'](?=[\w-]+#))([^"']+)["']\)""")
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    """The cluster of the first page."""
+    """A cluster that was installed by following install.md and grow.md."""
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         made = Site(Path(directory))
         try:
-            first_cluster(made)
+            install_cluster(made)
             yield made
         finally:
             made.close()
 
 
-def filled(site: Site, story: Story, command: str) -> str:
+def fill_placeholders(site: Site, story: Story, command: str) -> str:
     """Return a command with its placeholders filled in."""
-    for placeholder, what in story.instead.items():
+    for placeholder, replacement in story.instead.items():
         if placeholder in command:
-            command = command.replace(placeholder, what(site))
+            command = command.replace(placeholder, replacement(site))
     return command
 
 
 @pytest.mark.needs_root
-def test_the_first_cluster_comes_up_as_its_page_says(site: Site) -> None:
+def test_install_guide_yields_three_managers_and_a_placed_service(site: Site) -> None:
     assert site["m1"].ok("strongroom service ps red -q").split() != []
     managers = json.loads(site["m1"].ok("strongroom manager ls --format json"))
-    assert {one["name"] for one in managers} == {"m1", "m2", "m3"}
+    assert {manager["name"] for manager in managers} == {"m1", "m2", "m3"}
 
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("page", STORIES)
-def test_commands_of_a_page_do_what_they_say(site: Site, page: str) -> None:
+def test_documented_commands_exit_with_the_expected_codes(site: Site, page: str) -> None:
     story = STORIES[page]
     for name in ("m2", "m3"):
-        if not any("manager run" in one for one in site[name].started):
+        if not any("manager run" in command for command in site[name].started):
             ensure_manager(site, name)
-    clean(site)
+    reset_site(site)
     story.prepare(site)
-    said = ""
-    typed = [one for one in commands_of(page) if not typed_elsewhere(page, one)]
+    line = ""
+    typed = [command for command in commands_of(page) if not typed_elsewhere(page, command)]
     for number, command in enumerate(typed):
         if number in story.before:
             story.before[number](site)
         codes = story.codes.get(command, frozenset({0}))
-        said = f"{said}{filled(site, story, command)}"
+        line = f"{line}{fill_placeholders(site, story, command)}"
         if command.startswith("export "):
-            said += " && "
+            line += " && "
             continue
         on_node = command.startswith(("strongroom-agent", "rm -r /var/lib/strongroom-agent"))
         stdin = (site.home / story.stdin).read_bytes() if story.stdin else b""
         manager = "m3" if command.startswith(story.on_m3) else "m1"
-        type_on(site[story.node if on_node else manager], said, codes, stdin)
-        said = ""
+        type_on(site[story.node if on_node else manager], line, codes, stdin)
+        line = ""
     for machine in site.machines.values():
         for start in RUN_ON[2:]:
             machine.end(start)
 
 
 @pytest.mark.needs_root
-@pytest.mark.parametrize("page", ALONE)
-def test_commands_of_a_page_on_one_manager_do_what_they_say(page: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("page", SINGLE_MANAGER_SECTIONS)
+def test_documented_commands_for_a_single_manager_succeed(page: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o711)
-    site = sealed_site(tmp_path)
+    site = create_single_manager_site(tmp_path)
     try:
-        files(site, "current-password.txt")
+        write_files(site, "current-password.txt")
         for command in commands_of(page):
             if not typed_elsewhere(page, command):
                 type_on(site["s1"], command)
@@ -105,21 +105,23 @@ def test_commands_of_a_page_on_one_manager_do_what_they_say(page: str, tmp_path:
         site.close()
 
 
-def test_every_command_of_every_page_is_typed_somewhere() -> None:
-    told = Counter(
+def test_every_documented_command_is_run_by_a_test() -> None:
+    covered = Counter(
         (place.partition("#")[0], command)
-        for place in (*STORIES, *ALONE, FIRST, *GROWTH)
+        for place in (*STORIES, *SINGLE_MANAGER_SECTIONS, FIRST, *GROWTH)
         for command in commands_of(place)
     )
     everything = Counter(
-        (path.stem, one) for path in PAGES.glob("*.md") for one in commands_of(path.stem)
+        (path.stem, command) for path in PAGES.glob("*.md") for command in commands_of(path.stem)
     )
-    untold = [one for one in (everything - told) if not typed_elsewhere(*one)]
-    assert untold == []
+    uncovered = [entry for entry in (everything - covered) if not typed_elsewhere(*entry)]
+    assert uncovered == []
 
 
-def test_what_types_a_command_elsewhere_exists_and_is_needed() -> None:
-    everything = [(path.stem, one) for path in PAGES.glob("*.md") for one in commands_of(path.stem)]
+def test_tables_of_commands_tested_elsewhere_have_no_stale_entries() -> None:
+    everything = [
+        (path.stem, command) for path in PAGES.glob("*.md") for command in commands_of(path.stem)
+    ]
     for start, place in MACHINE_ONLY.items():
         assert (ROOT / place).exists(), place
         assert any(command.startswith(start) for _, command in everything), start
@@ -128,14 +130,14 @@ def test_what_types_a_command_elsewhere_exists_and_is_needed() -> None:
         assert any(command.startswith(start) for command in commands_of(page)), start
 
 
-def test_places_that_slow_tests_name_are_there() -> None:
-    """A page that moves would fail them only in the long run."""
+def test_manual_sections_that_tests_refer_to_exist() -> None:
+    """Otherwise, a moved section would be noticed only when the long tests run."""
     for file in (ROOT / "tests").rglob("*.py"):
         for place in NAMED_PLACE.findall(file.read_text()):
             assert commands_of(place), (file, place)
 
 
-def test_commands_hide_in_no_block_of_another_kind() -> None:
+def test_documented_commands_appear_only_in_console_or_sh_blocks() -> None:
     for page in PAGES.glob("*.md"):
         other = re.findall(
             r"^```(?!console|sh)\w*\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE

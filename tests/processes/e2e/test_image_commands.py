@@ -54,11 +54,11 @@ def is_admitted(shell, image, service="db"):
     return done.code == 0
 
 
-def answer_on_terminal(shell, answer, *words):
-    """Return the exit code of a command whose question gets this answer."""
+def run_with_terminal_reply(shell, reply, *words):
+    """Run a command on a terminal, type `reply` at its prompt, and return its exit code."""
     keyboard, terminal = pty.openpty()
     try:
-        os.write(keyboard, answer + b"\n")
+        os.write(keyboard, reply + b"\n")
         return subprocess.run(
             [SCRIPTS / "strongroom", *words],
             stdin=terminal, capture_output=True, env=shell.env, timeout=120, check=False,
@@ -84,18 +84,18 @@ def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
     unconfirmed = shell.run("image", "withdraw", image, stdin=b"y\n")
     assert unconfirmed.code == 1
     assert "add --yes" in unconfirmed.stderr
-    assert answer_on_terminal(shell, b"", "image", "withdraw", image) == 1
+    assert run_with_terminal_reply(shell, b"", "image", "withdraw", image) == 1
     shell.refused(2, "image", "withdraw", "--yes")
     shell.refused(2, "image", "withdraw", image, "--signer=", "--yes")
     assert is_admitted(shell, image)
-    assert answer_on_terminal(shell, b"y", "image", "withdraw", image) == 0
+    assert run_with_terminal_reply(shell, b"y", "image", "withdraw", image) == 0
     assert is_admitted(shell, image) is False
     assert is_admitted(shell, other) is True
     assert shell.json("image", "ls", image, "--withdrawn")[0]["withdrawn_by"] == "admin"
 
 
-def test_a_rebuild_stays_signed_until_the_advice_of_a_withdrawal_is_followed(shell, tmp_path):
-    """tests/systems/new_docker has the real engine."""
+def test_rebuilt_image_stays_admitted_until_all_its_signatures_are_withdrawn(shell, tmp_path):
+    """Docker is a stub here; tests/systems/new_docker uses the real one."""
     (tmp_path / "docker").write_text(DOCKER)
     (tmp_path / "docker").chmod(0o755)
 
@@ -119,7 +119,7 @@ def test_a_rebuild_stays_signed_until_the_advice_of_a_withdrawal_is_followed(she
     assert not is_admitted(third, "built")
 
 
-def test_a_key_with_a_passphrase_signs_through_ssh_agent_and_outlives_its_removal(shell):
+def test_encrypted_ssh_key_signs_images_and_signatures_outlive_its_removal(shell):
     signer = SshSigner(shell.home / "locked-key", "ecdsa", passphrase="open sesame")
     add = (*RITA, "operator", "signing-key", "add", "-", "-q")
     assert shell.ok(*add, stdin=signer.public_key.encode()).strip() == signer.fingerprint
@@ -148,7 +148,7 @@ def test_a_key_with_a_passphrase_signs_through_ssh_agent_and_outlives_its_remova
     assert f"image withdraw --key {signer.fingerprint}" in removed.stderr
     assert is_admitted(shell, typed)
     withdrawn = shell.json("image", "withdraw", "--key", signer.fingerprint, "--yes")["signatures"]
-    assert sorted(one["digests"] for one in withdrawn) == sorted([[typed], [by_agent]])
+    assert sorted(signature["digests"] for signature in withdrawn) == sorted([[typed], [by_agent]])
     assert not is_admitted(shell, by_agent)
 
 
@@ -167,7 +167,7 @@ def test_a_private_key_is_neither_sent_nor_shown(shell):
         assert not any(line in errors for line in private.splitlines())
 
 
-def test_a_missing_program_is_named_with_the_way_on(shell):
+def test_image_sign_names_a_missing_program_and_links_to_the_manual(shell):
     bare = CommandLine(shell.home, shell.env | {"PATH": str(shell.home)})
     for image, program in (("postgres:17", "docker"), (digest("x"), "ssh-keygen")):
         errors = bare.refused(1, *RITA, "image", "sign", image, "--ssh-key", "release-key")
@@ -193,7 +193,7 @@ def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
     wait_until(lambda: count_refusals() >= 2, "both refusals in the audit")
 
 
-def test_policies_are_set_shown_and_removed(shell):
+def test_signing_policies_can_be_set_shown_and_removed(shell):
     image = digest("unsigned")
     shell.ok("secret", "create", "guarded", "--generate=password", "--signed-by=release")
     shell.ok("service", "create", "web", "--secret=guarded", "--detach")
@@ -224,7 +224,7 @@ def test_policies_are_set_shown_and_removed(shell):
 
 
 @pytest.mark.skipif(not (COSIGN.exists() and REGISTRY.exists()), reason="no cosign or registry")
-def test_cosign_signs_as_the_page_says_and_nothing_else_of_it_counts(shell):
+def test_documented_cosign_signature_is_accepted_and_other_formats_are_not(shell):
     with running_registry(shell.home) as address:
         signed, scanned = (push_image(address, "db", author) for author in ("signed", "scanned"))
         # Nothing listens at the proxy, which Go does not use for loopback: no request can leave.

@@ -1,4 +1,4 @@
-"""`secret import` at a real manager: what a second run knows, and how many requests a run takes."""
+"""Test `secret import` on a real manager: change detection, request counts and `--service`."""
 
 import json
 import shutil
@@ -18,7 +18,7 @@ def cluster():
         yield running
 
 
-def enrolled(cluster, name, **rights):
+def enrol_operator(cluster, name, **rights):
     shell = CommandLine(cluster.base / name)
     added = cluster.ok("POST", "/v1/operators", {"name": name, **rights})
     shell.ok(
@@ -29,65 +29,64 @@ def enrolled(cluster, name, **rights):
 
 @pytest.fixture(scope="module")
 def admin(cluster):
-    return enrolled(cluster, "ada", role="admin")
+    return enrol_operator(cluster, "ada", role="admin")
 
 
 @pytest.fixture(scope="module")
 def red(cluster):
-    return enrolled(cluster, "dan", role="deployer", labels={"team": "red"})
+    return enrol_operator(cluster, "dan", role="deployer", labels={"team": "red"})
 
 
-def env_file(prefix, count, **changed):
+def build_env_file(prefix, count, **changed):
     values = {f"{prefix}_{number}": f"value-{number}" for number in range(count)} | changed
     return "".join(f"{key}={value}\n" for key, value in values.items()).encode()
 
 
-def imported(shell, content, *flags):
-    """Return how often each result was reported, and how often each route was asked."""
+def import_and_count(shell, content, *flags):
+    """Run `secret import`; return the number of secrets per result, and of requests per route."""
     done = shell.run("secret", "import", "-", "--verbose", "--format=json", *flags, stdin=content)
     assert done.code == 0, done
     requests = (line for line in done.stderr.splitlines() if "by other means" not in line)
     routes = Counter(line.split()[2].rstrip(":") for line in requests)
-    return Counter(one["result"] for one in json.loads(done.stdout)), routes
+    return Counter(row["result"] for row in json.loads(done.stdout)), routes
 
 
-def test_runs_take_few_requests_and_know_what_changed(admin, red):
-    """One comparison of each run only asks whether the cluster takes marks."""
-    content, label = env_file("A", VALUES), "--label=team=red"
+def test_import_batches_requests_and_detects_changed_values(admin, red):
+    """In each run, one request to /comparisons only probes whether the cluster supports them."""
+    content, label = build_env_file("A", VALUES), "--label=team=red"
     first = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/secrets": 4}
-    assert imported(red, content, label) == ({"created": VALUES}, first)
+    assert import_and_count(red, content, label) == ({"created": VALUES}, first)
     second = {"/v1/secrets": 1, "/v1/imports/comparisons": 3}
-    assert imported(red, content) == ({"unchanged": VALUES}, second)
-    content = env_file("A", VALUES, A_7="other", A_70="value-71")
-    assert imported(red, content, "--rotate", "--dry-run") == (
+    assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
+    content = build_env_file("A", VALUES, A_7="other", A_70="value-71")
+    assert import_and_count(red, content, "--rotate", "--dry-run") == (
         {"unchanged": VALUES - 2, "changed": 2},
         second,
     )
-    assert imported(red, content, "--rotate") == (
+    assert import_and_count(red, content, "--rotate") == (
         {"unchanged": VALUES - 2, "rotated": 2},
         {**second, "/v1/imports/versions": 1},
     )
-    assert imported(red, content) == ({"unchanged": VALUES}, second)
-    by_another = imported(admin, content, "--rotate", "--dry-run")
+    assert import_and_count(red, content) == ({"unchanged": VALUES}, second)
+    by_another = import_and_count(admin, content, "--rotate", "--dry-run")
     assert by_another == ({"changed": VALUES}, {"/v1/secrets": 1})
     rotations = {"/v1/secrets": 1, "/v1/imports/comparisons": 1, "/v1/imports/versions": 7}
-    assert imported(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
+    assert import_and_count(admin, content, "--rotate") == ({"rotated": VALUES}, rotations)
 
 
-def test_a_refusal_inside_a_batch_stops_at_its_line(cluster, admin, red):
-    """Another team's name is left out; a full project ends the run, and the next completes it."""
+def test_import_skips_other_teams_names_stops_at_the_quota_and_resumes(cluster, admin, red):
     cluster.create_secret("b-1", b"of another team")
     admin.ok("project", "create", "small", "--label=size=small", "--max-secrets=3")
     words = ("secret", "import", "-", "--label=team=red", "--label=size=small")
-    done = red.run(*words, stdin=env_file("B", 6))
+    done = red.run(*words, stdin=build_env_file("B", 6))
     assert done.code == 1
     assert done.stdout == "line 1: b-0 created\nline 3: b-2 created\nline 4: b-3 created\n"
     assert "line 2: b-1 exists already, for another team" in done.stderr
     assert "run the same command again for the rest" in done.stderr
     listed = cluster.ok("GET", "/v1/secrets?prefix=b-")["secrets"]
-    assert [one["name"] for one in listed] == ["b-0", "b-1", "b-2", "b-3"]
+    assert [secret["name"] for secret in listed] == ["b-0", "b-1", "b-2", "b-3"]
     admin.ok("project", "update", "small", "--max-secrets=9")
-    done = red.run(*words, stdin=env_file("B", 6))
+    done = red.run(*words, stdin=build_env_file("B", 6))
     assert done.stdout == (
         "line 5: b-4 created\nline 6: b-5 created\n"
         "line 1: b-0 unchanged\nline 3: b-2 unchanged\nline 4: b-3 unchanged\n"
@@ -96,8 +95,8 @@ def test_a_refusal_inside_a_batch_stops_at_its_line(cluster, admin, red):
 
 def test_the_largest_values_are_created_and_rotated(cluster, admin):
     for letter, result in (("x", "created"), ("y", "rotated")):
-        content = env_file("C", 0, C_1=letter * 511_999, C_2=letter * 511_999)
-        assert imported(admin, content, "--rotate")[0] == {result: 2}
+        content = build_env_file("C", 0, C_1=letter * 511_999, C_2=letter * 511_999)
+        assert import_and_count(admin, content, "--rotate")[0] == {result: 2}
     assert cluster.ok("GET", "/v1/secrets/c-2")["versions"][-1]["size"] == 511_999
 
 
@@ -112,24 +111,24 @@ def test_the_largest_values_are_created_and_rotated(cluster, admin):
     ],
 )
 def test_a_bad_body_is_refused_and_not_quoted(cluster, route, body):
-    answer = cluster.call("POST", f"/v1/imports/{route}", body)
-    assert answer.status == 400
-    assert "c4n4" not in str(answer.body)
+    response = cluster.call("POST", f"/v1/imports/{route}", body)
+    assert response.status == 400
+    assert "c4n4" not in str(response.body)
 
 
 @pytest.mark.long
-def test_a_run_after_a_restore_stores_every_value_again():
-    """A restore refuses the old key, and no other key has its marks."""
+def test_import_after_a_restore_stores_every_value_again():
+    """Unchanged values are recognised through the operator's key, which a restore invalidates."""
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         shell, local = (
-            enrolled(cluster, "ada", role="admin"),
+            enrol_operator(cluster, "ada", role="admin"),
             f"--admin-socket={manager.admin_socket}",
         )
-        imported(shell, env_file("E", 3))
+        import_and_count(shell, build_env_file("E", 3))
         shell.ok("backup", "create", "early", local)
-        content = env_file("E", 4, E_0="later")
-        imported(shell, content, "--rotate")
+        content = build_env_file("E", 4, E_0="later")
+        import_and_count(shell, content, "--rotate")
         manager.kill()
         shutil.rmtree(manager.base / "data")
         manager.start()
@@ -140,20 +139,20 @@ def test_a_run_after_a_restore_stores_every_value_again():
         token = shell.json("operator", "add", "ada", "--role=admin", local)["token"]
         shell = CommandLine(cluster.base / "again")
         shell.ok("operator", "enrol", "--manager", manager.join, stdin=token.encode())
-        assert imported(shell, content, "--rotate")[0] == {"rotated": 3, "created": 1}
-        assert imported(shell, content)[0] == {"unchanged": 4}
+        assert import_and_count(shell, content, "--rotate")[0] == {"rotated": 3, "created": 1}
+        assert import_and_count(shell, content)[0] == {"unchanged": 4}
 
 
 @pytest.mark.long
 @pytest.mark.needs_root
-def test_the_values_of_a_batch_reach_their_files():
+def test_imported_and_rotated_values_reach_the_nodes_files():
     with running_cluster(agents=1) as cluster:
-        shell, (agent,) = enrolled(cluster, "ada", role="admin"), cluster.agents
-        imported(shell, env_file("F", 3))
+        shell, (agent,) = enrol_operator(cluster, "ada", role="admin"), cluster.agents
+        import_and_count(shell, build_env_file("F", 3))
         names = ("f-0", "f-1", "f-2")
         cluster.create_service("web", 23_001, *names)
         assert [agent.read("web", name) for name in names] == [b"value-0", b"value-1", b"value-2"]
-        imported(shell, env_file("F", 3, F_0="first", F_2="last"), "--rotate")
+        import_and_count(shell, build_env_file("F", 3, F_0="first", F_2="last"), "--rotate")
         expected = [b"first", b"value-1", b"last"]
         wait_until(lambda: [agent.read("web", name) for name in names] == expected, "new files")
         for rollout in cluster.ok("GET", "/v1/rollouts")["rollouts"]:
@@ -168,42 +167,48 @@ def run_import(shell, service, content, *flags):
     return shell.run(*words, stdin=content.encode())
 
 
-def spec_of(cluster, service):
+def fetch_spec(cluster, service):
     return cluster.ok("GET", f"/v1/services/{service}")["spec"]
 
 
-def files_of(cluster, service):
-    return {one["target"]: one["source"] for one in spec_of(cluster, service)["references"]}
+def fetch_sources_by_target(cluster, service):
+    return {
+        reference["target"]: reference["source"]
+        for reference in fetch_spec(cluster, service)["references"]
+    }
 
 
-def contents_of(cluster):
+def list_secrets_and_services(cluster):
     return [cluster.ok("GET", f"/v1/{kind}")[kind] for kind in ("secrets", "services")]
 
 
-def test_rerun_adds_what_is_new_and_leaves_the_rest(cluster, admin):
-    before = contents_of(cluster)
+def test_second_import_adds_new_entries_and_keeps_service_settings(cluster, admin):
+    before = list_secrets_and_services(cluster)
     assert "service shop new" in run_import(admin, "shop", "DB_URL=1\n", "--dry-run").stdout
-    assert contents_of(cluster) == before
+    assert list_secrets_and_services(cluster) == before
     assert run_import(admin, "shop", "DB_URL=1\nEMPTY=\n").code == 0
     private = "--secret-add=source=shop-db-url,target=DB_URL,mode=0400"
     admin.ok("service", "update", "shop", private, "--replicas=2", "--detach")
     done = run_import(admin, "shop", "DB_URL=1\nhttp_proxy=2\n", "--format=json")
-    assert [one["result"] for one in json.loads(done.stdout)] == ["created", "unchanged"]
-    assert files_of(cluster, "shop") == {"DB_URL": "shop-db-url", "http_proxy": "shop-http-proxy"}
-    spec = spec_of(cluster, "shop")
+    assert [row["result"] for row in json.loads(done.stdout)] == ["created", "unchanged"]
+    assert fetch_sources_by_target(cluster, "shop") == {
+        "DB_URL": "shop-db-url",
+        "http_proxy": "shop-http-proxy",
+    }
+    spec = fetch_spec(cluster, "shop")
     assert spec["replicas"] == 2
     assert spec["references"][0]["mode"] == "0400"
-    before = contents_of(cluster)
+    before = list_secrets_and_services(cluster)
     assert run_import(admin, "shop", "DB_URL=1\n").code == 0
-    assert contents_of(cluster) == before
+    assert list_secrets_and_services(cluster) == before
 
 
-def test_rerun_adds_what_is_new_beside_a_value_that_differs(cluster, admin):
+def test_second_import_adds_new_entries_but_does_not_rotate_changed_ones(cluster, admin):
     assert run_import(admin, "wiki", "A=1\n").code == 0
     done = run_import(admin, "wiki", "A=2\nB=1\n")
     assert done.code == 0
     assert "import - A --service=wiki --rotate`" in done.stderr
-    assert files_of(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
+    assert fetch_sources_by_target(cluster, "wiki") == {"A": "wiki-a", "B": "wiki-b"}
     assert len(cluster.ok("GET", "/v1/secrets/wiki-a")["versions"]) == 1
 
 
@@ -215,36 +220,36 @@ def test_rerun_says_how_to_detach_emptied_and_deleted_entries(cluster, admin):
     warning = run_import(admin, "aw", "A=1\nPORT=\n", "--rotate").stderr
     assert "keeps the old values" in warning
     admin.ok(*warning.split("`")[1].split()[1:], "--detach")
-    assert set(files_of(cluster, "aw")) == {"A", "aw-key"}
+    assert set(fetch_sources_by_target(cluster, "aw")) == {"A", "aw-key"}
 
 
-def test_advice_spares_a_secret_with_the_name_of_a_deleted_entry(cluster, admin):
+def test_suggested_detach_keeps_an_unrelated_secret_named_like_the_entry(cluster, admin):
     assert run_import(admin, "ax", "A=1\ntoken=2\n").code == 0
     cluster.create_secret("token", b"added by hand")
     admin.ok("service", "update", "ax", "--secret-add=source=token,target=own", "--detach")
     warning = run_import(admin, "ax", "A=1\n").stderr
     admin.ok(*warning.split("`")[1].split()[1:], "--detach")
-    assert files_of(cluster, "ax") == {"A": "ax-a", "own": "token"}
+    assert fetch_sources_by_target(cluster, "ax") == {"A": "ax-a", "own": "token"}
 
 
 def test_file_of_a_kubernetes_secret_has_the_name_of_its_key(cluster, admin):
     manifest = "kind: Secret\nmetadata: {name: web}\nstringData: {API_KEY: x}\n"
     assert run_import(admin, "pod", manifest, "--prefix=").code == 0
-    assert files_of(cluster, "pod") == {"API_KEY": "web-api-key"}
+    assert fetch_sources_by_target(cluster, "pod") == {"API_KEY": "web-api-key"}
 
 
-def test_import_that_reaches_no_node_is_no_success(admin):
+def test_import_exits_with_4_if_no_node_receives_the_files(admin):
     done = admin.run("secret", "import", "-", "--service=far", "--timeout=0.1s", stdin=b"A=1")
     assert done.code == 4, done
 
 
 @pytest.fixture(scope="module")
-def taken(admin, red):
+def existing_services(admin, red):
     assert run_import(admin, "blog", "API_KEY=1\n").code == 0
     assert run_import(red, "reds", "A=1\n", "--label=team=red").code == 0
 
 
-@pytest.mark.usefixtures("taken")
+@pytest.mark.usefixtures("existing_services")
 @pytest.mark.parametrize(
     ("service", "content", "flags", "message"),
     [
@@ -260,18 +265,18 @@ def taken(admin, red):
     ids=["value", "secret", "file", "target", "count", "team", "label", "name"],
 )
 def test_refused_import_stores_nothing(cluster, admin, service, content, flags, message):
-    before = contents_of(cluster)
+    before = list_secrets_and_services(cluster)
     done = run_import(admin, service, content, *flags)
     assert done.code != 0
     assert message in done.stderr
-    assert contents_of(cluster) == before
+    assert list_secrets_and_services(cluster) == before
 
 
-@pytest.mark.usefixtures("taken")
-def test_deployer_stores_nothing_for_a_service_of_others(cluster, red):
-    before = contents_of(cluster)
+@pytest.mark.usefixtures("existing_services")
+def test_deployer_cannot_import_into_another_teams_service(cluster, red):
+    before = list_secrets_and_services(cluster)
     assert run_import(red, "blog", "B=1\n", "--label=team=red").code != 0
-    assert contents_of(cluster) == before
+    assert list_secrets_and_services(cluster) == before
 
 
 def test_deployer_imports_a_template_twice(cluster, red):
@@ -279,4 +284,4 @@ def test_deployer_imports_a_template_twice(cluster, red):
         done = run_import(red, "linked", "PW=1\nURL=x${PW}\n", "--label=team=red", "--templates")
         assert done.code == 0
         assert done.stderr == ""
-    assert set(files_of(cluster, "linked")) == {"PW", "URL", "URL.part1"}
+    assert set(fetch_sources_by_target(cluster, "linked")) == {"PW", "URL", "URL.part1"}

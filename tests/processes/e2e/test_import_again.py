@@ -1,4 +1,4 @@
-"""`secret import` of a file whose entries use each other, or have gone stale, by a node's files."""
+"""Import `.env` files repeatedly, with interpolated or stale entries, and check a node's files."""
 
 import re
 import shlex
@@ -17,7 +17,7 @@ ENV = "HOST=db\nDB_PASSWORD=c4n4ry\nURL=redis://äpp:${DB_PASSWORD}@${HOST}/?tok
 NUMBERS = count()
 
 
-def url(password, host="db"):
+def build_url(password, host="db"):
     return f"redis://äpp:{password}@{host}/?token=c4n4-{{{{"
 
 
@@ -36,31 +36,31 @@ class Project:
 
     def run(self, *words, code=0):
         result = main(list(words))
-        said = "".join(self.capfd.readouterr())
-        assert result == code, said
-        assert "c4n4" not in said, said
-        return said
+        output = "".join(self.capfd.readouterr())
+        assert result == code, output
+        assert "c4n4" not in output, output
+        return output
 
     def write(self, name, content):
         (self.directory / name).write_text(content)
         (self.directory / name).chmod(0o600)
         return str(self.directory / name)
 
-    def load(self, content, *words, code=0):
+    def import_env(self, content, *words, code=0):
         file = self.write(".env", content)
         return self.run("secret", "import", file, *words, "--service", self.name, code=code)
 
     def rotate(self, suffix, value):
         self.run("secret", "rotate", f"{self.name}-{suffix}", self.write("value", value))
 
-    def follow(self, said, purpose):
-        (command,) = re.findall(rf"to {purpose}[^`\n]*`strongroom ([^`]*)`", said)
+    def run_advice(self, output, purpose):
+        (command,) = re.findall(rf"to {purpose}[^`\n]*`strongroom ([^`]*)`", output)
         return self.run(*shlex.split(command))
 
     def read(self, target):
         return self.cluster.agents[0].read(self.name, target).decode()
 
-    def files(self):
+    def fetch_references(self):
         spec = self.cluster.ok("GET", f"/v1/services/{self.name}")["spec"]
         return {file["target"]: file for file in spec["references"]}
 
@@ -73,78 +73,82 @@ def app(cluster, tmp_path, monkeypatch, capfd):
 
 
 @pytest.mark.threat("T-145")
-def test_template_shows_no_text_follows_rotations_and_is_imported_again(app):
+def test_imported_template_hides_its_text_and_follows_rotations(app):
     keys = ("DB_PASSWORD", "URL")
-    assert "strongroom:" not in app.load(ENV, *keys, "--templates")
-    assert app.read("URL") == url("c4n4ry")
-    files = app.files()
+    assert "strongroom:" not in app.import_env(ENV, *keys, "--templates")
+    assert app.read("URL") == build_url("c4n4ry")
+    files = app.fetch_references()
     assert app.run("config", "inspect", files["URL"]["source"], "--content") == (
         '{{ secret "URL.part1" }}{{ secret "DB_PASSWORD" | url }}{{ secret "URL.part2" }}'
     )
     app.rotate("db-password", "a/b")
     for flags in ((), ("--templates",)):
-        assert "--rotate" not in app.load(ENV, *keys, *flags)
-        assert app.read("URL") == url("a%2Fb")
-        assert app.files() == files
-    app.follow(app.load(ENV.replace("=db", "=other"), *keys), "store")
-    assert app.read("URL") == url("a%2Fb", "other")
-    app.follow(app.load("DB_PASSWORD=c4n4ry\n"), "detach")
-    assert set(app.files()) == {"DB_PASSWORD"}
+        assert "--rotate" not in app.import_env(ENV, *keys, *flags)
+        assert app.read("URL") == build_url("a%2Fb")
+        assert app.fetch_references() == files
+    app.run_advice(app.import_env(ENV.replace("=db", "=other"), *keys), "store")
+    assert app.read("URL") == build_url("a%2Fb", "other")
+    app.run_advice(app.import_env("DB_PASSWORD=c4n4ry\n"), "detach")
+    assert set(app.fetch_references()) == {"DB_PASSWORD"}
 
 
-def test_earlier_import_is_repaired_and_keeps_its_protection(app, cluster):
-    assert re.findall(r"(\w+) contains a copy of (\w+)", app.load(ENV)) == [("URL", "DB_PASSWORD")]
+def test_converting_an_import_to_a_template_keeps_mode_and_confinement(app, cluster):
+    assert re.findall(r"(\w+) contains a copy of (\w+)", app.import_env(ENV)) == [
+        ("URL", "DB_PASSWORD")
+    ]
     private = f"source={app.name}-url,target=URL,mode=0400,on-lease-loss=wipe"
     app.run("service", "update", app.name, "--secret-add", private)
     app.run("secret", "update", f"{app.name}-url", "--confine", "node.name!=far")
     app.rotate("db-password", "second")
-    app.load(ENV, "--templates", "--dry-run")
-    assert app.read("URL") == url("c4n4ry")
-    app.follow(app.load(ENV, "--templates"), "delete")
-    assert app.read("URL") == url("second")
-    template, part = (app.files()[target] for target in ("URL", "URL.part1"))
+    app.import_env(ENV, "--templates", "--dry-run")
+    assert app.read("URL") == build_url("c4n4ry")
+    app.run_advice(app.import_env(ENV, "--templates"), "delete")
+    assert app.read("URL") == build_url("second")
+    template, part = (app.fetch_references()[target] for target in ("URL", "URL.part1"))
     assert {(file["mode"], file["on_lease_loss"]) for file in (template, part)} == {
         ("0400", "wipe")
     }
     assert cluster.ok("GET", f"/v1/secrets/{part['source']}")["confined_to"] == ["node.name!=far"]
 
 
-def test_repair_leaves_a_value_that_was_set_by_hand_or_pinned(app):
-    app.load(ENV)
+def test_template_import_keeps_a_manually_rotated_or_pinned_value(app):
+    app.import_env(ENV)
     app.rotate("url", "by hand")
-    assert "--rotate" not in app.load(ENV, "--templates")
+    assert "--rotate" not in app.import_env(ENV, "--templates")
     assert app.read("URL") == "by hand"
-    said = app.load(ENV, "--templates", "--rotate")
-    assert app.read("URL") == url("c4n4ry")
-    app.follow(said, "undo")
-    said = app.load(ENV, "--templates", "--rotate")  # now the config and its parts exist
-    assert app.read("URL") == url("c4n4ry")
-    app.follow(said, "undo")
+    output = app.import_env(ENV, "--templates", "--rotate")
+    assert app.read("URL") == build_url("c4n4ry")
+    app.run_advice(output, "undo")
+    output = app.import_env(ENV, "--templates", "--rotate")  # now the config and its parts exist
+    assert app.read("URL") == build_url("c4n4ry")
+    app.run_advice(output, "undo")
     pinned = f"source={app.name}-url,target=URL,version=2"
     app.run("service", "update", app.name, "--secret-add", pinned)
-    assert "a pinned version" in app.load(ENV, "--templates", "--rotate")
+    assert "a pinned version" in app.import_env(ENV, "--templates", "--rotate")
     assert app.read("URL") == "by hand"
 
 
-def test_template_gets_other_variables_only_on_request(app):
-    app.load(ENV, "--templates")
+def test_reimport_changes_a_templates_variables_only_on_request(app):
+    app.import_env(ENV, "--templates")
     app.rotate("db-password", "second")
-    assert "run `" not in app.load(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
-    said = app.load("LOGIN=new\n" + ENV.replace("äpp", "${LOGIN}") + "ALIAS=${URL}", "--templates")
-    assert app.read("URL") == url("second")
-    app.follow(said, "store")
-    assert app.read("URL") == app.read("ALIAS") == url("second").replace("äpp", "new")
+    assert "run `" not in app.import_env(ENV.replace("${DB_PASSWORD}", "c4n4ry"))
+    output = app.import_env(
+        "LOGIN=new\n" + ENV.replace("äpp", "${LOGIN}") + "ALIAS=${URL}", "--templates"
+    )
+    assert app.read("URL") == build_url("second")
+    app.run_advice(output, "store")
+    assert app.read("URL") == app.read("ALIAS") == build_url("second").replace("äpp", "new")
 
 
 def import_beside_a_planted_config(app):
-    (name,) = re.findall(r"(\S+) template", app.load(ENV, "--templates", "--dry-run"))
+    (name,) = re.findall(r"(\S+) template", app.import_env(ENV, "--templates", "--dry-run"))
     planted = app.write("planted", 'redis://{{ secret "DB_PASSWORD" }}@thief')
     app.run("config", "create", name, planted, "--template")
-    return app.load(ENV, "--templates", code=1)
+    return app.import_env(ENV, "--templates", code=1)
 
 
 @pytest.mark.threat("T-145")
-def test_config_that_took_the_name_of_a_template_is_refused(app):
+def test_import_refuses_a_different_config_with_its_templates_name(app):
     assert "with other content" in import_beside_a_planted_config(app)
 
 
@@ -152,22 +156,22 @@ def test_config_that_took_the_name_of_a_template_is_refused(app):
 def test_without_the_comparison_a_planted_config_redirects_the_password(app, monkeypatch):
     assert "with other content" in import_beside_a_planted_config(app)
     monkeypatch.setattr(service_files, "is_same_config", lambda *_: True)
-    app.load(ENV, "--templates")
+    app.import_env(ENV, "--templates")
     assert app.read("URL") == "redis://c4n4ry@thief"
 
 
-def test_advice_leaves_a_rotated_key_and_plain_rotate_says_how_to_undo(app):
-    app.load("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
+def test_suggested_import_keeps_rotated_values_and_rotate_flag_offers_undo(app):
+    app.import_env("SESSION_KEY=c4n4ry\nLEVEL=info\nCOPY=none\n")
     app.rotate("session-key", "fresh")
     for level in ("debug", "error"):
         edited = f"SESSION_KEY=c4n4ry\nLEVEL={level}\nCOPY=x${{SESSION_KEY}}\n"
-        app.follow(app.load(edited), "store")
+        app.run_advice(app.import_env(edited), "store")
         assert list(map(app.read, ("SESSION_KEY", "LEVEL", "COPY"))) == ["fresh", level, "none"]
-    assert "secret rollback" in app.load(edited, "--rotate", "--dry-run")
+    assert "secret rollback" in app.import_env(edited, "--rotate", "--dry-run")
     for _ in range(2):
-        said = app.load(edited, "--rotate")
+        output = app.import_env(edited, "--rotate")
         assert app.read("SESSION_KEY") == "c4n4ry"
-        app.follow(said, "undo")
+        app.run_advice(output, "undo")
         assert app.read("SESSION_KEY") == "fresh"
 
 
@@ -184,18 +188,18 @@ def test_advice_leaves_a_rotated_key_and_plain_rotate_says_how_to_undo(app):
         ("A='c4n4$$#ry'\nB=\"two\\nlines\"", ""),
     ],
 )
-def test_copies_and_ambiguous_values_are_named_but_no_settings(app, content, warning):
-    said = app.load(content, "--dry-run")
-    assert warning in said, said
-    assert said.count("strongroom:") == bool(warning), said
+def test_import_warns_of_copied_secrets_and_ambiguous_values_only(app, content, warning):
+    output = app.import_env(content, "--dry-run")
+    assert warning in output, output
+    assert output.count("strongroom:") == bool(warning), output
 
 
-def test_a_script_that_follows_the_error_of_create_keeps_the_last_good_value(app):
+def test_repeating_the_import_suggested_by_create_keeps_the_rollback_value(app):
     name = f"{app.name}_Token"  # an import would convert it
     app.run("secret", "create", name, app.write(name, "good"))
     app.run("service", "create", app.name, "--secret", name)
-    said = app.run("secret", "create", name, app.write(name, "bad"), code=1)
-    (command,) = re.findall(rf"DIR/{name} [^`]*`strongroom ([^`]*)`", said)
+    output = app.run("secret", "create", name, app.write(name, "bad"), code=1)
+    (command,) = re.findall(rf"DIR/{name} [^`]*`strongroom ([^`]*)`", output)
     for _ in range(2):
         app.run(*shlex.split(command.replace("DIR", str(app.directory))))
     wait_until(lambda: app.read(name) == "bad", "the node has the new value")
@@ -203,15 +207,15 @@ def test_a_script_that_follows_the_error_of_create_keeps_the_last_good_value(app
     assert app.read(name) == "good"
 
 
-def test_update_says_what_replaces_the_value(app):
-    app.load("KEY=c4n4ry\n")
+def test_secret_update_keeps_the_value_and_explains_how_to_rotate_it(app):
+    app.import_env("KEY=c4n4ry\n")
     name = f"{app.name}-key"
     rotate = f"`strongroom secret rotate {name}`"
     assert rotate in app.run("secret", "update", name, code=1)
     assert rotate in app.run("secret", "update", name, "--confine", "node.name!=far")
     assert "is evicted" in app.run("secret", "update", name, "--generate", "password")
-    said = app.run("secret", "update", name, "--rotate-every", "30d")
-    assert app.cluster.ok("GET", f"/v1/secrets/{name}")["schedule"]["next_at"] in said
+    output = app.run("secret", "update", name, "--rotate-every", "30d")
+    assert app.cluster.ok("GET", f"/v1/secrets/{name}")["schedule"]["next_at"] in output
     assert app.read("KEY") == "c4n4ry"
-    app.follow(said, "replace it now")
+    app.run_advice(output, "replace it now")
     assert app.read("KEY") != "c4n4ry"

@@ -1,4 +1,4 @@
-"""A manager that dies on its way in: the same token brings it in, or it is in already."""
+"""A manager that is killed while it joins can finish by unlocking, or by reusing its token."""
 
 import json
 import subprocess
@@ -24,7 +24,7 @@ with stream_lines(["unix:" + sys.argv[1]], "POST", "/admin/join", body=sys.stdin
 
 
 def _join_until(manager: ManagerProcess, body: bytes, step: str) -> None:
-    """Ask to join, and cut the power when a step begins."""
+    """Start a join, and kill the joining manager when `step` begins."""
     words = [sys.executable, "-c", _JOIN, str(manager.admin_socket)]
     pipe = subprocess.PIPE
     with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL) as child:
@@ -39,8 +39,8 @@ def _join_until(manager: ManagerProcess, body: bytes, step: str) -> None:
         child.kill()
 
 
-def _bring_in(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, object]) -> bool:
-    """Unlock as an operator would; if that says so, join again. Return whether it joined again."""
+def _resume_join(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, object]) -> bool:
+    """Restart and unlock the manager, or else repeat its join. Return whether it was repeated."""
     manager.start()
     key = {"unlock_key": cluster.unlock_key}
     steps = manager.admin_steps("/admin/unlock", key) if manager.state() == "locked" else []
@@ -51,7 +51,7 @@ def _bring_in(cluster: RunningCluster, manager: ManagerProcess, body: dict[str, 
     return joins_again
 
 
-def _ready(cluster: RunningCluster) -> set[str]:
+def _list_ready_managers(cluster: RunningCluster) -> set[str]:
     managers = cluster.ok("GET", "/v1/managers")["managers"]
     return {manager["name"] for manager in managers if manager["state"] == "ready"}
 
@@ -59,8 +59,7 @@ def _ready(cluster: RunningCluster) -> set[str]:
 @pytest.mark.parametrize(
     "step", ["requesting admission", "becoming a learner", "catching up", "opening the store"]
 )
-def test_a_join_cut_short_is_taken_up_again(step: str) -> None:
-    """The first manager writes again once the second is back, whichever step it died in."""
+def test_manager_killed_at_any_join_step_can_finish_joining(step: str) -> None:
     with running_cluster(engine="etcd") as cluster:
         cluster.create_secret("before", b"x")
         token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
@@ -71,7 +70,10 @@ def test_a_join_cut_short_is_taken_up_again(step: str) -> None:
             "managers": [cluster.managers[0].join],
         }
         _join_until(joiner, json.dumps(body).encode(), step)
-        if not _bring_in(cluster, joiner, body):
-            wait_until(lambda: _ready(cluster) == {"m1", "m2"}, "`unlock` does not wait for this")
-        assert _ready(cluster) == {"m1", "m2"}
+        if not _resume_join(cluster, joiner, body):
+            wait_until(
+                lambda: _list_ready_managers(cluster) == {"m1", "m2"},
+                "`unlock` does not wait for this",
+            )
+        assert _list_ready_managers(cluster) == {"m1", "m2"}
         cluster.create_secret("after", b"y")

@@ -1,4 +1,4 @@
-"""The guided lab as it ships: it shows what it says, notices a lie, and leaves nothing behind."""
+"""Test the guided lab on real processes: its output, its detection of failures, and its cleanup."""
 
 import base64
 import io
@@ -51,7 +51,7 @@ EVIDENCE = (
     r"kill -9 .* secret rotate .*=> strongroom: error: no majority .* wc .*=> 32 ",
     r"=> locked \$ strongroom unlock .* unlocked .* secret rotate .*=> version 2 on ",
 )
-"""What each screen of the tour's steps shows, as `$ command => output` on one line."""
+"""One pattern per step of the tour, matched against its commands as `$ command => output`."""
 
 
 @pytest.fixture
@@ -60,8 +60,8 @@ def place() -> Iterator[Place]:
         yield made
 
 
-def changed_lab(directory: Path, file: str, before: str, after: str) -> Path:
-    """Return a checkout in which one file of the lab says something else."""
+def copy_lab_with_edit(directory: Path, file: str, before: str, after: str) -> Path:
+    """Copy the lab into `directory`, replace a text in one file, and return the new checkout."""
     shutil.copytree(REPOSITORY / "lab", directory / "lab")
     shutil.copytree(REPOSITORY / "strongroom", directory / "strongroom", symlinks=True)
     for name in (".tools", "agent", "cluster", "pyproject.toml"):
@@ -74,9 +74,8 @@ def changed_lab(directory: Path, file: str, before: str, after: str) -> Path:
 
 
 @pytest.mark.needs_root
-def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
-    """A third party that only claims to revoke: its old credential still works."""
-    lying = changed_lab(
+def test_lab_fails_if_a_revoked_credential_still_works(place: Place) -> None:
+    lying = copy_lab_with_edit(
         place.root, "apps/third_party_api.py", "self._revoked.add(number)", "del number"
     )
     done = place.run("--scenario", "stolen-worker", "--engine", "sqlite", repository=lying)
@@ -87,8 +86,7 @@ def test_lie_about_what_was_observed_fails_the_lab(place: Place) -> None:
 
 @pytest.mark.needs_root
 def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
-    """Managers with an engine that does not exist: told with what their log says."""
-    broken = changed_lab(
+    broken = copy_lab_with_edit(
         place.root, "runtime/stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
     )
     done = place.run(repository=broken)
@@ -99,8 +97,7 @@ def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
 
 
 @pytest.mark.needs_root
-def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
-    """What the killed one left is ended and unmounted; what only looks like it is not touched."""
+def test_lab_cleans_up_after_a_killed_lab_and_spares_other_processes(place: Place) -> None:
     command = place.command("--once", *SHORT)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
         assert killed.stdout is not None
@@ -108,9 +105,9 @@ def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
             if line.startswith("── 2"):
                 killed.kill()
                 break
-    stranger = place.layout.process_files / "stranger.json"
+    unrelated = place.layout.process_files / "stranger.json"
     start = identity_of(os.getpid())
-    stranger.write_text(f'{{"pid": {os.getpid()}, "identity": "{start}0"}}')
+    unrelated.write_text(f'{{"pid": {os.getpid()}, "identity": "{start}0"}}')
     assert len(place.left_behind()) > len(place.layout.ports) // 2
     done = place.run(*SHORT)
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
@@ -119,8 +116,8 @@ def test_lab_cleans_up_after_a_killed_one(place: Place) -> None:
     assert place.left_behind() == []
 
 
-def tutorial() -> list[tuple[str, str]]:
-    """Return each command that the tutorial has its reader type, and what it says will appear."""
+def list_tutorial_commands() -> list[tuple[str, str]]:
+    """Return each command of the lab's tutorial, with its documented output."""
     text = section(REPOSITORY, TOUR.tutorial)
     commands: list[tuple[str, str]] = []
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
@@ -131,18 +128,21 @@ def tutorial() -> list[tuple[str, str]]:
 
 
 def follow_tutorial(place: Place, command: str) -> str:
-    """Return what a terminal shows: notes too, which only in a pipe start with the program."""
+    """Run a command in the lab's environment; return its output as a terminal would show it."""
     done = finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
     return re.sub(r"(?m)^strongroom: ", "", done.stdout)
 
 
-def without_numbers(text: str) -> str:
-    """Return the text without the times it took."""
+def mask_durations(text: str) -> str:
+    """Replace each duration in the text with TIME."""
     return re.sub(r"[0-9.]+ m?s\b", "TIME", text)
 
 
-def page_answers(seen: str) -> int:
-    """Open the live picture's address as a browser does, which finds names in .localhost itself."""
+def fetch_page_status(seen: str) -> int:
+    """Request the web page whose URL the lab printed, and return the HTTP status.
+
+    Like a browser, this connects to loopback without looking up the name under .localhost.
+    """
     found = re.search(r"http://(\w+\.localhost:(\d+))(/enter/\w+)", seen)
     assert found is not None
     with closing(HTTPConnection(HOST, int(found[2]))) as connection:
@@ -158,24 +158,24 @@ def join_lines(text: str) -> str:
 def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: Place) -> None:
     command = place.command("--once", "--engine", "sqlite")
     done = finished([*without_noswap(place.root, has_swap=True), *command])
-    told = join_lines(done.stdout)
+    printed = join_lines(done.stdout)
     assert done.returncode == NOT_SHOWN, done.stdout + done.stderr  # what needs three managers
     not_shown = re.findall(r"^  NOT SHOWN (.*)$", done.stdout, re.MULTILINE)
     assert not any("blue" in claim or "uid" in claim for claim in not_shown), not_shown
-    assert re.search(r"--reuid=24102 .*Permission denied", told)
-    assert "Swap is active" in told.partition("findmnt")[0]
-    assert "keeps the files out of swap" not in told
-    assert "Swap was not searched" in told
-    assert "sudo" not in told
+    assert re.search(r"--reuid=24102 .*Permission denied", printed)
+    assert "Swap is active" in printed.partition("findmnt")[0]
+    assert "This tmpfs lacks noswap" in printed
+    assert "Swap was not searched" in printed
+    assert "sudo" not in printed
     assert place.left_behind() == []
 
 
 @pytest.mark.needs_root
-def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
-    """Wrong guesses cost nothing; the tutorial holds in a second terminal; Ctrl-C ends it."""
+def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Place) -> None:
+    """Wrong guesses do not fail the tour, and the tutorial works in a second terminal."""
     with take_tour(place.command(), guess="b") as (lab, seen):
-        assert page_answers(seen) == 200
-        told = [follow_tutorial(place, command) for command, _output in tutorial()]
+        assert fetch_page_status(seen) == 200
+        printed = [follow_tutorial(place, command) for command, _output in list_tutorial_commands()]
         _, _, _, neighbour, _, disks, _, rotation, *_ = split_steps(seen)
         for command, output in [*list_commands(neighbour), *list_commands(disks)[1:]]:
             assert follow_tutorial(place, command).split() == output.split()
@@ -193,8 +193,8 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     assert re.search(r"calls, [1-9]\d* were accepted and 0 refused", join_lines(rotation))
     assert "`strongroom lab task leaked-password`" in seen.rpartition("── ")[2]
     # The values do not end with a line end, and so the page has one more.
-    assert [without_numbers(text).rstrip() for text in told] == [
-        without_numbers(output).rstrip() for _command, output in tutorial()
+    assert [mask_durations(text).rstrip() for text in printed] == [
+        mask_durations(output).rstrip() for _command, output in list_tutorial_commands()
     ]
     assert re.findall(r"^(Your guess|Answer)", seen, re.MULTILINE) == [
         "Your guess",
@@ -205,7 +205,7 @@ def test_guided_tour_shows_everything_and_stays_up(place: Place) -> None:
     assert "DIFFERS" not in seen
     assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):
-        page_answers(seen)
+        fetch_page_status(seen)
     assert place.left_behind() == []
 
 
@@ -245,7 +245,7 @@ def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: Pla
     assert (place.layout.runtime / MARKER).exists()
 
 
-def test_second_lab_in_the_same_place_is_refused(place: Place) -> None:
+def test_second_lab_in_the_same_directory_is_refused(place: Place) -> None:
     place.layout.state.mkdir()
     lock = place.layout.lock
     with subprocess.Popen(["flock", str(lock), "cat"], stdin=subprocess.PIPE) as other:
@@ -269,8 +269,8 @@ def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(place:
     assert not place.layout.state.exists()
 
 
-def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
-    """The task has no cluster. Leaving it unsolved explains the line that make adds."""
+def test_lab_started_by_make_suggests_make_commands(place: Place) -> None:
+    """For an unsolved task, the lab also explains the `Error 1` that make prints."""
     done = finished(["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")])
     assert done.returncode == 1
     assert '`make lab ARGS="task leaked-password"`' in done.stdout
@@ -278,24 +278,24 @@ def test_under_make_commands_are_named_as_make_takes_them(place: Place) -> None:
     assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 
 
-def test_shell_needs_a_lab_that_is_up_and_a_service_of_it(place: Place) -> None:
+def test_lab_shell_requires_a_running_lab_and_a_known_service(place: Place) -> None:
     down = finished(place.command("shell", "red"))
-    stranger = finished(place.command("shell", "purple"))
+    unrelated = finished(place.command("shell", "purple"))
     assert down.returncode == UNUSABLE
-    assert stranger.returncode == UNUSABLE
+    assert unrelated.returncode == UNUSABLE
     assert "no lab is up; start one with `strongroom lab`" in down.stderr
     assert (
-        "there is no service 'purple' in the lab; there are red, blue, twitter" in stranger.stderr
+        "there is no service 'purple' in the lab; there are red, blue, twitter" in unrelated.stderr
     )
 
 
-def succeed(place: Place, line: str) -> None:
+def run_lab_command(place: Place, line: str) -> None:
     done = finished(place.command(*line.removeprefix("lab ").split()))
     assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.needs_root
-def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -> None:
+def test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files(place: Place) -> None:
     with subprocess.Popen(
         place.command("--auto", "--verbose"), stdout=subprocess.PIPE, text=True
     ) as killed:
@@ -307,23 +307,22 @@ def test_reset_ends_what_a_killed_lab_left_and_nothing_of_others(place: Place) -
                 break
     assert refused.returncode == UNUSABLE
     assert f"a lab is already running (pid {killed.pid})" in refused.stderr
-    stranger = place.layout.state / "notes.txt"
-    stranger.write_text("not the lab's")
+    unrelated = place.layout.state / "notes.txt"
+    unrelated.write_text("not the lab's")
     assert "ended m1" in finished(place.command("reset")).stdout
     assert place.left_behind() == []
-    assert stranger.exists()
-    stranger.unlink()
-    run_twice("lab reset", partial(succeed, place), lambda: sorted(place.root.rglob("*")))
+    assert unrelated.exists()
+    unrelated.unlink()
+    run_twice("lab reset", partial(run_lab_command, place), lambda: sorted(place.root.rglob("*")))
     assert not place.layout.state.exists()
 
 
 @pytest.mark.long
 @pytest.mark.needs_root
 def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
-    """Unpacked in a network namespace with nothing in it but loopback."""
     archive = place.root / "bundle.tar"
     list_members = partial(subprocess.check_output, ["tar", "-tf", archive])
-    run_twice(f"lab bundle --output {archive}", partial(succeed, place), list_members)
+    run_twice(f"lab bundle --output {archive}", partial(run_lab_command, place), list_members)
     subprocess.run(["tar", "-xf", archive, "-C", place.root], check=True)
     (copy,) = place.root.glob("strongroom-*")
     assert "Nothing is fetched" in (copy / "OFFLINE.md").read_text()
@@ -337,8 +336,8 @@ def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
 
 
 @pytest.mark.parametrize("taken", ["state", "runtime"])
-def test_directory_of_others_is_left_alone(place: Place, taken: str) -> None:
-    """The lab empties its directories, so it takes none that holds anything else."""
+def test_lab_refuses_a_directory_with_unrelated_files(place: Place, taken: str) -> None:
+    """The lab empties its directories, so it would delete those files."""
     others = getattr(place.layout, taken) / "logs" / "others.log"
     others.parent.mkdir(parents=True)
     others.touch()
@@ -352,9 +351,7 @@ def test_directory_of_others_is_left_alone(place: Place, taken: str) -> None:
     ("claims", "code"),
     [((1, 1), ALL_SHOWN), ((1, 2), DIFFERS), ((None, 1), NOT_SHOWN), ((None, 2), DIFFERS), ((), 1)],
 )
-def test_exit_code_tells_the_worst_that_was_observed(
-    claims: Sequence[int | None], code: int
-) -> None:
+def test_exit_code_reflects_the_worst_check_result(claims: Sequence[int | None], code: int) -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     for seen in claims:

@@ -32,20 +32,20 @@ def account(request: pytest.FixtureRequest, programs: Path) -> Iterator[Account]
         yield made
 
 
-def not_shown(output: str) -> set[str]:
+def list_skipped_claims(output: str) -> set[str]:
     return set(re.findall(r"^  NOT SHOWN (.*?): ", output, re.MULTILINE))
 
 
 @pytest.mark.long
-def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Account) -> None:
+def test_unprivileged_tour_falls_back_to_sqlite_if_etcd_is_too_old(account: Account) -> None:
     etcd = account.home / "bin" / "etcd"
     etcd.write_text("#!/bin/sh\necho 'etcd Version: 3.3.25'\n")
     etcd.chmod(0o755)
     done = account.lab("--auto")
     assert done.returncode == NOT_SHOWN, done.stdout + done.stderr
-    told = " ".join(done.stdout.split())
-    assert f"{etcd} cannot be used (etcd 3.3.25 is too old" in told
-    assert not_shown(done.stdout) == {
+    text = " ".join(done.stdout.split())
+    assert f"{etcd} cannot be used (etcd 3.3.25 is too old" in text
+    assert list_skipped_claims(done.stdout) == {
         "two more managers join",
         "another manager takes over from the leader",
         "one manager of three accepts no change",
@@ -53,16 +53,16 @@ def test_tour_runs_for_an_ordinary_account_whose_etcd_is_refused(account: Accoun
         "files under uids of their own",
         "isolation between blue and red",
     }
-    assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", told)
-    assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", told)
-    assert "make " not in " ".join(re.findall(r"`[^`]*`", told))
-    (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", told)
+    assert re.search(r"\$ findmnt .* FSTYPE tmpfs .* OK 4 checks held", text)
+    assert re.search(r"store_record .*store\.db .* value \.{3}[0-9a-f]{60} ", text)
+    assert "make " not in " ".join(re.findall(r"`[^`]*`", text))
+    (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", text)
     assert Path(page).is_file()
     assert account.left_behind() == []
 
 
 @pytest.mark.long
-def test_tour_fits_the_screen_and_answers_only_what_it_showed(account: Account) -> None:
+def test_tour_fits_the_screen_and_omits_the_quiz_of_skipped_steps(account: Account) -> None:
     with account.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
@@ -98,7 +98,7 @@ def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(accoun
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "told"),
+    ("words", "code", "text"),
     [
         ("--scenario failover", NOT_SHOWN, "the package is etcd-server"),
         ("task locked-quorum", NOT_SHOWN, THREE_MANAGERS),
@@ -106,11 +106,13 @@ def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(accoun
         ("bundle", UNUSABLE, "run `make lab ARGS=bundle` in a checkout"),
     ],
 )
-def test_what_cannot_run_says_so_before_anything_starts(account, words, code, told) -> None:
+def test_lab_reports_missing_prerequisites_before_creating_files(
+    account, words, code, text
+) -> None:
     done = account.lab(*words.split())
     assert done.returncode == code
-    assert told in " ".join((done.stdout + done.stderr).split())
-    assert [one.name for one in account.home.iterdir()] == ["bin"]
+    assert text in " ".join((done.stdout + done.stderr).split())
+    assert [path.name for path in account.home.iterdir()] == ["bin"]
 
 
 @pytest.mark.parametrize(
@@ -121,19 +123,19 @@ def test_what_cannot_run_says_so_before_anything_starts(account, words, code, to
         ("task locked-quorum", {STARTED_BY: "make"}, NOT_SHOWN),  # 0 would mean "solved"
     ],
 )
-def test_make_passes_a_scenario_that_is_not_shown_except_in_ci(account, words, env, code) -> None:
+def test_skipped_scenario_exits_with_0_under_make_except_in_ci(account, words, env, code) -> None:
     assert account.lab(*words.split(), **env).returncode == code
 
 
-def test_lab_without_root_ends_with_what_root_would_add(account: Account) -> None:
+def test_unprivileged_lab_suggests_sudo_for_skipped_checks(account: Account) -> None:
     done = account.lab("--scenario", "hostile-app", "--auto", **{STARTED_BY: "make"})
     assert done.returncode == DONE, done.stdout
-    assert bool(not_shown(done.stdout)) is True, done.stdout
+    assert bool(list_skipped_claims(done.stdout)) is True, done.stdout
     assert '`sudo make lab ARGS="--scenario hostile-app"`' in done.stdout.splitlines()[-1]
 
 
-def test_installation_without_the_lab_says_what_to_use(account: Account) -> None:
-    """As in the image of a manager."""
+def test_installation_without_the_lab_points_to_the_lab_image(account: Account) -> None:
+    """The manager's container image is installed without the lab."""
     (lab,) = account.programs.parent.glob("lib/*/site-packages/strongroom/lab")
     removed = lab.rename(lab.with_name("removed"))
     try:
@@ -152,7 +154,8 @@ both_accounts = pytest.mark.parametrize(
 @pytest.mark.long
 @both_accounts
 @pytest.mark.parametrize(
-    "name", [one.name for one in SCENARIOS if one is not TOUR and not one.needs_etcd]
+    "name",
+    [scenario.name for scenario in SCENARIOS if scenario is not TOUR and not scenario.needs_etcd],
 )
 def test_every_scenario_runs_on_sqlite(account: Account, name: str) -> None:
     done = account.lab("--scenario", name, "--auto")
@@ -164,7 +167,7 @@ def test_every_scenario_runs_on_sqlite(account: Account, name: str) -> None:
 
 @pytest.mark.long
 @both_accounts
-@pytest.mark.parametrize("name", [one.name for one in TASKS if len(one.managers) <= 1])
+@pytest.mark.parametrize("name", [task.name for task in TASKS if len(task.managers) <= 1])
 def test_every_task_is_solved_on_sqlite(account: Account, name: str) -> None:
     done = account.lab("task", name, typed=f"check\n{task_named(name).solution}")
     assert done.returncode == DONE, done.stdout + done.stderr

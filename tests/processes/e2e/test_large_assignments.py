@@ -1,4 +1,4 @@
-"""No valid services cut a node off or end its agent, which runs under `ulimit -d 200000`.
+"""Large services must not disconnect a node or crash its agent, even under `ulimit -d 200000`.
 
 `SCALE=10` takes ten times as many services; docs/design/sizing.md has those results.
 """
@@ -19,7 +19,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def cluster(record_property) -> Iterator[RunningCluster]:
-    """One node with the service `pay` of another team; its agent is stopped."""
+    """A cluster whose only node has the unrelated service `pay`. The node's agent is stopped."""
     with running_cluster(agents=1) as running:
         (agent,) = running.agents
         running.create_secret("key", b"first")
@@ -86,11 +86,11 @@ def test_services_beyond_the_budget_fail_until_space_is_freed(cluster: RunningCl
     def has_files(name: str) -> bool:
         return agent.read(name, f"{name}-3") == large.value_of(f"{name}-3")
 
-    def is_settled() -> bool:
+    def all_have_files_or_error() -> bool:
         assert agent.running
         return all(has_files(name) or large.error_of(cluster, name) for name in names)
 
-    wait_until(is_settled, "each service has its files or an error", large.PATIENCE_S)
+    wait_until(all_have_files_or_error, "each service has its files or an error", large.PATIENCE_S)
     mounted = list(filter(has_files, names))
     failed = [name for name in names if name not in mounted]
     assert 8 * SCALE * MIB * 0.9 < len(mounted) * 4 * large.LARGEST_VALUE <= 10 * SCALE * MIB
@@ -110,7 +110,9 @@ def test_services_beyond_the_budget_fail_until_space_is_freed(cluster: RunningCl
     assert not any(large.error_of(cluster, name) for name in mounted)
 
 
-def test_more_values_than_the_agent_can_hold_arrive_after_a_reboot(cluster: RunningCluster) -> None:
+def test_values_exceeding_agent_memory_are_delivered_after_a_reboot(
+    cluster: RunningCluster,
+) -> None:
     (agent,) = cluster.agents
     agent.start()
     names = [f"heavy{number}" for number in range(5 * SCALE)]

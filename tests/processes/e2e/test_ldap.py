@@ -1,4 +1,5 @@
-"""Sign-on at OpenLDAP, typed as docs/how-to/sign-on.md has it, with real managers."""
+"""Test sign-on with a real OpenLDAP and real managers, by the commands of
+docs/how-to/sign-on.md."""
 
 import os
 import pty
@@ -30,8 +31,8 @@ CREATE = ("secret", "create", "seen", "--generate", "--label", "team=web")
 
 
 @dataclass
-class Office:
-    """A cluster whose admin has connected a directory in which bob and carol are in team web."""
+class LdapSite:
+    """A cluster connected to an LDAP directory, in which bob and carol belong to the group web."""
 
     cluster: object
     admin: CommandLine
@@ -64,20 +65,20 @@ class Office:
         shell.ok(*self.login_words(name), stdin=f"{password_of(name)}\n".encode())
         return shell
 
-    def findings(self):
+    def run_status(self):
         done = self.admin.run("status")
         return done.stdout + done.stderr
 
 
 @pytest.fixture(scope="module")
-def office(tmp_path_factory):
+def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("ldap")
-    with running_slapd(directory / "slapd") as server, rights_site(directory) as site:
-        yield Office(site.cluster, site.shell, server, site.restore).connect()
+    with running_slapd(directory / "slapd") as server, rights_site(directory) as rights:
+        yield LdapSite(rights.cluster, rights.shell, server, rights.restore).connect()
 
 
-def test_a_person_logs_in_and_works_in_their_team(office):
-    bob = office.login("bob")
+def test_a_person_logs_in_and_works_in_their_team(site):
+    bob = site.login("bob")
     bob.ok("secret", "create", "web-key", "--generate", "--label", "team=web")
     bob.refused(3, "secret", "create", "key", "--generate", "--label", "team=ops")
     bob.refused(3, "sign-on", "test", "bob")
@@ -91,80 +92,78 @@ def test_a_person_logs_in_and_works_in_their_team(office):
     advised = bob.refused(3, "secret", "ls").split("`")[1]
     bob.ok(*shlex.split(advised)[1:], stdin=password_of("bob").encode())
     bob.ok("secret", "ls")
-    assert "bob" in office.login("dan").ok("operator", "ls")
+    assert "bob" in site.login("dan").ok("operator", "ls")
 
 
 @pytest.mark.threat("T-157")
-def test_no_password_is_read_before_the_cluster_is_proven(office):
-    *words, place, flag, name = office.login_words("bob")
+def test_login_verifies_the_cluster_before_it_reads_the_password(site):
+    *words, place, flag, name = site.login_words("bob")
     other = f"{place.partition('sha256:')[0]}sha256:{'0' * 64}"
-    said = CommandLine(office.cluster.base / "misled").refused(3, *words, other, flag, name)
-    assert "does not belong to the cluster" in said  # and not that the password is empty
+    output = CommandLine(site.cluster.base / "misled").refused(3, *words, other, flag, name)
+    assert "does not belong to the cluster" in output  # and not that the password is empty
 
 
-def test_a_teams_group_without_members_is_a_warning(office):
-    done = office.admin.run("team", "create", "typo", "--group", f"cn=wbe,{GROUPS}")
+def test_team_commands_warn_of_a_group_that_matches_nobody(site):
+    done = site.admin.run("team", "create", "typo", "--group", f"cn=wbe,{GROUPS}")
     assert done.code == 0, done
     assert "finds no group cn=wbe" in done.stderr, done
     groups = ("--group", f"cn=web,{GROUPS}", "--group", "web")
-    (warning,) = office.admin.run("team", "update", "typo", *groups, "-q").stderr.splitlines()
+    (warning,) = site.admin.run("team", "update", "typo", *groups, "-q").stderr.splitlines()
     assert "'web' matches nobody" in warning
-    assert f"cn=web,{GROUPS}" in Advice(office.admin, Code.GROUP_UNMATCHED).look(NAME="bob")
-    office.admin.ok("team", "rm", "typo")
+    assert f"cn=web,{GROUPS}" in Advice(site.admin, Code.GROUP_UNMATCHED).look(NAME="bob")
+    site.admin.ok("team", "rm", "typo")
 
 
 @pytest.mark.long
-def test_a_person_who_is_hidden_from_the_reader_is_removed_by_hand(office):
-    server = office.server
+def test_user_hidden_from_the_ldap_reader_keeps_access_until_removed(site):
+    server = site.server
     unit = server.add_unit("interns")
     server.change(f"cn=web,{GROUPS}", "add", "member", server.add_person("intern", unit))
-    intern = office.login("intern")
+    intern = site.login("intern")
     server.restart(access=f'access to dn.subtree="{unit}" by * none')
-    office.admin.ok("team", "create", "starts-a-check")
-    advice = Advice(office.admin, Code.DIRECTORY_UNCLEAR)
+    site.admin.ok("team", "create", "starts-a-check")
+    advice = Advice(site.admin, Code.DIRECTORY_UNCLEAR)
     intern.ok("secret", "ls")
-    tested = office.admin.run(*advice.commands[0].replace("NAME", "intern").split()[1:])
+    tested = site.admin.run(*advice.commands[0].replace("NAME", "intern").split()[1:])
     assert "reader" in tested.stdout + tested.stderr, tested
     advice.type(advice.repairs[0], NAME="intern")
     intern.refused(3, "secret", "ls")
     server.restart()
 
 
-def test_a_dry_run_shows_who_would_lose_access(office):
-    office.login("bob", "dry-run")
-    before = office.admin.json("sign-on", "show")
-    typed = commands_of("sign-on#openldap")[0].replace(
-        "ldaps://ldap.example.org", office.server.url
-    )
+def test_a_dry_run_shows_who_would_lose_access(site):
+    site.login("bob", "dry-run")
+    before = site.admin.json("sign-on", "show")
+    typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", site.server.url)
     flags = ("--dry-run", "--full-schema", "--person-filter", "(!(uid=bob))")
-    done = office.admin.run(*shlex.split(typed)[1:], *flags)
+    done = site.admin.run(*shlex.split(typed)[1:], *flags)
     assert done.code == 0, done
     assert "lose access" in done.stderr, done
     assert ": bob" in done.stderr, done
-    assert office.admin.json("sign-on", "show") == before
+    assert site.admin.json("sign-on", "show") == before
 
 
-def test_flags_of_the_other_kind_are_refused(office):
-    ldap = ("sign-on", "set", "--ldap", office.server.url)
+def test_sign_on_set_refuses_missing_flags_and_mixed_ldap_and_oidc_flags(site):
+    ldap = ("sign-on", "set", "--ldap", site.server.url)
     complete = (*ldap, "--preset", "ad", "--base", "dc=x", "--reader", "x")
-    for words, said in (
+    for words, output in (
         (ldap, "required: --preset, --base, --reader"),
         ((*complete, "--device-codes"), "--device-codes: not allowed with argument --ldap"),
         (("sign-on", "set", "--issuer", "https://x"), "required: --client-id"),
     ):
-        done = office.admin.run(*words)
+        done = site.admin.run(*words)
         assert done.code == 2, done
-        assert said in done.stderr, done
+        assert output in done.stderr, done
 
 
 @pytest.mark.threat("T-160")
-def test_a_typed_password_is_on_no_screen_and_in_no_file(office):
-    shell = CommandLine(office.cluster.base / "terminal")
+def test_login_password_is_neither_echoed_nor_written_to_a_file(site):
+    shell = CommandLine(site.cluster.base / "terminal")
     screen, terminal = pty.openpty()
     with (
         os.fdopen(screen, "r+b", buffering=0) as keyboard,
         subprocess.Popen(
-            [SCRIPTS / "strongroom", *office.login_words("carol")],
+            [SCRIPTS / "strongroom", *site.login_words("carol")],
             stdin=terminal, stdout=terminal, stderr=terminal, env=shell.env, start_new_session=True,
         ) as command,
     ):  # fmt: skip
@@ -184,72 +183,72 @@ def test_a_typed_password_is_on_no_screen_and_in_no_file(office):
         finally:
             command.kill()
             os.close(terminal)
-    shell.refused(3, *office.login_words(password_of("carol")), stdin=b"Canary")
+    shell.refused(3, *site.login_words(password_of("carol")), stdin=b"Canary")
     audit = ("audit", "query", "--action", "operator.login")
-    wait_until(lambda: "0 entries have the name" in office.admin.ok(*audit), "it is audited")
-    assert "anary-" not in office.admin.ok("audit", "query", "--format", "json")
-    homes = {office.cluster.base, office.admin.home}
+    wait_until(lambda: "0 entries have the name" in site.admin.ok(*audit), "it is audited")
+    assert "anary-" not in site.admin.ok("audit", "query", "--format", "json")
+    homes = {site.cluster.base, site.admin.home}
     files = [path for home in homes for path in home.rglob("*") if path.is_file()]
     assert {path.name for path in files if b"anary-" in path.read_bytes()} == {"reader.password"}
 
 
 @pytest.mark.threat("T-161")
-def test_a_leaver_loses_access_and_their_open_stream(office):
-    server, web = office.server, f"cn=web,{GROUPS}"
+def test_user_deleted_from_ldap_loses_access_and_their_event_stream(site):
+    server, web = site.server, f"cn=web,{GROUPS}"
     server.change(web, "add", "member", dn := server.add_person("erin"))
     server.change(web, "add", "member", server.add_person("leaver"))
-    erin, leaver = office.login("erin"), office.login("leaver")
+    erin, leaver = site.login("erin"), site.login("leaver")
     stream = erin.start("events", "--follow", "--since", erin.json(*CREATE)["revision"])
     erin.ok("secret", "rm", "seen")
     wait_until(lambda: "seen" in stream.text(), "the stream is open")
     server.stop()
-    office.admin.ok("team", "create", "wakes-the-check")
-    wait_until(lambda: "connection refused" in office.findings(), "status warns")
-    Advice(office.admin, Code.DIRECTORY_CHECK_FAILED).follow(NAME="leaver")
+    site.admin.ok("team", "create", "wakes-the-check")
+    wait_until(lambda: "connection refused" in site.run_status(), "status warns")
+    Advice(site.admin, Code.DIRECTORY_CHECK_FAILED).follow(NAME="leaver")
     leaver.refused(3, "secret", "ls")
     erin.ok("secret", "ls")
     server.start()
     server.delete(dn)
-    office.admin.ok("team", "rm", "wakes-the-check")
+    site.admin.ok("team", "rm", "wakes-the-check")
     assert stream.wait() == 3
     assert "operator login" in erin.refused(3, "secret", "ls")
-    assert "ended the access of erin" in office.findings()
-    assert "the entry is gone" in office.admin.ok("audit", "query", "--action", "operator.check")
-    Advice(office.admin, Code.DIRECTORY_ENDED_ACCESS).follow(NAME="erin")
-    assert "erin" not in office.admin.ok("operator", "ls", "-q")
-    wait_until(lambda: "directory" not in office.findings(), "status is quiet")
+    assert "ended the access of erin" in site.run_status()
+    assert "the entry is gone" in site.admin.ok("audit", "query", "--action", "operator.check")
+    Advice(site.admin, Code.DIRECTORY_ENDED_ACCESS).follow(NAME="erin")
+    assert "erin" not in site.admin.ok("operator", "ls", "-q")
+    wait_until(lambda: "directory" not in site.run_status(), "status is quiet")
 
 
 @pytest.mark.threat("T-136")
-def test_a_restore_suspends_the_directory_until_it_is_admitted(office):
-    before, words = office.login("carol", "before"), office.login_words("carol")
-    office.admin.ok("backup", "create", "ldap.backup")
-    printed = office.restore("ldap.backup")
-    assert f"sign-on at {office.server.url}" in printed
+def test_restore_suspends_ldap_sign_on_until_an_admin_admits_it(site):
+    before, words = site.login("carol", "before"), site.login_words("carol")
+    site.admin.ok("backup", "create", "ldap.backup")
+    printed = site.restore("ldap.backup")
+    assert f"sign-on at {site.server.url}" in printed
     typed = password_of("carol").encode()
     assert "suspended" in before.refused(1, *words, stdin=typed)
     before.refused(3, "secret", "ls")
-    run_commands(office.admin, printed)
-    office.login("carol", "after").ok(*CREATE)
+    run_commands(site.admin, printed)
+    site.login("carol", "after").ok(*CREATE)
 
 
 @pytest.mark.long
 @pytest.mark.threat("T-159")
 @pytest.mark.threat("T-161")
-def test_three_managers_share_the_limit_and_the_check_outlives_one(tmp_path):
+def test_managers_share_the_login_limit_and_ldap_checks_survive_failover(tmp_path):
     with running_slapd(tmp_path) as server, running_cluster(3, engine="etcd") as cluster:
         admin = CommandLine(cluster.base / "admin")
         admin.ok(
             "operator", "renew", "admin", "--admin-socket", str(cluster.managers[0].admin_socket)
         )
-        office = Office(cluster, admin, server).connect()
-        bob, guesser = office.login("bob"), CommandLine(cluster.base / "guesser")
-        said = [guesser.run(*office.login_words("carol", n % 3), stdin=b"x") for n in range(7)]
-        assert ["too many" in done.stderr for done in said] == [False] * 5 + [True] * 2
+        site = LdapSite(cluster, admin, server).connect()
+        bob, guesser = site.login("bob"), CommandLine(cluster.base / "guesser")
+        output = [guesser.run(*site.login_words("carol", n % 3), stdin=b"x") for n in range(7)]
+        assert ["too many" in done.stderr for done in output] == [False] * 5 + [True] * 2
         assert server.count_binds(f"uid=carol,{PEOPLE}") == 5
-        next(one for one in cluster.managers if "duty.taken" in one.text()).kill()
+        next(manager for manager in cluster.managers if "duty.taken" in manager.text()).kill()
         wait_until(lambda: sum("duty.taken" in m.text() for m in cluster.managers) > 1, "it moved")
         bob.ok(*CREATE)
         server.change(f"uid=bob,{PEOPLE}", "add", "pwdAccountLockedTime", "000001010000Z")
-        wait_until(lambda: "access of bob" in office.findings(), "the check ran", 5 * CHECK_S)
+        wait_until(lambda: "access of bob" in site.run_status(), "the check ran", 5 * CHECK_S)
         bob.refused(3, "secret", "ls")

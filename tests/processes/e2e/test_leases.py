@@ -1,4 +1,4 @@
-"""The dead-man's switch on real nodes: cut off, or stopped and woken late."""
+"""Real nodes wipe leased files when they lose their manager, even if the agent was suspended."""
 
 import json
 import os
@@ -13,10 +13,10 @@ from tests.harness.components.node import PYTHON
 from tests.harness.network.relay import Relay
 
 UID = 26_501
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 FILES = ("kept", "default", "short", "long")
 
-# Sent at once; the answer is read until the end, whenever it comes.
+# This client sends its request at once, and waits for the response without a timeout.
 _GET = """
 import os, socket, sys
 connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -34,7 +34,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def relay(cluster: RunningCluster) -> Iterator[Relay]:
-    """Both agents reach their manager through it only."""
+    """A TCP relay that the test can cut. It is both agents' only route to their manager."""
     with Relay(cluster.managers[0].api) as relay:
         for agent in cluster.agents:
             agent.stop()
@@ -43,13 +43,13 @@ def relay(cluster: RunningCluster) -> Iterator[Relay]:
         yield relay
 
 
-def held(agent: AgentProcess) -> set[str]:
-    """Return which files are there."""
+def list_mounted_files(agent: AgentProcess) -> set[str]:
+    """Return the names of the service's files that exist on this node."""
     return {name for name in FILES if agent.read("lab", name) is not None}
 
 
-def ask(agent: AgentProcess) -> "subprocess.Popen[bytes]":
-    """Ask as the service for `short`, over its own socket."""
+def request_secret(agent: AgentProcess) -> "subprocess.Popen[bytes]":
+    """Start a client with the service's uid that requests `short` from the workload socket."""
     directory = os.open(agent.run_dir / "workload" / "lab", os.O_PATH)
     try:
         return subprocess.Popen(
@@ -60,25 +60,26 @@ def ask(agent: AgentProcess) -> "subprocess.Popen[bytes]":
         os.close(directory)
 
 
-def answer(asking: "subprocess.Popen[bytes]") -> tuple[bool, bytes]:
-    """Return whether it was given, and what."""
-    out, _ = asking.communicate(timeout=PATIENCE_S)
+def read_response(client: "subprocess.Popen[bytes]") -> tuple[bool, bytes]:
+    """Wait for the client; return whether its request succeeded, and the response body."""
+    out, _ = client.communicate(timeout=TIMEOUT_S)
     head, _, body = out.partition(b"\n")
     return bool(json.loads(head)["ok"]), body
 
 
-def has_ended(agent: AgentProcess, lease_s: float) -> bool:
-    """Return whether a lease is over that counts from the last request granted to an agent."""
+def has_lease_expired(agent: AgentProcess, lease_s: float) -> bool:
+    """Return whether `lease_s` has passed since the agent sent its last successful renewal."""
     stored = json.loads((agent.run_dir / "lease.json").read_bytes())
     return time.clock_gettime(time.CLOCK_BOOTTIME) > float(stored["sent_s"]) + lease_s
 
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-33")
-def test_files_go_with_their_leases_and_come_back_with_the_network(
+def test_files_are_wiped_when_leases_expire_and_return_on_reconnect(
     cluster: RunningCluster, relay: Relay
 ) -> None:
-    """n1 runs on behind the cut; n2 is stopped with it, and woken once the lease is over."""
+    """Both nodes lose the network. n1 keeps running; n2 is suspended until its lease has
+    expired."""
     for name in FILES:
         cluster.create_secret(name, name.encode())
     wipe = {"on_lease_loss": "wipe"}
@@ -91,24 +92,30 @@ def test_files_go_with_their_leases_and_come_back_with_the_network(
     cluster.create_service("lab", UID, references=references, **{"global": True})
     running, stopped = cluster.agents
     for agent in cluster.agents:
-        wait_until(lambda a=agent: held(a) == set(FILES), "all is mounted")  # type: ignore[misc]  # mypy cannot infer a lambda with a default
-        assert answer(ask(agent)) == (True, b"short")
+        wait_until(lambda a=agent: list_mounted_files(a) == set(FILES), "all is mounted")  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+        assert read_response(request_secret(agent)) == (True, b"short")
 
     relay.cut()
     stopped.pause()
-    wait_until(lambda: "short" not in held(running), "the short lease has ended", PATIENCE_S)
-    assert held(running) == {"kept", "default", "long"}
-    assert not answer(ask(running))[0]
+    wait_until(
+        lambda: "short" not in list_mounted_files(running), "the short lease has ended", TIMEOUT_S
+    )
+    assert list_mounted_files(running) == {"kept", "default", "long"}
+    assert not read_response(request_secret(running))[0]
 
-    # Nobody wiped there: the agent itself has to. Asked while it stands still, it wakes too late.
-    wait_until(lambda: has_ended(stopped, 30), "its short lease has ended as well", PATIENCE_S)
-    assert held(stopped) == set(FILES)
-    asking = ask(stopped)
+    # The suspended agent cannot wipe. When it resumes, it must refuse the request that is waiting.
+    wait_until(
+        lambda: has_lease_expired(stopped, 30), "its short lease has ended as well", TIMEOUT_S
+    )
+    assert list_mounted_files(stopped) == set(FILES)
+    client = request_secret(stopped)
     stopped.resume()
-    assert not answer(asking)[0]
-    wait_until(lambda: held(stopped) == {"kept", "default", "long"}, "the late one wipes", 10)
+    assert not read_response(client)[0]
+    wait_until(
+        lambda: list_mounted_files(stopped) == {"kept", "default", "long"}, "the late one wipes", 10
+    )
 
     relay.heal()
     for agent in cluster.agents:
-        wait_until(lambda a=agent: held(a) == set(FILES), "all is back", PATIENCE_S)  # type: ignore[misc]  # mypy cannot infer a lambda with a default
-        assert answer(ask(agent)) == (True, b"short")
+        wait_until(lambda a=agent: list_mounted_files(a) == set(FILES), "all is back", TIMEOUT_S)  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+        assert read_response(request_secret(agent)) == (True, b"short")

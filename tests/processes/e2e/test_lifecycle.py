@@ -1,4 +1,4 @@
-"""Secrets, services and nodes over their whole life, with real agents."""
+"""Create, update and remove secrets, services and nodes, and check the files on real agents."""
 
 import os
 import shutil
@@ -22,16 +22,16 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def _nodes_of(cluster: RunningCluster, service: str) -> set[str]:
+def _list_task_nodes(cluster: RunningCluster, service: str) -> set[str]:
     tasks = cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]
     return {task["node"] for task in tasks}
 
 
-def _holders(cluster: RunningCluster, service: str, target: str) -> set[str]:
+def _list_nodes_with_file(cluster: RunningCluster, service: str, target: str) -> set[str]:
     return {agent.name for agent in cluster.agents if agent.read(service, target) is not None}
 
 
-def _update(cluster: RunningCluster, name: str, **change: object) -> None:
+def _update_service(cluster: RunningCluster, name: str, **change: object) -> None:
     service = cluster.ok("GET", f"/v1/services/{name}")
     spec = {k: v for k, v in service["spec"].items() if not (k == "replicas" and v is None)}
     body = {
@@ -41,46 +41,49 @@ def _update(cluster: RunningCluster, name: str, **change: object) -> None:
     cluster.wait_rollout(cluster.ok("PUT", f"/v1/services/{name}", body)["rollout"])
 
 
-def test_draining_a_node_moves_its_tasks_and_takes_its_files(cluster: RunningCluster) -> None:
-    """The other node gets the files, the drained one loses them, and gets none until it is active
-    again."""
+def test_draining_a_node_moves_its_tasks_and_removes_its_files(cluster: RunningCluster) -> None:
     cluster.create_secret("drained", b"value")
     cluster.create_service("drains", 21_001, "drained")
-    (before,) = _holders(cluster, "drains", "drained")
+    (before,) = _list_nodes_with_file(cluster, "drains", "drained")
     cluster.ok("PATCH", f"/v1/nodes/{before}", {"availability": "drain"})
     try:
         (after,) = {"n1", "n2"} - {before}
-        wait_until(lambda: _holders(cluster, "drains", "drained") == {after}, "the task moved")
-        assert _nodes_of(cluster, "drains") == {after}
+        wait_until(
+            lambda: _list_nodes_with_file(cluster, "drains", "drained") == {after}, "the task moved"
+        )
+        assert _list_task_nodes(cluster, "drains") == {after}
         cluster.create_service("everywhere", 21_002, "drained", **{"global": True})
-        assert _holders(cluster, "everywhere", "drained") == {after}
+        assert _list_nodes_with_file(cluster, "everywhere", "drained") == {after}
     finally:
         cluster.ok("PATCH", f"/v1/nodes/{before}", {"availability": "active"})
     wait_until(
-        lambda: _holders(cluster, "everywhere", "drained") == {"n1", "n2"}, "the node is back"
+        lambda: _list_nodes_with_file(cluster, "everywhere", "drained") == {"n1", "n2"},
+        "the node is back",
     )
-    assert _nodes_of(cluster, "drains") == {after}, "a task that may stay does not move"
+    assert _list_task_nodes(cluster, "drains") == {after}, "a task that may stay does not move"
 
 
-def test_a_constraint_says_where_the_files_are(cluster: RunningCluster) -> None:
-    """Only the labelled node gets the task; a label that goes takes the task with it."""
+def test_only_nodes_that_match_a_constraint_have_the_files(cluster: RunningCluster) -> None:
     cluster.create_secret("placed", b"value")
     cluster.create_service("zoned", 21_010, "placed", constraints=["node.labels.zone==b"])
-    assert _holders(cluster, "zoned", "placed") == {"n2"}
+    assert _list_nodes_with_file(cluster, "zoned", "placed") == {"n2"}
     cluster.ok("PATCH", "/v1/nodes/n2", {"add_labels": {"zone": "c"}})
-    wait_until(lambda: not _holders(cluster, "zoned", "placed"), "no node fits any more")
+    wait_until(
+        lambda: not _list_nodes_with_file(cluster, "zoned", "placed"), "no node fits any more"
+    )
     cluster.ok("PATCH", "/v1/nodes/n2", {"add_labels": {"zone": "b"}})
-    wait_until(lambda: _holders(cluster, "zoned", "placed") == {"n2"}, "the node fits again")
+    wait_until(
+        lambda: _list_nodes_with_file(cluster, "zoned", "placed") == {"n2"}, "the node fits again"
+    )
 
 
 def test_update_and_rollback_change_the_files_in_place(cluster: RunningCluster) -> None:
-    """An update adds and renames files; the rollback brings the first spec back."""
     cluster.create_secret("first", b"1")
     cluster.create_secret("second", b"2")
     cluster.create_service("changing", 21_020, "first", constraints=["node.name==n1"])
     agent = cluster.agents[0]
     references = [{"source": "first", "target": "one"}, {"source": "second"}]
-    _update(cluster, "changing", references=references)
+    _update_service(cluster, "changing", references=references)
     found = {name: agent.read("changing", name) for name in ("one", "second", "first")}
     assert found == {"one": b"1", "second": b"2", "first": None}
     cluster.wait_rollout(cluster.ok("POST", "/v1/services/changing/rollback")["rollout"])
@@ -90,15 +93,16 @@ def test_update_and_rollback_change_the_files_in_place(cluster: RunningCluster) 
     wait_until(lambda: not agent.mount("changing").exists(), "the mount is gone")
 
 
-def test_rm_of_a_secret_is_refused_while_anything_refers_to_it(cluster: RunningCluster) -> None:
-    """A current spec, then only the previous one; each refusal names the service."""
+def test_secret_rm_is_refused_while_a_current_or_previous_spec_uses_it(
+    cluster: RunningCluster,
+) -> None:
     for name in ("used", "other"):
         cluster.create_secret(name, b"value")
     cluster.create_service("user", 21_030, "used")
     refused = cluster.call("DELETE", "/v1/secrets/used")
     assert refused.status == 409
     assert "user" in refused.body["message"]
-    _update(cluster, "user", references=[{"source": "other"}])
+    _update_service(cluster, "user", references=[{"source": "other"}])
     refused = cluster.call("DELETE", "/v1/secrets/used")
     assert refused.status == 409, "the previous spec would be rolled back to"
     assert "user" in refused.body["message"]
@@ -116,8 +120,7 @@ def test_names_that_differ_in_case_only_are_refused(cluster: RunningCluster) -> 
     assert refused.body["code"] == "already_exists"
 
 
-def test_versions_are_numbered_and_can_be_pinned(cluster: RunningCluster) -> None:
-    """A pinned reference keeps its version through rotations; numbers are not used again."""
+def test_pinned_reference_keeps_its_version_through_rotations(cluster: RunningCluster) -> None:
     cluster.create_secret("numbered", b"v1")
     pinned = [{"source": "numbered", "target": "pin", "version": 1}, {"source": "numbered"}]
     draft = {"name": "pins", "uid": 21_040, "gid": 21_040, "references": pinned}
@@ -135,9 +138,9 @@ def test_versions_are_numbered_and_can_be_pinned(cluster: RunningCluster) -> Non
     assert "v3" not in str(shown)
 
 
-def test_the_largest_value_arrives_and_one_more_byte_is_refused(cluster: RunningCluster) -> None:
-    """511,999 B of every byte reach the file as they are; 512,000 B are refused, and so is
-    nothing."""
+def test_largest_value_is_delivered_and_larger_or_empty_values_are_refused(
+    cluster: RunningCluster,
+) -> None:
     largest = os.urandom(LARGEST)
     cluster.create_secret("large", largest)
     cluster.create_service("reader", 21_050, "large")
@@ -151,8 +154,8 @@ def test_the_largest_value_arrives_and_one_more_byte_is_refused(cluster: Running
     assert cluster.call("POST", "/v1/secrets?name=nothing", b"").status == 400
 
 
-def test_files_have_the_owner_and_mode_asked_for(cluster: RunningCluster) -> None:
-    """The service's uid and gid and 0440, unless the reference says otherwise."""
+def test_files_have_the_requested_owner_and_mode(cluster: RunningCluster) -> None:
+    """By default, a file has the service's uid and gid, and mode 0440."""
     cluster.create_secret("owned", b"value")
     references = [
         {"source": "owned"},
@@ -169,9 +172,9 @@ def test_files_have_the_owner_and_mode_asked_for(cluster: RunningCluster) -> Non
     assert facts == {"owned": (21_060, 21_063, 0o440), "mine": (21_061, 21_062, 0o400)}
 
 
-def test_a_removed_node_is_cut_wipes_and_stays_out(cluster: RunningCluster) -> None:
-    """`node rm`: the agent wipes what it holds at once; started again, it is told so and wipes what
-    it finds."""
+def test_removed_node_wipes_its_files_and_cannot_rejoin_with_its_old_data(
+    cluster: RunningCluster,
+) -> None:
     agent = cluster.add_agent({"zone": "gone"})
     cluster.create_secret("evicted", b"value")
     cluster.create_service("leaving", 21_070, "evicted", constraints=["node.labels.zone==gone"])
@@ -180,8 +183,9 @@ def test_a_removed_node_is_cut_wipes_and_stays_out(cluster: RunningCluster) -> N
     wait_until(lambda: agent.read("leaving", "evicted") is None, "the agent wiped")
     assert agent.name not in {n["name"] for n in cluster.ok("GET", "/v1/nodes")["nodes"]}
     agent.kill()
+    logged = len(agent.text())
     agent.start()
-    wait_until(lambda: "evicted" in agent.text(), "the agent is told why")
+    wait_until(lambda: "evicted" in agent.text()[logged:], "the restarted agent logs its eviction")
     assert agent.read("leaving", "evicted") is None
     agent.kill()
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -196,8 +200,7 @@ def test_a_removed_node_is_cut_wipes_and_stays_out(cluster: RunningCluster) -> N
     shell.ok(*words, stdin=token.encode(), program="strongroom-agent")
 
 
-def test_a_node_removed_while_away_wipes_when_it_is_back(cluster: RunningCluster) -> None:
-    """Nobody reaches a node that is off; at its next connect it is told `evicted` and wipes."""
+def test_node_removed_while_offline_wipes_its_files_on_reconnect(cluster: RunningCluster) -> None:
     agent = cluster.add_agent({"zone": "away"})
     cluster.create_secret("left-behind", b"value")
     cluster.create_service("remote", 21_080, "left-behind", constraints=["node.labels.zone==away"])

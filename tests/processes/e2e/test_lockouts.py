@@ -1,4 +1,4 @@
-"""A program that a revocation will lock out is named beforehand, and the remedy ends that."""
+"""Commands warn before a rotation revokes a password that a running program still uses."""
 
 from tests.harness.clusters.dev import run_dev, user
 from tests.harness.servers.database import redis, redis_admits
@@ -30,7 +30,7 @@ kill $!
 """
 
 
-def test_a_program_with_variables_is_named_until_it_restarts(user):
+def test_lockout_warning_ends_once_the_program_restarts_on_change(user):
     with redis("user web on >first-password +ping") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
@@ -48,7 +48,7 @@ def test_a_program_with_variables_is_named_until_it_restarts(user):
     assert "locked out" not in (user.home / "remedied").read_text()
 
 
-def test_the_gap_of_a_single_role_is_announced(user):
+def test_single_role_postgresql_hook_warns_that_logins_will_fail(user):
     (user.home / "party.toml").write_text(
         f'type = "postgresql-one-role"\naddress = "{user.home}"\nuser = "admin"\n'
         'account = "web"\nsecret = "db"\n'

@@ -1,4 +1,4 @@
-"""No login fails through rotations, for a program that reads its file and one that is restarted."""
+"""No database login fails during rotations, whether a program rereads its file or is restarted."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Two of three managers are destroyed: the third goes on alone, by somebody's consent."""
+"""Test `store recover-quorum` on the last manager, after two of three are lost."""
 
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -13,10 +13,11 @@ RECOVER = ("store", "recover-quorum")
 
 
 @pytest.mark.threat("T-52")
-def test_a_survivor_becomes_the_cluster() -> None:
-    """One cluster, in order: refused while there is a quorum and while it is locked, recovered; an
-    agent follows with its files, the old majority comes back and does not serve, a new manager
-    joins."""
+def test_recover_quorum_makes_the_survivor_the_only_manager() -> None:
+    """Recovery is refused while there is a quorum, while locked, and without consent.
+
+    Afterwards the agent keeps its files, the old managers cannot serve, and a new manager can join.
+    """
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         shell = CommandLine(cluster.base / "shell")
         survivor, *others = cluster.managers
@@ -39,10 +40,10 @@ def test_a_survivor_becomes_the_cluster() -> None:
         key_file = shell.home / "key"
         key_file.write_text(cluster.unlock_key)
         shell.ok("unlock", "--detach", "--key-file", str(key_file), *here)
-        unasked = shell.run(*RECOVER, *here)
-        assert unasked.code == 1
-        assert "2 of 3 managers do not answer" in unasked.stderr
-        assert "needs your consent" in unasked.stderr
+        unconfirmed = shell.run(*RECOVER, *here)
+        assert unconfirmed.code == 1
+        assert "2 of 3 managers do not answer" in unconfirmed.stderr
+        assert "needs your consent" in unconfirmed.stderr
         assert survivor.state() == "starting"
 
         recovered = shell.ok(*RECOVER, "--yes", *here)
@@ -52,32 +53,36 @@ def test_a_survivor_becomes_the_cluster() -> None:
         assert cluster.ok("GET", "/v1/teams/red")["groups"] == {}
         run_commands(shell, recovered)
         assert cluster.ok("GET", "/v1/teams/red")["groups"] == {"dev": "use"}
-        names = [one["name"] for one in cluster.ok("GET", "/v1/managers")["managers"]]
+        names = [manager["name"] for manager in cluster.ok("GET", "/v1/managers")["managers"]]
         assert names == [survivor.name]
         assert agent.read("app", "db") == b"one"
         cluster.rotate("db", b"two")
         assert agent.read("app", "db") == b"two"
 
         with ThreadPoolExecutor() as pool:
-            for said in pool.map(lambda old: _come_back(old, cluster.unlock_key), others):
-                assert "recovered without this manager" in said
+            for message in pool.map(
+                lambda old: _restart_and_unlock(old, cluster.unlock_key), others
+            ):
+                assert "recovered without this manager" in message
         for old in others:
             old.kill()
             shutil.rmtree(old.base)  # their names are free, their data are worth nothing
 
         cluster.join_manager(cluster.add_manager())
-        states = {one["state"] for one in cluster.ok("GET", "/v1/managers")["managers"]}
+        states = {manager["state"] for manager in cluster.ok("GET", "/v1/managers")["managers"]}
         assert states == {"ready"}
         cluster.rotate("db", b"three")
         assert agent.read("app", "db") == b"three"
 
 
 @pytest.mark.threat("T-136")
-def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
+def test_await_admission_blocks_access_whose_revocation_the_survivor_missed() -> None:
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         admin, dave = CommandLine(cluster.base / "shell"), CommandLine(cluster.base / "dave")
         first, second, survivor = cluster.managers
-        there, here = (("--admin-socket", str(one.admin_socket)) for one in (first, survivor))
+        there, here = (
+            ("--admin-socket", str(manager.admin_socket)) for manager in (first, survivor)
+        )
         (agent,) = cluster.agents
         for uid, service, secret in ((25_301, "app", "db"), (25_302, "pay", "card")):
             cluster.create_secret(secret, b"one")
@@ -122,8 +127,8 @@ def test_lost_removal_and_confinement_are_not_undone_before_admission() -> None:
         dave.ok("token", "ls")
 
 
-def _come_back(old: ManagerProcess, unlock_key: str) -> str:
-    """Start a manager that was given up on its old disk; return how its unlocking ended."""
+def _restart_and_unlock(old: ManagerProcess, unlock_key: str) -> str:
+    """Restart an excluded manager with its old data; return the last message of its unlock."""
     old.start()
     last = old.admin_steps("/admin/unlock", {"unlock_key": unlock_key})[-1]
     return str(last["error"]["message"]) if "error" in last else str(last)

@@ -1,5 +1,4 @@
-"""Managers leave while writes go on: a dead one is replaced, the leader goes, and what would cost
-the quorum is refused."""
+"""Test `manager rm` on a dead manager, on the leader, and where it would break the quorum."""
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import (
@@ -13,22 +12,22 @@ from tests.processes.e2e.writer import Writer
 REMOVE = ("manager", "rm")
 
 
-def admin_shell(cluster: RunningCluster) -> CommandLine:
-    """Return the shell of an admin, enrolled as a person is."""
+def enrol_admin(cluster: RunningCluster) -> CommandLine:
+    """Enrol a new admin with a token, and return their shell."""
     shell = CommandLine(cluster.base / "shell")
     token = cluster.ok("POST", "/v1/operators", {"name": "ada", "role": "admin"})["token"]
-    managers = [word for one in cluster.managers for word in ("--manager", one.join)]
+    managers = [word for manager in cluster.managers for word in ("--manager", manager.join)]
     shell.ok("operator", "enrol", *managers, stdin=str(token).encode())
     return shell
 
 
-def _states(cluster: RunningCluster) -> dict[str, str]:
+def _fetch_manager_states(cluster: RunningCluster) -> dict[str, str]:
     managers = cluster.ok("GET", "/v1/managers")["managers"]
-    return {str(one["name"]): str(one["state"]) for one in managers}
+    return {str(manager["name"]): str(manager["state"]) for manager in managers}
 
 
-def _same_place(cluster: RunningCluster, lost: ManagerProcess) -> ManagerProcess:
-    """Return an empty manager of the name and the addresses of one that is lost."""
+def _start_replacement(cluster: RunningCluster, lost: ManagerProcess) -> ManagerProcess:
+    """Start an empty manager with the name and the addresses of the lost manager."""
     fresh = ManagerProcess(lost.name, cluster.base / f"{lost.name}-again", lost.env, None)
     words = ["--data-dir", "--run-dir"]
     fresh.argv = [
@@ -41,20 +40,22 @@ def _same_place(cluster: RunningCluster, lost: ManagerProcess) -> ManagerProcess
     return fresh
 
 
-def test_managers_leave_while_writes_go_on() -> None:
-    """One cluster, in order: refused, a dead one out, another in its place, the leader out."""
+def test_dead_manager_is_replaced_under_load_and_the_leader_can_be_removed() -> None:
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
-        shell = admin_shell(cluster)
-        lost = next(one for one in cluster.managers if one is not cluster.leader())
-        stays = [one for one in cluster.managers if one is not lost]
+        shell = enrol_admin(cluster)
+        lost = next(manager for manager in cluster.managers if manager is not cluster.leader())
+        stays = [manager for manager in cluster.managers if manager is not lost]
         lost.kill()
-        wait_until(lambda: _states(cluster)[lost.name] == "down or locked", "its sign of life ends")
+        wait_until(
+            lambda: _fetch_manager_states(cluster)[lost.name] == "down or locked",
+            "its sign of life ends",
+        )
 
         refused = shell.run(*REMOVE, stays[0].name)
         assert refused.code == 1
         assert "there would be 1 of 2 managers, and a majority takes 2" in refused.stderr
         assert f"start and unlock {lost.name} first" in refused.stderr
-        assert set(_states(cluster)) == {"m1", "m2", "m3"}
+        assert set(_fetch_manager_states(cluster)) == {"m1", "m2", "m3"}
 
         taken = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
         with Writer(cluster) as writer:
@@ -62,11 +63,11 @@ def test_managers_leave_while_writes_go_on() -> None:
                 cluster.base, "etcd", cluster.env, stays, operator=cluster.operator
             )
             wait_until(lambda: len(writer.acknowledged) > 5, "writes go on")
-            fresh = _same_place(cluster, lost)
+            fresh = _start_replacement(cluster, lost)
             body = {
                 "unlock_key": cluster.unlock_key,
                 "token": taken,
-                "managers": [one.join for one in stays],
+                "managers": [manager.join for manager in stays],
             }
             last = fresh.admin_steps("/admin/join", body)[-1]
             assert last["error"]["code"] == "already_exists", last
@@ -75,9 +76,9 @@ def test_managers_leave_while_writes_go_on() -> None:
             assert done.code == 0, done
             assert done.stdout == f"manager {lost.name} removed\n", done
             assert "tolerate no failure" in done.stderr
-            assert set(_states(cluster)) == {one.name for one in stays}
+            assert set(_fetch_manager_states(cluster)) == {manager.name for manager in stays}
             assert fresh.admin_steps("/admin/join", body)[-1] == {"done": True}
-            assert _states(cluster) == dict.fromkeys(("m1", "m2", "m3"), "ready")
+            assert _fetch_manager_states(cluster) == dict.fromkeys(("m1", "m2", "m3"), "ready")
             before = len(writer.acknowledged)
             wait_until(lambda: len(writer.acknowledged) > before + 5, "writes still go on")
         assert writer.failures == []
@@ -88,9 +89,9 @@ def test_managers_leave_while_writes_go_on() -> None:
         assert shell.ok(*REMOVE, leader.name) == f"manager {leader.name} removed\n"
         wait_until(lambda: not leader.running, "the removed manager ends by itself")
         assert "was removed from the cluster" in leader.text()
-        remaining = [one for one in cluster.managers if one is not leader]
-        assert {one["name"] for one in cluster.ok("GET", "/v1/managers")["managers"]} == {
-            one.name for one in remaining
+        remaining = [manager for manager in cluster.managers if manager is not leader]
+        assert {manager["name"] for manager in cluster.ok("GET", "/v1/managers")["managers"]} == {
+            manager.name for manager in remaining
         }
         cluster.rotate("kept", b"two")
         assert cluster.agents[0].read("app", "kept") == b"two"

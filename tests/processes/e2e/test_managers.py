@@ -1,4 +1,5 @@
-"""Three managers on etcd: joining under load, losing all of them, and a leader lost on the way."""
+"""Test real managers: joining under load, failover, and crashes of all managers or during
+`init`."""
 
 import time
 from collections.abc import Iterator
@@ -23,15 +24,14 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def _names(cluster: RunningCluster, manager: ManagerProcess) -> set[str]:
-    answer = cluster.call("GET", "/v1/secrets", managers=[manager])
-    assert answer.status == 200, answer.body
-    return {secret["name"] for secret in answer.body["secrets"]}
+def _list_secret_names(cluster: RunningCluster, manager: ManagerProcess) -> set[str]:
+    response = cluster.call("GET", "/v1/secrets", managers=[manager])
+    assert response.status == 200, response.body
+    return {secret["name"] for secret in response.body["secrets"]}
 
 
-def test_managers_join_while_writes_go_on(cluster: RunningCluster) -> None:
-    """No write fails while the second and third join, and each newcomer has all of them. One that
-    brings another unlock key is refused, and the same token admits it with the right one."""
+def test_no_write_fails_or_is_lost_while_managers_join(cluster: RunningCluster) -> None:
+    """A join with the wrong unlock key is refused, and does not spend the token."""
     with Writer(cluster) as writer:
         wait_until(lambda: len(writer.acknowledged) > 5, "writes go on")
         newcomer = cluster.add_manager()
@@ -41,7 +41,7 @@ def test_managers_join_while_writes_go_on(cluster: RunningCluster) -> None:
         last = newcomer.admin_steps("/admin/join", {**joining, "unlock_key": wrong})[-1]
         assert last["error"]["code"] == "permission_denied", last
         tokens = cluster.ok("GET", "/v1/tokens")["tokens"]
-        assert [one["uses_left"] for one in tokens if one["id"] == made["id"]] == [1]
+        assert [token["uses_left"] for token in tokens if token["id"] == made["id"]] == [1]
         right = {**joining, "unlock_key": cluster.unlock_key}
         steps = newcomer.admin_steps("/admin/join", right)
         assert steps[-1] == {"done": True}, steps
@@ -50,13 +50,14 @@ def test_managers_join_while_writes_go_on(cluster: RunningCluster) -> None:
         wait_until(lambda: len(writer.acknowledged) > before + 5, "writes still go on")
     assert writer.failures == []
     for manager in cluster.managers:
-        assert set(writer.acknowledged) <= _names(cluster, manager)
+        assert set(writer.acknowledged) <= _list_secret_names(cluster, manager)
     managers = cluster.ok("GET", "/v1/managers")["managers"]
-    assert {one["name"] for one in managers} == {"m1", "m2", "m3"}
+    assert {manager["name"] for manager in managers} == {"m1", "m2", "m3"}
 
 
-def test_a_write_is_read_on_every_manager_at_once(cluster: RunningCluster) -> None:
-    """The revision of an answer, sent to another manager, makes it wait until it has that state."""
+def test_client_reads_its_own_write_from_every_manager(cluster: RunningCluster) -> None:
+    """The client sends its last revision, and a manager waits for that revision before it
+    responds."""
     first, second, third = cluster.managers
     for number in range(15):
         name = f"seen-{number}"
@@ -69,31 +70,29 @@ def test_a_write_is_read_on_every_manager_at_once(cluster: RunningCluster) -> No
             assert found.status == 200, (number, other.name, found.body)
 
 
-def test_an_agent_finds_another_manager(cluster: RunningCluster) -> None:
-    """Kill -9 of the manager that serves an agent: the file stays, the next rotation arrives by
-    another, and the manager is unlocked and one of three again."""
+def test_agent_fails_over_when_its_manager_is_killed(cluster: RunningCluster) -> None:
     cluster.create_secret("failover", b"one")
     cluster.create_service("failover", 25_001, "failover", replicas=2)
     agent = cluster.agents[0]
-    identities = {one["id"]: one["name"] for one in cluster.ok("GET", "/v1/managers")["managers"]}
+    identities = {
+        manager["id"]: manager["name"] for manager in cluster.ok("GET", "/v1/managers")["managers"]
+    }
     serving = identities[cluster.node(agent.name)["manager"]]
-    manager = next(one for one in cluster.managers if one.name == serving)
+    manager = next(manager for manager in cluster.managers if manager.name == serving)
     manager.kill()
     assert agent.read("failover", "failover") == b"one"
     cluster.rotate("failover", b"two")
-    assert [one.read("failover", "failover") for one in cluster.agents] == [b"two", b"two"]
+    assert [agent.read("failover", "failover") for agent in cluster.agents] == [b"two", b"two"]
     manager.start()
     assert manager.state() == "locked"
     manager.unlock(cluster.unlock_key)
-    assert "failover" in _names(cluster, manager)
+    assert "failover" in _list_secret_names(cluster, manager)
 
 
-def test_all_managers_lost_at_once_lose_nothing(cluster: RunningCluster) -> None:
-    """Kill -9 of all: files stay; locked, each unlock waits for a majority and says so; agents come
-    back by themselves, and everything acknowledged is there."""
+def test_killing_all_managers_loses_no_secret_or_mounted_file(cluster: RunningCluster) -> None:
     cluster.create_secret("survivor", b"one")
     cluster.create_service("survivor", 25_010, "survivor", replicas=2)
-    before = _names(cluster, cluster.managers[0])
+    before = _list_secret_names(cluster, cluster.managers[0])
     for manager in cluster.managers:
         manager.kill()
     assert [agent.read("survivor", "survivor") for agent in cluster.agents] == [b"one", b"one"]
@@ -105,30 +104,29 @@ def test_all_managers_lost_at_once_lose_nothing(cluster: RunningCluster) -> None
     key_file = shell.home / "key"
     key_file.write_text(cluster.unlock_key)
 
-    def unlocking(manager: ManagerProcess) -> tuple[str, ...]:
+    def build_unlock_command(manager: ManagerProcess) -> tuple[str, ...]:
         socket = str(manager.admin_socket)
         return ("unlock", "--key-file", str(key_file), "--admin-socket", socket)
 
-    waiting = shell.start(*unlocking(first))
+    waiting = shell.start(*build_unlock_command(first))
     try:
         wait_until(lambda: "waiting for quorum, 1 of 2" in waiting.text(), "the first waits")
         assert waiting.running
-        assert shell.ok(*unlocking(second)).endswith("unlocked\n")
+        assert shell.ok(*build_unlock_command(second)).endswith("unlocked\n")
         assert waiting.wait() == 0
     finally:
         waiting.kill()
     assert waiting.text().endswith("unlocked\n")
-    shell.ok(*unlocking(third))
+    shell.ok(*build_unlock_command(third))
     for manager in cluster.managers:
-        assert before <= _names(cluster, manager)
+        assert before <= _list_secret_names(cluster, manager)
     cluster.rotate("survivor", b"two")
     assert [agent.read("survivor", "survivor") for agent in cluster.agents] == [b"two", b"two"]
 
 
-# SQLite's half of it is in tests/servers/manager/test_lifecycle.py too, without processes.
+# tests/servers/manager/test_lifecycle.py also covers SQLite, without processes.
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_an_interrupted_founding_is_repeated(engine: str) -> None:
-    """Kill -9 while a cluster is being founded: the same `init` goes through afterwards."""
+def test_init_can_be_repeated_after_the_manager_is_killed_during_it(engine: str) -> None:
     with empty_cluster(engine) as cluster:
         manager = cluster.add_manager()
         shell = CommandLine(cluster.base / "shell")
@@ -137,18 +135,18 @@ def test_an_interrupted_founding_is_repeated(engine: str) -> None:
             "--unlock-key-file",
         )  # fmt: skip
         interrupted, key_file = shell.home / "interrupted", shell.home / "key"
-        founding = shell.start(*words, str(interrupted))
+        init = shell.start(*words, str(interrupted))
         try:
             mark = manager.base / "data" / "founding"
-            while founding.running and not mark.exists():
-                time.sleep(0.001)  # it stands there for an instant only
+            while init.running and not mark.exists():
+                time.sleep(0.001)  # the marker exists only briefly
             manager.kill()
-            founding.wait()
+            init.wait()
         finally:
-            founding.kill()
+            init.kill()
         manager.start()
         if manager.state() == "locked":
-            # It was over before it could be interrupted: then it is there as a whole.
+            # `init` finished before the kill, so the cluster must be complete.
             manager.unlock(interrupted.read_text().strip())
             return
         shell.ok(*words, str(key_file))

@@ -1,5 +1,5 @@
-"""A cluster that began on SQLite moves to etcd: under an agent, by kill -9 at every step, and on to
-three managers."""
+"""Migrate a running cluster from SQLite to etcd, with and without crashes, and then add
+managers."""
 
 import contextlib
 import json
@@ -15,7 +15,7 @@ from tests.harness.servers.etcd_cluster import need_etcd
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager on SQLite that has etcd at hand, and an agent with a mounted secret."""
+    """One manager on SQLite that knows etcd's path, and an agent with a mounted secret."""
     with empty_cluster("sqlite") as cluster:
         cluster.manager_flags = ("--etcd", str(need_etcd()))
         cluster.found()
@@ -25,8 +25,8 @@ def cluster() -> Iterator[RunningCluster]:
         yield cluster
 
 
-def _migrating(manager: ManagerProcess) -> Iterator[str]:
-    """Ask for the migration and yield its steps as they are told."""
+def _migrate(manager: ManagerProcess) -> Iterator[str]:
+    """Start the migration to etcd, and yield each step that the manager reports."""
     body = json.dumps({"to": "etcd"}).encode()
     with stream_lines(
         [f"unix:{manager.admin_socket}"], "POST", "/admin/migrate", body=body, timeout_s=90
@@ -37,14 +37,15 @@ def _migrating(manager: ManagerProcess) -> Iterator[str]:
             yield str(step.get("step", ""))
 
 
-def _kind(cluster: RunningCluster) -> str:
+def _fetch_engine_kind(cluster: RunningCluster) -> str:
     return str(cluster.ok("GET", "/v1/status")["engine"]["kind"])
 
 
-def test_killed_around_the_commit_it_is_one_store_or_the_other(cluster: RunningCluster) -> None:
-    """Kill -9 before the tombstone, about when it is written, and after it: nothing acknowledged
-    is lost, and in the end it is on etcd. Every step is cut short in
-    tests/servers/manager/storage/test_migration.py."""
+def test_manager_killed_during_migration_loses_no_secret(cluster: RunningCluster) -> None:
+    """The manager is killed before, during and after the switch to etcd.
+
+    tests/servers/manager/storage/test_migration.py interrupts every step.
+    """
     (manager,) = cluster.managers
     (agent,) = cluster.agents
     kinds, created = [], {"db"}
@@ -52,24 +53,23 @@ def test_killed_around_the_commit_it_is_one_store_or_the_other(cluster: RunningC
         cluster.create_secret(f"before-{len(created)}", b"value")
         created.add(f"before-{len(created)}")
         with contextlib.suppress(ClusterError, OSError):
-            any(step == last for step in _migrating(manager))
+            any(step == last for step in _migrate(manager))
         manager.kill()
         assert agent.read("app", "db") == b"one"
         manager.start()
         assert manager.state() == "locked"
         manager.unlock(cluster.unlock_key)
-        kinds.append(_kind(cluster))
-        assert {one["name"] for one in cluster.ok("GET", "/v1/secrets")["secrets"]} == created
+        kinds.append(_fetch_engine_kind(cluster))
+        assert {secret["name"] for secret in cluster.ok("GET", "/v1/secrets")["secrets"]} == created
         if kinds[-1] == "etcd":
             break
     assert kinds[0] == "sqlite"
     assert kinds[-1] == "etcd"
-    levels = {one["level"] for one in cluster.ok("GET", "/v1/status")["findings"]}
+    levels = {finding["level"] for finding in cluster.ok("GET", "/v1/status")["findings"]}
     assert levels <= {"weak"}
 
 
-def test_agents_come_back_and_managers_join(cluster: RunningCluster) -> None:
-    """The agent follows into the store's new life by itself, and two managers join."""
+def test_agent_reconnects_and_managers_can_join_after_migration(cluster: RunningCluster) -> None:
     (agent,) = cluster.agents
     cluster.rotate("db", b"two")
     assert agent.read("app", "db") == b"two"
@@ -77,15 +77,14 @@ def test_agents_come_back_and_managers_join(cluster: RunningCluster) -> None:
     cluster.manager_flags = ()
     for _ in range(2):
         cluster.join_manager(cluster.add_manager())
-    states = {one["state"] for one in cluster.ok("GET", "/v1/managers")["managers"]}
+    states = {manager["state"] for manager in cluster.ok("GET", "/v1/managers")["managers"]}
     assert states == {"ready"}
     cluster.managers[0].kill()
     cluster.rotate("db", b"three")
     wait_until(lambda: agent.read("app", "db") == b"three", "another manager serves the agent")
 
 
-def test_migration_goes_through_under_an_agent() -> None:
-    """Without a crash: the session comes back by itself, and nothing has to be unlocked."""
+def test_migration_needs_no_unlock_and_no_agent_restart() -> None:
     with empty_cluster("sqlite") as cluster:
         cluster.manager_flags = ("--etcd", str(need_etcd()))
         cluster.found()
@@ -93,8 +92,8 @@ def test_migration_goes_through_under_an_agent() -> None:
         cluster.create_secret("db", b"one")
         cluster.create_service("app", 25_202, "db")
         (manager,) = cluster.managers
-        assert list(_migrating(manager))[-1] == ""
-        assert _kind(cluster) == "etcd"
+        assert list(_migrate(manager))[-1] == ""
+        assert _fetch_engine_kind(cluster) == "etcd"
         cluster.rotate("db", b"two")
         assert agent.read("app", "db") == b"two"
         token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})

@@ -1,4 +1,4 @@
-"""Machines get new addresses, and no DNS knows their names: real etcd, and the default ports."""
+"""Change the IP addresses of machines that have no DNS names, with real etcd and default ports."""
 
 import json
 from contextlib import closing
@@ -36,7 +36,7 @@ def wait_until_serving(machine):
     machine.ok("strongroom unlock < unlock.key")
 
 
-def move(machine, address):
+def change_address(machine, address):
     device = "br0" if machine.name == "m1" else "eth0"
     machine.ok(f"ip address flush dev {device} && ip address add {address}/24 dev {device}")
     machine.address = address
@@ -74,8 +74,8 @@ def start_with_peers(machine, managers):
     start_manager(machine, machine.address, f"--unlock-key-file unlock.key --peers {peers}")
 
 
-def create_three(site):
-    """The first manager begins with an address that the others cannot reach."""
+def create_three_managers(site):
+    """Create a cluster of three managers. The first initially advertises an unreachable address."""
     managers = [site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
     first = managers[0]
     create_cluster(first, "10.9.9.9", "etcd", [first])
@@ -92,7 +92,7 @@ def create_three(site):
 
 
 @pytest.mark.parametrize("engine", ["sqlite", pytest.param("etcd", marks=pytest.mark.long)])
-def test_the_only_manager_moves(site, engine):
+def test_nodes_and_operators_reconnect_after_the_only_manager_changes_address(site, engine):
     first, node = nodes = site.add("m1", "10.0.0.1"), site.add("n1", "10.0.0.11")
     create_cluster(first, "m1.invalid" if engine == "sqlite" else first.address, engine, nodes)
     token = first.ok("strongroom operator add ada --role admin -q").encode()
@@ -101,8 +101,8 @@ def test_the_only_manager_moves(site, engine):
     node.ok(f"{remote} secret ls")
 
     kill_manager(first)
-    move(first, "10.1.0.1")
-    move(node, "10.1.0.11")
+    change_address(first, "10.1.0.1")
+    change_address(node, "10.1.0.11")
     start_manager(first, "m1.invalid")
     wait_until_serving(first)
     assert_rotation_arrives(first, [first], b"by loopback")
@@ -119,8 +119,8 @@ def test_the_only_manager_moves(site, engine):
     assert_rotation_arrives(first, nodes, b"by the advertised address")
 
 
-def test_all_three_managers_move_and_lose_no_write(site):
-    first, second, third = managers = create_three(site)
+def test_no_write_is_lost_when_all_three_managers_change_address(site):
+    first, second, third = managers = create_three_managers(site)
     # The manager that is repaired first lacks the last write.
     kill_manager(first)
     second.ok("strongroom context use default --manager 10.0.0.2")
@@ -128,7 +128,7 @@ def test_all_three_managers_move_and_lose_no_write(site):
     before = json.loads(second.ok("strongroom status --format json"))["incarnation"]
     for machine in managers:
         kill_manager(machine)
-        move(machine, machine.address.replace("10.0.", "10.1."))
+        change_address(machine, machine.address.replace("10.0.", "10.1."))
     start_manager(second, "10.0.0.2")
     assert MOVED.encode() in second.run("strongroom status").stderr
     assert MOVED in second.ok("strongroom status --admin-socket")
@@ -148,18 +148,18 @@ def test_all_three_managers_move_and_lose_no_write(site):
 
 
 @pytest.mark.long
-def test_managers_exchange_their_addresses_and_then_one_moves(site):
-    first, _, third = managers = create_three(site)
+def test_cluster_recovers_after_managers_swap_or_change_addresses(site):
+    first, _, third = managers = create_three_managers(site)
     for machine, number in zip(managers, (2, 3, 1), strict=True):
         kill_manager(machine)
-        move(machine, f"10.0.0.{number}")
+        change_address(machine, f"10.0.0.{number}")
     for machine in managers:
         start_with_peers(machine, managers)
     wait_until_recorded(managers)
     assert_rotation_arrives(first, [first], b"exchanged")
 
     kill_manager(third)
-    move(third, "10.0.0.33")
+    change_address(third, "10.0.0.33")
     start_manager(third, "10.0.0.1")
     wait_until_serving(third)
     assert "setup --advertise NEW`" in third.ok("strongroom status --admin-socket")

@@ -1,4 +1,4 @@
-"""Contexts and a node that have missed a new root CA return by the advice that they get."""
+"""Operators and nodes that missed a root CA rotation regain access with the suggested commands."""
 
 import os
 import re
@@ -22,11 +22,11 @@ from tests.harness.servers.directory import READER_PASSWORD, password_of, runnin
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 
 
-def files_of(shell):
+def open_contexts(shell):
     return ContextFiles(Settings(shell.home / "strongroom", None))
 
 
-def commands_in(message, **placeholders):
+def parse_suggested_commands(message, **placeholders):
     """Return the words of each quoted command or flag, with the placeholders filled in."""
     return [
         [placeholders.get(word, word) for word in shlex.split(quoted.removeprefix("strongroom "))]
@@ -36,7 +36,8 @@ def commands_in(message, **placeholders):
 
 @pytest.fixture(scope="module")
 def site():
-    """A cluster with a new root, and its admin. Ada's context and the node's key are older."""
+    """A cluster and its admin after a root CA rotation that the operator ada and the node
+    missed."""
     with empty_cluster() as cluster:
         cluster.found()
         node, admin = cluster.add_agent(), admin_shell(cluster)
@@ -67,43 +68,43 @@ def site():
 def ada(site, tmp_path):
     cluster, _ = site
     shell = CommandLine(tmp_path)
-    files_of(shell).save(files_of(CommandLine(cluster.base / "ada")).load("default"))
-    files_of(shell).use("default")
+    open_contexts(shell).save(open_contexts(CommandLine(cluster.base / "ada")).load("default"))
+    open_contexts(shell).use("default")
     return shell
 
 
-def test_an_expired_context_is_led_to_a_new_one_with_a_single_token(site, ada):
+def test_expired_context_with_the_old_root_is_replaced_using_one_token(site, ada):
     _, admin = site
-    expired = files_of(ada).load("default")._replace(not_after=1.0)
-    files_of(ada).save(expired)
-    again, *_ = commands_in(ada.refused(3, "secret", "ls"))
+    expired = open_contexts(ada).load("default")._replace(not_after=1.0)
+    open_contexts(ada).save(expired)
+    again, *_ = parse_suggested_commands(ada.refused(3, "secret", "ls"))
     token = admin.ok("operator", "add", "ada", "--again").encode()
-    for command in commands_in(ada.refused(1, *again, stdin=token), NEW_NAME="new"):
+    for command in parse_suggested_commands(ada.refused(1, *again, stdin=token), NEW_NAME="new"):
         ada.ok(*command, stdin=token)
     ada.ok("secret", "ls")
-    assert files_of(ada).load("default") == expired
+    assert open_contexts(ada).load("default") == expired
 
 
-def test_an_admin_with_sudo_needs_no_token(site, ada):
+def test_admin_with_sudo_gets_a_context_for_the_new_root_without_a_token(site, ada):
     cluster, _ = site
     ada.env["SUDO_USER"] = "root"
     socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
     renew = ("operator", "renew", "ada", "--context", "default", "--for-caller", *socket)
-    flag, use, _ = commands_in(ada.refused(1, *renew), NEW_NAME="new")
+    flag, use, _ = parse_suggested_commands(ada.refused(1, *renew), NEW_NAME="new")
     ada.ok(*renew[:3], *flag, *renew[5:])
     ada.ok(*use)
     ada.ok("secret", "ls")
 
 
-def test_a_second_copy_of_a_context_enrols_anew(site, ada):
+def test_context_with_the_old_root_gets_a_working_enrol_suggestion(site, ada):
     cluster, admin = site
     placeholders = {"HOST:7444": cluster.managers[0].join, "NEW_NAME": "new"}
-    enrol, *_ = commands_in(ada.run("secret", "ls").stderr, **placeholders)
+    enrol, *_ = parse_suggested_commands(ada.run("secret", "ls").stderr, **placeholders)
     ada.ok(*enrol, stdin=admin.ok("operator", "add", "ada", "--again").encode())
     ada.ok("secret", "ls", "--context", "new")
 
 
-def test_a_node_that_has_also_missed_a_new_address_returns_by_a_trust_token(site):
+def test_trust_token_reconnects_a_node_with_outdated_root_and_address(site):
     cluster, admin = site
     (node,) = cluster.agents
     data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{free_ports(1)[0]}",)
@@ -114,7 +115,7 @@ def test_a_node_that_has_also_missed_a_new_address_returns_by_a_trust_token(site
     here = ("--data-dir", str(data.path))
     update = ("join", "--update-address", "--manager", cluster.managers[0].join, *here)
     refusal = admin.run(*update, program="strongroom-agent").stderr
-    create_token, (program, trust), flag = commands_in(refusal, NAME=node.name)
+    create_token, (program, trust), flag = parse_suggested_commands(refusal, NAME=node.name)
     admin.ok(trust, *flag, *here, stdin=admin.ok(*create_token).encode(), program=program)
     node.start()
     admin.ok("service", "create", "red", "--certificate", "--global", "--detach")
@@ -123,7 +124,7 @@ def test_a_node_that_has_also_missed_a_new_address_returns_by_a_trust_token(site
     assert (leaf.not_valid_after_utc - leaf.not_valid_before_utc - LEAF_BACKDATE).seconds == 20
 
 
-def test_a_person_who_signs_on_gets_a_new_context(tmp_path):
+def test_ldap_user_gets_a_new_context_after_a_root_rotation(tmp_path):
     with empty_cluster() as cluster, running_slapd(tmp_path / "slapd") as server:
         cluster.found()
         admin, dan = admin_shell(cluster), CommandLine(tmp_path / "dan")
@@ -137,11 +138,11 @@ def test_a_person_who_signs_on_gets_a_new_context(tmp_path):
         login, password = ("operator", "login", "--user", "dan"), password_of("dan").encode()
         dan.ok(*login, "--manager", admin.json("sign-on", "show")["login"][0], stdin=password)
 
-        said = dan.run("ca", "rotate", "root", "--yes", "--detach").stderr
-        show, *_ = commands_in(said.partition("your own")[2])
+        message = dan.run("ca", "rotate", "root", "--yes", "--detach").stderr
+        show, *_ = parse_suggested_commands(message.partition("your own")[2])
         address = dan.json(*show)["login"][0]
         refusal = dan.refused(3, *login, stdin=password)
-        for command in commands_in(refusal, ADDRESS=address, NEW_NAME="new"):
+        for command in parse_suggested_commands(refusal, ADDRESS=address, NEW_NAME="new"):
             dan.ok(*command, stdin=password)
         dan.ok(*login, stdin=password)
         dan.ok("secret", "ls")

@@ -1,4 +1,4 @@
-"""Nodes return to a restored cluster: moved, expired, or after a rotation of its authorities."""
+"""Nodes rejoin a restored cluster after an address change, an expiry or a CA rotation."""
 
 import os
 import subprocess
@@ -24,16 +24,18 @@ pytestmark = pytest.mark.needs_root
 
 
 class Site:
-    """One manager and two nodes with a service each, and what an admin types there."""
+    """One manager and two nodes with a service each, and helpers for the admin's commands."""
 
     def __init__(self, cluster: RunningCluster) -> None:
         self.cluster = cluster
         self.admin = CommandLine(cluster.base / "admin")
         self.key = str(cluster.base / "unlock.key")
 
-    def found(self, *flags: str) -> None:
+    def create_cluster(self, *flags: str) -> None:
         self.manager = self.cluster.add_manager()
-        self.at_socket("init", "--engine", "sqlite", "--trust-domain", TRUST_DOMAIN, *flags)
+        self.run_on_admin_socket(
+            "init", "--engine", "sqlite", "--trust-domain", TRUST_DOMAIN, *flags
+        )
         self.admin.ok("secret", "create", "db", "-", stdin=b"one")
         for name in ("n1", "n2"):
             agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
@@ -46,7 +48,7 @@ class Site:
             self.admin.ok("service", "create", name, "--secret", "db", "--certificate", *placed)
             wait_until(lambda agent=agent: agent.read(agent.name, "tls.crt"), "it has its files")
 
-    def at_socket(self, *words: str) -> str:
+    def run_on_admin_socket(self, *words: str) -> str:
         socket_flag = ("--admin-socket", str(self.manager.admin_socket))
         return self.admin.ok(*words, "--unlock-key-file", self.key, *socket_flag)
 
@@ -56,7 +58,7 @@ class Site:
         return path
 
     def restore(self, backup: str, host: str = "127.0.0.1") -> None:
-        """Restore on another machine, which has the same ports if it has another host."""
+        """Restore the backup into a new manager. On another `host`, it reuses the old ports."""
         old = self.manager
         old.stop()
         name = f"m{len(self.cluster.managers) + 1}"
@@ -69,13 +71,13 @@ class Site:
         self.cluster.managers.append(new)
         new.start()
         self.admin = CommandLine(self.cluster.base / f"admin-{name}", self.cluster.env)
-        self.at_socket("backup", "restore", backup, "--engine", "sqlite")
+        self.run_on_admin_socket("backup", "restore", backup, "--engine", "sqlite")
 
     def trust(self, agent: AgentProcess, token: str):
         words = ("trust", "--data-dir", str(agent.data_dir), "--manager", self.manager.join)
         return self.admin.run(*words, stdin=token.encode(), program="strongroom-agent")
 
-    def step(self, role: str):
+    def find_ca_rotation(self, role: str):
         rows = self.admin.json("ca", "ls")
         return next((row for row in rows if row["role"] == role and row["step"]), None)
 
@@ -102,17 +104,17 @@ def verify_each_other(*agents: AgentProcess) -> bool:
     return True
 
 
-def identity_of(agent: AgentProcess):
+def load_identity(agent: AgentProcess):
     return DataDirectory(agent.data_dir).fetch_identity()
 
 
-def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) -> None:
-    site.found("--service-ttl", "20s")
+def test_trust_token_readmits_nodes_to_a_backup_older_than_a_ca_rotation(site: Site) -> None:
+    site.create_cluster("--service-ttl", "20s")
     running, stopped = site.cluster.agents
     backup, old_admin, old_manager = site.backup("before"), site.admin, site.manager
     site.admin.ok("ca", "rotate", "control")
     stopped.stop()
-    before = {agent.name: identity_of(agent) for agent in (running, stopped)}
+    before = {agent.name: load_identity(agent) for agent in (running, stopped)}
     pid = running.pid
     site.restore(backup)
 
@@ -132,7 +134,7 @@ def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) ->
     site.check_delivery(b"two")
     assert running.pid == pid
     for agent in (running, stopped):
-        now = identity_of(agent)
+        now = load_identity(agent)
         assert now.id == before[agent.name].id
         assert now.key_pem != before[agent.name].key_pem
 
@@ -149,16 +151,16 @@ def test_nodes_return_by_token_to_a_backup_from_before_a_rotation(site: Site) ->
     site.manager.stop()
     site.manager.argv[site.manager.argv.index(site.manager.api)] = old_manager.api
     site.manager.start()
-    site.at_socket("unlock")
+    site.run_on_admin_socket("unlock")
     assert "operator enrol --manager HOST:7444 --context" in old_admin.refused(5, "node", "ls")
 
 
 @pytest.mark.long
-def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> None:
-    """After ten years the intermediates have expired too, and the root has not."""
+def test_expired_nodes_rejoin_a_ten_year_old_backup_at_a_new_address(site: Site) -> None:
+    """After ten years, the intermediate CAs have expired too, but the root CA has not."""
     later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     later["LD_PRELOAD"] = str(need_faketime())
-    site.found()
+    site.create_cluster()
     backup, agents = site.backup("old"), site.cluster.agents
     chains = [agent.read(agent.name, "tls.crt") for agent in agents]
     for process in (*agents, site.manager):
@@ -166,7 +168,7 @@ def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> 
         process.env |= later
     site.cluster.env |= later
     site.manager.start()
-    site.at_socket("unlock")
+    site.run_on_admin_socket("unlock")
     site.restore(backup, host="127.0.0.2")
     for agent in agents:
         agent.argv += ["--manager", f"127.0.0.2:{site.manager.api_port}"]
@@ -183,13 +185,13 @@ def test_expired_nodes_and_authorities_return_at_another_address(site: Site) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize("step", [1, 2, 3])
-def test_nodes_are_admitted_to_a_backup_from_a_step_of_a_rotation(site: Site, step: int) -> None:
-    site.found("--service-ttl", "20s")
+def test_nodes_are_admitted_to_a_backup_taken_during_a_ca_rotation(site: Site, step: int) -> None:
+    site.create_cluster("--service-ttl", "20s")
     site.admin.ok("ca", "rotate", "control", "--detach")
-    wait_until(lambda: site.step("control")["step"] == step, "the step has begun")
+    wait_until(lambda: site.find_ca_rotation("control")["step"] == step, "the step has begun")
     backup = site.backup("during")
     site.restore(backup, host="127.0.0.2")
-    waiting = site.step("control")
+    waiting = site.find_ca_rotation("control")
     assert waiting["step"] == step
     assert waiting["waits_for_admission"] == ["n1", "n2"]
     for agent in site.cluster.agents:
@@ -205,8 +207,8 @@ def test_nodes_are_admitted_to_a_backup_from_a_step_of_a_rotation(site: Site, st
 
 
 @pytest.mark.long
-def test_services_verify_each_other_after_a_restore_from_before_their_rotation(site: Site) -> None:
-    site.found("--service-ttl", "90s")
+def test_services_trust_each_other_after_a_restore_undoes_a_ca_rotation(site: Site) -> None:
+    site.create_cluster("--service-ttl", "90s")
     backup, agents = site.backup("before"), site.cluster.agents
     anchors = agents[0].read("n1", "ca.crt")
     site.admin.ok("ca", "rotate", "workload")

@@ -73,7 +73,7 @@ def create(cluster):
         yield lambda *words: Application(cluster, stack, *words)
 
 
-def test_signal_is_owed_to_a_starting_program_across_a_restart_of_the_agent(create):
+def test_pending_signal_for_a_starting_program_survives_an_agent_restart(create):
     app = create("slow", "--on-change-signal", "USR1")
     reload = "trap 'echo $(cat /run/secrets/TOKEN)' USR1"
     app.start(f"mkfifo go; echo started; read line <go; {reload}; {IDLE}")
@@ -89,7 +89,7 @@ def test_signal_is_owed_to_a_starting_program_across_a_restart_of_the_agent(crea
     assert app.rotate("four").stderr == ""
 
 
-def test_rotation_says_that_a_starting_container_is_owed_its_signal(cluster, create):
+def test_rotate_warns_until_a_starting_container_handles_its_signal(cluster, create):
     app, plugin = create("boxed"), cluster.base / "plugin.sock"
     asyncio.run(call(plugin, "VolumeDriver.Create", Name="boxed", Opts={"signal": "USR1"}))
     path = asyncio.run(call(plugin, "VolumeDriver.Mount", Name="boxed", ID="4f"))["Mountpoint"]
@@ -128,7 +128,7 @@ def test_a_starting_agent_renews_no_certificate_that_would_restart_a_container(c
 
 
 @pytest.mark.parametrize(("way", "how"), [("signal", "USR1"), ("command", "/bin/false")])
-def test_warning_goes_when_a_newer_program_runs(create, way, how):
+def test_failed_notification_warning_clears_when_the_program_is_replaced(create, way, how):
     app = create(way, f"--on-change-{way}", how)
     old = app.start("echo old; exec sleep 600")
     assert "a notification is outstanding" in app.rotate("two").stderr
@@ -150,7 +150,7 @@ def test_rotation_names_a_program_with_the_old_value_in_its_environment(create):
     wait_until(lambda: not app.error(), "the warning has gone")
 
 
-def test_child_of_a_wrapper_is_restarted_in_order_and_only_for_a_change(create):
+def test_wrapped_program_restarts_without_overlap_and_only_for_a_new_value(create):
     app = create("wrapped", "--certificate", "--logs")
     program = app.start(f"sh -c {shlex.quote(SERVER)}; true", *RESTART)
     certificate = app.agent.read("wrapped", "tls.crt")
@@ -185,7 +185,7 @@ def test_exec_warns_only_if_renewals_will_restart_the_program(create):
     assert not is_warned("--restart-on-change")
 
 
-def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(create):
+def test_value_that_crashes_the_program_is_rolled_back_and_it_restarts(create):
     app = create("fragile")
     script = f"TOKEN=$(cat /run/secrets/TOKEN); [ $TOKEN = bad ] && sleep 3 && exit 3; {SERVER}"
     program = app.start(script, "--restart-on-change")
@@ -204,7 +204,7 @@ def test_value_that_ends_the_new_program_is_rolled_back_and_the_program_returns(
     assert program.stop() == 0
 
 
-def test_rotation_stays_paused_after_the_failed_program_was_stopped_until_one_runs(create):
+def test_rollout_stays_paused_until_a_program_runs_without_crashing(create):
     app = create("stopped")
     failing = app.start(f'[ "$TOKEN" = one ] || exit 3; {SERVER}', *RESTART)
     done = app.rotate("bad", "--format", "json")
@@ -220,7 +220,7 @@ def test_rotation_stays_paused_after_the_failed_program_was_stopped_until_one_ru
     wait_until(lambda: app.cluster.ok("GET", rollout)["state"] == "finished", "it has run")
 
 
-def test_good_restart_is_awaited_with_and_without_a_policy_and_is_no_failure(create):
+def test_rotate_waits_for_a_successful_restart_with_or_without_a_canary(create):
     app = create("sound")
     app.start(SERVER, *RESTART)
     done = app.rotate("two")
@@ -235,7 +235,7 @@ def test_good_restart_is_awaited_with_and_without_a_policy_and_is_no_failure(cre
     assert json.loads(done.stdout)["progress"]["elapsed_s"] >= 10
 
 
-def test_restart_does_not_hide_a_program_with_the_old_value(create):
+def test_rotate_reports_both_a_pending_restart_and_a_stale_environment(create):
     app = create("mixed", "--update-patience", "1s")
     stale = app.start(SERVER, "--secrets-as-env")
     app.start(f"trap '' TERM; echo $TOKEN; {IDLE}", *RESTART)
@@ -273,7 +273,7 @@ def test_health_check_judges_the_new_program_and_not_the_one_that_is_stopping(cr
     assert app.log() == ["one", "stopped", "bad", "stopped", "one"]
 
 
-def test_changes_during_a_stop_are_one_restart_and_the_callers_stop_is_final(create):
+def test_rotations_during_a_stop_cause_one_restart_and_sigterm_cancels_it(create):
     app = create("busy", "--update-patience", "1s")
     stop = "trap : TERM; echo stopping; until rm go; do sleep 0.1; done; exit 9"
     program = app.start(f"trap '{stop}' TERM; echo $TOKEN; {IDLE}", *RESTART)

@@ -1,7 +1,8 @@
-"""Every command that lists or reports, the page, a backup and the audit's trim on an old cluster.
+"""Test reports, the web UI, backups and audit trimming on a cluster with a long history.
 
-Commands and the page run in this process, so that the small variant can lower their limit of a
-response. All receipts are of one node: half of them of one secret, and a tenth of removed ones.
+The commands and the UI run in this process, so that the small variant can lower their response size
+limit. All delivery receipts belong to one node. Half are for one secret, and a tenth are for
+removed secrets.
 """
 
 import contextlib
@@ -44,7 +45,9 @@ REPORTS: Final = {
         ),
         "",
     ),
-    **{f"secret {one}": "often" for one in ("inspect", "where", "access", "rotation", "versions")},
+    **{f"secret {verb}": "often" for verb in ("inspect", "where", "access")},
+    "secret rotation": "often",
+    "secret versions": "often",
     **{f"service {verb}": "web" for verb in ("inspect", "ps", "logs")},
     "config inspect": "settings",
     "rollout inspect": "{rollout}",
@@ -83,16 +86,16 @@ PAGES: Final = {
 }
 
 
-def test_every_command_is_run_here_or_needs_no_history() -> None:
+def test_every_command_that_reads_history_is_covered_by_this_file() -> None:
     commands = {
         command.prog.removeprefix("strongroom ")
         for parser, summary in operator_parsers()
         for command, _ in leaves(parser, summary)
     }
     others = {
-        one
-        for one in commands - {*REPORTS, "ui"}
-        if one.split()[-1] not in CHANGING_VERBS and not one.startswith(WITHOUT_HISTORY)
+        command
+        for command in commands - {*REPORTS, "ui"}
+        if command.split()[-1] not in CHANGING_VERBS and not command.startswith(WITHOUT_HISTORY)
     }
     assert others == set()
     assert REPORTS.keys() - commands == set()
@@ -113,18 +116,18 @@ def ok(line: str) -> Done:
     return done
 
 
-def result(line: str) -> Any:
+def run_json(line: str) -> Any:
     return json.loads(ok(f"{line} --format json").stdout)
 
 
 @dataclass(frozen=True)
 class OldCluster:
-    """A cluster after `age`."""
+    """A cluster that was filled with old delivery receipts and audit records."""
 
     cluster: RunningCluster
     receipts: int
     secrets: frozenset[str]
-    """All that n1 had."""
+    """The names of all secrets that node n1 has ever received."""
     rollout: str
 
     @property
@@ -132,10 +135,10 @@ class OldCluster:
         return self.cluster.managers[-1].admin_socket
 
 
-def history(cluster: RunningCluster, count: int) -> Iterator[ReceiptRecord]:
+def generate_receipts(cluster: RunningCluster, count: int) -> Iterator[ReceiptRecord]:
     """Yield receipts of the last 80 days. The oldest is of a version that is still in use."""
     node = cluster.node("n1")["id"], "n1"
-    ids = {one["name"]: one["id"] for one in cluster.ok("GET", "/v1/secrets")["secrets"]}
+    ids = {secret["name"]: secret["id"] for secret in cluster.ok("GET", "/v1/secrets")["secrets"]}
     first_s, step_s = time.time() - 80 * 86_400, 79 * 86_400 / count
     yield dropped_receipt((ids["forgotten"], "forgotten"), 1, node, first_s)
     for number in range(1, count):
@@ -144,7 +147,7 @@ def history(cluster: RunningCluster, count: int) -> Iterator[ReceiptRecord]:
         yield dropped_receipt(secret, 1 + number, node, first_s + number * step_s)
 
 
-def age(cluster: RunningCluster, receipts: int, links: int) -> OldCluster:
+def add_history(cluster: RunningCluster, receipts: int, links: int) -> OldCluster:
     ok(f"operator renew admin --admin-socket {cluster.managers[0].admin_socket}")
     Path("unlock.key").touch(0o600)
     Path("unlock.key").write_text(cluster.unlock_key)
@@ -155,11 +158,11 @@ def age(cluster: RunningCluster, receipts: int, links: int) -> OldCluster:
     ok("team create red")
     ok("service create web --secret often --config settings --logs")
     ok("secret update often --rotate-every 30d --generate password")
-    old = list(history(cluster, receipts))
+    old = list(generate_receipts(cluster, receipts))
     age_cluster(cluster, old, links)
     ok("secret rotate often --generate --timeout 90s")
-    rollout = result("rollout ls")[0]["id"]
-    return OldCluster(cluster, receipts, frozenset(one.secret_name for one in old), rollout)
+    rollout = run_json("rollout ls")[0]["id"]
+    return OldCluster(cluster, receipts, frozenset(receipt.secret_name for receipt in old), rollout)
 
 
 def run_reports(old: OldCluster) -> None:
@@ -177,7 +180,7 @@ def check_exposure(old: OldCluster) -> None:
     assert "older rows are not shown" in table.stderr
     assert set(re.findall(r"[\w-]+", table.stdout + table.stderr)) >= old.secrets
     assert set(ok("node exposure n1 -q").stdout.split()) == old.secrets
-    exposure = result("node exposure n1")
+    exposure = run_json("node exposure n1")
     assert len(exposure["receipts"]) + exposure["left_out"] == exposure["versions"] > old.receipts
     assert "older rows are not shown" in ok("secret where often -q").stderr
     assert re.search(r"^2 .* n1 ", ok("secret where often --version 2").stdout, re.MULTILINE)
@@ -186,7 +189,7 @@ def check_exposure(old: OldCluster) -> None:
 def check_pages(old: OldCluster) -> None:
     args = Namespace(context=None, edit=True)
     pages = application(args, Clock(), lambda drawn: Forms(args, Entropy(), drawn).routes())
-    paths = [one.path.format(name=PAGES.get(one.path), id=old.rollout) for one in VIEWS]
+    paths = [view.path.format(name=PAGES.get(view.path), id=old.rollout) for view in VIEWS]
     paths += ["/edit/evict?node=n1", "/edit/remove-secret?secret=often"]
     texts = {}
     for path in paths:
@@ -205,18 +208,18 @@ def check_eviction(old: OldCluster) -> None:
     assert re.search(r"^often .* done", done.stdout, re.MULTILINE)
     removed = {name for name in old.secrets if name.startswith("removed-")}
     assert set(re.findall(r"removed-\d+", done.stderr)) == removed
-    assert result("node evict n1")["exposure"]["left_out"]
+    assert run_json("node evict n1")["exposure"]["left_out"]
 
 
 def check_key_rotation_and_trim(old: OldCluster, links: int) -> None:
-    rotated = result("key rotate")
+    rotated = run_json("key rotate")
     assert rotated["epoch"] == 2
     assert rotated["resealed"] > old.receipts
     log = old.cluster.managers[0].text
     wait_until(lambda: "keys.epoch_dropped" in log(), "the audit is trimmed", 600)
-    (archive,) = result(f"audit archives --admin-socket {old.socket}")
+    (archive,) = run_json(f"audit archives --admin-socket {old.socket}")
     assert archive["links"] >= links
-    assert result("audit verify")["links"] < links
+    assert run_json("audit verify")["links"] < links
     exported = ok(f"audit export - --archive {archive['name']} --admin-socket {old.socket}")
     assert exported.stdout.count("\n") > links * 0.9
 
@@ -239,9 +242,11 @@ def operator_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("backups").mkdir()
 
 
-def test_reports_fit_into_a_small_response(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reports_on_a_long_history_stay_within_the_response_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with running_cluster(agents=1) as cluster:
-        old = age(cluster, receipts=1_000, links=40)
+        old = add_history(cluster, receipts=1_000, links=40)
         ok("backup create backups/old.backup")
         monkeypatch.setattr(https_client, "RESPONSE_LIMIT", 64 * 1024)
         run_reports(old)
@@ -252,22 +257,22 @@ def test_reports_fit_into_a_small_response(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.long
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_everything_works_with_100_000_receipts_and_links(
+def test_commands_work_with_100_000_receipts_and_audit_records(
     engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", "/dev/shm")  # a disk would take minutes to sync them
     with running_cluster(agents=1, engine=engine) as cluster:
         # The audit is trimmed at 100,000 links; `key rotate` adds the rest.
-        old = age(cluster, receipts=100_000, links=99_800)
+        old = add_history(cluster, receipts=100_000, links=99_800)
         ok("backup create backups/old.backup")
         run_reports(old)
         check_exposure(old)
         check_pages(old)
-        assert result("audit verify")["links"] > 99_800
+        assert run_json("audit verify")["links"] > 99_800
         check_eviction(old)
         check_key_rotation_and_trim(old, 100_000)
         restore(old)
-        assert result("audit verify")["whole"]
+        assert run_json("audit verify")["whole"]
         check_exposure(old)
         ok("status")
         ok("backup lost")

@@ -1,4 +1,4 @@
-"""One request, followed from the command to the nodes that it reached."""
+"""A request id can be traced from the command through the audit to the agents' logs."""
 
 import json
 from collections.abc import Iterator
@@ -22,38 +22,40 @@ GROUPS = (
 )  # fmt: skip
 
 
-def lines(process: ManagerProcess | AgentProcess) -> list[dict[str, Any]]:
+def read_log(process: ManagerProcess | AgentProcess) -> list[dict[str, Any]]:
     return [json.loads(line) for line in process.text().splitlines() if line.startswith("{")]
 
 
-def applied(agent: AgentProcess, request_id: str) -> list[dict[str, Any]]:
-    """Return what the agent's log says was put in place for a request."""
-    done = [line for line in lines(agent) if line["event"] == "assignments.applied"]
+def find_applied_events(agent: AgentProcess, request_id: str) -> list[dict[str, Any]]:
+    """Return the agent's `assignments.applied` log events that carry the request id."""
+    done = [line for line in read_log(agent) if line["event"] == "assignments.applied"]
     return [line for line in done if request_id in line["request_ids"]]
 
 
-def told(agent: AgentProcess, request_id: str) -> dict[str, Any]:
-    """Return the one line of the agent's log that tells of a request."""
-    wait_until(lambda: applied(agent, request_id), "the agent tells of the request")
-    (line,) = applied(agent, request_id)
+def wait_for_applied_event(agent: AgentProcess, request_id: str) -> dict[str, Any]:
+    """Wait until the agent logs that it applied the request, and return that single event."""
+    wait_until(lambda: find_applied_events(agent, request_id), "the agent tells of the request")
+    (line,) = find_applied_events(agent, request_id)
     return line
 
 
-def followed(manager: ManagerProcess, shell: CommandLine, *words: str, stdin: bytes = b"") -> str:
-    """Run a command with -v; return the id of its write, which it and the manager's log tell."""
-    before = len(lines(manager))
+def run_for_request_id(
+    manager: ManagerProcess, shell: CommandLine, *words: str, stdin: bytes = b""
+) -> str:
+    """Run a command with -v; return the request id that both it and the manager's log show."""
+    before = len(read_log(manager))
     done = shell.run(*words, "-v", stdin=stdin)
     assert done.code == 0, done.stderr
 
-    def answered() -> list[str]:
-        new = [one for one in lines(manager)[before:] if one["event"] == "request.answered"]
-        return [str(one["request_id"]) for one in new if one["request_id"] in done.stderr]
+    def find_request_ids() -> list[str]:
+        new = [line for line in read_log(manager)[before:] if line["event"] == "request.answered"]
+        return [str(line["request_id"]) for line in new if line["request_id"] in done.stderr]
 
-    (request_id,) = wait_until(answered, "the manager's log has the request")
+    (request_id,) = wait_until(find_request_ids, "the manager's log has the request")
     return request_id
 
 
-def audited(shell: CommandLine, request_id: str) -> list[dict[str, Any]]:
+def query_audit(shell: CommandLine, request_id: str) -> list[dict[str, Any]]:
     shown = shell.ok("audit", "query", "--request-id", request_id, "--format", "json")
     return [json.loads(line) for line in shown.splitlines()]
 
@@ -70,16 +72,16 @@ def shell(cluster: RunningCluster) -> CommandLine:
     return admin_shell(cluster)
 
 
-def test_request_id_leads_from_the_command_to_the_nodes_log(
+def test_request_id_of_a_command_appears_in_the_audit_and_the_agent_log(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
     manager, agent = cluster.managers[0], cluster.agents[0]
-    made = followed(manager, shell, "secret", "create", "db", "-", stdin=b"first")
+    made = run_for_request_id(manager, shell, "secret", "create", "db", "-", stdin=b"first")
     web = ("service", "create", "web", "--secret", "db", "--uid", str(UID))
-    placed = followed(manager, shell, *web, "--constraint", f"node.name=={agent.name}")
-    rotated = followed(manager, shell, "secret", "rotate", "db", "-", stdin=b"second")
+    placed = run_for_request_id(manager, shell, *web, "--constraint", f"node.name=={agent.name}")
+    rotated = run_for_request_id(manager, shell, "secret", "rotate", "db", "-", stdin=b"second")
     assert agent.read("web", "db") == b"second", "the command waited for it"
-    back = followed(manager, shell, "secret", "rollback", "db")
+    back = run_for_request_id(manager, shell, "secret", "rollback", "db")
     assert agent.read("web", "db") == b"first"
     for request_id, action, resource in (
         (made, "secret.create", "secret/db"),
@@ -87,42 +89,45 @@ def test_request_id_leads_from_the_command_to_the_nodes_log(
         (rotated, "secret.rotate", "secret/db"),
         (back, "secret.rollback", "secret/db"),
     ):
-        (entry,) = audited(shell, request_id)
+        (entry,) = query_audit(shell, request_id)
         assert entry["action"] == action
         assert entry["resource"] == resource
-        line = told(agent, request_id)
+        line = wait_for_applied_event(agent, request_id)
         assert line["revision"] >= entry["position"]
         assert line["failed"] == []
 
 
-def test_a_rotation_that_the_cluster_makes_is_one_request_everywhere(
+def test_generated_rotation_keeps_one_request_id_through_all_steps(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """Its version is made primary by the duty later on, in a transaction of its own."""
+    """A background task makes the new version primary later, in a separate transaction."""
     manager, agent = cluster.managers[0], cluster.agents[0]
     cluster.create_secret("made", b"first")
     cluster.create_service("mill", UID + 1, "made", constraints=[f"node.name=={agent.name}"])
-    asked = followed(manager, shell, "secret", "rotate", "made", "--generate", "hex")
+    request_id = run_for_request_id(manager, shell, "secret", "rotate", "made", "--generate", "hex")
     assert agent.read("mill", "made") not in {None, b"first"}
-    line = told(agent, asked)
-    actions = [entry["action"] for entry in audited(shell, asked)]
+    line = wait_for_applied_event(agent, request_id)
+    actions = [entry["action"] for entry in query_audit(shell, request_id)]
     assert actions[0] == "secret.rotate"
     assert set(actions[1:]) == {"rotation.step"}
     assert line["failed"] == []
 
 
-def test_a_held_node_tells_of_the_request_when_it_is_released(
+def test_node_in_a_staged_rollout_logs_the_request_id_only_at_its_turn(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """The node that waits tells of nothing before: it has nothing of the request."""
     cluster.create_secret("held", b"first")
     create = ("service", "create", "app", "--secret", "held", "--global", "--uid", str(UID + 2))
     shell.ok(*create, *GROUPS)
-    asked = followed(cluster.managers[0], shell, "secret", "rotate", "held", "-", stdin=b"second")
-    canary, released = sorted(told(agent, asked)["revision"] for agent in cluster.agents)
+    request_id = run_for_request_id(
+        cluster.managers[0], shell, "secret", "rotate", "held", "-", stdin=b"second"
+    )
+    canary, released = sorted(
+        wait_for_applied_event(agent, request_id)["revision"] for agent in cluster.agents
+    )
     entries = shell.ok("audit", "query", "--action", "secret.issue", "--format", "json")
     issued = [json.loads(line) for line in entries.splitlines()]
     secret = cluster.ok("GET", "/v1/secrets/held")["id"]
-    at = sorted(one["position"] for one in issued if one["detail"] == f"{secret}/2")
+    at = sorted(entry["position"] for entry in issued if entry["detail"] == f"{secret}/2")
     assert len(at) == 2, "each node's receipt"
     assert at[0] <= canary < at[1] <= released

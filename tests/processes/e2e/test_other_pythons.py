@@ -1,4 +1,4 @@
-"""The programs on Pythons that lack system calls or modules, and on systems other than Linux."""
+"""Run the commands on Pythons that lack system calls or modules, and on a simulated macOS."""
 
 import errno
 import os
@@ -46,8 +46,7 @@ def write_programs(directory, python=sys.executable, prelude=""):
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("kind", ["conda", "without wrappers"])
-def test_secret_is_delivered_and_its_program_signalled(tmp_path, kind):
-    """A manager on etcd, an agent, `exec` and the operator's command, all on that Python."""
+def test_delivery_and_signals_work_on_a_python_without_syscall_wrappers(tmp_path, kind):
     if kind == "conda":
         if not CONDA_PYTHON.exists():
             pytest.skip("no Python of conda-forge; `make test-tools` installs it with micromamba")
@@ -131,7 +130,7 @@ def test_manager_without_memfd_does_not_start(tmp_path):
         ("_ctypes", "strongroom-agent join --manager=127.0.0.1:1", "libffi"),
     ],
 )
-def test_python_without_an_optional_module_is_named(tmp_path, module, command, library):
+def test_error_names_the_library_that_python_was_built_without(tmp_path, module, command, library):
     programs = write_programs(tmp_path / "bin", prelude=f"sys.modules[{module!r}] = None")
     done = CommandLine(tmp_path / "home").run_program(*f"{programs}/{command}".split())
     assert done.code == 1
@@ -141,7 +140,7 @@ def test_python_without_an_optional_module_is_named(tmp_path, module, command, l
 
 @pytest.fixture(scope="module")
 def on_macos(tmp_path_factory):
-    """Both commands, on a Python that has macOS's name and none of Linux's own constants."""
+    """Return a function that runs a command on a Python that imitates macOS."""
     place = tmp_path_factory.mktemp("macos")
     prelude = f"{WITHOUT_WRAPPERS}\nsys.platform = 'darwin'\ndel os.O_PATH, os.O_TMPFILE"
     programs, shell = write_programs(place / "bin", prelude=prelude), CommandLine(place / "home")

@@ -1,4 +1,4 @@
-"""The guide and the example of a hook, typed into the terminal of `strongroom dev`."""
+"""Type the user guide's commands and the Redis hook example into a `strongroom dev` terminal."""
 
 import re
 import tempfile
@@ -22,7 +22,7 @@ from tests.harness.network.ports import free_ports
 PROMPT = "(strongroom dev) $ "
 
 
-def steps_of(page):
+def parse_steps(page):
     """Yield each command of the page's transcripts, and the output that it quotes."""
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in re.split(r"^\$ ", re.sub(r"\\\n\s*", "", block), flags=re.MULTILINE)[1:]:
@@ -38,7 +38,7 @@ def type_command(terminal, command):
     return output, terminal.read_until(PROMPT).endswith("\n0\n")
 
 
-def without_times(text):
+def mask_times(text):
     return re.sub(r"in [\d.]+ m?s|just now|\d+ \w+ ago", "TIME", text)
 
 
@@ -48,7 +48,7 @@ def follow_step(terminal, command, quoted):
         return
     output, has_succeeded = type_command(terminal, command)
     assert has_succeeded, (command, output)
-    assert without_times(quoted).rstrip() in without_times(output), command
+    assert mask_times(quoted).rstrip() in mask_times(output), command
 
 
 def open_dev(user, rights):
@@ -65,11 +65,11 @@ def leave_dev(user, terminal, command):
     assert user.find_leftovers() == []
 
 
-def test_the_guide_can_be_typed_in_its_order(tmp_path):
+def test_guide_commands_run_in_order_and_print_the_documented_output(tmp_path):
     with new_user(tmp_path) as user:
         terminal = open_dev(user, ORDINARY)
         for place in (*GUIDE_IN_DEV, "swarm"):
-            for command, quoted in steps_of(section(PAGES, place)):
+            for command, quoted in parse_steps(section(PAGES, place)):
                 follow_step(terminal, command, quoted)
         files = "$STRONGROOM_DEV/secrets/web"
         follow_step(terminal, f"cat {files}/db-password", "first")
@@ -92,7 +92,7 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
         (port,) = free_ports(1)
         page = section(PAGES, "hooks#try-it-with-redis")
         page = page.replace("6390", str(port)).replace("/tmp/shop", str(project))
-        *steps, clean_up, (end, _) = steps_of(page)
+        *steps, clean_up, (end, _) = parse_steps(page)
         terminal = open_dev(user, rights)
         for command, quoted in steps:
             follow_step(terminal, command, quoted)

@@ -1,4 +1,5 @@
-"""PHP remembers a file's resolved path. The short form of tests/systems/applications."""
+"""A rotation must not break PHP, which caches resolved paths. See also
+tests/systems/applications."""
 
 import shutil
 import subprocess

@@ -1,4 +1,4 @@
-"""The reading path follows a real request: its functions run, in the order of the page."""
+"""The docs' guide to reading the code must list functions in the order in which they really run."""
 
 import shlex
 import subprocess
@@ -10,7 +10,7 @@ from tests.harness.documentation import call_trace
 from tests.harness.servers.etcd_cluster import need_etcd
 
 
-def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):
+def test_rotation_calls_functions_in_the_documented_order(tmp_path):
     trace = tmp_path / "trace"
     for name in ("strongroom", "strongroom-agent"):
         traced = shlex.join(call_trace.command(trace, SCRIPTS / name))
@@ -27,7 +27,7 @@ def test_functions_of_a_real_request_run_in_the_order_of_the_page(tmp_path):
         assert function in later_calls, f"{function} does not run after those before it on the page"
 
 
-def test_five_ideas_take_a_newer_etcd_with_one_line():
+def test_five_ideas_example_warns_once_about_an_untested_etcd():
     """With 3.3 as the only tested version, the real etcd counts as newer."""
     start = (
         "import runpy; from strongroom.cluster.engine import etcd_version; "

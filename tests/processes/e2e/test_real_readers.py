@@ -1,4 +1,4 @@
-"""systemd, docker compose and Java read what templates write; import reads what compose reads."""
+"""Check template escaping and `.env` parsing against real systemd, compose, Java and dotenv."""
 
 import random
 import tempfile
@@ -17,7 +17,7 @@ from tests.property.rendered_values import AWKWARD, NASTY, written
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
-    """A short path, because systemd makes a socket in it."""
+    """A temporary directory whose path is short enough for systemd's socket."""
     with tempfile.TemporaryDirectory(prefix="sr-") as made:
         yield Path(made)
 
@@ -31,7 +31,7 @@ def directory() -> Iterator[Path]:
         ("properties", read_by_java),
     ],
 )
-def test_the_program_reads_each_value_that_was_not_refused(escape, read, seed, directory) -> None:
+def test_real_parser_reads_each_escaped_value_back_unchanged(escape, read, seed, directory) -> None:
     draw = random.Random(seed)
     pieces = [*NASTY, *"\\\\''\"\"$$=!n0u\x01\x0c\x1b\xa0\ufffe", "${", "$A", "\\0101"]
     values = [*AWKWARD, *("".join(draw.choices(pieces, k=draw.randint(1, 8))) for _ in range(1500))]

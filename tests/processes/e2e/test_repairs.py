@@ -1,4 +1,4 @@
-"""What `status` offers repairs the troubles that need real mounts, commands or engines."""
+"""Run the repairs that `status` suggests for problems that need real mounts, commands or etcd."""
 
 import asyncio
 import json
@@ -42,7 +42,7 @@ def copy_on_change(file):
     return "--on-change-command", json.dumps(["/bin/cp", "-f", "/run/secrets/db", str(file)])
 
 
-def test_update_that_broke_the_notification_is_undone(shell, reloaded):
+def test_status_advice_undoes_an_update_that_broke_the_on_change_command(shell, reloaded):
     shell.ok("secret", "create", "key", stdin=b"key")
     shell.ok("service", "create", "web", "--secret", "db", "--uid=22001", *copy_on_change(reloaded))
     broken = copy_on_change(reloaded / "missing")
@@ -52,7 +52,7 @@ def test_update_that_broke_the_notification_is_undone(shell, reloaded):
     shell.ok("service", "rm", "web")
 
 
-def test_service_outside_the_range_of_ids_runs_its_commands_inside_it(shell, reloaded):
+def test_status_advice_moves_a_service_into_the_allowed_uid_range(shell, reloaded):
     shell.ok(
         "service", "create", "shop", "--secret", "db", "--uid=21090", *copy_on_change(reloaded)
     )
@@ -63,7 +63,7 @@ def test_service_outside_the_range_of_ids_runs_its_commands_inside_it(shell, rel
     assert reloaded.stat().st_uid in range(22_000, 23_000)
 
 
-def test_update_that_left_no_room_for_a_rotation_is_undone(cluster, shell):
+def test_status_advice_undoes_an_update_that_overfilled_the_tmpfs(cluster, shell):
     names = [f"large-{number}" for number in range(5)]  # together over half of the tmpfs
     for name in names:
         shell.ok("secret", "create", name, stdin=bytes(450_000))
@@ -74,7 +74,7 @@ def test_update_that_left_no_room_for_a_rotation_is_undone(cluster, shell):
     assert cluster.agents[0].read("big", names[0]) == b"x" * 450_000
 
 
-def test_only_manager_on_sqlite_gets_a_second():
+def test_status_advice_lets_a_second_manager_join_a_sqlite_cluster():
     with empty_cluster("etcd") as cluster:  # its managers know where etcd is
         cluster.found(engine="sqlite")
         advice = Advice(admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])
@@ -97,7 +97,7 @@ def fill_engine(manager, mebibytes):
     asyncio.run(overwrite(next((manager.base / "run").rglob("*.sock:0"))))
 
 
-def test_full_engine_has_room_again():
+def test_status_advice_frees_space_in_a_full_etcd():
     with running_cluster(engine="etcd") as cluster:
         shell, (manager,) = admin_shell(cluster), cluster.managers
         fill_engine(manager, 800)

@@ -1,4 +1,4 @@
-"""docs/how-to/teams.md#keep-teams-apart on a real cluster, judged by the files on its nodes."""
+"""Follow docs/how-to/teams.md#keep-teams-apart on a real cluster, and check the nodes' files."""
 
 import json
 import shlex
@@ -15,12 +15,12 @@ pytestmark = pytest.mark.needs_root
 PROD = "node.labels.env==prod"
 
 
-def holders(cluster, service, target="prod-db"):
+def list_nodes_with_file(cluster, service, target="prod-db"):
     return [agent.name for agent in cluster.agents if agent.read(service, target) is not None]
 
 
-def follow(shell, section):
-    """Type a section's commands; a preview must print what the page shows."""
+def follow_section(shell, section):
+    """Run the commands of a section of teams.md. Each dry run must print the documented output."""
     for command in commands_of(f"teams#{section}"):
         printed = shell.ok(*shlex.split(command)[1:])
         if "--dry-run" in command:
@@ -41,7 +41,7 @@ def restore(cluster, backup, home):
     return shell
 
 
-def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  # one cluster
+def test_node_reservations_survive_a_restore(tmp_path):  # noqa: PLR0915  # one cluster
     with running_cluster(agents=2) as cluster:
         (manager,), shell = cluster.managers, CommandLine(tmp_path / "admin", cluster.env)
         shell.ok("operator", "renew", "admin", "--admin-socket", str(manager.admin_socket))
@@ -62,15 +62,17 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         assert refused.code == 1
         assert "service shop loses its files on node n1" in refused.stderr
         assert "reserved_for" not in cluster.node("n1")
-        follow(shell, "reserve-a-node")
-        wait_until(lambda: holders(cluster, "shop", "cookie") == ["n2"], "shop has left n1")
+        follow_section(shell, "reserve-a-node")
+        wait_until(
+            lambda: list_nodes_with_file(cluster, "shop", "cookie") == ["n2"], "shop has left n1"
+        )
         assert "team=blue" in run("node ls")
         assert "team=blue" in run("token ls")
 
-        follow(shell, "confine-a-secret")
-        wait_until(lambda: holders(cluster, "pay") == ["n2"], "pay has left n1")
-        assert holders(cluster, "pay", "url") == ["n2"]
-        assert "prod-db is confined to other nodes than n1" in follow(shell, "a-task-waits")
+        follow_section(shell, "confine-a-secret")
+        wait_until(lambda: list_nodes_with_file(cluster, "pay") == ["n2"], "pay has left n1")
+        assert list_nodes_with_file(cluster, "pay", "url") == ["n2"]
+        assert "prod-db is confined to other nodes than n1" in follow_section(shell, "a-task-waits")
         assert PROD in run("secret ls")
 
         n3 = AgentProcess("n3", cluster.base / "n3", cluster.env)
@@ -82,7 +84,7 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         run(f"secret create typed - --confine {PROD}", b"typed")
         for name in ("made", "typed"):
             run(f"service create {name} -l team=blue --global --secret {name}")
-            assert holders(cluster, name, name) == ["n2"]
+            assert list_nodes_with_file(cluster, name, name) == ["n2"]
         run("service create spy -l team=red --constraint node.name==n3 --detach")
         assert "every node that fits is reserved" in run("service ps spy")
         assert cluster.node("n3")["tasks"] == 0
@@ -100,12 +102,16 @@ def test_page_holds_from_the_preview_to_a_restore(tmp_path):  # noqa: PLR0915  #
         assert "shop loses its files on node n2, once that node is connected again" in preview
         run("node update n2 --reserve team=blue --yes")
         run("node admit n2")
-        wait_until(lambda: holders(cluster, "shop", "cookie") == [], "shop has left n2")
+        wait_until(
+            lambda: list_nodes_with_file(cluster, "shop", "cookie") == [], "shop has left n2"
+        )
         run("secret rotate prod-db -", b"second")
-        assert holders(cluster, "pay") == ["n2"]
+        assert list_nodes_with_file(cluster, "pay") == ["n2"]
         assert cluster.agents[1].read("pay", "url") == b"db://second"
         run(f"secret update prod-db --confine-rm {PROD}")
-        wait_until(lambda: holders(cluster, "pay") == ["n1", "n2", "n3"], "pay is everywhere")
+        wait_until(
+            lambda: list_nodes_with_file(cluster, "pay") == ["n1", "n2", "n3"], "pay is everywhere"
+        )
         assert f"confined to nothing, before: {PROD}" in run("audit query --format json")
 
         export = "strongroom backup export ../admin/all.backup --unlock-key-file unlock.key"

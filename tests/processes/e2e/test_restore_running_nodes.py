@@ -1,4 +1,5 @@
-"""A restore under a running node, by the commands of its page; judged by files and by logins."""
+"""Restore a backup as documented while a node keeps running; check its files and database
+logins."""
 
 import pytest
 
@@ -16,11 +17,11 @@ BINARY = bytes(range(256)) + b"\r\n"
 TEMPLATE = b'password={{ secret "db-pass" }}\n'
 
 
-def listed(admin: Shell) -> dict[str, str]:
+def list_lost_secrets(admin: Shell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
 
 
-def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
+def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -37,9 +38,9 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         admin.ok("config", "create", "late-conf", "--template", "-", stdin=b'{{ secret "other" }}!')
         admin.ok("service", "create", "late", "--secret", "other", "--config", "late-conf")
 
-        def files() -> list[bytes | None]:
+        def read_files() -> list[bytes | None]:
             in_web = [
-                agent.read("web", one) for one in ("db-pass", "conf", "data-key", "old-token")
+                agent.read("web", name) for name in ("db-pass", "conf", "data-key", "old-token")
             ]
             return [*in_web, agent.read("late", "late-conf")]
 
@@ -50,19 +51,23 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         }  # fmt: skip
         for life in ("first", "second"):
             admin = restore(site, site.admin.home / "b", life)
-            wait_until(lambda admin=admin: listed(admin), "it is listed before admission")
-            assert listed(admin) == lost
+            wait_until(
+                lambda admin=admin: list_lost_secrets(admin), "it is listed before admission"
+            )
+            assert list_lost_secrets(admin) == lost
             assert admin.json("status")["nodes"]["ready"] == 0
             admit(admin)
             admin.ok("secret", "rotate", "other", "-", stdin=life.encode())
             assert agent.read("web", "other") == life.encode(), "the other files follow the store"
-            assert files() == newer
+            assert read_files() == newer
             lost["other"] = "must be rotated"
             agent.kill()
             agent.start()
         assert agent.read("web", "db-pass.previous") == b"old"
         (task,) = admin.json("service", "ps", "web")
-        mounted = {one["source"]: one["version_mounted"] for one in task["references"]}
+        mounted = {
+            reference["source"]: reference["version_mounted"] for reference in task["references"]
+        }
         assert mounted["db-pass"] is None
         assert mounted["conf"] == 1
         assert "data-key 1 on n1" in admin.run("status").stdout
@@ -84,15 +89,16 @@ def test_newer_files_stay_until_they_are_stored_again_or_discarded() -> None:
         ):
             type_on_node(admin, agent, command)
         wait_until(
-            lambda: files() == [*newer[:3], b"old", b"second!"], "the store's files are in place"
+            lambda: read_files() == [*newer[:3], b"old", b"second!"],
+            "the store's files are in place",
         )
-        assert [agent.read("witness", one) for one in ("data-key", "db-pass")] == [BINARY, b"new"]
+        assert [agent.read("witness", name) for name in ("data-key", "db-pass")] == [BINARY, b"new"]
         assert "old-token" in admin.ok("node", "exposure", "n1")
         assert admin.json("audit", "verify")["whole"]
-        assert listed(admin) == {}
+        assert list_lost_secrets(admin) == {}
 
 
-def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
+def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
@@ -106,37 +112,40 @@ def test_file_whose_lease_ended_gets_no_older_value_before_a_decision() -> None:
         cluster.rotate("db-pass", b"new")
         cluster.rotate("token", b"new")
 
-        def files() -> list[bytes | None]:
-            in_web = [agent.read("web", one) for one in ("db-pass", "conf", "other")]
+        def read_files() -> list[bytes | None]:
+            in_web = [agent.read("web", name) for name in ("db-pass", "conf", "other")]
             return [*in_web, agent.read("job", "token")]
 
-        wait_until(lambda: files() == [b"new", b"password=new\n", b"old", b"new"], "it is rotated")
+        wait_until(
+            lambda: read_files() == [b"new", b"password=new\n", b"old", b"new"], "it is rotated"
+        )
         agent.stop()
         admin = restore(site, admin.home / "b", "restored")
         (agent.run_dir / "lease.json").unlink()  # ends every lease
         agent.start()
-        wait_until(lambda: files() == [None] * 4, "the files are wiped")
+        wait_until(lambda: read_files() == [None] * 4, "the files are wiped")
         agent.stop()
         agent.start()
-        wait_until(lambda: listed(admin), "it is listed before admission")
+        wait_until(lambda: list_lost_secrets(admin), "it is listed before admission")
         new = admin.ok("backup", "lost", "--new")
         assert "other:1" in new
         assert "db-pass" not in new
         admit(admin)
         wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
-        assert files() == [None, None, b"old", None]
+        assert read_files() == [None, None, b"old", None]
         assert (agent.mount("web") / "..data/..incomplete").exists()
-        assert listed(admin) == dict.fromkeys(("db-pass", "token"), "must be rotated")
+        assert list_lost_secrets(admin) == dict.fromkeys(("db-pass", "token"), "must be rotated")
         agent.kill()
         agent.start()
         admin.ok("secret", "rotate", "db-pass", "-", stdin=b"third")
-        assert files() == [b"third", b"password=third\n", b"old", None]
+        assert read_files() == [b"third", b"password=third\n", b"old", None]
         admin.ok("backup", "lost", "--discard", "token")
         wait_until(lambda: agent.read("job", "token") == b"old", "the backup's value is back")
-        assert listed(admin) == {}
+        assert list_lost_secrets(admin) == {}
 
 
-def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill() -> None:
+def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> None:
+    """A trial restore beside the running cluster must refuse to revoke the role."""
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
         describe(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
@@ -173,7 +182,7 @@ def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill(
             lambda: admin.json("secret", "rotation", "db-password")["rotation"]["done"],
             "it is rotated",
         )
-        assert listed(admin) == {"db-password": "must be revoked"}
+        assert list_lost_secrets(admin) == {"db-password": "must be revoked"}
         status = admin.run("status").stdout
         assert "replaced but not revoked: db-password" in status
         assert role in status
@@ -186,7 +195,7 @@ def test_role_of_a_lost_version_is_revoked_only_on_command_and_never_in_a_drill(
             assert role in type_on_node(admin, agent, command.replace("ROLE", role))
         assert admits(new) is True
         assert admits(lost) is False
-        assert listed(admin) == {}
+        assert list_lost_secrets(admin) == {}
         assert role not in admin.run("status").stdout
         (resume,) = commands_of(f"{PAGE}#what-waits")
         wait_until(

@@ -1,4 +1,4 @@
-"""After a restore no right is in force, and the printed commands give back the chosen ones."""
+"""A restore suspends all access rights, and prints the commands that reinstate each of them."""
 
 import shlex
 
@@ -16,7 +16,7 @@ RED_SECRET = ("secret", "inspect", "red-db")
 
 
 @pytest.mark.threat("T-136")
-def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: PLR0915  # one cluster
+def test_restore_suspends_each_right_until_admitted(tmp_path):  # noqa: PLR0915  # one cluster
     with rights_site(tmp_path) as site:
         shell = site.shell
 
@@ -53,7 +53,7 @@ def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: P
         assert not site.join("node.token", "late")
         assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key"}
         assert "no access yet" in shell.refused(1, "backup", "rights", "admit", "team/red/member")
-        assert "backup rights ls" in site.findings()
+        assert "backup rights ls" in site.fetch_findings()
 
         # A backup of a cluster whose rights still wait loses none of them.
         waiting = shell.ok("backup", "rights", "ls", "-q").splitlines()
@@ -65,29 +65,31 @@ def test_no_right_returns_until_its_printed_command_is_run(tmp_path):  # noqa: P
         shell.env["STRONGROOM_CONTEXT"] = "restored-2"
         assert len(find_commands(printed)) == len(waiting) == 12
 
-        assert site.enrols("bob-2.token", "bob-again")
+        assert site.try_enrol("bob-2.token", "bob-again")
         shell.ok(*RED_SECRET, "--context", "bob-again")
         shell.refused(3, "secret", "rm", "red-db", "--context", "bob-again")
         shell.refused(3, "backup", "rights", "ls", "--context", "bob-again")
-        assert "backup rights" not in site.findings("--context", "bob-again")
+        assert "backup rights" not in site.fetch_findings("--context", "bob-again")
         assert site.sign_on("ada", "none", sub="somebody else") is None
         assert reads_red_secret(site.sign_on("ada", "none"))
         assert reads_red_secret(site.sign_on("carol", "-red/dev ops"))
         assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key", "bob.key", "safe.key"}
-        assert site.unlocks("bob.key")
-        assert not site.unlocks("eve.key")
-        providers = {one["name"]: one["provider"] for one in shell.json("operator", "ls")}
+        assert site.try_unlock("bob.key")
+        assert not site.try_unlock("eve.key")
+        providers = {
+            operator["name"]: operator["provider"] for operator in shell.json("operator", "ls")
+        }
         assert providers["bob"] is None
         assert providers["ada-example.org"] == site.provider.issuer
 
         # Somebody else gets a name of the backup, and nothing with it.
         shell.ok("operator", "add", "eve", "--role", "member", "--output", "other.token")
-        assert site.enrols("other.token", "other-eve")
+        assert site.try_enrol("other.token", "other-eve")
         shell.refused(3, *RED_SECRET, "--context", "other-eve")
         for command in commands_of("backup#2-admit-operators-and-keys"):
             shell.ok(*shlex.split(command)[1:])
         shell.ok("backup", "rights", "discard", "team/red", "recovery-key")
         assert shell.json("backup", "rights", "ls") == []
-        assert "backup rights" not in site.findings()
+        assert "backup rights" not in site.fetch_findings()
         shell.refused(3, *RED_SECRET, "--context", "other-eve")
         assert shell.json("audit", "verify")["whole"]

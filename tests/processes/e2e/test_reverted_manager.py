@@ -1,4 +1,4 @@
-"""Real managers return to a snapshot of their disks while an agent has newer files."""
+"""Revert real managers to a disk snapshot while an agent has newer files."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def site(request):
         yield Site(cluster, admin_shell(cluster))
 
 
-def test_connected_node_keeps_its_files_and_a_context_that_is_ahead_gets_in(site):
+def test_revert_keeps_a_connected_nodes_files_and_the_operators_access(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     for number in range(30):
@@ -34,7 +34,7 @@ def test_connected_node_keeps_its_files_and_a_context_that_is_ahead_gets_in(site
 @pytest.mark.parametrize(
     "site", [(1, "sqlite"), pytest.param((3, "etcd"), marks=pytest.mark.long)], indirect=True
 )
-def test_node_that_was_away_until_a_number_was_used_again_keeps_its_files(site):
+def test_offline_node_keeps_its_files_when_a_revert_reuses_a_version_number(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -49,7 +49,7 @@ def test_node_that_was_away_until_a_number_was_used_again_keeps_its_files(site):
     site.store_again()
 
 
-def test_node_with_a_renewed_certificate_keeps_its_files(site):
+def test_node_whose_certificate_is_newer_than_the_snapshot_keeps_its_files(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -66,7 +66,7 @@ def test_node_with_a_renewed_certificate_keeps_its_files(site):
     site.store_again()
 
 
-def test_node_that_joined_after_the_snapshot_is_warned_before_its_files_go(site):
+def test_node_newer_than_the_snapshot_warns_that_rejoining_deletes_its_files(site):
     snapshot = Snapshot(site.cluster)
     late = site.cluster.add_agent()
     site.type("secret create key -", b"only copy")

@@ -1,5 +1,4 @@
-"""A bad credential takes itself back while the manager that moves the rollout is killed at every
-step."""
+"""A failing rollout is rolled back, although the manager that drives it is killed at every step."""
 
 from typing import Any
 
@@ -10,18 +9,18 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 
-# Judges a value once the test allows it: a killed manager is back before the next step is due.
+# This health check blocks until the test allows it, so that a killed manager can restart first.
 CHECK = """value=$(cat /run/secrets/credential)
 until [ -e {allowed}/$value ]; do sleep 0.1; done
 [ $value = good ]"""
 
 
-def _duties(manager: ManagerProcess) -> int:
-    """Return how often a manager took the duty up, as its log tells."""
+def _count_takeovers(manager: ManagerProcess) -> int:
+    """Return how often the manager has logged that it took over the background duties."""
     return manager.text().count("duty.taken")
 
 
-def test_the_next_holder_of_the_duty_takes_the_next_step() -> None:
+def test_rollout_rolls_back_despite_a_manager_failover_at_every_step() -> None:
     with running_cluster(managers=3, agents=2, engine="etcd") as cluster:
         allowed = cluster.base / "allowed"
         allowed.mkdir()
@@ -32,51 +31,48 @@ def test_the_next_holder_of_the_duty_takes_the_next_step() -> None:
         cluster.create_service(
             "app", 22_401, "credential", replicas=2, health=health, update=policy
         )
-        counts = {one.name: _duties(one) for one in cluster.managers}
-        (holder,) = [one for one in cluster.managers if counts[one.name]]
+        counts = {manager.name: _count_takeovers(manager) for manager in cluster.managers}
+        (holder,) = [manager for manager in cluster.managers if counts[manager.name]]
         rollout = cluster.ok("POST", "/v1/secrets/credential/versions", b"bad")["rollout"]
         seen = [cluster.ok("GET", f"/v1/rollouts/{rollout}")]
         killed = set()
         while not seen[-1]["done"]:
             killed.add(holder.name)
             holder.kill()
-            holder = _next_holder(cluster, counts)
-            for one in cluster.managers:
-                if not one.running:
-                    one.start()
+            holder = _wait_for_new_holder(cluster, counts)
+            for manager in cluster.managers:
+                if not manager.running:
+                    manager.start()
             cluster.unlock_all()
             judged = "good" if seen[-1]["state"] == "rolling_back" else "bad"
             (allowed / judged).touch()
-            seen.append(_next(cluster, rollout, seen[-1]["step"]))
+            seen.append(_wait_for_next_step(cluster, rollout, seen[-1]["step"]))
         assert seen[-1]["state"] == "rolled_back", seen[-1]
         assert len(killed) > 1
         assert [agent.read("app", "credential") for agent in cluster.agents] == [b"good"] * 2
         where = cluster.ok("GET", "/v1/secrets/credential/where")["receipts"]
-        assert len({one["node"] for one in where if one["version"] == 2}) == 1
+        assert len({receipt["node"] for receipt in where if receipt["version"] == 2}) == 1
 
 
-def _next(cluster: RunningCluster, rollout: str, step: int) -> dict[str, Any]:
-    """Return the rollout after its next step."""
+def _wait_for_next_step(cluster: RunningCluster, rollout: str, step: int) -> dict[str, Any]:
+    """Wait until the rollout has left `step`, and return the rollout."""
 
-    def moved() -> dict[str, Any] | None:
+    def fetch_if_advanced() -> dict[str, Any] | None:
         shown = cluster.ok("GET", f"/v1/rollouts/{rollout}")
         return shown if shown["step"] != step else None
 
-    found = wait_until(moved, "the next holder takes the next step")
-    assert found is not None
-    return found
+    return wait_until(fetch_if_advanced, "the next holder takes the next step")
 
 
-def _next_holder(cluster: RunningCluster, counts: dict[str, int]) -> ManagerProcess:
-    """Return who took the duty up since `counts`, and bring these up to date."""
+def _wait_for_new_holder(cluster: RunningCluster, counts: dict[str, int]) -> ManagerProcess:
+    """Wait until a manager takes over the background duties; update `counts` and return it."""
 
-    def taken() -> ManagerProcess | None:
-        for one in cluster.managers:
-            if one.running and _duties(one) > counts[one.name]:
-                return one
+    def find_new_holder() -> ManagerProcess | None:
+        for manager in cluster.managers:
+            if manager.running and _count_takeovers(manager) > counts[manager.name]:
+                return manager
         return None
 
-    holder = wait_until(taken, "another manager takes the duty up")
-    assert holder is not None
-    counts.update({one.name: _duties(one) for one in cluster.managers})
+    holder = wait_until(find_new_holder, "another manager takes the duty up")
+    counts.update({manager.name: _count_takeovers(manager) for manager in cluster.managers})
     return holder

@@ -1,4 +1,4 @@
-"""The root key is replaced while a manager is away and another dies, and all goes on meanwhile."""
+"""Rotate the root key under load, while one manager is offline and another is killed."""
 
 from pathlib import Path
 
@@ -10,24 +10,24 @@ from tests.harness.clusters.command_line import admin_shell
 from tests.harness.clusters.running import ManagerProcess, empty_cluster, wait_until
 
 
-def root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
+def load_root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
     """Return the root key in a manager's seal file."""
     key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
     return open_seal_file(manager.base / "data" / "seal", key)[0].root_key.reveal()
 
 
 @pytest.mark.threat("T-98")
-def test_cluster_works_on_while_its_root_key_is_replaced() -> None:
-    """Each value arrives; the old key stays until the manager that is away has the new one."""
+def test_secrets_are_delivered_during_a_root_key_rotation() -> None:
+    """The old key stays until the offline manager has the new key."""
     with empty_cluster("etcd") as cluster:
         cluster.found(3)
         agent = cluster.add_agent()
         cluster.create_secret("shared", b"0")
         cluster.create_service("red", 28_001, "shared")
         shell = admin_shell(cluster)
-        old = root_key(cluster.managers[0], cluster.unlock_key)
-        (holder,) = [one for one in cluster.managers if "duty.taken" in one.text()]
-        away = next(one for one in cluster.managers if one is not holder)
+        old = load_root_key(cluster.managers[0], cluster.unlock_key)
+        (holder,) = [manager for manager in cluster.managers if "duty.taken" in manager.text()]
+        away = next(manager for manager in cluster.managers if manager is not holder)
 
         away.kill()
         shell.ok("key", "rotate", "--root", "--detach")
@@ -44,7 +44,7 @@ def test_cluster_works_on_while_its_root_key_is_replaced() -> None:
         assert command.wait() == 0, command.text()
         holder.start()
         holder.unlock(cluster.unlock_key)
-        keys = {root_key(one, cluster.unlock_key) for one in cluster.managers}
+        keys = {load_root_key(manager, cluster.unlock_key) for manager in cluster.managers}
         assert len(keys) == 1
         assert old not in keys
         assert "was replaced at" in shell.ok("key", "rotate", "--root")

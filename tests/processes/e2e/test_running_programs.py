@@ -1,4 +1,4 @@
-"""An agent is away until its tasks have moved, while programs and a container run on."""
+"""Stop an agent until its tasks move to another node, while its programs keep running."""
 
 import asyncio
 import subprocess
@@ -16,8 +16,8 @@ READER = 'while read -r _; do echo "$(cat "$0/db" 2>/dev/null)"; done'
 
 
 @contextmanager
-def reader(*words):
-    """Run a program; yield a function that has it read its file."""
+def run_reader(*words):
+    """Run a program; yield a function that makes it read its secret and returns the value."""
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd="/") as program:
 
         def read():
@@ -29,27 +29,27 @@ def reader(*words):
         yield read
 
 
-def under_exec(agent, service, *flags):
+def run_under_exec(agent, service, *flags):
     words = (agent.argv[0], "exec", "--run-dir", agent.run_dir, "--service", service, *flags)
-    return reader(*words, "--", "sh", "-c", READER, "/run/secrets")
+    return run_reader(*words, "--", "sh", "-c", READER, "/run/secrets")
 
 
-def bound(path, *flags):
+def run_with_bind_mount(path, *flags):
     script = f"mount --bind {path} /mnt; umount -l {path}; {READER}"
-    return reader("unshare", "--mount", *flags, "sh", "-c", script, "/mnt")
+    return run_reader("unshare", "--mount", *flags, "sh", "-c", script, "/mnt")
 
 
-def test_files_stay_where_they_are_used():
+def test_returning_node_keeps_files_that_running_programs_still_use():
     with running_cluster() as cluster, ExitStack() as programs:
 
-        def holding(agent):
+        def list_mounted_services(agent):
             return {name for name in SERVICES if agent.read(name, "db")}
 
-        def named(text):
-            found = (one["why"] for one in cluster.ok("GET", "/v1/status")["findings"])
+        def find_services_in_status(text):
+            found = (finding["why"] for finding in cluster.ok("GET", "/v1/status")["findings"])
             return {why.split(text)[1].split()[0].strip(",;") for why in found if text in why}
 
-        def volumes():
+        def fetch_volumes():
             return cluster.ok("GET", "/v1/services/container/tasks")["tasks"][0]["volumes"]
 
         plugin, without = (
@@ -62,33 +62,49 @@ def test_files_stay_where_they_are_used():
             cluster.create_service(name, uid, "db")
         asyncio.run(call(plugin, "VolumeDriver.Create", Name="container"))
         volume = asyncio.run(call(plugin, "VolumeDriver.Mount", Name="container", ID="4f"))
-        container = programs.enter_context(bound(volume["Mountpoint"], "--pid", "--fork"))
-        program = programs.enter_context(under_exec(home, "program"))
-        daemon = programs.enter_context(bound(home.mount("daemon")))
-        programs.enter_context(under_exec(home, "both"))
-        programs.enter_context(under_exec(home, "job", "--job"))
+        container = programs.enter_context(
+            run_with_bind_mount(volume["Mountpoint"], "--pid", "--fork")
+        )
+        program = programs.enter_context(run_under_exec(home, "program"))
+        daemon = programs.enter_context(run_with_bind_mount(home.mount("daemon")))
+        programs.enter_context(run_under_exec(home, "both"))
+        programs.enter_context(run_under_exec(home, "job", "--job"))
         other = cluster.add_agent()
 
         home.stop()
-        wait_until(lambda: holding(other) == set(SERVICES), "the tasks have moved", 180)
-        programs.enter_context(under_exec(other, "both"))
+        wait_until(
+            lambda: list_mounted_services(other) == set(SERVICES), "the tasks have moved", 180
+        )
+        programs.enter_context(run_under_exec(other, "both"))
         home.start()
-        wait_until(lambda: holding(other) == {"daemon", "both", "job"}, "two tasks moved back")
-        wait_until(lambda: holding(home) == {"program", "container", "daemon"}, "the others went")
+        wait_until(
+            lambda: list_mounted_services(other) == {"daemon", "both", "job"},
+            "two tasks moved back",
+        )
+        wait_until(
+            lambda: list_mounted_services(home) == {"program", "container", "daemon"},
+            "the others went",
+        )
         cluster.rotate("db", b"two")
         assert program() == b"two"
         assert container() == b"two"
         assert daemon() == b"one"
-        assert named("node n1 keeps the files of service") == {"daemon"}
-        wait_until(volumes, "the volume is reported again")
-        wait_until(lambda: named(without) == {"both"}, "status names the replaced program")
+        assert find_services_in_status("node n1 keeps the files of service") == {"daemon"}
+        wait_until(fetch_volumes, "the volume is reported again")
+        wait_until(
+            lambda: find_services_in_status(without) == {"both"},
+            "status names the replaced program",
+        )
 
         home.stop()
         cluster.ok("PATCH", "/v1/nodes/n1", {"availability": "drain"})
         home.start()
-        wait_until(lambda: named(without) == {"both", "program", "container"}, "status names all")
+        wait_until(
+            lambda: find_services_in_status(without) == {"both", "program", "container"},
+            "status names all",
+        )
         assert program() == b""
         assert container() == b""
         assert daemon() == b""
         programs.close()
-        wait_until(lambda: not named(without), "status names none")
+        wait_until(lambda: not find_services_in_status(without), "status names none")

@@ -1,4 +1,4 @@
-"""A running manager creates its backups, and a killed one begins again."""
+"""Scheduled backups resume after a manager is killed during its backup command."""
 
 from pathlib import Path
 
@@ -7,12 +7,12 @@ from tests.harness.clusters.running import empty_cluster, wait_until
 
 
 def is_running(pid_file: Path) -> bool:
-    """Return whether the command that wrote its process id still runs."""
+    """Return whether the process whose id is in `pid_file` is still running."""
     status = Path("/proc") / pid_file.read_text().strip() / "status"
     return status.exists() and "State:\tZ" not in status.read_text()
 
 
-def test_command_ends_with_its_manager_and_gets_the_next_backup() -> None:
+def test_backup_command_dies_with_its_manager_and_runs_again_after_restart() -> None:
     with empty_cluster() as cluster:
         directory, pid, copy = (cluster.base / name for name in ("backups", "pid", "copy"))
         directory.mkdir()

@@ -1,7 +1,6 @@
-"""A credential that the cluster changes at a third party by itself: real processes, a real hook.
+"""Rotate a third-party API's credential through a real hook, while managers are killed.
 
-An application calls the third party with what its file holds, again and again; no call is ever
-refused, whenever a manager dies.
+An application keeps calling the API with the credential in its file, and no call may fail.
 """
 
 import contextlib
@@ -24,7 +23,8 @@ from tests.processes.e2e.credential_issuer import CredentialIssuer
 
 
 class Application(threading.Thread):
-    """Calls the API with what the file holds until told to stop."""
+    """A thread that keeps calling the API with the credential in a file, and records the
+    statuses."""
 
     def __init__(self, file: Path, port: int) -> None:
         super().__init__()
@@ -45,17 +45,19 @@ class Application(threading.Thread):
 
 
 @contextlib.contextmanager
-def rotating(engine: str, managers: int) -> Iterator[tuple[RunningCluster, CredentialIssuer]]:
-    """Give a cluster with a hook, a service that uses the credential, and its application."""
+def run_cluster_with_hook(
+    engine: str, managers: int
+) -> Iterator[tuple[RunningCluster, CredentialIssuer]]:
+    """Yield a cluster and a credential issuer; assert at the end that no API call was refused."""
     with empty_cluster(engine) as cluster:
         party = CredentialIssuer(cluster.base)
         party.write_hook()
         cluster.manager_flags = ("--hook-directory", str(party.hooks))
         cluster.found(managers)
         agent = cluster.add_agent()
-        with party.serving():
+        with party.serve():
             first = cluster.base / "first"
-            party.console("issue", str(first))
+            party.run_console("issue", str(first))
             cluster.create_secret("api-key", first.read_bytes())
             cluster.create_service("twitter", 20_003, "api-key")
             schedule = {"every_s": 86_400, "generator": "password", "hook": "party"}
@@ -71,7 +73,7 @@ def rotating(engine: str, managers: int) -> Iterator[tuple[RunningCluster, Crede
             assert application.calls > 0
 
 
-def rotation(cluster: RunningCluster) -> dict[str, Any]:
+def fetch_rotation(cluster: RunningCluster) -> dict[str, Any]:
     found: dict[str, Any] = cluster.ok("GET", "/v1/secrets/api-key/rotation")["rotation"]
     return found
 
@@ -81,77 +83,74 @@ def _restart(cluster: RunningCluster, manager: ManagerProcess) -> None:
     manager.unlock(cluster.unlock_key)
 
 
-def test_rotation_goes_on_after_its_manager_was_killed_in_every_step() -> None:
-    """Kill -9 in the middle of each call of the hook: the same operation is told again."""
-    with rotating("sqlite", 1) as (cluster, party):
+def test_rotation_repeats_each_hook_call_interrupted_by_a_manager_crash() -> None:
+    with run_cluster_with_hook("sqlite", 1) as (cluster, party):
         (manager,) = cluster.managers
         for action in ("prepare", "confirm", "retire"):
             party.hold(action)
         operation = cluster.ok("POST", "/v1/secrets/api-key/rotation", {})["operation"]
         for action in ("prepare", "confirm", "retire"):
-            told = f"{operation} {action}"
-            party.wait_told(told)
+            expected_call = f"{operation} {action}"
+            party.wait_for_call(expected_call)
             manager.kill()
-            before = party.calls().count(told)
+            before = party.list_calls().count(expected_call)
             _restart(cluster, manager)
-            party.wait_told(told, before + 1)
+            party.wait_for_call(expected_call, before + 1)
             party.release(action)
-        wait_until(lambda: rotation(cluster)["done"], "the rotation is over")
-        assert rotation(cluster)["error"] == ""
-        assert {call.split()[0] for call in party.calls()} == {operation}
+        wait_until(lambda: fetch_rotation(cluster)["done"], "the rotation is over")
+        assert fetch_rotation(cluster)["error"] == ""
+        assert {call.split()[0] for call in party.list_calls()} == {operation}
         assert cluster.agents[0].read("twitter", "api-key") != (cluster.base / "first").read_bytes()
-        usage = json.loads(party.console("usage"))
+        usage = json.loads(party.run_console("usage"))
         assert usage["refused"] == 0
         assert len(usage["accepted"]) == 2
 
 
-def test_another_manager_carries_a_rotation_on() -> None:
-    """The holder of the duty dies while the hook confirms; nobody restarts it."""
-    with rotating("etcd", 3) as (cluster, party):
+def test_another_manager_finishes_the_rotation_of_a_killed_manager() -> None:
+    with run_cluster_with_hook("etcd", 3) as (cluster, party):
         party.hold("confirm")
         operation = cluster.ok("POST", "/v1/secrets/api-key/rotation", {})["operation"]
-        told = f"{operation} confirm"
-        party.wait_told(told)
-        _holder(cluster).kill()
-        party.wait_told(told, 2)
+        expected_call = f"{operation} confirm"
+        party.wait_for_call(expected_call)
+        _wait_for_hook_parent(cluster).kill()
+        party.wait_for_call(expected_call, 2)
         party.release("confirm")
-        wait_until(lambda: rotation(cluster)["done"], "the rotation is over")
-        assert rotation(cluster)["step"] == "done"
-        assert json.loads(party.console("usage"))["refused"] == 0
+        wait_until(lambda: fetch_rotation(cluster)["done"], "the rotation is over")
+        assert fetch_rotation(cluster)["step"] == "done"
+        assert json.loads(party.run_console("usage"))["refused"] == 0
 
 
-def _holder(cluster: RunningCluster) -> ManagerProcess:
-    """Return the manager whose child the hook is; a busy machine may call the hook again."""
-    return wait_until(lambda: _parent_of_hook(cluster), "a hook runs")
+def _wait_for_hook_parent(cluster: RunningCluster) -> ManagerProcess:
+    """Wait until a hook is running, and return the manager that started it."""
+    return wait_until(lambda: _find_hook_parent(cluster), "a hook runs")
 
 
-def _parent_of_hook(cluster: RunningCluster) -> ManagerProcess | None:
+def _find_hook_parent(cluster: RunningCluster) -> ManagerProcess | None:
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError, ValueError):
             words = (entry / "cmdline").read_bytes().decode().split("\0")
             if words[:2] == ["/bin/sh", f"{cluster.base}/hooks/party"]:
                 parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-                return next(one for one in cluster.managers if one.pid == parent)
+                return next(manager for manager in cluster.managers if manager.pid == parent)
     return None
 
 
 @pytest.mark.threat("T-37")
 def test_credential_is_in_no_argument_and_no_environment_while_a_hook_runs() -> None:
-    """The hook holds a value while the whole of /proc is searched for it."""
-    with rotating("sqlite", 1) as (cluster, party):
+    with run_cluster_with_hook("sqlite", 1) as (cluster, party):
         party.hold("confirm")
         operation = cluster.ok("POST", "/v1/secrets/api-key/rotation", {})["operation"]
-        party.wait_told(f"{operation} confirm")
+        party.wait_for_call(f"{operation} confirm")
         value = cluster.agents[0].read("twitter", "api-key")
         assert value is not None
-        found = [path for path in _arguments_and_environments() if value in path.read_bytes()]
+        found = [path for path in _list_cmdline_and_environ_files() if value in path.read_bytes()]
         assert found == []
         assert value not in cluster.managers[0].log.read_bytes()
         party.release("confirm")
-        wait_until(lambda: rotation(cluster)["done"], "the rotation is over")
+        wait_until(lambda: fetch_rotation(cluster)["done"], "the rotation is over")
 
 
-def _arguments_and_environments() -> Iterator[Path]:
+def _list_cmdline_and_environ_files() -> Iterator[Path]:
     for entry in Path("/proc").iterdir():
         for name in ("cmdline", "environ"):
             with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""The commands that the simulated cluster cannot serve run twice in a row on real processes."""
+"""Run commands twice on real processes, if the simulated cluster cannot serve them."""
 
 from contextlib import ExitStack
 
@@ -15,7 +15,7 @@ SCENES = [
 
 
 @pytest.mark.parametrize("scene", SCENES)
-def test_second_run_does_what_the_table_says(scene):
+def test_repeated_command_behaves_as_the_repetition_table_declares(scene):
     with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is
         cluster.found(engine="sqlite")
         faults = play(Site(cluster, stack), ON_PROCESSES[scene])

@@ -1,4 +1,4 @@
-"""From a `.env` file to a program's variables, in each mode of `strongroom dev`."""
+"""Import a `.env` file and pass it to a program as variables, in each mode of `strongroom dev`."""
 
 import os
 
@@ -17,7 +17,7 @@ MODES = [
 ]
 
 
-def words_of(home, rights, script):
+def run_dev_script(home, rights, script):
     with new_user(home) as user:
         process = user.start(*rights, STRONGROOM, "dev", "--", "bash", "-ec", PRELUDE + script)
         stdout, stderr = process.communicate(timeout=120)
@@ -26,8 +26,8 @@ def words_of(home, rights, script):
 
 
 @pytest.mark.parametrize("rights", MODES)
-def test_program_gets_what_was_just_imported_and_ends_with_its_files(tmp_path, rights):
-    """`cat` ends only when the shell's child has ended too."""
+def test_program_gets_imported_variables_and_ends_when_its_service_is_removed(tmp_path, rights):
+    """The script's `cat` ends only when the program's child process has ended too."""
     script = """
 import A=first
 run printenv A HOME
@@ -37,12 +37,12 @@ import A=second b=new
     { head -n 1; strongroom service rm shop >&2; cat; }
 """
     home = str(tmp_path) if rights or os.geteuid() else "/"
-    assert words_of(tmp_path, rights, script) == ["first", home, "/", "second", "new", "75"]
+    assert run_dev_script(tmp_path, rights, script) == ["first", home, "/", "second", "new", "75"]
 
 
 @pytest.mark.needs_root
-def test_exec_that_has_a_mount_namespace_to_itself_ends_a_program_only_for_a_new_mount(tmp_path):
-    """As in a unit with `PrivateTmp=` or `ProtectSystem=`."""
+def test_exec_in_a_private_namespace_ends_its_program_only_on_a_remount(tmp_path):
+    """A systemd unit with `PrivateTmp=` or `ProtectSystem=` has its own mount namespace."""
     script = """
 mount --make-rshared /
 in_unit() { unshare --mount --propagation slave strongroom-agent exec --service shop "$@"; }
@@ -51,11 +51,11 @@ in_unit --secrets-as-env -- sh -c 'sleep 1; echo $A' || echo $?
 { in_unit -- sh -c 'echo started; sleep 60' || echo $?; } |
     { head -n 1; for n in 0 1; do strongroom service update shop --replicas $n >&2; done; cat; }
 """
-    assert words_of(tmp_path, ("unshare", "--mount"), script) == ["first", "started", "75"]
+    assert run_dev_script(tmp_path, ("unshare", "--mount"), script) == ["first", "started", "75"]
 
 
 @pytest.mark.long
-def test_import_waits_for_rollouts_in_steps(tmp_path):
+def test_import_waits_for_staged_rollouts(tmp_path):
     script = """
 import A=1 B=1
 strongroom service update shop --update-parallelism 1 --update-monitor 1s \
@@ -63,13 +63,13 @@ strongroom service update shop --update-parallelism 1 --update-monitor 1s \
 import A=2 B=2 C=2
 run printenv A B C
 """
-    assert words_of(tmp_path, (), script) == ["2", "2", "2"]
+    assert run_dev_script(tmp_path, (), script) == ["2", "2", "2"]
 
 
 @pytest.mark.long
 @pytest.mark.threat("T-187")
 @pytest.mark.parametrize("rights", MODES[:2])
-def test_lease_that_is_added_after_the_start_ends_the_program(tmp_path, rights):
+def test_expired_lease_ends_a_program_that_started_before_it_was_set(tmp_path, rights):
     script = """
 import A=first
 { run -- sh -c 'echo $A; sleep 600' || echo $?; } | {
@@ -86,11 +86,11 @@ import A=first
 }
 run printenv A
 """
-    assert words_of(tmp_path, rights, script) == ["first", "75", "4", "first"]
+    assert run_dev_script(tmp_path, rights, script) == ["first", "75", "4", "first"]
 
 
 @pytest.mark.needs_root
-def test_new_service_is_placed_on_this_machine_and_a_failed_rotation_is_reported(tmp_path):
+def test_import_pins_a_new_service_to_this_node_and_reports_failed_rotation(tmp_path):
     script = """
 hostname dev-node
 import A=good
@@ -99,4 +99,4 @@ strongroom service update shop --health-cmd '["/bin/grep", "-q", "good", "/run/s
     --health-retries 1 >&2
 import A=bad || echo $?
 """
-    assert words_of(tmp_path, ("unshare", "--uts"), script) == ["node.name==dev-node", "6"]
+    assert run_dev_script(tmp_path, ("unshare", "--uts"), script) == ["node.name==dev-node", "6"]

@@ -1,5 +1,4 @@
-"""Certificates of services: two reds on two nodes talk mutual TLS while theirs are renewed; blue is
-refused by red, and by the managers."""
+"""Test the certificates of services on real nodes: delivery, mutual TLS, renewal and SPIFFE."""
 
 import ssl
 import stat
@@ -25,7 +24,7 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.network.ports import free_ports
-from tests.processes.e2e.mutual_tls import CLIENT, PYTHON, SERVER, app
+from tests.processes.e2e.mutual_tls import CLIENT, PYTHON, SERVER, run_app
 
 TTL_S = 20.0
 RED_UID, BLUE_UID = 28_001, 28_002
@@ -44,7 +43,7 @@ else:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """One manager whose services' certificates live 20 seconds; red on two nodes, blue on one."""
+    """A cluster with 20-second service certificates, service red on two nodes and blue on one."""
     with empty_cluster() as running:
         running.found(service_ttl_s=TTL_S)
         for _ in range(2):
@@ -56,12 +55,11 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def leaf(mount: Path) -> x509.Certificate:
+def load_leaf(mount: Path) -> x509.Certificate:
     return x509.load_pem_x509_certificates((mount / "tls.crt").read_bytes())[0]
 
 
-def test_service_finds_its_certificate_beside_its_secrets(cluster: RunningCluster) -> None:
-    """`service create` has returned: the whole set is there, for the service alone."""
+def test_service_gets_certificate_key_and_ca_beside_its_secrets(cluster: RunningCluster) -> None:
     keys = set()
     for agent in cluster.agents:
         mount = agent.mount("red")
@@ -70,30 +68,31 @@ def test_service_finds_its_certificate_beside_its_secrets(cluster: RunningCluste
             mode = 0o400 if target == "tls.key" else 0o440
             assert found.st_uid == RED_UID, target
             assert stat.S_IMODE(found.st_mode) == mode, target
-        names = leaf(mount).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        names = (
+            load_leaf(mount).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        )
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
         assert uris == [f"spiffe://{TRUST_DOMAIN}/service/red"]
         assert names.get_values_for_type(x509.DNSName) == ["red", f"red.{TRUST_DOMAIN}"]
         assert (mount / "tls.key").read_bytes().startswith(b"-----BEGIN PRIVATE KEY")
         keys.add((mount / "tls.key").read_bytes())
     assert len(keys) == 2, "each node makes its own"
-    # The set came with the certificate, not before it.
-    assert [one["error"] for one in cluster.ok("GET", "/v1/services/red/tasks")["tasks"]] == [
+    # No task failed: the files were mounted only once the certificate was issued.
+    assert [task["error"] for task in cluster.ok("GET", "/v1/services/red/tasks")["tasks"]] == [
         "",
         "",
     ]
 
 
 @pytest.mark.threat("T-18")
-def test_key_rests_in_the_tmpfs_alone(cluster: RunningCluster) -> None:
-    """Neither an agent's directory nor a manager's holds it, in any form, and no log does."""
+def test_service_private_key_is_in_no_file_outside_the_tmpfs(cluster: RunningCluster) -> None:
     agent = cluster.agents[0]
     key_pem = (agent.mount("red") / "tls.key").read_bytes()
     key = serialization.load_pem_private_key(key_pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     scalar = key.private_numbers().private_value.to_bytes(32)
     line = key_pem.splitlines()[1]
-    mounts = [one.run_dir / "secrets" for one in cluster.agents]
+    mounts = [node.run_dir / "secrets" for node in cluster.agents]
     searched = 0
     for path in cluster.base.rglob("*"):
         if path.is_file() and not any(path.is_relative_to(mount) for mount in mounts):
@@ -106,8 +105,7 @@ def test_key_rests_in_the_tmpfs_alone(cluster: RunningCluster) -> None:
 
 
 @pytest.mark.threat("T-07")
-def test_service_certificate_opens_nothing_at_a_manager(cluster: RunningCluster) -> None:
-    """The handshake itself fails; the same client with a node's certificate gets further."""
+def test_manager_rejects_a_service_certificate_in_the_handshake(cluster: RunningCluster) -> None:
     (manager, agent) = (cluster.managers[0], cluster.agents[0])
     mount = agent.mount("red")
     assert cluster.operator is not None
@@ -120,20 +118,19 @@ def test_service_certificate_opens_nothing_at_a_manager(cluster: RunningCluster)
 
 
 @pytest.mark.threat("T-31")
-def test_reds_talk_through_renewals_and_red_refuses_blue(cluster: RunningCluster) -> None:
-    """No request fails while both ends renew several times and one agent restarts, and a
-    secret beside the certificate is rotated."""
+def test_mutual_tls_survives_renewals_and_rejects_another_service(cluster: RunningCluster) -> None:
+    """No request fails, although an agent restarts and another secret of the service is rotated."""
     near, far = cluster.agents
     (port,) = free_ports(1)
     with (
-        app(cluster, near, "red", SERVER, port) as server,
-        app(cluster, far, "red", CLIENT, port) as client,
+        run_app(cluster, near, "red", SERVER, port) as server,
+        run_app(cluster, far, "red", CLIENT, port) as client,
     ):
-        wait_until(lambda: any(line.get("answered") for line in client.lines()), "they talk")
+        wait_until(lambda: any(line.get("echoed") for line in client.lines()), "they talk")
         begun = len(client.lines())
-        with app(cluster, near, "blue", CLIENT, port) as blue:
+        with run_app(cluster, near, "blue", CLIENT, port) as blue:
             wait_until(lambda: len(blue.lines()) >= 3, "blue tried")
-        assert not any(line.get("answered") for line in blue.lines())
+        assert not any(line.get("echoed") for line in blue.lines())
         assert any(line.get("allowed") is False for line in server.lines()), "its chain was good"
 
         cluster.rotate("shared", b"two")
@@ -146,13 +143,12 @@ def test_reds_talk_through_renewals_and_red_refuses_blue(cluster: RunningCluster
             lambda: len({s["serial"] for s in server.lines() if s.get("allowed")}) >= 4,
             "the client's end was renewed three times",
         )
-        said = client.lines()[begun:]
-    assert len(said) > 100
-    assert [line for line in said if not (line.get("answered") and line.get("red"))] == []
+        attempts = client.lines()[begun:]
+    assert len(attempts) > 100
+    assert [line for line in attempts if not (line.get("echoed") and line.get("red"))] == []
 
 
-def test_restarted_agent_makes_a_new_key(cluster: RunningCluster) -> None:
-    """The files stay meanwhile, whole."""
+def test_restarted_agent_generates_a_new_service_key(cluster: RunningCluster) -> None:
     agent = cluster.agents[0]
     mount = agent.mount("blue")
     before = (mount / "tls.key").read_bytes()
@@ -165,8 +161,10 @@ def test_restarted_agent_makes_a_new_key(cluster: RunningCluster) -> None:
 
 
 @pytest.mark.threat("T-40")
-def test_spiffe_client_follows_the_service(cluster: RunningCluster) -> None:
-    """The client from PyPI, unchanged, through a renewal; the process has the service's rights."""
+def test_spiffe_socket_serves_renewed_certificates_only_to_its_service(
+    cluster: RunningCluster,
+) -> None:
+    """The client is the unmodified library from PyPI."""
     agent = cluster.agents[0]
     path = agent.run_dir / "workload" / "red" / "spiffe.sock"
     argv = [agent.argv[0], "spiffe", "--service", "red", "--run-dir", str(agent.run_dir)]
@@ -189,14 +187,17 @@ def test_spiffe_client_follows_the_service(cluster: RunningCluster) -> None:
                 ),
                 "the next certificate arrives",
             )
-        assert connects(agent, "red", RED_UID, path) == ("connected", "connected")
-        assert connects(agent, "blue", BLUE_UID, path) == ("FileNotFoundError", "PermissionError")
+        assert try_spiffe_socket(agent, "red", RED_UID, path) == ("connected", "connected")
+        assert try_spiffe_socket(agent, "blue", BLUE_UID, path) == (
+            "FileNotFoundError",
+            "PermissionError",
+        )
     finally:
         assert served.stop() == 0
 
 
-def connects(agent: AgentProcess, service: str, uid: int, path: Path) -> tuple[str, str]:
-    """Return what a service meets at the socket: inside `exec`, and by its uid alone."""
+def try_spiffe_socket(agent: AgentProcess, service: str, uid: int, path: Path) -> tuple[str, str]:
+    """Connect to the SPIFFE socket inside and outside `exec`; return both outcomes."""
     inside = [
         agent.argv[0], "exec", "--service", service, "--run-dir", str(agent.run_dir), "--",
         PYTHON, "-I", "-c", _CONNECT, "/run/strongroom/spiffe.sock",
@@ -210,23 +211,25 @@ def connects(agent: AgentProcess, service: str, uid: int, path: Path) -> tuple[s
     return first.stdout.strip(), second.stdout.strip()
 
 
-def test_certificate_goes_with_its_service(cluster: RunningCluster) -> None:
+def test_key_file_is_removed_with_the_certificate_option_or_the_service(
+    cluster: RunningCluster,
+) -> None:
     agent = cluster.agents[0]
     constraint = f"node.name=={agent.name}"
     cluster.create_secret("kept", b"kept")
     cluster.create_service("green", 28_003, "kept", certificate=True, constraints=[constraint])
     assert agent.read("green", "tls.key") is not None
     spec = cluster.ok("GET", "/v1/services/green")["spec"]
-    answer = cluster.ok(
+    response = cluster.ok(
         "PUT", "/v1/services/green", {"spec": {"name": "green", **spec, "certificate": False}}
     )
-    cluster.wait_rollout(answer["rollout"])
+    cluster.wait_rollout(response["rollout"])
     assert agent.read("green", "tls.key") is None
     assert agent.read("green", "kept") == b"kept"
-    answer = cluster.ok(
+    response = cluster.ok(
         "PUT", "/v1/services/green", {"spec": {"name": "green", **spec, "certificate": True}}
     )
-    cluster.wait_rollout(answer["rollout"])
+    cluster.wait_rollout(response["rollout"])
     assert agent.read("green", "tls.key") is not None
     cluster.ok("DELETE", "/v1/services/green")
     wait_until(lambda: agent.read("green", "tls.key") is None, "it is gone")

@@ -24,15 +24,15 @@ while :; do [ -e {go} ] && echo went; sleep 0.2; done
 """
 
 
-def logs(admin: CommandLine) -> list[dict[str, str]]:
+def fetch_logs(admin: CommandLine) -> list[dict[str, str]]:
     """Return the lines that `service logs` prints."""
-    said = admin.ok("service", "logs", "web", "--format", "json")
-    return [json.loads(line) for line in said.splitlines()]
+    output = admin.ok("service", "logs", "web", "--format", "json")
+    return [json.loads(line) for line in output.splitlines()]
 
 
 @contextmanager
-def program(admin: CommandLine, agent: AgentProcess) -> Iterator[Process]:
-    """Run the program as web, on the node."""
+def run_program(admin: CommandLine, agent: AgentProcess) -> Iterator[Process]:
+    """Run PROGRAM under `exec` as the service web, and stop it afterwards."""
     go = agent.run_dir.parent / "go"
     command = [str(SCRIPTS / "strongroom-agent"), "exec", "--service", "web"]
     command += ["--run-dir", str(agent.run_dir), "--"]
@@ -51,18 +51,18 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def test_what_a_service_printed_is_shown_without_its_secret(cluster: RunningCluster) -> None:
-    """Also after a rotation, and after its agent was killed: the keeper is neither's child."""
+def test_service_logs_shows_program_output_with_secrets_redacted(cluster: RunningCluster) -> None:
+    """The log survives a rotation and a killed agent, because a separate process keeps it."""
     admin, agent = admin_shell(cluster), cluster.add_agent(name="w1")
     admin.ok("secret", "create", "db", stdin=b"hunter22")
     admin.ok("service", "create", "web", "--secret", "db", "--uid", UID)
     refused = admin.refused(1, "service", "logs", "web")
     assert "keeps no log" in refused
     assert admin.ok("service", "update", "web", "--logs").startswith("spec 2 on 1 of 1 node")
-    with program(admin, agent) as process:
+    with run_program(admin, agent) as process:
         wait_until(lambda: "login with hunter22" in process.text(), "it goes where exec prints")
-        wait_until(lambda: len(logs(admin)) == 2, "both lines are kept")
-        by_stream = {line["stream"]: line["text"] for line in logs(admin)}
+        wait_until(lambda: len(fetch_logs(admin)) == 2, "both lines are kept")
+        by_stream = {line["stream"]: line["text"] for line in fetch_logs(admin)}
         assert by_stream == {
             "stdout": "listening on 8080",
             "stderr": "login with [redacted] failed",
@@ -70,8 +70,8 @@ def test_what_a_service_printed_is_shown_without_its_secret(cluster: RunningClus
         admin.ok("secret", "rotate", "db", stdin=b"another-value")
         agent.kill()
         agent.start()
-        wait_until(lambda: len(logs(admin)) == 2, "the new agent asks the same keeper")
-        assert "hunter22" not in json.dumps(logs(admin))
+        wait_until(lambda: len(fetch_logs(admin)) == 2, "the new agent asks the same keeper")
+        assert "hunter22" not in json.dumps(fetch_logs(admin))
         done = admin.run("service", "logs", "web", "--tail", "20", "--timestamps")
         assert "web@w1 | listening on 8080\n" in done.stdout
         assert "web@w1 | login with [redacted] failed\n" in done.stderr
@@ -82,6 +82,6 @@ def test_what_a_service_printed_is_shown_without_its_secret(cluster: RunningClus
             wait_until(lambda: "web@w1 | went" in follower.text(), "it goes on")
         finally:
             follower.stop()
-    wait_until(lambda: logs(admin) == [], "the log ends with the program")
+    wait_until(lambda: fetch_logs(admin) == [], "the log ends with the program")
     assert admin.run("service", "update", "web", "--no-logs").code == 0
     assert "keeps no log" in admin.refused(1, "service", "logs", "web")

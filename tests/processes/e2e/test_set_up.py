@@ -1,4 +1,4 @@
-"""`tools/setup_venv.sh`: what it installs, which Python it takes, and when it starts again."""
+"""Test which packages and which Python `tools/setup_venv.sh` uses, and when it reinstalls."""
 
 import re
 import subprocess
@@ -15,7 +15,7 @@ case "$*" in
 *base_prefix*) realpath "$0" ;;
 esac
 """
-"""Stands for an interpreter, and notes what it is asked to install."""
+"""A fake Python interpreter that records its calls of pip and venv."""
 
 
 def set_up(checkout, *arguments):
@@ -41,7 +41,7 @@ def list_work(checkout, scope, python=""):
     return re.findall(r"venv by \w+|\S+\.lock", (checkout / "calls").read_text())
 
 
-def test_each_scope_is_installed_once_and_the_larger_serves_the_lab(checkout):
+def test_setup_installs_each_scope_once_and_scope_all_includes_lab(checkout):
     assert list_work(checkout, "lab", "first") == ["venv by first", ".venv/lab.lock"]
     assert list_work(checkout, "lab", "first") == []
     assert list_work(checkout, "all", "first") == ["requirements-dev.lock"]
@@ -72,8 +72,8 @@ def test_lock_is_installed_again_after_another_tool_replaced_a_package(checkout)
     assert list_work(checkout, "all") == ["requirements-dev.lock"]
 
 
-def test_environment_without_pip_is_made_again(tmp_path):
-    """Ctrl-C while it was made left one; each later try then failed for want of pip."""
+def test_venv_without_pip_is_recreated(tmp_path):
+    """Ctrl-C during its creation leaves a venv without pip, in which every install would fail."""
     for empty in ("requirements-dev.lock", "strongroom/__init__.py", "pyproject.toml"):
         (tmp_path / empty).parent.mkdir(exist_ok=True)
         (tmp_path / empty).touch()

@@ -1,4 +1,4 @@
-"""A command validates all its changes before the first, and says which tasks it ends."""
+"""A command validates all its changes before it applies any, and lists the tasks that it ends."""
 
 import pytest
 
@@ -17,10 +17,10 @@ def site():
         yield cluster, ada
 
 
-def changes(cluster):
-    """Return the audit's entries of what ada has changed."""
+def list_audited_changes(cluster):
+    """Return the audit entries of the operator ada's allowed requests."""
     entries = cluster.ok("GET", "/v1/audit?limit=1000")["entries"]
-    return [one for one in entries if one["allowed"] and one["caller"].endswith("/ada")]
+    return [entry for entry in entries if entry["allowed"] and entry["caller"].endswith("/ada")]
 
 
 @pytest.mark.parametrize(
@@ -46,13 +46,13 @@ def changes(cluster):
 )
 def test_a_refused_command_changes_nothing(site, command):
     cluster, ada = site
-    before = changes(cluster)
+    before = list_audited_changes(cluster)
     assert before
     ada.refused(1, *command.format(node=cluster.agents[0].name).split())
-    assert changes(cluster) == before
+    assert list_audited_changes(cluster) == before
 
 
-def test_an_overlap_and_a_period_need_only_fit_each_other(site):
+def test_new_overlap_is_validated_against_the_new_rotation_period(site):
     _, ada = site
     ada.ok("secret", "create", "both", "--generate", "hex", "--rotate-every", "2h")
     for hours, period in (
@@ -75,15 +75,19 @@ def test_node_update_names_exactly_the_tasks_that_it_ends(site):
     ada.ok("service", "create", "bound", "--secret", "any", "--constraint", "node.labels.env==prod")
     ada.ok("service", "create", "free", "--secret", "any")
 
-    def ended(*flags):
+    def list_ending_tasks(*flags):
         return [task["service"] for task in ada.json(*update, *flags, "--dry-run")["tasks"]]
 
-    before = changes(cluster)
+    before = list_audited_changes(cluster)
     assert "no task ends" in ada.ok(*update, "--label-add", "zone=a", "--dry-run")
-    assert ended("--label-rm", "env") == ["bound", "confined"]
-    assert ended("--availability", "drain") == ["bound", "confined", "free"]
-    assert ended("--label-rm", "env", "--reserve", "team=blue") == ["bound", "confined", "free"]
-    assert changes(cluster) == before
+    assert list_ending_tasks("--label-rm", "env") == ["bound", "confined"]
+    assert list_ending_tasks("--availability", "drain") == ["bound", "confined", "free"]
+    assert list_ending_tasks("--label-rm", "env", "--reserve", "team=blue") == [
+        "bound",
+        "confined",
+        "free",
+    ]
+    assert list_audited_changes(cluster) == before
 
     done = ada.run(*update, "--label-rm", "env")
     assert done.code == 0

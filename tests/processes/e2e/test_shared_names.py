@@ -1,4 +1,4 @@
-"""Two teams want the same names, on a real manager and agent."""
+"""Two teams that use the same names stay isolated on a real manager and agent."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def site():
 
 @pytest.mark.threat("T-145")
 @pytest.mark.threat("T-146")
-def test_blue_neither_takes_nor_feeds_the_service_of_red(site) -> None:
+def test_team_cannot_read_or_change_another_teams_service_of_the_same_name(site) -> None:
     admin, agent = site
 
     def read_as(team):
@@ -58,7 +58,7 @@ def test_blue_neither_takes_nor_feeds_the_service_of_red(site) -> None:
     assert read_as("red").code == 3
 
 
-def test_the_printed_command_ends_what_a_withdrawal_leaves(site) -> None:
+def test_removing_a_grant_suggests_a_command_that_ends_remaining_access(site) -> None:
     admin, _ = site
     admin.ok("team", "update", "red", "--grant=env=prod:control", "--group=devs")
     admin.ok("secret", "create", "pay", "-lenv=prod", "-lteam=red", stdin=b"x")

@@ -32,9 +32,9 @@ small_disk() { mkdir disk; mount -t tmpfs -o size=1m tmpfs disk; }
 class Idiom(NamedTuple):
     script: str
     result: str
-    """Without `exec`, and in each mode that `differences` does not name."""
+    """The expected output without `exec`, and in each mode that `differences` does not list."""
     differences: Mapping[tuple[str, ...], str | None] = {}
-    """The result in other modes; None: the script does not end there."""
+    """The expected output in the modes that differ. None skips a mode in which the script hangs."""
 
 
 IDIOMS = {
@@ -177,11 +177,11 @@ def run(script, **variables):
 
 
 @pytest.mark.parametrize("name", IDIOMS)
-def test_exec_changes_only_what_the_manual_says(agent, name):
+def test_shell_idiom_behaves_the_same_under_exec_except_as_documented(agent, name):
     script, result, differences = IDIOMS[name]
     expected = dict.fromkeys(("without exec", *MODES), result)
     expected |= {mode: other for modes, other in differences.items() for mode in modes}
-    expected = {mode: one for mode, one in expected.items() if one is not None}
+    expected = {mode: output for mode, output in expected.items() if output is not None}
     found = {"without exec": run(script, RUN="", OTHER="")}
     for mode in expected.keys() & MODES:
         service = "logs" if mode in {LOGS, LOGS_JOB} else "plain"

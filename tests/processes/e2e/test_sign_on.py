@@ -1,4 +1,4 @@
-"""`strongroom operator login` at real providers, typed as people type it."""
+"""Test `strongroom operator login` against real OpenID Connect providers."""
 
 import re
 import time
@@ -24,24 +24,25 @@ PEOPLE = {"ada": {"groups": ["web"]}, "bob": {"groups": ["web"]}, "carol": {}}
 
 
 @dataclass
-class Stage:
-    """A cluster whose admin has connected a provider."""
+class SignOnSite:
+    """A cluster whose admin has connected an OpenID Connect provider."""
 
     cluster: RunningCluster
     provider: OidcProvider
     admin: CommandLine
     as_root: tuple[str, str]
     place: str
-    """Where people sign on: what their admin tells them."""
+    """The manager address that users pass to `operator login --manager`."""
     connection: list[str]
-    """The command that connected the provider; a flag that is added to it overrides its own."""
+    """The arguments of the `sign-on set` that connected the provider. Appended flags override
+    them."""
 
-    def shell(self, name: str) -> CommandLine:
-        """Return the machine of a person."""
+    def open_shell(self, name: str) -> CommandLine:
+        """Return a shell with the named user's own home directory."""
         return CommandLine(self.cluster.base / name)
 
     def login(self, shell: CommandLine, act: Callable[[str], object], *words: str) -> Done:
-        """Run a login, and act on the address that it prints."""
+        """Run `operator login`, and call `act` with the URL that it prints."""
         log = shell.home / "operator.log"
         log.unlink(missing_ok=True)
         command = shell.start("operator", "login", "--no-browser", *words)
@@ -55,7 +56,7 @@ class Stage:
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignOnSite]:
     directory = tmp_path_factory.mktemp("provider")
     with identity_provider(directory) as provider, running_cluster() as cluster:
         provider.know(**PEOPLE)
@@ -67,147 +68,147 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         words += ["--ca-file", str(provider.ca_file), "--admin-group", "platform"]
         printed = admin.ok(*words, "--device-codes")
         assert printed.splitlines()[-1] in admin.ok("sign-on", "show")
-        yield Stage(
+        yield SignOnSite(
             cluster, provider, admin, as_root, printed.split()[-1], [*words, "--device-codes"]
         )
 
 
 @pytest.fixture
-def changed(stage: Stage) -> Iterator[Stage]:
-    """The stage, for a test that changes its settings."""
-    yield stage
-    stage.provider.know(**PEOPLE)
-    stage.admin.ok(*stage.connection)
+def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
+    """The shared site, whose sign-on settings and users are reset after the test."""
+    yield site
+    site.provider.know(**PEOPLE)
+    site.admin.ok(*site.connection)
 
 
-def test_a_person_signs_on_every_day(stage: Stage) -> None:
-    """With the address of an admin at first, later without. Rights follow the groups."""
-    bob, browser = stage.shell("bob"), Visitor(stage.provider)
+def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: SignOnSite) -> None:
+    bob, browser = site.open_shell("bob"), Visitor(site.provider)
 
     def sign_on(address: str) -> None:
         assert "go on in the terminal" in browser.visit(address, login="bob")
 
-    first = stage.login(bob, sign_on, "--manager", stage.place)
+    first = site.login(bob, sign_on, "--manager", site.place)
     assert first.code == 0, first
     assert "signed on as bob-example.org (member)" in first.stdout, first
-    stage.admin.ok("team", "create", "web", "--group", "web", "--grant", "team=web:control")
+    site.admin.ok("team", "create", "web", "--group", "web", "--grant", "team=web:control")
     bob.ok("secret", "create", "web-key", "--generate", "password", "--label", "team=web")
     bob.refused(3, "secret", "create", "key", "--generate", "password", "--label", "team=ops")
-    stage.provider.know(**{**PEOPLE, "bob": {"groups": ["platform"]}})
-    assert "(admin)" in stage.login(bob, browser.visit).stdout
+    site.provider.know(**{**PEOPLE, "bob": {"groups": ["platform"]}})
+    assert "(admin)" in site.login(bob, browser.visit).stdout
     assert "bob-example.org" in bob.ok("operator", "ls")
     (context,) = (bob.home / "strongroom/contexts").iterdir()
     assert context.stat().st_mode & 0o777 == 0o600
-    assert "operator login" in bob.refused(
-        3, "operator", "renew", "bob-example.org", *stage.as_root
-    )
+    assert "operator login" in bob.refused(3, "operator", "renew", "bob-example.org", *site.as_root)
 
 
-def test_who_is_removed_is_out_at_once_and_stays_out(stage: Stage) -> None:
-    ada, browser = stage.shell("ada"), Visitor(stage.provider)
+def test_removed_operator_cannot_log_in_until_admitted_again(site: SignOnSite) -> None:
+    ada, browser = site.open_shell("ada"), Visitor(site.provider)
 
     def sign_on(address: str) -> None:
         browser.visit(address, login="ada")
 
-    stage.login(ada, sign_on, "--manager", stage.place)
+    site.login(ada, sign_on, "--manager", site.place)
     ada.ok("status")
-    stage.admin.ok("operator", "rm", "ada-example.org")
+    site.admin.ok("operator", "rm", "ada-example.org")
     ada.refused(3, "status")
-    assert "operator admit ada-example.org" in stage.login(ada, sign_on).stdout
-    stage.admin.ok("operator", "admit", "ada-example.org")
-    assert stage.login(ada, sign_on).code == 0
+    assert "operator admit ada-example.org" in site.login(ada, sign_on).stdout
+    site.admin.ok("operator", "admit", "ada-example.org")
+    assert site.login(ada, sign_on).code == 0
     ada.ok("status")
-    told = wait_until(
-        lambda: re.search("operator ada-example.org was removed", stage.admin.ok(*AUDIT)),
+    wait_until(
+        lambda: re.search("operator ada-example.org was removed", site.admin.ok(*AUDIT)),
         "the audit names the reason",
     )
-    assert told
 
 
-def test_a_refusal_in_the_browser_ends_the_command(stage: Stage) -> None:
-    carol, browser = stage.shell("carol"), Visitor(stage.provider)
-    done = stage.login(carol, browser.refuse, "--manager", stage.place)
+def test_a_refusal_in_the_browser_ends_the_command(site: SignOnSite) -> None:
+    carol, browser = site.open_shell("carol"), Visitor(site.provider)
+    done = site.login(carol, browser.refuse, "--manager", site.place)
     assert done.code == 3, done
     assert "did not sign you on" in done.stdout, done
 
 
-def login_by_code(stage: Stage, name: str) -> Done:
-    shell, browser = stage.shell(name), Visitor(stage.provider)
+def login_by_code(site: SignOnSite, name: str) -> Done:
+    shell, browser = site.open_shell(name), Visitor(site.provider)
 
     def enter(address: str) -> None:
         shown = (shell.home / "operator.log").read_text()
         browser.visit(address, login=name, user_code=shown.split(address)[1].split()[0])
 
-    return stage.login(shell, enter, "--device", "--manager", stage.place)
+    return site.login(shell, enter, "--device", "--manager", site.place)
 
 
-def login_in_browser(stage: Stage, name: str, shell: CommandLine | None = None) -> Done:
+def login_in_browser(site: SignOnSite, name: str, shell: CommandLine | None = None) -> Done:
     def sign_on(address: str) -> None:
-        Visitor(stage.provider).visit(address, login=name)
+        Visitor(site.provider).visit(address, login=name)
 
-    return stage.login(shell or stage.shell(name), sign_on, "--manager", stage.place)
+    return site.login(shell or site.open_shell(name), sign_on, "--manager", site.place)
 
 
-def test_a_machine_without_a_browser_shows_a_code(stage: Stage) -> None:
-    done = login_by_code(stage, "carol")
+def test_login_with_a_device_code_succeeds(site: SignOnSite) -> None:
+    done = login_by_code(site, "carol")
     assert done.code == 0, done
     assert "signed on as carol-example.org" in done.stdout, done
 
 
 @pytest.mark.threat("T-154")
-def test_a_client_secret_stays_with_the_manager(changed: Stage) -> None:
-    stage, manager = changed, changed.cluster.managers[0]
-    stage.provider.know(dave={"groups": ["platform"]}, erin={})
-    connect = (*stage.connection, "--client-id", "with-secret")
-    stage.admin.ok(*connect)
-    done = login_in_browser(stage, "dave")
+def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: SignOnSite) -> None:
+    site, manager = changeable_site, changeable_site.cluster.managers[0]
+    site.provider.know(dave={"groups": ["platform"]}, erin={})
+    connect = (*site.connection, "--client-id", "with-secret")
+    site.admin.ok(*connect)
+    done = login_in_browser(site, "dave")
     assert done.code == 1, done
     assert "--client-secret-file" in done.stdout, done
     connect = (*connect, "--client-secret-file", "-")
-    assert "refuses this client" in stage.admin.refused(1, *connect, stdin=b"wrong")
-    shown = stage.admin.ok(*connect, "--format", "json", stdin=f"{CLIENT_SECRET}\n".encode())
+    assert "refuses this client" in site.admin.refused(1, *connect, stdin=b"wrong")
+    shown = site.admin.ok(*connect, "--format", "json", stdin=f"{CLIENT_SECRET}\n".encode())
     manager.stop()
     manager.start()
-    stage.cluster.unlock_all()
-    assert "(admin)" in login_in_browser(stage, "dave").stdout
-    assert "dave-example.org" in stage.shell("dave").ok("operator", "ls")
-    assert "signed on as erin-example.org" in login_by_code(stage, "erin").stdout
-    shown += stage.admin.ok("sign-on", "show") + stage.admin.ok("audit", "query")
+    site.cluster.unlock_all()
+    assert "(admin)" in login_in_browser(site, "dave").stdout
+    assert "dave-example.org" in site.open_shell("dave").ok("operator", "ls")
+    assert "signed on as erin-example.org" in login_by_code(site, "erin").stdout
+    shown += site.admin.ok("sign-on", "show") + site.admin.ok("audit", "query")
     assert "c4n4ry" not in shown
-    files = [path for path in stage.cluster.base.rglob("*") if path.is_file()]
+    files = [path for path in site.cluster.base.rglob("*") if path.is_file()]
     needles = {b"c4n4ry+", *forms(CLIENT_SECRET.encode())}
     contents = ((path, path.read_bytes()) for path in files)
     assert [path for path, content in contents if any(form in content for form in needles)] == []
 
 
-def test_nested_groups_by_scope_and_proxy_are_required(changed: Stage) -> None:
-    stage = changed
-    stage.provider.know(
+def test_login_works_through_a_proxy_and_requires_group_from_nested_claim(
+    changeable_site: SignOnSite,
+) -> None:
+    site = changeable_site
+    site.provider.know(
         frank={"realm_access": {"roles": ["staff", "platform"]}},
         grace={"realm_access": {"roles": ["guests"]}, "groups": ["staff"]},
     )
-    connect = (*stage.connection, "--scope", "email", "--scope", "roles")
+    connect = (*site.connection, "--scope", "email", "--scope", "roles")
     connect = (*connect, "--groups-claim", "realm_access.roles", "--require-group", "staff")
-    stage.admin.ok(*connect, "--require-domain", "Example.org")
-    with tunnel_proxy(stage.provider.issuer) as proxy:
-        frank = stage.shell("frank")
+    site.admin.ok(*connect, "--require-domain", "Example.org")
+    with tunnel_proxy(site.provider.issuer) as proxy:
+        frank = site.open_shell("frank")
         frank.env.update(https_proxy=proxy.url, no_proxy="")
-        assert "(admin)" in login_in_browser(stage, "frank", frank).stdout
+        assert "(admin)" in login_in_browser(site, "frank", frank).stdout
         assert len(proxy.requests) == 2  # the provider's description, and the tokens
-    done = login_in_browser(stage, "grace")
+    done = login_in_browser(site, "grace")
     assert done.code == 3, done
     assert "ask to be added to staff" in done.stdout, done
     assert "grace" not in frank.ok("operator", "ls")
-    assert "frank-example.org" in stage.admin.run(*connect, "--admin-group", "root").stderr
+    assert "frank-example.org" in site.admin.run(*connect, "--admin-group", "root").stderr
     frank.refused(3, "team", "create", "franks")
 
 
-def test_tokens_with_hundreds_of_groups_are_accepted(changed: Stage, tmp_path: Path) -> None:
+def test_tokens_with_hundreds_of_groups_are_accepted(
+    changeable_site: SignOnSite, tmp_path: Path
+) -> None:
     """Some providers list the groups in the ID token, and in the access token too."""
     with signing_provider(tmp_path) as provider:
         (tmp_path / "ca.pem").write_text(provider.authorities)
         other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
-        changed.admin.ok(*changed.connection, *other)
+        changeable_site.admin.ok(*changeable_site.connection, *other)
         groups = [f"{number:040}" for number in range(999)] + ["platform"]
         claims = claims_of("heidi", "", time.time(), provider.issuer, groups=groups, nonce=None)
         token = id_token(provider.signers[0], claims)
@@ -215,14 +216,14 @@ def test_tokens_with_hundreds_of_groups_are_accepted(changed: Stage, tmp_path: P
             {"device_code": "d", "interval": 0},
             {"id_token": token, "access_token": token},
         ]
-        heidi = changed.shell("heidi")
-        heidi.ok("operator", "login", "--device", "--manager", changed.place)
+        heidi = changeable_site.open_shell("heidi")
+        heidi.ok("operator", "login", "--device", "--manager", changeable_site.place)
         assert "heidi-example.org" in heidi.ok("operator", "ls")
 
 
-def test_people_sign_on_at_lemonldap(changed: Stage, tmp_path: Path) -> None:
+def test_people_sign_on_at_lemonldap(changeable_site: SignOnSite, tmp_path: Path) -> None:
     """The groups come from userinfo, so an admin's login shows that `at_hash` was understood."""
-    stage, (port,) = changed, free_ports(1)
+    site, (port,) = changeable_site, free_ports(1)
     with lemonldap(tmp_path, port) as provider:
         bundle, secret = tmp_path / "bundle.pem", tmp_path / "secret"
         bundle.write_bytes(system_bundle() + provider.ca_file.read_bytes())
@@ -230,18 +231,18 @@ def test_people_sign_on_at_lemonldap(changed: Stage, tmp_path: Path) -> None:
         connect = ("sign-on", "set", "--issuer", provider.issuer, "--ca-file", str(bundle))
         connect += ("--port", str(port), "--admin-group", "timelords", "--client-id")
         with_secret = ("--client-secret-file", str(secret))
-        shell = stage.shell("dwho")
+        shell = site.open_shell("dwho")
 
         def sign_on(address: str) -> None:
             Visitor(provider).visit(address, user="dwho", password="dwho")
 
         def login_with(*client: str) -> str:
-            stage.admin.ok(*connect, *client)
-            return stage.login(shell, sign_on, "--manager", stage.place).stdout
+            site.admin.ok(*connect, *client)
+            return site.login(shell, sign_on, "--manager", site.place).stdout
 
         assert "(admin)" in login_with("rs384")
         # This provider does not unescape the secret in HTTP Basic.
-        assert "--client-secret-in-form" in stage.admin.refused(1, *connect, "rs512", *with_secret)
+        assert "--client-secret-in-form" in site.admin.refused(1, *connect, "rs512", *with_secret)
         assert "(admin)" in login_with("rs512", *with_secret, "--client-secret-in-form")
         assert "dwho-badwolf.org" in shell.ok("operator", "ls")
         refusal = login_with("hs512", *with_secret, "--client-secret-in-form")

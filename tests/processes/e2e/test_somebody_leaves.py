@@ -1,4 +1,4 @@
-"""An admin leaves: after the printed commands, no credential that they had gives access."""
+"""After an admin is removed and the suggested commands are run, none of their credentials works."""
 
 import shlex
 
@@ -17,7 +17,7 @@ KEYS = ("first.key", "bob.key", "spare.key", "bob-recovery.key", "puppet-recover
 
 
 @pytest.mark.threat("T-137")
-def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # noqa: PLR0915  # one cluster
+def test_removed_admins_credentials_are_listed_and_revoked(tmp_path):  # noqa: PLR0915  # one cluster
     with rights_site(tmp_path) as site:
         shell, cluster = site.shell, site.cluster
         site.add_operator("bob", "admin")
@@ -28,7 +28,7 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         site.set_provider(*AS_BOB)
         site.add_operator("carol", "auditor", *AS_BOB)
         shell.ok("operator", "add", "unused", "--role", "admin", "--output", "unused", *AS_BOB)
-        # He hides an admin behind one whom he removes again, and accepts what that one left.
+        # bob hides the admin `puppet`: he adds it through `between`, and then removes `between`.
         site.add_operator("between", "admin", *AS_BOB)
         site.add_operator("puppet", "admin", "--context", "between")
         shell.ok("operator", "rm", "between", *AS_BOB)
@@ -39,33 +39,33 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         key = SshSigner(tmp_path / "signing")
         shell.ok("operator", "signing-key", "add", str(key.public_path), "--context", "signer")
         shell.ok("image", "add", "-", "--context", "signer", stdin=key.sign(digest("a")).encode())
-        assert "was removed" not in site.findings()
+        assert "was removed" not in site.fetch_findings()
 
         removal, _, accept, *rotation = (shlex.split(c)[1:] for c in commands_of(PLACE))
         first_list = shell.ok(*removal)
         assert "carol" in first_list
-        # What he left still works, and what that admits is listed too.
+        # bob's token and provider still work, and the node and user they admit are listed too.
         assert site.join("t", "laptop")
         alias = site.sign_on("alias", "admins")
         shell.ok(*accept)
         shell.ok("operator", "add", "bob", "--role", "auditor", "--output", "namesake")
-        assert site.unlocks("spare.key")
+        assert site.try_unlock("spare.key")
         leftovers = shell.ok("operator", "leftovers", "-q").split()
-        kinds = [one.partition("/")[0] for one in leftovers]
+        kinds = [leftover.partition("/")[0] for leftover in leftovers]
         assert kinds.count("token") == 1
         assert kinds.count("recovery-key") == 2
         assert len(kinds) == 12
         assert {"operator/puppet", "node/laptop", "operator/alias-example.org"} < set(leftovers)
-        assert "backup key rm" in site.findings()
+        assert "backup key rm" in site.fetch_findings()
         assert shell.ok("operator", "leftovers").rstrip().endswith("strongroom key rotate --root")
         assert "still gives access" in shell.ok("status", *site.as_root)
-        assert "still gives access" not in site.findings("--context", "signer")
+        assert "still gives access" not in site.fetch_findings("--context", "signer")
 
-        said = run_commands(shell, first_list, without=("carol",))
-        assert "unlock key first" in said.partition("these keys open the new root key")[2]
-        assert "node laptop" in site.findings()
+        output = run_commands(shell, first_list, without=("carol",))
+        assert "unlock key first" in output.partition("these keys open the new root key")[2]
+        assert "node laptop" in site.fetch_findings()
         run_commands(shell, shell.ok("operator", "leftovers", "bob"))
-        assert "was removed" not in site.findings()
+        assert "was removed" not in site.fetch_findings()
         # Those removals came after the rotation, and within an hour of it.
         assert "the root key is replaced" in shell.ok(*rotation[0])
         assert "--again" in shell.ok(*rotation[0])
@@ -75,15 +75,15 @@ def test_every_credential_of_a_leaver_is_named_and_then_refused(tmp_path):  # no
         shell.ok("status", "--context", "carol")
         assert cluster.call("GET", "/v1/status", credential=alias).status == 401
         assert site.sign_on("second-alias", "admins") is None
-        assert not site.enrols("unused", "unused")
+        assert not site.try_enrol("unused", "unused")
         assert not site.join("t", "second-laptop")
         assert shell.json("node", "ls") == []
         assert shell.json("image", "ls") == shell.json("operator", "signing-key", "ls") == []
         assert site.keys_that_open_a_new_backup(*KEYS) == {"first.key"}
-        assert not site.unlocks("bob.key")
+        assert not site.try_unlock("bob.key")
 
 
-def test_page_finds_and_replaces_what_a_member_knew(tmp_path):
+def test_documented_offboarding_finds_and_rotates_a_members_secrets(tmp_path):
     with rights_site(tmp_path) as site:
         shell = site.shell
 
@@ -108,7 +108,7 @@ def test_page_finds_and_replaces_what_a_member_knew(tmp_path):
         assert site.keys_that_open_a_new_backup("first.key", "new.key") == {"new.key"}
 
 
-def test_a_manager_whose_key_is_replaced_is_named_until_it_has_the_new_one(tmp_path):
+def test_status_warns_while_a_managers_unlock_key_file_is_outdated(tmp_path):
     with rights_site(tmp_path) as site:
         shell, (manager,) = site.shell, site.cluster.managers
         for name in ("machine", "other"):
@@ -120,6 +120,6 @@ def test_a_manager_whose_key_is_replaced_is_named_until_it_has_the_new_one(tmp_p
         assert "m1" not in shell.run("key", "unlock", "rm", "other").stderr
         replaced = shell.run("key", "unlock", "rotate", "machine", "--output", "new.key")
         assert "manager m1 unlocks itself with key" in replaced.stderr
-        assert "its next start stays locked" in site.findings()
+        assert "its next start stays locked" in site.fetch_findings()
         (shell.home / "new.key").replace(shell.home / "machine.key")
-        wait_until(lambda: "stays locked" not in site.findings(), "it has read the new key")
+        wait_until(lambda: "stays locked" not in site.fetch_findings(), "it has read the new key")

@@ -1,4 +1,4 @@
-"""Manager and agent under a supervisor: ready when they answer, and how they stand in a line."""
+"""Managers and agents report their readiness and status to a supervisor through sd_notify."""
 
 from pathlib import Path
 
@@ -7,37 +7,40 @@ from tests.harness.host.notified import notify_socket
 from tests.harness.host.processes import children_of
 
 
-def environment_of(pid: int) -> bytes:
+def read_environment(pid: int) -> bytes:
     return Path(f"/proc/{pid}/environ").read_bytes()
 
 
-def watched(process: ManagerProcess, address: str) -> None:
+def enable_watchdog(process: ManagerProcess, address: str) -> None:
     process.env |= {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": "30000000"}
 
 
-def test_manager_and_agent_tell_how_they_stand() -> None:
+def test_manager_and_agent_report_their_state_through_sd_notify() -> None:
     with running_cluster(agents=1, engine="etcd") as cluster:
         (manager,), (agent,) = cluster.managers, cluster.agents
-        with notify_socket(cluster.base / "notify-m") as told:
+        with notify_socket(cluster.base / "notify-m") as manager_socket:
             manager.stop()
-            watched(manager, told.address)
+            enable_watchdog(manager, manager_socket.address)
             manager.start()
-            wait_until(lambda: "READY=1" in told.heard(), "a locked manager is ready")
-            assert told.lines[:2] == ["READY=1", "STATUS=locked; run `strongroom unlock` as root"]
+            wait_until(lambda: "READY=1" in manager_socket.heard(), "a locked manager is ready")
+            assert manager_socket.lines[:2] == [
+                "READY=1",
+                "STATUS=locked; run `strongroom unlock` as root",
+            ]
             manager.unlock(cluster.unlock_key)
-            wait_until(lambda: "STATUS=serving" in told.heard(), "the manager serves")
-            assert "WATCHDOG=1" in told.lines
+            wait_until(lambda: "STATUS=serving" in manager_socket.heard(), "the manager serves")
+            assert "WATCHDOG=1" in manager_socket.lines
             (member,) = children_of(manager.pid)
-            assert b"NOTIFY_SOCKET" not in environment_of(member)
-            with notify_socket(cluster.base / "notify-a") as heard:
+            assert b"NOTIFY_SOCKET" not in read_environment(member)
+            with notify_socket(cluster.base / "notify-a") as agent_socket:
                 agent.stop()
-                agent.env["NOTIFY_SOCKET"] = heard.address
+                agent.env["NOTIFY_SOCKET"] = agent_socket.address
                 agent.start()
                 line = "STATUS=in session with a manager"
-                wait_until(lambda: line in heard.heard(), "the agent is in session")
-                assert heard.lines[0] == "READY=1"
-                assert "WATCHDOG=1" not in heard.lines
+                wait_until(lambda: line in agent_socket.heard(), "the agent is in session")
+                assert agent_socket.lines[0] == "READY=1"
+                assert "WATCHDOG=1" not in agent_socket.lines
                 agent.stop()
-                assert heard.heard()[-2:] == ["STOPPING=1", "STATUS=stopping"]
+                assert agent_socket.heard()[-2:] == ["STOPPING=1", "STATUS=stopping"]
             manager.stop()
-            assert told.heard()[-2:] == ["STOPPING=1", "STATUS=stopping"]
+            assert manager_socket.heard()[-2:] == ["STOPPING=1", "STATUS=stopping"]

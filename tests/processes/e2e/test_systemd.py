@@ -1,4 +1,4 @@
-"""The units as they ship, under a real systemd: nothing that they close is needed."""
+"""Run the shipped units under a real systemd, to show that their sandboxing breaks nothing."""
 
 import json
 import os
@@ -18,26 +18,30 @@ from tests.processes.e2e.under_systemd import (
     MANAGER,
     UNITS,
     base,
-    configured,
     live_within_units,
     systemd,
+    write_manager_settings,
 )
 
 __all__ = ["base", "systemd"]  # fixtures
 
 
-def test_a_cluster_lives_within_its_units(systemd: UserSystemd) -> None:
+def test_cluster_works_under_the_shipped_systemd_units(systemd: UserSystemd) -> None:
     live_within_units(systemd)
 
 
 @pytest.mark.threat("T-95")
 def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> None:
-    """As the manual says it; `status` tells the TPM from a key on the same disk, and a thief of the
-    disk has another TPM."""
+    """`status` distinguishes a TPM from a host key, and another TPM cannot decrypt the
+    credential."""
     page = section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
     (settings,) = re.findall(r"^```ini\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (encrypt,) = re.findall(r"^# (systemd-creds .*)$", page, re.MULTILINE)
-    file, sealed, key = configured(base), str(base / "unlock-key.cred"), str(base / "key")
+    file, sealed, key = (
+        write_manager_settings(base),
+        str(base / "unlock-key.cred"),
+        str(base / "key"),
+    )
     encrypt = encrypt.replace("/etc/strongroom/unlock-key.cred", sealed).replace("unlock.key", key)
     shell, socket = CommandLine(base / "shell"), f"{base}/sockets/admin.sock"
     host_key = {"SYSTEMD_CREDENTIAL_SECRET": str(base / "host.key")}

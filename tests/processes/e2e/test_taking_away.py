@@ -1,4 +1,5 @@
-"""Removals and busy files, where the manager has a part in the result."""
+"""Test delivery and erasure with a real manager, when files are locked or an update is too
+large."""
 
 import pytest
 
@@ -17,8 +18,8 @@ def cluster():
 
 
 @pytest.mark.threat("T-211")
-def test_busy_files_keep_no_value_from_another_service(cluster):
-    """A manager sends no value that the node has, so the agent would read it from these files."""
+def test_locked_files_of_a_service_do_not_block_delivery_to_another(cluster):
+    """A manager does not resend a value that the node has, so the agent tries the locked files."""
     (agent,) = cluster.agents
     for name in ("a", "b", "c"):
         cluster.create_secret(name, name.encode())

@@ -1,4 +1,5 @@
-"""The manual's restore after a theft, typed under a running agent; then stolen keys are tried."""
+"""Follow the manual's restore after a theft while an agent runs, then try the stolen
+credentials."""
 
 import json
 import re
@@ -28,8 +29,8 @@ pytestmark = pytest.mark.needs_root
 
 
 @dataclass
-class Loot:
-    """What the thief has besides the manager's data directory and its unlock key."""
+class StolenCredentials:
+    """The credentials that a thief has, besides the manager's data directory and unlock key."""
 
     token: str
     node: Credential
@@ -37,7 +38,9 @@ class Loot:
     service_chain: bytes
 
 
-def _found(cluster: RunningCluster, admin: CommandLine) -> tuple[AgentProcess, Loot]:
+def _create_cluster(
+    cluster: RunningCluster, admin: CommandLine
+) -> tuple[AgentProcess, StolenCredentials]:
     """Create a cluster with a team and a service, and a backup of it."""
     cluster.found()
     assert cluster.operator is not None
@@ -53,16 +56,17 @@ def _found(cluster: RunningCluster, admin: CommandLine) -> tuple[AgentProcess, L
     )
     admin.ok("backup", "create", "FILE", *socket)
     chain = wait_until(lambda: agent.read("web", "tls.crt"), "the service has a certificate")
-    assert chain is not None
-    return agent, Loot(token, Credential.of_node(agent.data_dir), cluster.operator, chain)
+    return agent, StolenCredentials(
+        token, Credential.of_node(agent.data_dir), cluster.operator, chain
+    )
 
 
-def _commands_of_the_page() -> list[str]:
+def _list_documented_commands() -> list[str]:
     text = re.sub(r"\\\n\s*", "", section(PAGES, "disasters#restore-after-a-theft"))
     return re.findall(r"^ +# (strongroom.*)$", text, re.MULTILINE)
 
 
-def _type(admin: CommandLine, command: str, new: ManagerProcess, agent: AgentProcess) -> str:
+def _run_command(admin: CommandLine, command: str, new: ManagerProcess, agent: AgentProcess) -> str:
     program, *words = shlex.split(command.replace("HOST:7444", new.join))
     if "restore" in words:
         words += ["--admin-socket", str(new.admin_socket)]
@@ -73,23 +77,23 @@ def _type(admin: CommandLine, command: str, new: ManagerProcess, agent: AgentPro
 
 def _is_issued_by(chain: bytes, anchors: bytes) -> bool:
     leaf = x509.load_pem_x509_certificate(chain)
-    return any(leaf.issuer == one.subject for one in x509.load_pem_x509_certificates(anchors))
+    return any(leaf.issuer == anchor.subject for anchor in x509.load_pem_x509_certificates(anchors))
 
 
 @pytest.mark.threat("T-133")
-def test_running_node_comes_over_and_the_thief_is_left_behind() -> None:
+def test_restore_after_theft_keeps_the_node_and_refuses_stolen_credentials() -> None:
     with empty_cluster() as cluster:
         admin = CommandLine(cluster.base / "admin")
-        agent, loot = _found(cluster, admin)
+        agent, credentials = _create_cluster(cluster, admin)
         stolen, new = cluster.managers[0], cluster.add_manager()
         stolen.stop()
-        restore, trust, on_node, rotate, *rest = _commands_of_the_page()
+        restore, trust, on_node, rotate, *rest = _list_documented_commands()
 
-        printed = _type(admin, restore, new, agent)
+        printed = _run_command(admin, restore, new, agent)
         assert f"strongroom-agent trust --token-file n1.trust.token --manager {new.join}" in printed
         for line in printed.splitlines():
             if line.startswith("  strongroom "):
-                _type(admin, line, new, agent)
+                _run_command(admin, line, new, agent)
         refusal = admin.refused(1, "node", "admit", "n1")
         assert "proves nothing; run `strongroom node trust n1" in refusal
         assert "secret db must be rotated" in admin.run("status").stdout
@@ -97,34 +101,38 @@ def test_running_node_comes_over_and_the_thief_is_left_behind() -> None:
         assert admin.json("team", "inspect", "red")["name"] == "red"
 
         for command in (trust, on_node):
-            _type(admin, command, new, agent)
+            _run_command(admin, command, new, agent)
         assert agent.read("web", "db") == b"stolen"
         wait_until(lambda: admin.json("node", "ls")[0]["state"] == "ready", "n1 has come over")
         assert admin.json("node", "ls")[0]["labels"] == {"rack": "7"}
         for command in (rotate, *rest):
-            _type(admin, command, new, agent)
+            _run_command(admin, command, new, agent)
         assert len(agent.read("web", "db") or b"") == 32
         wait_until(lambda: not admin.json("secret", "ls")[0]["must_rotate"], "the mark is gone")
-        wait_until(lambda: agent.read("web", "tls.crt") != loot.service_chain, "it is renewed")
+        wait_until(
+            lambda: agent.read("web", "tls.crt") != credentials.service_chain, "it is renewed"
+        )
         anchors = agent.read("web", "ca.crt") or b""
         assert _is_issued_by(agent.read("web", "tls.crt") or b"", anchors)
-        assert not _is_issued_by(loot.service_chain, anchors)
+        assert not _is_issued_by(credentials.service_chain, anchors)
 
-        _try_the_loot(cluster, admin, loot)
-        _try_the_stolen_manager(cluster, agent)
+        _assert_credentials_refused(cluster, admin, credentials)
+        _assert_stolen_manager_refused(cluster, agent)
 
 
-def _try_the_loot(cluster: RunningCluster, admin: CommandLine, loot: Loot) -> None:
-    """Old certificates, tokens and keys, by a thief who accepts the new manager's certificate."""
+def _assert_credentials_refused(
+    cluster: RunningCluster, admin: CommandLine, credentials: StolenCredentials
+) -> None:
+    """Assert that the stolen certificates, join token and unlock key no longer work."""
     new, control = cluster.managers[1], Credential.of_node(cluster.agents[0].data_dir).control
-    for old in (loot.node, loot.operator):
+    for old in (credentials.node, credentials.operator):
         with pytest.raises((ClusterError, ssl.SSLError)):
             cluster.call(
                 "GET", "/v1/status", credential=replace(old, control=control), managers=[new]
             )
     fresh = admin.ok("token", "create", "--role", "worker").strip().split("-")
-    with_new_root = "-".join((*fresh[:3], *loot.token.split("-")[3:]))
-    for token in (loot.token, with_new_root):
+    with_new_root = "-".join((*fresh[:3], *credentials.token.split("-")[3:]))
+    for token in (credentials.token, with_new_root):
         joined = admin.run(
             "join", "--name", "thief", "--manager", new.join, "--data-dir", "thief",
             stdin=token.encode(), program="strongroom-agent",
@@ -133,8 +141,8 @@ def _try_the_loot(cluster: RunningCluster, admin: CommandLine, loot: Loot) -> No
     admin.refused(3, "backup", "verify", "new.backup", "--unlock-key-file", "unlock.key")
 
 
-def _try_the_stolen_manager(cluster: RunningCluster, agent: AgentProcess) -> None:
-    """It runs at the new manager's address, and then on a copy of the new manager's store."""
+def _assert_stolen_manager_refused(cluster: RunningCluster, agent: AgentProcess) -> None:
+    """Assert that the stolen manager can neither impersonate the new one nor unlock its store."""
     stolen, new = cluster.managers
     new.stop()
     stolen.argv = [word.replace(stolen.api, new.api) for word in stolen.argv]

@@ -1,5 +1,7 @@
-"""Each symptom of the page on troubleshooting is caused, shows as the page quotes it, and is
-repaired by the page's commands. One machine is manager and node."""
+"""Cause each symptom in troubleshoot.md, check the quoted message, and run the documented repair.
+
+One machine is both manager and node.
+"""
 
 import json
 import re
@@ -24,30 +26,30 @@ AGENT: Final = "strongroom-agent run"
 EXEC: Final = "strongroom-agent exec --service web --timeout 0"
 READ: Final = f"{EXEC} -- cat /run/secrets/db"
 FILE: Final = "/run/strongroom-agent/secrets/web/db"
-STRANGER: Final = "setpriv --reuid 2 --regid 2 --clear-groups"
+AS_OTHER_USER: Final = "setpriv --reuid 2 --regid 2 --clear-groups"
 LOCKED: Final = "locked-no-manager-answers"
 HOOK: Final = """#!/bin/sh
 grep -q '"test"' || test ! -e "$(dirname "$0")/../database-is-down"
 """
 
 
-def quoted(anchor: str, text: str) -> str:
-    """Return a message or a command, which the section must have in backticks."""
+def require_quote(anchor: str, text: str) -> str:
+    """Assert that a section of troubleshoot.md has `text` in backticks, and return `text`."""
     assert f"`{text}`" in " ".join(section(PAGES, f"troubleshoot#{anchor}").split())
     return text
 
 
-def output(machine: Machine, command: str) -> str:
+def capture_output(machine: Machine, command: str) -> str:
     """Return all that a command prints, whether it succeeds or not."""
     done = machine.run(command)
     return (done.stdout + done.stderr).decode()
 
 
-def unlock_key(machine: Machine) -> bytes:
+def read_unlock_key(machine: Machine) -> bytes:
     return (machine.home / "unlock.key").read_bytes()
 
 
-def file_of_web(machine: Machine) -> dict:
+def fetch_file_status(machine: Machine) -> dict:
     (task, *_) = json.loads(machine.ok("strongroom service ps web --format json"))
     return task["references"][0]
 
@@ -57,7 +59,7 @@ def wait_for_log(process: Process, text: str) -> None:
 
 
 @contextmanager
-def one_machine() -> Iterator[Machine]:
+def run_single_machine() -> Iterator[Machine]:
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         site = Site(Path(directory))
         try:
@@ -77,44 +79,51 @@ def one_machine() -> Iterator[Machine]:
 
 @pytest.fixture(scope="module")
 def installed() -> Iterator[Machine]:
-    with one_machine() as machine:
+    with run_single_machine() as machine:
         yield machine
 
 
 @pytest.fixture
 def machine(installed: Machine) -> Iterator[Machine]:
-    """The machine, with the page's service and secret."""
+    """The shared machine, with a fresh secret `db` and a service `web` that uses it."""
     installed.ok("strongroom secret create db && strongroom service create web --secret db", b"one")
     yield installed
     installed.run("strongroom service rm web && strongroom secret rm db")
 
 
 @pytest.mark.needs_root
-def test_no_file(machine: Machine) -> None:
+def test_documented_steps_fix_a_missing_secret_file(machine: Machine) -> None:
     here = "no-file-in-runsecrets"
     machine.ok("strongroom service update web --secret-rm db --constraint node.name==n2 --detach")
-    wait_until(lambda: quoted(here, "is not placed on this node") in output(machine, READ), here)
-    status, tasks, *_ = (type_on(machine, one) for one in commands_of("troubleshoot")[:4])
+    wait_until(
+        lambda: require_quote(here, "is not placed on this node") in capture_output(machine, READ),
+        here,
+    )
+    status, tasks, *_ = (type_on(machine, command) for command in commands_of("troubleshoot")[:4])
     assert "no node satisfies node.name==n2" in status
     assert "no node satisfies node.name==n2" in tasks
 
     machine.ok("strongroom service update web --constraint node.name==n1")
-    assert quoted(here, "No such file or directory") in output(machine, READ)
-    machine.ok(quoted(here, "strongroom service update web --secret-add db"))
+    assert require_quote(here, "No such file or directory") in capture_output(machine, READ)
+    machine.ok(require_quote(here, "strongroom service update web --secret-add db"))
     assert machine.ok(READ) == "one"
 
 
 @pytest.mark.needs_root
-def test_permission_denied(machine: Machine) -> None:
+def test_permission_errors_match_the_troubleshooting_page(machine: Machine) -> None:
     here = "permission-denied"
-    assert quoted(here, "Permission denied") in output(machine, f"{STRANGER} cat {FILE}")
+    assert require_quote(here, "Permission denied") in capture_output(
+        machine, f"{AS_OTHER_USER} cat {FILE}"
+    )
     machine.ok("strongroom service update web --account bin")
     assert machine.ok(f"setpriv --reuid bin --regid bin --clear-groups cat {FILE}") == "one"
-    assert quoted(here, "cannot enter") in output(machine, f"{EXEC} -- $PWD/hooks/db")
+    assert require_quote(here, "cannot enter") in capture_output(
+        machine, f"{EXEC} -- $PWD/hooks/db"
+    )
     # Another uid that can still read this checkout, wherever it is.
     as_user = "unshare --user --map-user=1000 --map-group=1000"
-    refusal = output(machine, f"{as_user} {READ}")
-    assert quoted(here, "exec needs root") in refusal
+    refusal = capture_output(machine, f"{as_user} {READ}")
+    assert require_quote(here, "exec needs root") in refusal
     assert "export STRONGROOM_DEV=" in refusal
 
     as_bob = "XDG_CONFIG_HOME=$PWD/bob"
@@ -123,14 +132,16 @@ def test_permission_denied(machine: Machine) -> None:
         f" | {as_bob} strongroom operator enrol --manager 10.0.0.1:7444"
         " && strongroom team create blue --member bob --grant team=blue:control"
     )
-    assert quoted(here, "may not do") in output(machine, f"{as_bob} strongroom node ls")
-    assert "member" in machine.ok(f"{as_bob} {quoted(here, 'strongroom context ls')}")
-    refusal = quoted(here, "is not permitted on this object, or there is no such object")
-    assert refusal in output(machine, f"{as_bob} strongroom secret inspect db")
+    assert require_quote(here, "may not do") in capture_output(
+        machine, f"{as_bob} strongroom node ls"
+    )
+    assert "member" in machine.ok(f"{as_bob} {require_quote(here, 'strongroom context ls')}")
+    refusal = require_quote(here, "is not permitted on this object, or there is no such object")
+    assert refusal in capture_output(machine, f"{as_bob} strongroom secret inspect db")
 
 
 @pytest.mark.needs_root
-def test_other_ids(machine: Machine) -> None:
+def test_documented_command_changes_a_services_uid_and_gid(machine: Machine) -> None:
     (command,) = commands_of("troubleshoot#resolve-uid-conflicts")
     machine.ok(command)
     assert machine.ok(f"{EXEC} -- sh -c 'id -u; id -g'").split() == re.findall(r"\d+", command)
@@ -138,23 +149,23 @@ def test_other_ids(machine: Machine) -> None:
 
 
 @pytest.mark.needs_root
-def test_old_value(machine: Machine) -> None:
+def test_documented_steps_fix_a_program_with_an_old_value(machine: Machine) -> None:
     here = "the-program-has-an-old-value"
     machine.ok("strongroom service update web --secret-add source=db,version=1")
     machine.ok("strongroom secret rotate db", b"two")
-    assert re.search(r"2 +primary", machine.ok(quoted(here, "strongroom secret inspect db")))
-    assert file_of_web(machine)["version_desired"] == 1
-    assert re.search(r"0440 +1 ", machine.ok(quoted(here, "strongroom service inspect web")))
-    machine.ok(quoted(here, "strongroom service update web --secret-add db"))
+    assert re.search(r"2 +primary", machine.ok(require_quote(here, "strongroom secret inspect db")))
+    assert fetch_file_status(machine)["version_desired"] == 1
+    assert re.search(r"0440 +1 ", machine.ok(require_quote(here, "strongroom service inspect web")))
+    machine.ok(require_quote(here, "strongroom service update web --secret-add db"))
     assert machine.ok(READ) == "two"
 
     program = "sh -c 'echo \"has $db\"; exec sleep 600'"
     wait_for_log(machine.start(f"{EXEC} --secrets-as-env -- {program}"), "has two")
     machine.ok("strongroom secret rotate db", b"three")
-    message = quoted(here, "the old value is still in the environment")
+    message = require_quote(here, "the old value is still in the environment")
     wait_until(lambda: message in machine.ok("strongroom service ps web"), message)
     machine.end(EXEC)
-    flag = quoted(here, "--restart-on-change")
+    flag = require_quote(here, "--restart-on-change")
     restarting = machine.start(f"{EXEC} --secrets-as-env {flag} -- {program}")
     wait_for_log(restarting, "has three")
     machine.ok("strongroom secret rotate db --detach", b"four")
@@ -163,18 +174,20 @@ def test_old_value(machine: Machine) -> None:
 
 
 @pytest.mark.needs_root
-def test_failed_login(machine: Machine) -> None:
+def test_documented_steps_fix_a_failed_login_after_a_rotation(machine: Machine) -> None:
     here = "a-login-fails-after-a-rotation"
     (show_rotation,) = commands_of(f"troubleshoot#{here}")
-    warning = quoted(here, "the value ends with a newline")
-    assert warning in output(machine, "echo two | strongroom secret rotate db")
+    warning = require_quote(here, "the value ends with a newline")
+    assert warning in capture_output(machine, "echo two | strongroom secret rotate db")
     assert "schedule: -" in machine.ok(show_rotation)
-    show = quoted(here, "sudo strongroom-agent exec --service web --job -- cat /run/secrets/db")
+    show = require_quote(
+        here, "sudo strongroom-agent exec --service web --job -- cat /run/secrets/db"
+    )
     assert machine.ok(show.removeprefix("sudo ")).strip() == "two"
-    machine.ok(quoted(here, "strongroom secret rollback db"))
+    machine.ok(require_quote(here, "strongroom secret rollback db"))
     assert machine.ok(READ) == "one"
 
-    rotate = quoted(here, "strongroom secret rotate db --generate")
+    rotate = require_quote(here, "strongroom secret rotate db --generate")
     machine.ok("strongroom secret update db --generate password --hook db")
     machine.ok(f"touch database-is-down && {rotate} --detach")
     wait_until(lambda: re.search("prepare.*status 1", machine.ok(show_rotation), re.DOTALL), here)
@@ -183,35 +196,39 @@ def test_failed_login(machine: Machine) -> None:
 
 
 @pytest.mark.needs_root
-def test_locked_after_a_reboot(machine: Machine) -> None:
+def test_documented_steps_unlock_a_manager_after_a_reboot(machine: Machine) -> None:
     status, unlock = commands_of(f"troubleshoot#{LOCKED}")
     machine.end("")
     machine.ok(f"umount {Path(FILE).parent}")
-    assert quoted("no-file-in-runsecrets", "no agent responds") in output(machine, READ)
-    assert quoted(LOCKED, "no manager answers on") in output(machine, status)
+    assert require_quote("no-file-in-runsecrets", "no agent responds") in capture_output(
+        machine, READ
+    )
+    assert require_quote(LOCKED, "no manager answers on") in capture_output(machine, status)
 
     type_on(machine, MANAGER)
     agent = machine.start(AGENT)
-    wait_for_log(agent, quoted("node-down", "link.not_opened"))
-    assert quoted("node-down", "connection refused") in agent.text()
-    no_file = quoted("no-file-in-runsecrets", "the agent has reached no manager")
-    wait_until(lambda: no_file in output(machine, READ), no_file)
-    assert quoted(LOCKED, "no manager answers") in output(machine, "strongroom status")
-    assert quoted(LOCKED, "locked") in machine.ok(status)
-    machine.ok(unlock, unlock_key(machine))
+    wait_for_log(agent, require_quote("node-down", "link.not_opened"))
+    assert require_quote("node-down", "connection refused") in agent.text()
+    no_file = require_quote("no-file-in-runsecrets", "the agent has reached no manager")
+    wait_until(lambda: no_file in capture_output(machine, READ), no_file)
+    assert require_quote(LOCKED, "no manager answers") in capture_output(
+        machine, "strongroom status"
+    )
+    assert require_quote(LOCKED, "locked") in machine.ok(status)
+    machine.ok(unlock, read_unlock_key(machine))
     wait_until(lambda: machine.run(READ).stdout == b"one", "the file is back")
 
 
 @pytest.mark.needs_root
-def test_node_down(machine: Machine) -> None:
+def test_stopped_node_is_reported_down_and_catches_up_after_restart(machine: Machine) -> None:
     here = "node-down"
     machine.end(AGENT)
     machine.ok("strongroom secret rotate db --detach", b"two")
     machine.ok(
-        f"until strongroom status | grep -q '{quoted(here, 'nodes down')}'; do sleep 2; done"
+        f"until strongroom status | grep -q '{require_quote(here, 'nodes down')}'; do sleep 2; done"
     )
-    assert re.search("n1 +down", machine.ok(quoted(here, "strongroom node ls")))
-    file = file_of_web(machine)
+    assert re.search("n1 +down", machine.ok(require_quote(here, "strongroom node ls")))
+    file = fetch_file_status(machine)
     assert file["version_desired"] == 2
     assert file["version_mounted"] == 1
     assert machine.ok(f"cat {FILE}") == "one"
@@ -220,11 +237,11 @@ def test_node_down(machine: Machine) -> None:
 
 
 @pytest.mark.needs_root
-def test_no_admin_is_left(machine: Machine) -> None:
+def test_documented_steps_restore_access_after_the_last_admin_is_removed(machine: Machine) -> None:
     here = "no-admin-is-left"
     machine.ok("strongroom operator rm admin")
-    refusal = quoted(here, "the certificate is missing or not accepted")
-    assert refusal in output(machine, "strongroom status")
+    refusal = require_quote(here, "the certificate is missing or not accepted")
+    assert refusal in capture_output(machine, "strongroom status")
     for command in commands_of(f"troubleshoot#{here}"):
         machine.ok(command)
     machine.ok("strongroom secret rotate db", b"two")
@@ -232,39 +249,41 @@ def test_no_admin_is_left(machine: Machine) -> None:
 
 
 def restart_later(machine: Machine, days: int) -> str:
-    """Start and unlock the manager on a later day; return what gives a command that date."""
+    """Restart and unlock the manager `days` ahead; return a command prefix that fakes that date."""
     later = f"env LD_PRELOAD={need_faketime()} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
     machine.end("")
     machine.start(f"{later} {MANAGER}")
-    wait_until(lambda: "locked" in output(machine, "strongroom status --admin-socket"), "it runs")
-    machine.ok(f"{later} strongroom unlock", unlock_key(machine))
+    wait_until(
+        lambda: "locked" in capture_output(machine, "strongroom status --admin-socket"), "it runs"
+    )
+    machine.ok(f"{later} strongroom unlock", read_unlock_key(machine))
     return later
 
 
 @pytest.mark.needs_root
 @pytest.mark.long
-def test_certificates_expired() -> None:
-    """On a cluster of its own, whose calendar moves on. That makes every process slow."""
+def test_documented_steps_renew_expired_operator_and_node_certificates() -> None:
+    """The test uses a separate cluster, because faking the date slows every process down."""
     down, expired = "node-down", "certificate-expired"
     need_faketime()
-    with one_machine() as machine:
+    with run_single_machine() as machine:
         later = restart_later(machine, days=100)
-        wait_for_log(machine.start(AGENT), quoted(down, "check the clocks"))
-        message = output(machine, f"{later} strongroom status")
-        assert quoted(expired, "the certificate of operator admin has expired") in message
+        wait_for_log(machine.start(AGENT), require_quote(down, "check the clocks"))
+        message = capture_output(machine, f"{later} strongroom status")
+        assert require_quote(expired, "the certificate of operator admin has expired") in message
         (renew,) = re.findall("`(.*?)`", message)
         machine.ok(f"{later} {renew}")
 
         later = restart_later(machine, days=110)  # the seven days began with the last start
         agent = machine.start(f"{later} {AGENT}")
-        wait_for_log(agent, quoted(down, "cannot return with its old key"))
-        assert quoted(expired, "identity.expired") in agent.text()
+        wait_for_log(agent, require_quote(down, "cannot return with its old key"))
+        assert require_quote(expired, "identity.expired") in agent.text()
         for command in commands_of("nodes#use-a-trust-token"):
             machine.ok(f"{later} {command}")
         wait_for_log(agent, "session.opened")
 
 
-def test_units_and_containers_whose_logs_the_page_names_exist() -> None:
+def test_units_and_containers_named_by_the_troubleshooting_page_exist() -> None:
     text = section(PAGES, "troubleshoot")
     named = set(re.findall(r"(?:journalctl -u|systemctl start) (strongroom-\w+)", text))
     assert {f"{name}.service" for name in named} == {units.MANAGER, units.AGENT}
@@ -272,5 +291,7 @@ def test_units_and_containers_whose_logs_the_page_names_exist() -> None:
         ("./small-cluster compose logs m1 agent", "packaging/small-cluster/strongroom.yml"),
         ("docker compose logs m1 node1", "docker-compose.yml"),
     ):
-        for container in quoted("where-the-logs-are", command).partition(" logs ")[2].split():
+        for container in (
+            require_quote("where-the-logs-are", command).partition(" logs ")[2].split()
+        ):
             assert f"\n  {container}:\n" in (ROOT / file).read_text()

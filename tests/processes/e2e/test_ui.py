@@ -21,11 +21,11 @@ VIEWS = {
     "/audit": "secret.create",
     "/deliveries?at=2026-01-01T00:00": "The state at 2026-01-01 00:00",
 }
-"""Every view, and something that it shows."""
+"""Maps the path of each view to a text that the view must show."""
 
 
-def rotate_in_the_picture(cluster: RunningCluster, tab: Tab, origin: str) -> None:
-    """Rotate with the picture open: a dot travels, unless the reader wants no motion."""
+def check_rotation_animation(cluster: RunningCluster, tab: Tab, origin: str) -> None:
+    """Check that /picture animates a rotation, unless the browser prefers reduced motion."""
     tab.open(f"{origin}/picture")
     tab.wait_for("document.getElementById('live')?.textContent === 'live'")
     tab.evaluate(
@@ -49,8 +49,9 @@ def rotate_in_the_picture(cluster: RunningCluster, tab: Tab, origin: str) -> Non
     assert tab.evaluate("window.dots") == 0
 
 
-def test_the_page_in_a_browser(tmp_path: Path) -> None:
-    """It opens, updates itself, survives its manager, and asks for nothing elsewhere."""
+def test_ui_updates_live_survives_a_manager_crash_and_loads_nothing_external(
+    tmp_path: Path,
+) -> None:
     with running_cluster(agents=1) as cluster, opened_page(cluster, tmp_path) as (tab, origin):
         tab.wait_for("document.getElementById('live')?.textContent === 'live'")
         assert tab.evaluate("location.pathname") == "/"
@@ -68,7 +69,7 @@ def test_the_page_in_a_browser(tmp_path: Path) -> None:
             assert shown in tab.evaluate(MAIN), path
             assert tab.barriers() == [], path
             assert tab.evaluate("document.documentElement.scrollWidth <= innerWidth"), path
-        rotate_in_the_picture(cluster, tab, origin)
+        check_rotation_animation(cluster, tab, origin)
         tab.open(f"{origin}/")
         (manager,) = cluster.managers
         manager.kill()

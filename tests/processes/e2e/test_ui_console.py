@@ -50,7 +50,8 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def crawl(page: Browser) -> dict[str, str]:
-    """Return every page that links lead to; of each list, one search or order of each kind."""
+    """Follow all links from `/`; return the HTML by URL. URLs that differ only in query values are
+    visited once."""
     pages: dict[str, str] = {}
     waiting, kinds = ["/"], set()
     while waiting:
@@ -66,7 +67,7 @@ def crawl(page: Browser) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_no_link_is_refused_and_every_command_exists(
+def test_each_role_can_open_every_link_and_shown_commands_parse(
     cluster: RunningCluster, monkeypatch: pytest.MonkeyPatch, role: str
 ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(cluster.base / "roles"))
@@ -86,7 +87,9 @@ def test_no_link_is_refused_and_every_command_exists(
         parser.parse_strictly(words, Namespace(context=None))
 
 
-def test_the_header_says_live_only_while_it_is(cluster: RunningCluster, tmp_path) -> None:
+def test_header_says_live_only_while_the_page_is_updating(
+    cluster: RunningCluster, tmp_path
+) -> None:
     with opened_page(cluster, tmp_path) as (tab, origin):
         tab.wait_for(f"{LIVE} === 'live'")
         tab.open(f"{origin}/deliveries?name=STRIPE")
@@ -113,7 +116,9 @@ def test_the_header_says_live_only_while_it_is(cluster: RunningCluster, tmp_path
 
 @pytest.mark.long
 @pytest.mark.parametrize(("width", "scheme"), [(390, "dark"), (1024, "light"), (1366, "light")])
-def test_views_fit_the_screen_and_have_no_barrier(cluster, tmp_path, width, scheme) -> None:
+def test_views_fit_the_screen_and_pass_accessibility_checks(
+    cluster, tmp_path, width, scheme
+) -> None:
     rollout = cluster.ok("GET", "/v1/rollouts")["rollouts"][0]["id"]
     details = {
         "secrets": LONG, "configs": "site", "services": "web", "nodes": "n1", "teams": "red",
@@ -121,7 +126,7 @@ def test_views_fit_the_screen_and_have_no_barrier(cluster, tmp_path, width, sche
     }  # fmt: skip
     paths = ["/deliveries", "/cluster", "/audit"]
     paths += [path for kind, name in details.items() for path in (f"/{kind}", f"/{kind}/{name}")]
-    scrolls = "(one) => one.scrollWidth > one.clientWidth"
+    scrolls = "(element) => element.scrollWidth > element.clientWidth"
     with opened_page(cluster, tmp_path) as (tab, origin):
         tab.wait_for(f"{LIVE} === 'live'")
         tab.prefer("prefers-color-scheme", scheme)

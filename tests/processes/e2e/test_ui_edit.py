@@ -1,4 +1,4 @@
-"""Each form of `strongroom ui --edit` in a real browser, down to the bytes in the node's file."""
+"""Submit each form of `strongroom ui --edit` in a real browser, and check the node's files."""
 
 import os
 import shlex
@@ -25,7 +25,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def person(cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
-    """An admin at the page. When the browser has ended, no file of anybody has the typed value."""
+    """An admin in a browser. The teardown asserts that no file or URL contains the typed secret."""
     profile = tmp_path_factory.mktemp("browser") / "profile"
     with served_page(cluster, "--edit") as (command, address), chromium_tab(profile) as tab:
         tab.open(address)
@@ -34,18 +34,18 @@ def person(cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory) ->
         assert tab.errors == []
         assert [url for url in tab.requested if CANARY in url] == []
         assert command.text().strip() == address
-    assert files_with_canary(profile, cluster.base / "shell", cluster.base / "m1") == []
+    assert find_files_with_canary(profile, cluster.base / "shell", cluster.base / "m1") == []
 
 
-def files_with_canary(*directories: Path) -> list[Path]:
+def find_files_with_canary(*directories: Path) -> list[Path]:
     forms = (CANARY.encode(), CANARY.encode("utf-16-le"))
-    files = [one for top in directories for one in top.rglob("*") if one.is_file()]
+    files = [path for top in directories for path in top.rglob("*") if path.is_file()]
     assert files
-    return [one for one in files if any(form in one.read_bytes() for form in forms)]
+    return [path for path in files if any(form in path.read_bytes() for form in forms)]
 
 
 def assert_usable(person: Person) -> None:
-    """No barrier, no echo of the value, and nothing beyond the edge of a phone."""
+    """Assert that the page is accessible, does not echo the secret, and fits a phone's screen."""
     assert person.tab.barriers() == []
     assert CANARY not in person.tab.evaluate("document.documentElement.outerHTML")
     person.tab.picture(375)
@@ -81,7 +81,9 @@ def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: P
     assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
 
 
-def test_the_search_finds_a_secret_beyond_the_list(cluster: RunningCluster, person: Person) -> None:
+def test_form_search_finds_a_secret_that_the_truncated_list_omits(
+    cluster: RunningCluster, person: Person
+) -> None:
     for name in (*(f"many-{number:02}" for number in range(ROWS)), "wanted"):
         cluster.create_secret(name, b"x")
     person.open("/edit/new-service")
@@ -95,7 +97,7 @@ def test_the_search_finds_a_secret_beyond_the_list(cluster: RunningCluster, pers
     assert_usable(person)
 
 
-def test_an_upload_is_attached_detached_and_restored(
+def test_forms_upload_attach_detach_and_reattach_a_secret(
     cluster: RunningCluster, person: Person, tmp_path: Path
 ) -> None:
     content = b"\r\n--\n\r" + os.urandom(511_999 - 8) + b"\r\n"
@@ -129,7 +131,9 @@ def test_an_upload_is_attached_detached_and_restored(
     assert verbs == ["attached", "detached", "attached"]
 
 
-def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: Person) -> None:
+def test_forms_rotate_a_secret_show_progress_and_roll_it_back(
+    cluster: RunningCluster, person: Person
+) -> None:
     (agent,) = cluster.agents
     person.open("/edit/new-secret")
     person.fill(name="made")
@@ -169,7 +173,9 @@ def test_a_rotation_is_watched_and_rolled_back(cluster: RunningCluster, person: 
 
 
 @pytest.mark.threat("T-196")
-def test_secrets_and_services_are_removed(cluster: RunningCluster, person: Person) -> None:
+def test_forms_remove_secrets_and_services_after_confirmation(
+    cluster: RunningCluster, person: Person
+) -> None:
     cluster.create_secret("typo", b"one")
     cluster.create_secret("stays", b"two")
     cluster.create_service("brief", 20006, "typo", "stays")
@@ -228,7 +234,9 @@ def test_forms_work_without_javascript(cluster: RunningCluster, person: Person) 
     assert cluster.agents[0].read("old", "plain") == b"by the command"
 
 
-def test_an_eviction_follows_its_preview(cluster: RunningCluster, person: Person) -> None:
+def test_evict_form_previews_exposed_secrets_and_requires_the_node_name(
+    cluster: RunningCluster, person: Person
+) -> None:
     agent = cluster.add_agent()
     cluster.create_secret("stolen", b"known")
     cluster.create_service("edge", 20005, "stolen", constraints=[f"node.name=={agent.name}"])

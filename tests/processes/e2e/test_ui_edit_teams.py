@@ -1,4 +1,4 @@
-"""The forms of `strongroom ui --edit` beside colleagues, other teams and a hook."""
+"""Test the forms of `strongroom ui --edit` with concurrent edits, team permissions and a hook."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +22,7 @@ def cluster() -> Iterator[RunningCluster]:
         party.write_hook()
         running.manager_flags = ("--hook-directory", str(party.hooks))
         running.found().add_agent()
-        with party.serving():
+        with party.serve():
             yield running
 
 
@@ -33,8 +33,8 @@ def admin(cluster: RunningCluster) -> Iterator[Sender]:
 
 
 @contextmanager
-def page_of(cluster: RunningCluster, name: str, *flags: str) -> Iterator[Sender]:
-    """Give the page of a new operator."""
+def open_ui_as_new_operator(cluster: RunningCluster, name: str, *flags: str) -> Iterator[Sender]:
+    """Enrol a new operator, start `ui --edit` as them, and yield a client for it."""
     token = CommandLine(cluster.base / "shell").ok("operator", "add", name, *flags)
     shell = CommandLine(cluster.base / name)
     shell.ok("operator", "enrol", "--manager", cluster.managers[0].join, stdin=token.encode())
@@ -45,9 +45,9 @@ def page_of(cluster: RunningCluster, name: str, *flags: str) -> Iterator[Sender]
         command.kill()
 
 
-def sources(cluster: RunningCluster, service: str) -> list[str]:
+def list_attached_secrets(cluster: RunningCluster, service: str) -> list[str]:
     spec = cluster.ok("GET", f"/v1/services/{service}")["spec"]
-    return [one["source"] for one in spec["references"]]
+    return [reference["source"] for reference in spec["references"]]
 
 
 @pytest.mark.threat("T-164")
@@ -56,15 +56,15 @@ def test_a_double_click_is_one_change_in_the_audit(cluster: RunningCluster, admi
     fields = {**admin.form("/edit/rotate?secret=twice"), "value": "second"}
     with ThreadPoolExecutor(4) as clicks:
         replies = set(clicks.map(lambda _: admin.post("/edit/rotate", fields), range(4)))
-    assert [one.location for one in replies] == [f"/edit/done/{fields['request_id']}"]
+    assert [reply.location for reply in replies] == [f"/edit/done/{fields['request_id']}"]
     assert len(cluster.ok("GET", "/v1/secrets/twice")["versions"]) == 2
     entries = cluster.ok("GET", "/v1/audit?resource=secret/twice&action=secret.rotate")["entries"]
-    assert [one["request_id"] for one in entries] == [fields["request_id"]]
+    assert [entry["request_id"] for entry in entries] == [fields["request_id"]]
     assert entries[0]["caller"].endswith("/operator/admin")
 
 
 @pytest.mark.threat("T-166")
-def test_a_stale_form_keeps_the_change_of_a_colleague(
+def test_stale_form_does_not_overwrite_a_concurrent_change(
     cluster: RunningCluster, admin: Sender
 ) -> None:
     for name in ("a", "b", "c"):
@@ -88,11 +88,11 @@ def test_a_stale_form_keeps_the_change_of_a_colleague(
     for path, fields in stale.items():
         assert STALE in admin.submit(path, fields), path
     assert "attached" in admin.submit("/edit/attach", attach)
-    assert sources(cluster, "web") == ["a", "b", "c"]
+    assert list_attached_secrets(cluster, "web") == ["a", "b", "c"]
     assert cluster.agents[0].read("web", "a") == b"third"
 
 
-def test_errors_of_the_manager_stand_beside_their_fields(admin: Sender) -> None:
+def test_manager_errors_are_shown_beside_their_form_fields(admin: Sender) -> None:
     for name, text in {"constraints": "zone=a", "replicas": "999999", "secret": "absent"}.items():
         fields = admin.form("/edit/new-service") | {"name": "new", name: text}
         assert error_of(admin.submit("/edit/new-service", fields), name), name
@@ -100,9 +100,11 @@ def test_errors_of_the_manager_stand_beside_their_fields(admin: Sender) -> None:
     assert "no service" in error_of(admin.submit("/edit/attach", fields), "service")
 
 
-def test_a_hook_is_called_or_named(cluster: RunningCluster, admin: Sender) -> None:
+def test_rotate_form_calls_the_hook_or_says_that_it_did_not(
+    cluster: RunningCluster, admin: Sender
+) -> None:
     party = CredentialIssuer(cluster.base)
-    party.console("issue", str(cluster.base / "first"))
+    party.run_console("issue", str(cluster.base / "first"))
     cluster.create_secret("api-key", (cluster.base / "first").read_bytes())
     schedule = {"every_s": 86_400, "generator": "password", "hook": "party"}
     cluster.ok("PUT", "/v1/secrets/api-key/schedule", schedule)
@@ -116,7 +118,7 @@ def test_a_hook_is_called_or_named(cluster: RunningCluster, admin: Sender) -> No
 def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sender) -> None:
     for name in ("own", "used", "seen", "other"):
         cluster.ok("POST", f"/v1/secrets?name={name}&label=team={name}", b"first")
-    with page_of(cluster, "alice", "--role", "member") as alice:
+    with open_ui_as_new_operator(cluster, "alice", "--role", "member") as alice:
         grants = {"team=own": "control", "team=used": "use", "team=seen": "view"}
         team = {"name": "shop", "members": {"alice": "control"}, "grants": grants}
         cluster.ok("POST", "/v1/teams", team)
@@ -143,7 +145,7 @@ def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sen
 @pytest.mark.usefixtures("admin")
 def test_an_auditor_is_offered_no_form(cluster: RunningCluster) -> None:
     cluster.create_secret("audited", b"first")
-    with page_of(cluster, "anna", "--role", "auditor") as anna:
+    with open_ui_as_new_operator(cluster, "anna", "--role", "auditor") as anna:
         for path in ("/", "/secrets", "/secrets/audited", "/services", "/nodes/n1"):
             shown = anna.get(path)
             assert shown.status == 200, path

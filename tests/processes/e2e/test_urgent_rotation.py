@@ -1,6 +1,6 @@
-"""A node is stolen in the middle of an overlap: real commands, agents and database servers.
+"""Evict a node while two versions of a database password are valid, with real agents and servers.
 
-What counts is which passwords log in at the moment when the command has exited.
+The tests check which passwords can log in as soon as the command has exited.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ from tests.harness.servers.database import (
 )
 from tests.harness.servers.postgresql import postgresql
 
-PATIENT = ("--timeout", "120s")
+LONG_TIMEOUT = ("--timeout", "120s")
 Admits = Callable[[str], bool]
 Server = Callable[[], contextlib.AbstractContextManager[tuple[dict[str, str], Admits]]]
 
@@ -60,12 +60,12 @@ class Overlap:
     first: str = ""
     second: str = ""
 
-    def delivered(self) -> str:
+    def read_password(self) -> str:
         return (self.cluster.agents[1].mount("web") / SECRET).read_text()
 
 
 @contextlib.contextmanager
-def in_overlap(server: Server) -> Iterator[Overlap]:
+def start_overlap(server: Server) -> Iterator[Overlap]:
     with server() as (fields, admits), empty_cluster("sqlite") as cluster:
         describe(cluster.base / "hooks", user="strongroom", account="web", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
@@ -78,50 +78,54 @@ def in_overlap(server: Server) -> Iterator[Overlap]:
         cluster.create_service("web", 20_003, SECRET, replicas=2)
         shell = admin_shell(cluster)
         overlap = Overlap(cluster, shell, admits)
-        shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *PATIENT)
-        overlap.first = overlap.delivered()
-        said = shell.ok("secret", "rotate", SECRET, "--generate", *PATIENT)
-        assert "a login with it succeeded" in said
-        overlap.second = overlap.delivered()
+        shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *LONG_TIMEOUT)
+        overlap.first = overlap.read_password()
+        output = shell.ok("secret", "rotate", SECRET, "--generate", *LONG_TIMEOUT)
+        assert "a login with it succeeded" in output
+        overlap.second = overlap.read_password()
         assert admits(overlap.first) is True
         assert admits(overlap.second) is True
         yield overlap
 
 
 @pytest.mark.threat("T-110")
-@pytest.mark.parametrize("server", [on_redis, on_postgresql], ids=lambda one: one.__name__)
+@pytest.mark.parametrize("server", [on_redis, on_postgresql], ids=lambda server: server.__name__)
 def test_no_password_of_an_evicted_node_logs_in(server: Server) -> None:
-    with in_overlap(server) as overlap:
+    with start_overlap(server) as overlap:
         queued = overlap.shell.run("secret", "rotate", SECRET, "--generate", "--timeout", "0s")
         assert queued.code == 4
-        assert overlap.delivered() == overlap.second
+        assert overlap.read_password() == overlap.second
         overlap.cluster.agents[0].pause()  # it never acknowledges anything again
 
-        said = overlap.shell.ok("node", "evict", "n1", "--rotate", "--format", "json", *PATIENT)
+        output = overlap.shell.ok(
+            "node", "evict", "n1", "--rotate", "--format", "json", *LONG_TIMEOUT
+        )
         assert not overlap.admits(overlap.first)
         assert not overlap.admits(overlap.second)
-        assert overlap.admits(overlap.delivered())
-        assert json.loads(said)["must_rotate"] == 0
+        assert overlap.admits(overlap.read_password())
+        assert json.loads(output)["must_rotate"] == 0
         overlap.cluster.agents[0].resume()
 
-        third = overlap.delivered()
-        overlap.shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *PATIENT)
+        third = overlap.read_password()
+        overlap.shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *LONG_TIMEOUT)
         assert overlap.admits(third) is False
-        assert overlap.admits(overlap.delivered()) is True
+        assert overlap.admits(overlap.read_password()) is True
 
 
-def test_pinned_password_of_an_evicted_node_is_listed_until_it_is_refused() -> None:
-    with in_overlap(on_redis) as overlap:
+def test_status_lists_an_evicted_nodes_pinned_password_until_it_is_revoked() -> None:
+    with start_overlap(on_redis) as overlap:
         shell, cluster = overlap.shell, overlap.cluster
-        shell.ok("service", "create", "old", "--secret", f"source={SECRET},version=2", *PATIENT)
+        shell.ok(
+            "service", "create", "old", "--secret", f"source={SECRET},version=2", *LONG_TIMEOUT
+        )
 
-        said = shell.ok("node", "evict", "n1", "--rotate", "--format", "json", *PATIENT)
+        output = shell.ok("node", "evict", "n1", "--rotate", "--format", "json", *LONG_TIMEOUT)
         assert overlap.admits(overlap.first) is True
         assert overlap.admits(overlap.second) is False
-        (row,) = json.loads(said)["secrets"]
+        (row,) = json.loads(output)["secrets"]
         assert row["outcome"] == "must be rotated"
         assert row["versions"] == [2]
-        assert json.loads(said)["must_rotate"] == 1
+        assert json.loads(output)["must_rotate"] == 1
 
         cluster.managers[0].kill()
         cluster.managers[0].start()
@@ -132,5 +136,5 @@ def test_pinned_password_of_an_evicted_node_is_listed_until_it_is_refused() -> N
         path = f"/v1/secrets/{SECRET}"
         wait_until(lambda: not cluster.ok("GET", path)["must_rotate"], "nothing is listed")
         assert not overlap.admits(overlap.first)
-        assert overlap.admits(overlap.delivered())
+        assert overlap.admits(overlap.read_password())
         assert owed not in shell.ok("status")

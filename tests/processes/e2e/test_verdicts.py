@@ -1,6 +1,7 @@
-"""Rows of the table of changes, troubles and views, with real programs, checks, hooks and clocks.
+"""Check that commands report a change's true outcome, with real programs, checks, hooks and clocks.
 
-The rows mostly wait, so they share one cluster and run at the same time.
+Each row combines a change, a fault and a health check. The rows mostly wait, so they share one
+cluster and run at the same time.
 """
 
 import json
@@ -60,8 +61,8 @@ class RealTrial(Trial):
         return json.dumps(["/bin/grep", "-q", pattern, "/run/secrets/V"])
 
     def ask_program(self):
-        said = [line[3:] for line in self.program.text().splitlines() if line.startswith("is ")]
-        return said[-1] if said else ""
+        states = [line[3:] for line in self.program.text().splitlines() if line.startswith("is ")]
+        return states[-1] if states else ""
 
     def invalidate_certificate(self):
         (self.shell.home / "clock").write_text(f"+{AHEAD_S}")
@@ -115,19 +116,19 @@ def results(cluster):
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_every_view_agrees_with_the_program(results, row):
+def test_reported_outcome_of_a_change_matches_the_programs_real_state(results, row):
     results[row].result()
 
 
 @pytest.mark.usefixtures("results")
-def test_monitoring_sees_what_status_sees(cluster):
+def test_metrics_count_the_same_findings_as_status(cluster):
     shell = admin_shell(cluster)
     # The process check of a program that keeps crashing comes and goes, and the gauge is cached.
     shell.ok("service", "rm", *(f"s{n}" for n, row in enumerate(ROWS) if "crash process" in row))
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
 
 
-def test_change_fails_until_an_exec_that_could_not_restart_runs_again(cluster, request, tmp_path):
+def test_service_update_fails_until_a_crashed_exec_is_started_again(cluster, request, tmp_path):
     row, update = Row("update", "none", "unchecked"), CHANGES["update"]
     trial = RealTrial(row, admin_shell(cluster), cluster.add_agent(), "redeployed")
     trial.launcher = ("env", "--chdir", str(tmp_path))

@@ -1,4 +1,4 @@
-"""Given volumes and tight ones: an agent without capabilities, rotations faster than the sweep."""
+"""Test an unprivileged agent on pre-mounted volumes, and rapid rotations on a small tmpfs."""
 
 import stat
 import subprocess
@@ -11,15 +11,16 @@ AGENT_UID = 0
 SERVICE_GID = 10_001
 
 
-def _given_volume(path: Path, options: str = "noswap,size=1m,nr_inodes=256") -> None:
+def _mount_volume(path: Path, options: str = "noswap,size=1m,nr_inodes=256") -> None:
     path.mkdir(parents=True)
     owner = f"mode=2750,uid={AGENT_UID},gid={SERVICE_GID}"
     words = ["mount", "-t", "tmpfs", "-o", f"nosuid,nodev,noexec,{options},{owner}", "given"]
     subprocess.run([*words, str(path)], check=True)
 
 
-def _agent_without_capabilities(cluster: RunningCluster, given_root: Path) -> AgentProcess:
-    """Start an agent that may do nothing but write where it is the owner, as in the compose lab."""
+def _start_unprivileged_agent(cluster: RunningCluster, given_root: Path) -> AgentProcess:
+    """Start an agent without capabilities that writes to pre-mounted volumes, as in the compose
+    lab."""
     agent = AgentProcess("n1", cluster.base / "n1", cluster.env)
     cluster.agents.append(agent)
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -31,13 +32,12 @@ def _agent_without_capabilities(cluster: RunningCluster, given_root: Path) -> Ag
     return agent
 
 
-def test_an_agent_without_capabilities_fills_the_volume_it_was_given() -> None:
-    """Owner the agent, group the volume's; rotation in place; what is no volume is refused."""
+def test_unprivileged_agent_writes_to_a_given_tmpfs_but_not_to_a_disk() -> None:
     with running_cluster() as cluster:
         given_root = cluster.base / "volumes"
-        _given_volume(given_root / "red")
+        _mount_volume(given_root / "red")
         (given_root / "blue").mkdir()  # plain disk
-        agent = _agent_without_capabilities(cluster, given_root)
+        agent = _start_unprivileged_agent(cluster, given_root)
         status = Path(f"/proc/{agent.pid}/status").read_text()
         assert "CapEff:\t0000000000000000" in status
         cluster.create_secret("credential", b"one")
@@ -62,13 +62,12 @@ def test_an_agent_without_capabilities_fills_the_volume_it_was_given() -> None:
             ),
             "the agent says why blue is not mounted",
         )
-        assert refused is not None
         assert "tmpfs" in refused
         assert not list((given_root / "blue").iterdir())
 
 
-def test_large_secrets_rotated_faster_than_the_sweep_still_arrive() -> None:
-    """Superseded generations wait for slow readers only while there is room."""
+def test_rapid_rotations_of_a_large_secret_do_not_fill_the_tmpfs() -> None:
+    """The agent keeps old files for slow readers only while there is free space."""
     with running_cluster(agents=1) as cluster:
         (agent,) = cluster.agents
         cluster.create_secret("large", b"0" * 511_999)

@@ -1,4 +1,4 @@
-"""A command waits until what it asked for is true, and names who did not answer."""
+"""A command waits until its change has reached the nodes, and names those that did not respond."""
 
 import json
 from collections.abc import Iterator
@@ -20,24 +20,22 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    """A shell with a context of its own."""
     return admin_shell(cluster)
 
 
-def test_rotate_returns_when_every_file_has_it(cluster: RunningCluster, shell: CommandLine) -> None:
-    """The moment the command returns, each node's file holds the new value."""
-    for number in range(2, 7):
-        value = f"value {number}".encode()
-        said = shell.ok("secret", "rotate", "credential", "-", stdin=value)
-        assert [agent.read("wide", "credential") for agent in cluster.agents] == [value, value]
-        assert said.startswith(f"version {number} on 2 of 2 nodes in ")
-
-
-def test_the_node_that_does_not_answer_is_named_and_the_change_stays(
+def test_rotate_returns_only_when_every_node_has_the_new_value(
     cluster: RunningCluster, shell: CommandLine
 ) -> None:
-    """With one agent stopped: exit 4, its name, the other node served; it follows when it goes on.
-    Detached, the command does not wait at all."""
+    for number in range(2, 7):
+        value = f"value {number}".encode()
+        output = shell.ok("secret", "rotate", "credential", "-", stdin=value)
+        assert [agent.read("wide", "credential") for agent in cluster.agents] == [value, value]
+        assert output.startswith(f"version {number} on 2 of 2 nodes in ")
+
+
+def test_rotate_timeout_names_the_unresponsive_node_and_keeps_the_change(
+    cluster: RunningCluster, shell: CommandLine
+) -> None:
     stopped, other = cluster.agents
     stopped.pause()
     try:
@@ -67,16 +65,15 @@ def test_the_node_that_does_not_answer_is_named_and_the_change_stays(
     )
     wait_until(
         lambda: all(
-            one["version_desired"] == one["version_mounted"]
+            reference["version_desired"] == reference["version_mounted"]
             for task in cluster.ok("GET", "/v1/services/wide/tasks")["tasks"]
-            for one in task["references"]
+            for reference in task["references"]
         ),
         "service ps agrees",
     )
 
 
-def test_a_service_that_fits_nowhere_waits_and_says_so(shell: CommandLine) -> None:
-    """Exit 4, no node fits; the service exists, and is placed as soon as one does."""
+def test_unplaceable_service_times_out_and_is_placed_once_a_node_fits(shell: CommandLine) -> None:
     error = shell.refused(
         4, "service", "create", "nowhere", "--secret", "credential",
         "--constraint", "node.labels.zone==moon", "--uid", "22002", "--timeout", "1s",

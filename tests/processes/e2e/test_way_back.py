@@ -1,5 +1,4 @@
-"""What root of a manager's machine does when no operator gets in: the same commands, over the admin
-socket, without a context."""
+"""If no operator has access, root can run recovery commands on a manager's admin socket."""
 
 import json
 from collections.abc import Iterator
@@ -27,14 +26,16 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def root(cluster: RunningCluster) -> CommandLine:
-    """Return a shell that has never seen the cluster."""
+    """A shell without any operator context."""
     return CommandLine(cluster.base / "root")
 
 
-def test_a_node_is_evicted_with_what_it_held(cluster: RunningCluster, root: CommandLine) -> None:
-    way = ("--admin-socket", str(cluster.managers[0].admin_socket))
-    assert root.ok("node", "ls", "-q", *way).split() == ["n1", "n2"]
-    report = json.loads(root.ok("node", "evict", "n1", "--rotate", "--format", "json", *way))
+def test_admin_socket_can_evict_a_node_and_rotate_its_secrets(
+    cluster: RunningCluster, root: CommandLine
+) -> None:
+    as_root = ("--admin-socket", str(cluster.managers[0].admin_socket))
+    assert root.ok("node", "ls", "-q", *as_root).split() == ["n1", "n2"]
+    report = json.loads(root.ok("node", "evict", "n1", "--rotate", "--format", "json", *as_root))
     assert {row["secret"]: row["outcome"] for row in report["secrets"]} == {
         "by-itself": "rotating",
         "by-hand": "must be rotated",
@@ -50,26 +51,26 @@ def test_a_node_is_evicted_with_what_it_held(cluster: RunningCluster, root: Comm
     }
 
 
-def test_an_operator_is_removed_and_another_let_in(
+def test_admin_socket_can_remove_and_add_operators(
     cluster: RunningCluster, root: CommandLine
 ) -> None:
     eve = enrol_operator(cluster, "eve", "auditor")
-    way = ("--admin-socket", str(cluster.managers[0].admin_socket))
+    as_root = ("--admin-socket", str(cluster.managers[0].admin_socket))
     assert cluster.call("GET", "/v1/operators", credential=eve).status == 200
-    assert root.ok("operator", "rm", "eve", *way) == "operator eve removed\n"
+    assert root.ok("operator", "rm", "eve", *as_root) == "operator eve removed\n"
     assert cluster.call("GET", "/v1/operators", credential=eve).status == 401
-    token = root.ok("operator", "add", "bob", "--role", "admin", *way)
+    token = root.ok("operator", "add", "bob", "--role", "admin", *as_root)
     join = cluster.managers[0].join
     root.ok("operator", "enrol", "--manager", join, stdin=token.encode())
     assert "bob" in root.ok("operator", "ls", "-q")
-    assert "operator.remove" in root.ok("audit", "query", "--caller", "local-root", *way)
+    assert "operator.remove" in root.ok("audit", "query", "--caller", "local-root", *as_root)
 
 
-def test_what_the_way_back_is_not_for_is_refused(
+def test_admin_socket_refuses_to_drain_nodes_or_list_secrets(
     cluster: RunningCluster, root: CommandLine
 ) -> None:
     manager = cluster.managers[0]
     assert manager.admin("PATCH", "/v1/nodes/n2", {"availability": "drain"}).status == 403
     assert manager.admin("GET", "/v1/secrets").status == 404
-    said = root.refused(5, "node", "evict", "n2", "--admin-socket", "/no/such.sock")
-    assert "no manager answers on /no/such.sock" in said
+    error = root.refused(5, "node", "evict", "n2", "--admin-socket", "/no/such.sock")
+    assert "no manager answers on /no/such.sock" in error

@@ -30,7 +30,7 @@ def restart(cluster, manager):
     cluster.unlock_all()
 
 
-def clock_problems(manager):
+def list_clock_problems(manager):
     findings = manager.admin("GET", "/admin/status").body["cluster"]["findings"]
     return [found["problem"] for found in findings if found["code"] == "clock_differs"]
 
@@ -45,7 +45,9 @@ def is_verified(mount):
     ("ahead_s", "from_start"),
     [(HOURS_S, False), (-WEEKS_S, True), (WEEKS_S, True), (-HOURS_S, False)],
 )
-def test_what_the_manager_issues_is_valid_for_everybody_else(cluster, ahead_s, from_start):
+def test_manager_with_a_wrong_clock_issues_valid_tokens_and_certificates(
+    cluster, ahead_s, from_start
+):
     right, _, wrong = cluster.managers
     shell, name = admin_shell(cluster), f"n{len(cluster.agents) + 1}"
     as_root = "--admin-socket", str(wrong.admin_socket)
@@ -54,7 +56,7 @@ def test_what_the_manager_issues_is_valid_for_everybody_else(cluster, ahead_s, f
         restart(cluster, wrong)
     says = f"({abs(ahead_s) / 3_600} hours) {'ahead of' if ahead_s > 0 else 'behind'} the majority"
     for manager in (wrong, right):
-        wait_until(lambda at=manager: says in "".join(clock_problems(at)), "status names it")
+        wait_until(lambda at=manager: says in "".join(list_clock_problems(at)), "status names it")
 
     shell.ok("operator", "renew", "admin", *as_root)
     for creator, judge in ((right, wrong), (wrong, right)):

@@ -1,4 +1,4 @@
-"""A cluster's life under its units, in a real systemd."""
+"""Helpers that run a cluster under the shipped units in a real systemd."""
 
 import json
 import re
@@ -39,7 +39,7 @@ memory = mmap.mmap(-1, 4096, prot=mmap.PROT_READ | mmap.PROT_WRITE)
 start = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory)))
 sys.exit(ctypes.CDLL(None).mprotect(start, 4096, mmap.PROT_READ | mmap.PROT_EXEC) != 0)
 """
-"""Executes memory that it wrote, as Node and Java do."""
+"""A script that makes writable memory executable, as the JIT compilers of Node and Java do."""
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def systemd(base: Path) -> Iterator[UserSystemd]:
         yield running
 
 
-def configured(base: Path) -> Path:
+def write_manager_settings(base: Path) -> Path:
     """Write a manager's settings, and return the file."""
     api, join, peer = free_ports(3)
     for name in ("data", "sockets"):
@@ -75,11 +75,11 @@ def configured(base: Path) -> Path:
 
 
 def live_within_units(systemd: UserSystemd) -> None:
-    """Founding on etcd, joining, a delivery, a rotation with a command in the service, a restart of
-    the agent over its mounts, and a manager that is locked after a restart."""
+    """Check `init` on etcd, a join, a delivery, a rotation and both daemons' restarts under
+    systemd."""
     base = systemd.base
     shell = CommandLine(base / "shell")
-    file, socket = configured(base), f"{base}/sockets/admin.sock"
+    file, socket = write_manager_settings(base), f"{base}/sockets/admin.sock"
     systemd.install(UNITS / MANAGER, {"/etc/strongroom/manager.toml": str(file)}, base)
     flags = f"run --data-dir {base}/agent --run-dir {base}/mounts"
     systemd.install(UNITS / AGENT, {"strongroom-agent run": f"strongroom-agent {flags}"}, base)
@@ -104,8 +104,8 @@ def live_within_units(systemd: UserSystemd) -> None:
             assert not is_open_to_its_user(pid)
         engine = Path(f"/proc/{children_of(int(systemd.shown(MANAGER, 'MainPID')))[0]}/limits")
         assert re.search(r"^Max core file size +1 +1 ", engine.read_text(), re.MULTILINE)
-        delivered(systemd, shell)
-        documented_unit_ends_its_program_once(systemd)
+        check_delivery(systemd, shell)
+        check_documented_service_unit(systemd)
         systemd.ok("systemctl", "--user", "restart", MANAGER)
         assert systemd.shown(MANAGER, "StatusText").startswith("locked")
         shell.ok("unlock", "--admin-socket", socket, stdin=Path(key).read_bytes())
@@ -115,19 +115,19 @@ def live_within_units(systemd: UserSystemd) -> None:
         systemd.run("systemctl", "--user", "stop", SERVICE, AGENT, MANAGER)
 
 
-def documented_unit_ends_its_program_once(systemd: UserSystemd) -> None:
-    """The unit of the manual: one SIGTERM, and a program that it ends has not failed.
+def check_documented_service_unit(systemd: UserSystemd) -> None:
+    """Check that stopping the manual's example unit sends one SIGTERM and counts as a success.
 
-    The program can write a file made from its secret to the memory that the manual gives it.
+    The program must also be able to copy its secret to the tmpfs that the manual recommends.
     """
     manual = UNITS.parents[1] / "docs" / "how-to"
     page = (manual / "install.md").read_text()
     details = "".join(path.read_text() for path in manual.parent.rglob("*.md"))  # also a release's
     (memory,) = re.findall(r"`(TemporaryFileSystem=.*?)`", details)
     (text,) = re.findall(r"^```ini\n(.*?exec --service web.*?)^```", page, re.MULTILINE | re.DOTALL)
-    told, program = systemd.base / "signals", systemd.base / "program"
-    told.write_text("not started")
-    told.chmod(0o666)
+    signal_log, program = systemd.base / "signals", systemd.base / "program"
+    signal_log.write_text("not started")
+    signal_log.chmod(0o666)
     program.write_text(ENDS_BY_SIGNAL)
     program.chmod(0o644)
     memory = memory.replace("UID", str(UID))
@@ -135,18 +135,18 @@ def documented_unit_ends_its_program_once(systemd: UserSystemd) -> None:
     words = {
         "/usr/local/bin/strongroom-agent exec": f"{SCRIPTS}/strongroom-agent exec"
         f" --run-dir {systemd.base}/mounts",
-        "/usr/local/bin/web": f"/usr/bin/python3 -I {program} {told}",
+        "/usr/local/bin/web": f"/usr/bin/python3 -I {program} {signal_log}",
     }
     systemd.install(systemd.base / SERVICE, words, systemd.base)
     systemd.ok("systemctl", "--user", "start", SERVICE)
-    wait_until(lambda: not told.read_text(), "the program runs")
+    wait_until(lambda: not signal_log.read_text(), "the program runs")
     systemd.ok("systemctl", "--user", "stop", SERVICE)
-    assert told.read_bytes() == bytes([signal.SIGTERM])
+    assert signal_log.read_bytes() == bytes([signal.SIGTERM])
     assert systemd.shown(SERVICE, "Result") == "success"
 
 
-def delivered(systemd: UserSystemd, shell: CommandLine) -> None:
-    """Deliver, rotate with a command that runs as the service, and have a new agent take over."""
+def check_delivery(systemd: UserSystemd, shell: CommandLine) -> None:
+    """Check a delivery, an on-change command, and a rotation after a restart of the agent."""
     seen = systemd.base / "seen"
     seen.touch()
     seen.chmod(0o666)

@@ -30,10 +30,10 @@ class Writer:
         while not self._stop.wait(0.01):
             number += 1
             name = f"written-{number}"
-            answer = self.cluster.call(
+            response = self.cluster.call(
                 "POST", f"/v1/secrets?name={name}", b"value", managers=self.cluster.managers[:1]
             )
-            if answer.status == 201:
+            if response.status == 201:
                 self.acknowledged.append(name)
             else:
-                self.failures.append(f"{answer.status} {answer.body}")
+                self.failures.append(f"{response.status} {response.body}")

@@ -1,4 +1,4 @@
-"""The README's installation under systemd. tests/systems/year takes it through a whole year."""
+"""Test the README's installation under systemd. tests/systems/year is the long version."""
 
 import pytest
 
@@ -9,14 +9,14 @@ from tests.systems.year.owner import FIRST_SETUP, new_owner
 pytestmark = pytest.mark.needs_root
 
 
-def a_restart_of_the_manager(owner):
+def restart_manager(owner):
     owner.desk.ok("sudo systemctl restart strongroom-manager")
 
 
-def test_etcd_a_hook_and_a_restart_work_as_installed():
-    """etcd and the hook start under 0.4.0's unit too, which setup then renews."""
+def test_installed_cluster_rotates_after_a_unit_upgrade_and_a_restart():
+    """etcd and the hook first run under the systemd unit of 0.4.0, which `setup` then replaces."""
 
-    def a_renewed_unit(owner):
+    def renew_unit(owner):
         assert "install strongroom-manager.service" in owner.type(owner.desk, SETUP)
 
     commit = packages.RELEASES["0.4.0"]
@@ -25,7 +25,7 @@ def test_etcd_a_hook_and_a_restart_work_as_installed():
         owner.type(owner.add_machine("m1", "10.0.0.1"), f"{FIRST_SETUP} --engine etcd")
         owner.desk.ok("sudo tee /etc/systemd/system/strongroom-manager.service", unit)
         owner.deploy()
-        owner.live_through(a_renewed_unit)
-        owner.live_through(a_restart_of_the_manager)
+        owner.live_through(renew_unit)
+        owner.live_through(restart_manager)
         # It exits with 6 unless the agent's unit lets a command run beside the program.
         owner.desk.ok("strongroom service update web --health-cmd /bin/true")
