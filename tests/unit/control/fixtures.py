@@ -1,4 +1,4 @@
-"""A control layer over SQLite."""
+"""Fixtures that provide a manager's control layer on a SQLite store."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -26,13 +26,13 @@ async def lab(stores: StoreLab) -> ControlLab:
 
 @pytest.fixture
 async def second(lab: ControlLab, stores: StoreLab) -> ControlLab:
-    """Another manager on the same engine."""
+    """A second manager that shares its storage engine with `lab`."""
     return ControlLab(stores, await stores.open("m2", "b2"))
 
 
 @pytest.fixture
 async def rotating(lab: ControlLab) -> RotationLab:
-    """A secret that rotates by itself, in use on a node, known to a third party."""
+    """A secret with a rotation schedule and a hook, which a service uses on one node."""
     rotating = RotationLab(lab)
     await rotating.initialise()
     return rotating
@@ -40,5 +40,5 @@ async def rotating(lab: ControlLab) -> RotationLab:
 
 @pytest.fixture
 def fleet(lab: ControlLab) -> Fleet:
-    """Three nodes that do not have their service yet."""
+    """A `Fleet` without nodes or a service; `set_up` creates them."""
     return Fleet(lab)

@@ -67,7 +67,7 @@ DEPLOYER = operator("dan", Role.DEPLOYER, team="red")
 
 
 class ControlLab:
-    """The use cases of one manager."""
+    """One manager's operations, which tests call directly instead of through the API."""
 
     def __init__(self, stores: StoreLab, store: SealedStore) -> None:
         self.clock = stores.clock
@@ -91,7 +91,7 @@ class ControlLab:
         self.alive = {ManagerId(MANAGER)}
 
     async def initialise(self) -> None:
-        """Write what `init` writes beside the cluster record."""
+        """Store the certificate authorities, the first manager and three operators."""
         authority = ClusterAuthority(TRUST_DOMAIN, self.clock, self.entropy)
         records: list[Record] = []
         for role in ("root", "control", "workload"):
@@ -128,21 +128,20 @@ class ControlLab:
         await self.store.commit(Write(tuple(map(Create, records))))
 
     def context(self, principal: Principal = ADMIN, request_id: str = "") -> RequestContext:
-        """Return the context of a fresh request, or of a resent one."""
+        """Return a request context. Pass an earlier `request_id` to simulate a resent request."""
         return RequestContext(principal, request_id or self.entropy.id(), "digest")
 
     async def write(self, record: Record) -> None:
-        """Write a record over whatever is there."""
+        """Create or replace a record directly in the store."""
         before = self.view.table(record.kind).get(record.id)
         step = Create(record) if before is None else Replace(before, record)
         await self.store.commit(Write((step,)))
 
     async def secret(self, name: str, value: bytes = b"value", **labels: str) -> None:
-        """Store a secret."""
         await self.secrets.create(self.context(), name, labels, SecretBytes(value))
 
     async def service(self, name: str, *sources: str, **fields: object) -> Stored[ServiceRecord]:
-        """Create a service that follows the primaries of some secrets."""
+        """Create a service that uses the primary versions of the secrets in `sources`."""
         draft = drafted(name, *sources, **fields)
         await self.services.create(self.context(), draft)
         found = self.view.service_by_name(name)
@@ -150,15 +149,15 @@ class ControlLab:
         return found
 
     async def token(self, role: TokenRole = TokenRole.WORKER, **fields: object) -> JoinToken:
-        """Make a join token."""
+        """Create a join token."""
         draft = TokenDraft(role=role.value, **{"ttl_s": 1800, **fields})
-        answer = await self.tokens.create(self.context(), draft)
-        return JoinToken.parse(str(answer.body["token"]))
+        response = await self.tokens.create(self.context(), draft)
+        return JoinToken.parse(str(response.body["token"]))
 
     async def join(
         self, name: str, *, key: ec.EllipticCurvePrivateKey | None = None, ready: bool = True
     ) -> NodeId:
-        """Join a node; `ready`: with a session on the first manager."""
+        """Join a node. If `ready`, also record a session between it and the first manager."""
         request = csr.make_csr(key or csr.new_key())
         reply = await self.enrolment.join_node(await self.token(), request, name, "127.0.0.1")
         node_id = NodeId(str(reply["node_id"]))
@@ -167,7 +166,7 @@ class ControlLab:
         return node_id
 
     async def state(self, node_id: NodeId, state: NodeState, **fields: object) -> None:
-        """Record what the dispatcher knows of a node."""
+        """Write a node's status record, as the dispatcher would."""
         options = cast("dict[str, Any]", {"manager_id": ManagerId(MANAGER), **fields})
         since = self.clock.now_s()
         await self.write(
@@ -197,17 +196,17 @@ class ControlLab:
         )
 
     def holder(self, guarded: Callable[[Write], Write] = lambda write: write) -> DutyHolder:
-        """Return this manager, while it holds the duties."""
+        """Return the `DutyHolder` with which this manager runs background duties."""
         identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
         principal = Principal(identity, str(identity), Role.MANAGER)
         return DutyHolder(self.store, self.clock, principal, guarded, lambda: self.alive)
 
     def duty(self) -> PlacementDuty:
-        """Return the placement duty, held by this manager."""
+        """Return a new placement duty for this manager."""
         return PlacementDuty(self.holder())
 
     async def settle(self, duty: PlacementDuty, rounds: int = 3) -> None:
-        """Let the duty look until nothing is left to do."""
+        """Run several rounds of the placement duty; three usually finish all pending work."""
         for _ in range(rounds):
             duty.look_again()
             await duty.round()
@@ -225,13 +224,13 @@ class ControlLab:
         return names
 
     def principal(self, kind: Kind, subject: str, serial: str) -> Principal:
-        """Return whom a certificate with this serial stands for."""
+        """Return the principal that a certificate with this identity and serial authenticates."""
         identity = SpiffeId(TRUST_DOMAIN, kind, subject)
         return principal_of(Caller(identity, int(serial, 16), "f", 0.0), self.view)
 
 
 def drafted(name: str, *sources: str, is_global: bool = False, **fields: object) -> ServiceDraft:
-    """Return a draft that follows the primaries of some secrets."""
+    """Return a service draft that uses the primary versions of the secrets in `sources`."""
     references = tuple(ReferenceDraft(source=source) for source in sources)
     options = {
         "name": name,

@@ -1,4 +1,4 @@
-"""Turns the store of a control layer into a restored or recovered one, by the manager's code."""
+"""Puts a store into the state that it has after a restore or a quorum recovery."""
 
 from types import SimpleNamespace
 
@@ -15,7 +15,7 @@ from tests.unit.control.lab import MANAGER, ControlLab
 async def begin_incarnation(
     lab: ControlLab, *, is_restore: bool = True, is_complete: bool = False
 ) -> None:
-    """Begin a new incarnation ten seconds from now; after a restore, nodes wait for admission."""
+    """Simulate a restore, recovery or migration. After a restore, nodes wait for admission."""
     cluster = lab.view.cluster[CLUSTER_ID].record
     await lab.write(msgspec.structs.replace(cluster, created_at=lab.clock.now_s()))
     lab.clock.advance(10)
@@ -45,4 +45,4 @@ FORMER = FormerAuthorities(
     root_key_ids=(),
     index_key=SecretBytes(b""),
 )
-"""In a cluster's `former_authorities`, it says that a restore replaced the authorities."""
+"""An entry for `former_authorities`, which records that a restore replaced the authorities."""

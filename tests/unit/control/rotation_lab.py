@@ -1,4 +1,4 @@
-"""A control layer with a secret that rotates by itself, and the duty that carries it out."""
+"""A test cluster for scheduled rotations whose hook changes a password at a third party."""
 
 from collections.abc import Callable
 from typing import Any
@@ -19,7 +19,7 @@ MOVES = 12
 
 
 class RotationLab:
-    """Secret `db` on node `n1`, used by service `web`, changed at a third party by its hook."""
+    """The service `web` on node `n1` uses the secret `db`, whose hook calls a fake third party."""
 
     def __init__(self, control: ControlLab) -> None:
         self.control = control
@@ -28,7 +28,7 @@ class RotationLab:
         self.node_id = NodeId("")
 
     async def initialise(self, *, hook: str = "party", every_s: float = EVERY_S) -> None:
-        """Make the secret, its service and its schedule."""
+        """Create the node, the secret, its service and its rotation schedule."""
         control = self.control
         self.node_id = await control.join("n1")
         await control.secret("db", b"first")
@@ -40,7 +40,7 @@ class RotationLab:
         await self.scheduled.set_schedule(control.context(), "db", draft)
 
     def duty(self, guarded: Callable[[Write], Write] = lambda write: write) -> RotationDuty:
-        """Return the duty, as a manager takes it up."""
+        """Return a new rotation duty, as on a manager that has just become the leader."""
         return RotationDuty(self.control.holder(guarded), self.control.entropy, self.party)
 
     async def start(self, **draft: object) -> str:
@@ -49,25 +49,25 @@ class RotationLab:
 
     async def request(self, name: str = "db", **draft: Any) -> dict[str, Any]:
         """Request a rotation and return the response."""
-        asked = RotationDraft(**draft) if draft else None
-        return (await self.scheduled.start(self.control.context(), name, asked)).body
+        body = RotationDraft(**draft) if draft else None
+        return (await self.scheduled.start(self.control.context(), name, body)).body
 
     def shown(self, operation: str = "") -> dict[str, Any]:
-        """Return what `secret rotation` shows."""
+        """Return the data that `strongroom secret rotation db` displays."""
         return self.scheduled.inspect(ADMIN, "db", operation)
 
     def findings(self, principal: Principal = ADMIN) -> list[str]:
-        """Return what `status` says of rotations and revocations."""
+        """Return the problems with rotations and revocations that `strongroom status` reports."""
         found = reports.findings(self.control.view, principal, self.control.clock.now_s())
-        return [str(one["why"]) for one in found]
+        return [str(row["why"]) for row in found]
 
     async def apply(self) -> None:
-        """Let the agent write what it should hold, and the other duties look."""
+        """Report that the node has the primary version, then run the placement duty."""
         await self.control.mounted("web", self.node_id, {"db": self.secret.primary.number})
         await self.control.settle(self.control.duty())
 
     async def carry_out(self, moves: int = MOVES, step_s: float = 0.0) -> None:
-        """Let everybody go on: the duty, the agent, and time by `step_s` at each move."""
+        """Repeat `moves` times: run the rotation duty, deliver the secret, and wait `step_s`."""
         duty = self.duty()
         for _ in range(moves):
             await duty.round()
@@ -77,7 +77,7 @@ class RotationLab:
 
     @property
     def secret(self) -> SecretRecord:
-        """The secret as it stands."""
+        """The current record of the secret `db`."""
         stored = self.control.view.secret_by_name("db")
         assert stored is not None
         return stored.record

@@ -1,4 +1,4 @@
-"""Places of which there are few: whoever comes next finds one."""
+"""`FairSlots` shares a limited number of slots so that no caller can take them all."""
 
 import pytest
 from hypothesis import given
@@ -9,45 +9,45 @@ from strongroom.cluster.control.fair_slots import FairSlots
 pytestmark = pytest.mark.threat("T-72")
 
 
-def taken(places: FairSlots, who: str, *, preferred: bool = False) -> int:
-    """Return how many places an identity gets that takes what it can."""
+def take_all_slots(slots: FairSlots, caller: str, *, preferred: bool = False) -> int:
+    """Take slots for one identity until it is refused, and return how many it got."""
     count = 0
-    while places.take(who, preferred=preferred):
+    while slots.take(caller, preferred=preferred):
         count += 1
     return count
 
 
-def test_one_gets_half_and_the_next_half_of_the_rest() -> None:
-    places = FairSlots(512)
-    assert [taken(places, who) for who in ("a", "b", "c")] == [256, 128, 64]
+def test_each_caller_gets_at_most_half_of_the_free_slots() -> None:
+    slots = FairSlots(512)
+    assert [take_all_slots(slots, caller) for caller in ("a", "b", "c")] == [256, 128, 64]
 
 
-def test_what_is_kept_is_for_the_preferred_and_for_no_single_one_of_them() -> None:
-    places = FairSlots(512, reserved=128)
-    assert sum(taken(places, f"n{number}") for number in range(1_000)) == 384
-    assert [taken(places, who, preferred=True) for who in ("eve", "ada")] == [64, 32]
+def test_reserved_slots_are_shared_among_preferred_callers_only() -> None:
+    slots = FairSlots(512, reserved=128)
+    assert sum(take_all_slots(slots, f"n{number}") for number in range(1_000)) == 384
+    assert [take_all_slots(slots, caller, preferred=True) for caller in ("eve", "ada")] == [64, 32]
 
 
-def test_one_identity_has_its_limit_however_many_are_free() -> None:
-    places = FairSlots(1_000_000, each=128)
-    assert taken(places, "a") == 128
+def test_per_caller_limit_applies_however_many_slots_are_free() -> None:
+    slots = FairSlots(1_000_000, each=128)
+    assert take_all_slots(slots, "a") == 128
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=200))
-def test_places_are_never_given_twice_and_all_come_back(steps: list[tuple[int, bool]]) -> None:
-    """Some take, some free; odd ones are preferred."""
-    places, held = FairSlots(16, reserved=4), [0] * 10
-    for who, frees in steps:
-        preferred = who % 2 == 1
-        if frees and held[who]:
-            places.free(str(who), preferred=preferred)
-            held[who] -= 1
+def test_slots_are_never_overbooked_and_can_all_be_freed(steps: list[tuple[int, bool]]) -> None:
+    """Ten callers take and free slots at random. Callers with odd numbers are preferred."""
+    slots, held = FairSlots(16, reserved=4), [0] * 10
+    for caller, frees in steps:
+        preferred = caller % 2 == 1
+        if frees and held[caller]:
+            slots.free(str(caller), preferred=preferred)
+            held[caller] -= 1
         elif not frees:
-            held[who] += places.take(str(who), preferred=preferred)
-        assert [places.of(str(number)) for number in range(10)] == held
+            held[caller] += slots.take(str(caller), preferred=preferred)
+        assert [slots.of(str(number)) for number in range(10)] == held
         assert sum(held) <= 16
         assert sum(held[::2]) <= 12
-    for who, count in enumerate(held):
+    for caller, count in enumerate(held):
         for _ in range(count):
-            places.free(str(who), preferred=who % 2 == 1)
-    assert places == FairSlots(16, reserved=4)
+            slots.free(str(caller), preferred=caller % 2 == 1)
+    assert slots == FairSlots(16, reserved=4)

@@ -1,4 +1,4 @@
-"""The table: who may do what."""
+"""Tests the authorisation policy: which role may perform which action."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -30,25 +30,25 @@ from tests.harness.components.stores import secret
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 
-def principal(role: Role, kind: Kind = Kind.OPERATOR, subject: str = "one") -> Principal:
+def build_principal(role: Role, kind: Kind = Kind.OPERATOR, subject: str = "one") -> Principal:
     identity = SpiffeId("lab.example", kind, subject)
     return Principal(identity, str(identity), role, {"team": "red"})
 
 
 EVERYONE = {
-    Role.ADMIN: principal(Role.ADMIN),
-    Role.DEPLOYER: principal(Role.DEPLOYER),
-    Role.MEMBER: principal(Role.MEMBER),
-    Role.AUDITOR: principal(Role.AUDITOR),
-    Role.BACKUP: principal(Role.BACKUP),
-    Role.NODE: principal(Role.NODE, Kind.NODE),
-    Role.MANAGER: principal(Role.MANAGER, Kind.MANAGER),
-    Role.JOINING_MANAGER: principal(Role.JOINING_MANAGER, Kind.MANAGER),
+    Role.ADMIN: build_principal(Role.ADMIN),
+    Role.DEPLOYER: build_principal(Role.DEPLOYER),
+    Role.MEMBER: build_principal(Role.MEMBER),
+    Role.AUDITOR: build_principal(Role.AUDITOR),
+    Role.BACKUP: build_principal(Role.BACKUP),
+    Role.NODE: build_principal(Role.NODE, Kind.NODE),
+    Role.MANAGER: build_principal(Role.MANAGER, Kind.MANAGER),
+    Role.JOINING_MANAGER: build_principal(Role.JOINING_MANAGER, Kind.MANAGER),
     Role.LOCAL_ROOT: LOCAL_ROOT,
     Role.ANONYMOUS: anonymous("192.0.2.1"),
 }
 BEST_CASE = Resource("thing", "x", {"team": "red"}, owner="one")
-"""A resource that is in everybody's reach: what is still refused, the table refuses."""
+"""A resource whose labels and owner match every caller, so that only the role decides."""
 
 NOT_FOR_ADMINS = """
     secret.retire secret.warn secret.issue service.certificate node.rekey node.join node.return
@@ -89,7 +89,7 @@ ON_THEIR_OWN = """
 """
 
 
-def _allowed(role: Role, resource: Resource = BEST_CASE, **rights: object) -> set[str]:
+def list_allowed_actions(role: Role, resource: Resource = BEST_CASE, **rights: object) -> set[str]:
     caller = replace(EVERYONE[role], **rights)
     allowed = set()
     for action in Action:
@@ -102,13 +102,13 @@ def _allowed(role: Role, resource: Resource = BEST_CASE, **rights: object) -> se
 
 
 @pytest.mark.threat("T-06")
-def test_node_may_do_four_things() -> None:
+def test_node_may_only_open_sessions_and_get_secrets_and_certificates() -> None:
     own = {"session.open", "secret.issue", "node.renew", "service.certificate"}
-    assert _allowed(Role.NODE) == own
+    assert list_allowed_actions(Role.NODE) == own
 
 
-def test_caller_without_certificate_may_only_prove_himself() -> None:
-    assert _allowed(Role.ANONYMOUS) == {
+def test_anonymous_caller_may_only_join_enrol_or_log_in() -> None:
+    assert list_allowed_actions(Role.ANONYMOUS) == {
         "node.join",
         "node.return",
         "node.rekey",
@@ -118,7 +118,7 @@ def test_caller_without_certificate_may_only_prove_himself() -> None:
     }
 
 
-def test_auditor_changes_nothing_but_his_certificate() -> None:
+def test_auditor_may_only_read_and_renew_their_own_certificate() -> None:
     reads = {
         "secret.list",
         "secret.inspect",
@@ -156,15 +156,15 @@ def test_auditor_changes_nothing_but_his_certificate() -> None:
         "unlock-key.list",
         "unlock-key.verify",
     }
-    assert _allowed(Role.AUDITOR) == reads | {"operator.renew"}
+    assert list_allowed_actions(Role.AUDITOR) == reads | {"operator.renew"}
 
 
-def test_nobody_but_nodes_is_issued_values() -> None:
-    assert {role for role in Role if "secret.issue" in _allowed(role)} == {Role.NODE}
+def test_only_nodes_are_issued_secret_values() -> None:
+    assert {role for role in Role if "secret.issue" in list_allowed_actions(role)} == {Role.NODE}
 
 
-def test_deployer_touches_neither_nodes_nor_operators_nor_the_audit() -> None:
-    allowed = _allowed(Role.DEPLOYER)
+def test_deployer_has_no_access_to_nodes_operators_or_audit() -> None:
+    allowed = list_allowed_actions(Role.DEPLOYER)
     areas = {action.partition(".")[0] for action in allowed}
     others = {"team.list", "team.inspect", "project.list", "operator.renew"}
     assert others <= allowed
@@ -176,19 +176,19 @@ def test_deployer_touches_neither_nodes_nor_operators_nor_the_audit() -> None:
     assert "signing-policy.update" not in allowed
 
 
-def test_duties_belong_to_managers() -> None:
+def test_only_managers_may_perform_background_duties() -> None:
     duties = {"placement.change", "rollout.update", "record.sweep", "cluster.alive"}
-    assert duties <= _allowed(Role.MANAGER)
+    assert duties <= list_allowed_actions(Role.MANAGER)
     for role in set(Role) - {Role.MANAGER}:
-        assert not duties & _allowed(role)
+        assert not duties & list_allowed_actions(role)
 
 
 def test_joining_manager_may_only_become_active() -> None:
-    assert _allowed(Role.JOINING_MANAGER) == {"manager.activate"}
+    assert list_allowed_actions(Role.JOINING_MANAGER) == {"manager.activate"}
 
 
-def test_local_root_handles_secrets_only_as_it_evicts_a_node() -> None:
-    allowed = _allowed(Role.LOCAL_ROOT)
+def test_local_root_may_only_rotate_secrets_and_mark_them_exposed() -> None:
+    allowed = list_allowed_actions(Role.LOCAL_ROOT)
     areas = {action.partition(".")[0] for action in allowed}
     assert not areas & {"config", "service", "session"}
     assert {action for action in allowed if action.startswith("secret.")} == {
@@ -199,18 +199,22 @@ def test_local_root_handles_secrets_only_as_it_evicts_a_node() -> None:
 
 @pytest.mark.parametrize("role", [Role.NODE, Role.JOINING_MANAGER])
 @pytest.mark.threat("T-06")
-def test_own_means_own(role: Role) -> None:
-    assert _allowed(role, Resource("thing", "x", {"team": "red"}, owner="other")) == set()
-    assert _allowed(role, Resource("thing", "x", {"team": "red"})) == set()
+def test_node_or_joining_manager_may_act_only_on_its_own_resources(role: Role) -> None:
+    assert (
+        list_allowed_actions(role, Resource("thing", "x", {"team": "red"}, owner="other")) == set()
+    )
+    assert list_allowed_actions(role, Resource("thing", "x", {"team": "red"})) == set()
 
 
-def test_renewal_is_for_oneself() -> None:
+def test_operator_cannot_renew_another_operators_certificate() -> None:
     for role in (Role.ADMIN, Role.DEPLOYER, Role.AUDITOR):
-        others = _allowed(role, Resource("operator", "x", {"team": "red"}, owner="other"))
+        others = list_allowed_actions(
+            role, Resource("operator", "x", {"team": "red"}, owner="other")
+        )
         assert "operator.renew" not in others
 
 
-def test_entries_tell_who_asked_for_what() -> None:
+def test_audit_entry_names_caller_action_resource_and_outcome() -> None:
     entry = authorize(EVERYONE[Role.ADMIN], Action.NODE_LIST, Resource("node"), NOW)
     assert entry.caller == "spiffe://lab.example/operator/one"
     assert entry.action == "node.list"
@@ -222,7 +226,7 @@ def test_entries_tell_who_asked_for_what() -> None:
 
 
 @pytest.mark.threat("T-06")
-def test_nodes_learn_nothing_from_a_denial() -> None:
+def test_denied_node_gets_only_the_default_message() -> None:
     with pytest.raises(PermissionDenied) as denied:
         authorize(EVERYONE[Role.NODE], Action.SECRET_LIST, Resource("secret"), NOW)
     assert denied.value.message == PermissionDenied.default_message
@@ -239,34 +243,34 @@ def test_nodes_learn_nothing_from_a_denial() -> None:
         (Role.MEMBER, Action.STORE_MIGRATE, "as root on a manager"),
     ],
 )
-def test_denial_for_a_role_names_who_may(role: Role, action: Action, step: str) -> None:
+def test_denial_names_the_role_that_may_perform_the_action(role: Role, action: Action, step: str):
     with pytest.raises(PermissionDenied, match=step):
         authorize(EVERYONE[role], action, BEST_CASE, NOW)
 
 
 @pytest.mark.parametrize(
-    ("action", "said"),
+    ("action", "advice"),
     [
         (Action.SECRET_CREATE, "add --label team=red"),
         (Action.SECRET_REMOVE, "or there is no such object"),
         (Action.MANAGER_LIST, "role deployer may not do manager.list"),
     ],
 )
-def test_deployer_learns_what_to_do(action: Action, said: str) -> None:
+def test_denied_deployer_gets_a_reason_or_advice(action: Action, advice: str) -> None:
     with pytest.raises(PermissionDenied) as denied:
         authorize(EVERYONE[Role.DEPLOYER], action, Resource("thing", "x"), NOW)
-    assert said in denied.value.message
+    assert advice in denied.value.message
 
 
 RED = ("team", "red")
 OF_ANOTHER = replace(BEST_CASE, owner="other")
 
 
-def test_admin_root_manager_and_backup_may_do_exactly_their_part() -> None:
-    assert _allowed(Role.ADMIN) == set(Action) - set(NOT_FOR_ADMINS.split())
-    assert _allowed(Role.LOCAL_ROOT) == set(FOR_ROOT.split())
-    assert _allowed(Role.MANAGER) == set(FOR_MANAGERS.split())
-    assert _allowed(Role.BACKUP) == {"backup.create", "operator.renew"}
+def test_admin_root_manager_and_backup_roles_have_exactly_the_listed_actions() -> None:
+    assert list_allowed_actions(Role.ADMIN) == set(Action) - set(NOT_FOR_ADMINS.split())
+    assert list_allowed_actions(Role.LOCAL_ROOT) == set(FOR_ROOT.split())
+    assert list_allowed_actions(Role.MANAGER) == set(FOR_MANAGERS.split())
+    assert list_allowed_actions(Role.BACKUP) == {"backup.create", "operator.renew"}
 
 
 @pytest.mark.parametrize(
@@ -279,12 +283,14 @@ def test_admin_root_manager_and_backup_may_do_exactly_their_part() -> None:
     ],
     ids=["admin", "manager", "deployer", "member"],
 )
-def test_some_actions_are_only_for_the_owner(role: Role, only_own: str) -> None:
-    assert _allowed(role) - _allowed(role, OF_ANOTHER) == set(only_own.split())
+def test_owner_only_actions_are_denied_on_another_owners_resource(role: Role, only_own: str):
+    assert list_allowed_actions(role) - list_allowed_actions(role, OF_ANOTHER) == set(
+        only_own.split()
+    )
 
 
 def test_caller_without_an_identity_owns_nothing() -> None:
-    assert _allowed(Role.NODE, identity=None) == set()
+    assert list_allowed_actions(Role.NODE, identity=None) == set()
 
 
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.MEMBER])
@@ -293,7 +299,9 @@ def test_each_level_of_a_grant_allows_exactly_its_actions(role: Role, level: Lev
     expected = FILTERED.split()
     expected += WITH_VIEW.split() if level >= Level.VIEW else []
     expected += WITH_CONTROL.split() if level is Level.CONTROL else []
-    assert _allowed(role, OF_ANOTHER, labels={"team": "blue"}, grants={RED: level}) == set(expected)
+    assert list_allowed_actions(
+        role, OF_ANOTHER, labels={"team": "blue"}, grants={RED: level}
+    ) == set(expected)
 
 
 def test_highest_grant_on_an_objects_labels_counts() -> None:
@@ -306,13 +314,13 @@ def test_highest_grant_on_an_objects_labels_counts() -> None:
     ]
 
 
-def test_deployer_controls_only_what_has_all_of_their_labels() -> None:
+def test_deployer_controls_only_objects_with_all_of_their_labels() -> None:
     deployer = replace(EVERYONE[Role.DEPLOYER], labels={"team": "red", "app": "shop"})
     assert level_on(deployer, {"team": "red", "app": "shop", "tier": "web"}) is Level.CONTROL
     assert level_on(deployer, {"team": "red"}) is Level.NONE
 
 
-def test_scopes_cover_what_an_operator_reaches() -> None:
+def test_operators_scopes_follow_from_role_labels_and_grants() -> None:
     assert {role for role in Role if sees_all(EVERYONE[role])} == {Role.ADMIN, Role.AUDITOR}
     grants = {("app", "shop"): Level.VIEW}
     scopes = {role: scopes_of(replace(EVERYONE[role], grants=grants)) for role in Role}
@@ -321,7 +329,7 @@ def test_scopes_cover_what_an_operator_reaches() -> None:
     assert scopes[Role.MEMBER] == ({"app": "shop"},)
 
 
-def test_only_an_admin_chooses_what_a_hook_receives() -> None:
+def test_only_an_admin_may_choose_the_value_of_a_secret_with_a_hook() -> None:
     plain = msgspec.structs.replace(secret("db", 1), labels={"team": "red"})
     hooked = msgspec.structs.replace(plain, schedule=RotationSchedule(0.0, "hex", hook="postgres"))
     assert hook_of(plain) == ""
@@ -332,7 +340,9 @@ def test_only_an_admin_chooses_what_a_hook_receives() -> None:
         check_hook_right(EVERYONE[Role.DEPLOYER], hooked, NOW)
 
 
-def _denial(role: Role, action: Action, *, is_outcome: bool = False, **rights: object) -> str:
+def get_denial_message(
+    role: Role, action: Action, *, is_outcome: bool = False, **rights: object
+) -> str:
     resource = Resource("thing", "hidden", is_outcome=is_outcome)
     with pytest.raises(PermissionDenied) as denied:
         authorize(replace(EVERYONE[role], **rights), action, resource, NOW)
@@ -340,22 +350,22 @@ def _denial(role: Role, action: Action, *, is_outcome: bool = False, **rights: o
 
 
 def test_denial_names_the_object_only_if_the_caller_was_shown_it_before() -> None:
-    assert "hidden" not in _denial(Role.DEPLOYER, Action.SECRET_LABEL)
-    assert "hidden" in _denial(Role.DEPLOYER, Action.SECRET_LABEL, is_outcome=True)
+    assert "hidden" not in get_denial_message(Role.DEPLOYER, Action.SECRET_LABEL)
+    assert "hidden" in get_denial_message(Role.DEPLOYER, Action.SECRET_LABEL, is_outcome=True)
 
 
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.MEMBER])
 @pytest.mark.parametrize("action", ["secret.create", "config.create", "service.create"])
 def test_denied_creation_names_the_labels_that_would_allow_it(role: Role, action: str) -> None:
     grants = {RED: Level.CONTROL, ("team", "blue"): Level.USE}
-    assert _denial(role, Action(action), grants=grants).endswith(" add --label team=red")
+    assert get_denial_message(role, Action(action), grants=grants).endswith(" add --label team=red")
 
 
 @pytest.mark.parametrize(
     "action", ["signing-key.add", "signing-key.remove", "image.sign", "image.withdraw"]
 )
 def test_denial_for_the_key_or_signature_of_another_does_not_blame_labels(action: str) -> None:
-    assert "your own keys" in _denial(Role.DEPLOYER, Action(action))
+    assert "your own keys" in get_denial_message(Role.DEPLOYER, Action(action))
 
 
 @pytest.mark.parametrize(
@@ -368,18 +378,20 @@ def test_denial_for_the_key_or_signature_of_another_does_not_blame_labels(action
         (Action.NODE_LIST, {}, "`strongroom context ls`"),
     ],
 )
-def test_member_learns_what_to_do(action: Action, grants: dict, step: str) -> None:
-    assert step in _denial(Role.MEMBER, action, grants=grants)
+def test_denied_team_member_is_advised_which_command_to_run(
+    action: Action, grants: dict, step: str
+) -> None:
+    assert step in get_denial_message(Role.MEMBER, action, grants=grants)
 
 
-def test_denial_names_no_step_if_no_operator_may() -> None:
-    assert _denial(Role.ADMIN, Action.KEY_DROP).endswith(Action.KEY_DROP.value)
+def test_denial_gives_no_advice_if_no_operator_may_perform_the_action() -> None:
+    assert get_denial_message(Role.ADMIN, Action.KEY_DROP).endswith(Action.KEY_DROP.value)
 
 
-def test_member_who_is_not_calling_is_advised_with_a_placeholder() -> None:
-    assert "--member NAME`" in _denial(Role.MEMBER, Action.SECRET_REMOVE, identity=None)
+def test_advice_for_a_member_without_identity_uses_a_placeholder_name() -> None:
+    assert "--member NAME`" in get_denial_message(Role.MEMBER, Action.SECRET_REMOVE, identity=None)
 
 
-def test_rights_are_the_same_whichever_certificate_was_shown() -> None:
+def test_principal_equality_ignores_the_presented_certificate() -> None:
     admin = EVERYONE[Role.ADMIN]
     assert replace(admin, caller=Caller(admin.identity, 1, "f", 0.0)) == admin

@@ -25,23 +25,23 @@ from strongroom.cluster.protocol.ids import ManagerId, NodeId
 from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import ADMIN, MANAGER, TRUST_DOMAIN, ControlLab
 
-SETTLE_S = 60.0
+STEP_PAUSE_S = 60.0
 
 
-class Held(NamedTuple):
-    """What a member has: a certificate, its key, and whom it trusts."""
+class Credentials(NamedTuple):
+    """A cluster member's certificate chain, private key and trusted control authorities."""
 
     chain: tuple[bytes, ...]
     key: bytes
     control: tuple[bytes, ...]
 
 
-def pem(chain: Iterable[bytes]) -> bytes:
+def encode_pem(chain: Iterable[bytes]) -> bytes:
     return "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
 
 
 class Rotation:
-    """A manager, a node and an operator whose authority is replaced."""
+    """Drives a rotation of the control authority with one manager, one node and one operator."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -50,10 +50,10 @@ class Rotation:
         self.own = Principal(self.manager_id, str(self.manager_id), Role.MANAGER)
         self.duty = AuthorityDuty(lab.holder())
         self.node = NodeId("")
-        self.held: dict[str, Held] = {}
+        self.held: dict[str, Credentials] = {}
 
     async def initialise(self) -> None:
-        """Give each a certificate."""
+        """Give the manager, the node and the operator a certificate each."""
         self.node = await self.lab.join("n1")
         for renew in (self.renew_manager, self.renew_node, self.renew_operator):
             await renew()
@@ -62,13 +62,13 @@ class Rotation:
         key = new_key()
         issued = await self.lab.managers.renew(self.own, ManagerId(MANAGER), make_csr(key))
         control = trust_bundle(self.lab.view).control
-        self.held["manager"] = Held(issued.chain, key_to_pem(key), control)
+        self.held["manager"] = Credentials(issued.chain, key_to_pem(key), control)
 
     async def renew_node(self, *, arrives: bool = True) -> None:
         key = new_key()
         received = await self.lab.enrolment.renew_node(self.node, make_csr(key))
         if arrives:
-            self.held["node"] = Held(received.chain, key_to_pem(key), received.control)
+            self.held["node"] = Credentials(received.chain, key_to_pem(key), received.control)
             await self.open_session()
 
     async def open_session(self) -> None:
@@ -86,22 +86,22 @@ class Rotation:
             tuple(map(base64.b64decode, ders))
             for ders in (reply["certificate_chain"], reply["bundle"]["control"])
         )
-        self.held["operator"] = Held(chain, key_to_pem(key), control)
+        self.held["operator"] = Credentials(chain, key_to_pem(key), control)
 
-    def meet(self, client: Held, server: Held | None = None) -> SpiffeId:
-        """Connect a client to the manager, both as they are now; return whom it meets."""
+    def shake_hands(self, client: Credentials, server: Credentials | None = None) -> SpiffeId:
+        """Run a TLS handshake with `server` (default: the manager), and return its identity."""
         server = server or self.held["manager"]
-        listening = server_context(pem(server.chain), server.key, server.control)
-        calling = client_context(client.control, pem(client.chain), client.key)
+        listening = server_context(encode_pem(server.chain), server.key, server.control)
+        calling = client_context(client.control, encode_pem(client.chain), client.key)
         return try_handshake(listening, calling, TRUST_DOMAIN)
 
-    def check_contact(self) -> None:
-        """Check that node and operator reach the manager."""
-        self.meet(self.held["node"])
-        self.meet(self.held["operator"])
+    def assert_clients_connect(self) -> None:
+        """Assert that the node and the operator complete a TLS handshake with the manager."""
+        self.shake_hands(self.held["node"])
+        self.shake_hands(self.held["operator"])
 
-    def forged(self, kind: Kind) -> Held:
-        """Return what somebody makes who has copied the authority that signs now."""
+    def forge_credentials(self, kind: Kind) -> Credentials:
+        """Return credentials that an attacker could issue with the current authority's key."""
         (old, *_) = authorities.list_for_role(self.lab.view, CONTROL)
         authority = Authority.from_der(old.record.certificate, old.record.private_key)
         key = new_key()
@@ -110,26 +110,26 @@ class Rotation:
             timedelta(days=365), self.lab.clock, self.lab.entropy,
         )  # fmt: skip
         chain = Authority(leaf, key).to_der()[0], old.record.certificate
-        return Held(chain, key_to_pem(key), trust_bundle(self.lab.view).control)
+        return Credentials(chain, key_to_pem(key), trust_bundle(self.lab.view).control)
 
     def step(self) -> str:
         found = find_rotation(self.lab.view, CONTROL)
         return "" if found is None else found.record.step.value
 
-    def waits_for(self) -> Iterable[str]:
-        """Return the kinds of members that the step waits for."""
+    def list_awaited_kinds(self) -> Iterable[str]:
+        """Return the kinds of members that must renew before the rotation can continue."""
         alive = {MANAGER}
         found = members_to_renew(self.lab.view, self.lab.clock.now_s(), alive)
         return [member.kind.value for member in found]
 
     async def finish(self) -> None:
-        """Carry the rotation to its end."""
+        """Complete the rotation, and check after each renewal that all members can connect."""
         while self.step():
             for renew in (self.renew_manager, self.renew_operator, self.renew_node):
                 await renew()
-                self.check_contact()
-            assert self.waits_for() == []
+                self.assert_clients_connect()
+            assert self.list_awaited_kinds() == []
             await self.duty.round()
-            self.lab.clock.advance(SETTLE_S)
+            self.lab.clock.advance(STEP_PAUSE_S)
             assert await self.duty.round() == 0.0
-            self.check_contact()
+            self.assert_clients_connect()

@@ -1,4 +1,4 @@
-"""Counts the work that a duty does."""
+"""Measures the control layer's work in executed lines, which do not vary as time does."""
 
 import sys
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Lines:
-    """Counts the lines of the control layer that are run, each turn of a loop anew."""
+    """Counts the executed lines of the control layer, including repetitions in loops."""
 
     def __init__(self) -> None:
         self.run = 0
@@ -21,7 +21,7 @@ class Lines:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        """Count what runs in this thread meanwhile."""
+        """Count the lines that this thread executes inside the `with` block."""
         before = sys.gettrace()
         sys.settrace(self._note)
         try:

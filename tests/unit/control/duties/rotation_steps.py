@@ -1,4 +1,4 @@
-"""Steps of rotations with a hook, and checks at the third party."""
+"""Shared actions and assertions for tests of rotations that have a hook."""
 
 import msgspec
 
@@ -28,26 +28,26 @@ async def rotate(rotating: RotationLab, **draft: object) -> None:
 
 
 async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
-    """After a prune, the value is stored, and all three reports name the version."""
+    """Assert that the version survives a prune, and is reported as awaiting revocation."""
     control = rotating.control
     await control.versions.prune(control.context(), "db", Prune(keep=0))
     assert rotating.value(version) in rotating.party.accepted
-    owed = {one["version"]: one["state"] for one in rotating.shown()["revocations"]}
+    owed = {row["version"]: row["state"] for row in rotating.shown()["revocations"]}
     assert owed[version] == state
     listed = control.versions.list(ADMIN, "db")["versions"]
-    assert [one["revocation"] for one in listed if one["number"] == version] == ["owed"]
+    assert [row["revocation"] for row in listed if row["number"] == version] == ["owed"]
     named = f"version {version} of secret db must still be revoked"
     assert any(named in finding for finding in rotating.findings())
 
 
-def assert_settled(rotating: RotationLab) -> None:
+def assert_only_primary_is_valid(rotating: RotationLab) -> None:
     assert rotating.party.accepted == {rotating.value()}
     assert rotating.shown()["revocations"] == []
     assert rotating.findings() == []
 
 
 async def run_managers(rotating: RotationLab) -> None:
-    """Let a new holder of the duties do all that it can without a report of an agent."""
+    """Run the rotation and placement duties, without any report from an agent."""
     duty = rotating.duty()
     for _ in range(10):
         await duty.round()
@@ -70,7 +70,7 @@ async def add_task(rotating: RotationLab) -> NodeId:
 
 
 async def in_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
-    """Rotate to version 2, and leave version 1 in the secret's own overlap."""
+    """Rotate to version 2, and keep version 1 valid for `overlap_s` seconds."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
     await rotating.start()
     await rotating.carry_out()

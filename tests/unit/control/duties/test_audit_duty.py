@@ -1,4 +1,4 @@
-"""The audit duty: the audit stays bounded, and key epochs go when nothing needs them."""
+"""The audit duty trims the audit log, and deletes key epochs that no record uses."""
 
 from pathlib import Path
 
@@ -30,7 +30,7 @@ async def store(stores: StoreLab) -> SealedStore:
     return await stores.open(MANAGER)
 
 
-def duty_of(
+def build_duty(
     stores: StoreLab,
     store: SealedStore,
     directory: Path,
@@ -43,7 +43,7 @@ def duty_of(
     return AuditDuty(trim, stores.clock, principal, guards, limits)
 
 
-async def write(store: SealedStore, count: int) -> None:
+async def write_records(store: SealedStore, count: int) -> None:
     """Write one record `count` times, one transaction each."""
     for number in range(count):
         stored = store.view.nodes.get("n1")
@@ -51,7 +51,7 @@ async def write(store: SealedStore, count: int) -> None:
         await store.commit(Write((Create(record) if stored is None else Replace(stored, record),)))
 
 
-async def count_links(stores: StoreLab, store: SealedStore) -> int:
+async def count_audit_records(stores: StoreLab, store: SealedStore) -> int:
     pages = [
         await stores.engine.list_page(store.keyring.stream_prefix(stream), limit=10_000)
         for stream in store.view.audit_streams
@@ -59,63 +59,63 @@ async def count_links(stores: StoreLab, store: SealedStore) -> int:
     return sum(len(page.entries) for page in pages)
 
 
-async def faults(stores: StoreLab) -> set[str]:
+async def find_damaged_kinds(stores: StoreLab) -> set[str]:
     fresh = await stores.open("m9", "fresh")
     await check_against_chains(fresh)
     return {kind for kind, _ in fresh.view.faults}
 
 
-async def test_many_transactions_keep_the_links_bounded(
+async def test_audit_log_stays_bounded_over_many_transactions(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    duty = duty_of(stores, store, tmp_path, TrimLimits(records=40))
+    duty = build_duty(stores, store, tmp_path, TrimLimits(records=40))
     most = 0
     for _ in range(60):
-        await write(store, 10)
-        most = max(most, await count_links(stores, store))
+        await write_records(store, 10)
+        most = max(most, await count_audit_records(stores, store))
         await duty.look()
     assert most < 60
     checkpoint = checkpoint_of(store)
     assert checkpoint is not None
     assert checkpoint.number > 10
-    assert await faults(stores) == set()
+    assert await find_damaged_kinds(stores) == set()
     kept = [
         link
         for path in (tmp_path / "audit").iterdir()
         for link in ExportReader(path, stores.root_key).read_records()
     ]
-    assert len(kept) + await count_links(stores, store) > 600
+    assert len(kept) + await count_audit_records(stores, store) > 600
 
 
-async def test_nothing_is_trimmed_before_its_time(
+async def test_audit_log_below_its_limits_is_not_trimmed(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await write(store, 20)
-    await duty_of(stores, store, tmp_path, NEVER).look()
+    await write_records(store, 20)
+    await build_duty(stores, store, tmp_path, NEVER).look()
     assert checkpoint_of(store) is None
     assert not (tmp_path / "audit").exists()
 
 
-async def test_a_share_of_the_quota_is_enough(
+async def test_audit_log_is_trimmed_when_it_exceeds_its_share_of_the_quota(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await write(store, 20)
-    await duty_of(stores, store, tmp_path, TrimLimits(share=0.000_001)).look()
+    await write_records(store, 20)
+    await build_duty(stores, store, tmp_path, TrimLimits(share=0.000_001)).look()
     assert checkpoint_of(store) is not None
 
 
-async def rotate(stores: StoreLab, store: SealedStore) -> None:
+async def rotate_record_key(stores: StoreLab, store: SealedStore) -> None:
     await store.replace_keyring(store.keyring.with_new_epoch(stores.entropy))
 
 
-async def test_an_old_epoch_goes_once_its_records_are_resealed(
+async def test_old_key_epoch_is_dropped_once_its_records_are_resealed(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    duty = duty_of(stores, store, tmp_path, NEVER)
-    await write(store, 10)
-    await rotate(stores, store)
+    duty = build_duty(stores, store, tmp_path, NEVER)
+    await write_records(store, 10)
+    await rotate_record_key(stores, store)
     await duty.look()
-    # Records still lie under it: neither goes the epoch, nor are links trimmed in vain.
+    # Records still use the old epoch, so it stays, and trimming the audit would not free it.
     assert set(store.keyring.epochs) == {1, 2}
     assert checkpoint_of(store) is None
     async for _ in reseal(store):
@@ -129,15 +129,15 @@ async def test_an_old_epoch_goes_once_its_records_are_resealed(
     assert sum(1 for _ in ExportReader(path, stores.root_key).read_records()) > 10
 
 
-async def test_old_epochs_go_all_at_once_and_their_end_is_on_record(
+async def test_unused_key_epochs_are_dropped_together_and_audited(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
     for _ in range(3):
-        await write(store, 3)
-        await rotate(stores, store)
+        await write_records(store, 3)
+        await rotate_record_key(stores, store)
     async for _ in reseal(store):
         pass
-    await duty_of(stores, store, tmp_path, NEVER).look()
+    await build_duty(stores, store, tmp_path, NEVER).look()
     assert set(store.keyring.epochs) == {4}
     dropped = [
         entry.detail
@@ -149,33 +149,33 @@ async def test_old_epochs_go_all_at_once_and_their_end_is_on_record(
     assert sorted(dropped) == ["1", "2", "3"]
 
 
-async def test_a_store_with_a_fault_is_left_as_it_is(
+async def test_audit_log_of_a_damaged_store_is_not_trimmed(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await write(store, 20)
+    await write_records(store, 20)
     await stores.write_raw(Delete(stores.key(Kind.NODE, "n1")))
     await store.barrier()
-    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1))
+    duty = build_duty(stores, store, tmp_path, TrimLimits(records=1))
     with pytest.raises(IntegrityError):
         await duty.look()
     assert [kind for kind, _ in store.view.faults] == [Kind.NODE]
     assert checkpoint_of(store) is None
-    assert await count_links(stores, store) >= 20
+    assert await count_audit_records(stores, store) >= 20
 
 
-async def test_the_duty_outlives_a_store_with_a_fault_and_a_disk_in_the_way(
+async def test_audit_duty_survives_a_damaged_store_and_an_unwritable_directory(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await write(store, 20)
+    await write_records(store, 20)
     (tmp_path / "audit").write_text("in the way")
-    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1))
+    duty = build_duty(stores, store, tmp_path, TrimLimits(records=1))
     await duty._try_look()
     assert checkpoint_of(store) is None
     (tmp_path / "audit").unlink()
     await duty._try_look()
     checkpoint = checkpoint_of(store)
     assert checkpoint is not None
-    await write(store, 20)
+    await write_records(store, 20)
     await stores.write_raw(Delete(stores.key(Kind.NODE, "n1")))
     await store.barrier()
     for _ in range(2):
@@ -184,13 +184,13 @@ async def test_the_duty_outlives_a_store_with_a_fault_and_a_disk_in_the_way(
     assert [kind for kind, _ in store.view.faults] == [Kind.NODE]
 
 
-async def test_the_duty_ends_where_another_holds_it(
+async def test_audit_duty_fails_with_conflict_after_losing_leadership(
     stores: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await write(store, 20)
+    await write_records(store, 20)
     leadership = await stores.engine.campaign("placement", MANAGER, 5.0)
     await leadership.resign()
-    duty = duty_of(stores, store, tmp_path, TrimLimits(records=1), (leadership.guard,))
+    duty = build_duty(stores, store, tmp_path, TrimLimits(records=1), (leadership.guard,))
     with pytest.raises(Conflict):
         await duty._try_look()
     assert checkpoint_of(store) is None

@@ -1,4 +1,4 @@
-"""A new control authority replaces the old one while managers, nodes and operators keep contact."""
+"""Managers, nodes and operators stay connected while the control authority is replaced."""
 
 import base64
 from datetime import UTC, datetime, timedelta
@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records.members import TokenRole
 from strongroom.cluster.store.steps import Remove
-from tests.unit.control.duties.authority_rotation import SETTLE_S, Held, Rotation
+from tests.unit.control.duties.authority_rotation import STEP_PAUSE_S, Credentials, Rotation
 from tests.unit.control.lab import ADMIN, ControlLab
 
 
@@ -33,33 +33,31 @@ async def rotation(lab: ControlLab) -> Rotation:
 
 
 @pytest.mark.threat("T-94")
-async def test_all_keep_contact_and_the_thief_of_the_old_authority_has_none(
-    rotation: Rotation,
-) -> None:
-    node, manager = rotation.forged(Kind.NODE), rotation.forged(Kind.MANAGER)
-    rotation.meet(node)
-    rotation.meet(rotation.held["node"], manager)
-    answer = await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
+async def test_ca_rotation_keeps_members_connected_and_locks_out_the_old_key(rotation: Rotation):
+    node, manager = rotation.forge_credentials(Kind.NODE), rotation.forge_credentials(Kind.MANAGER)
+    rotation.shake_hands(node)
+    rotation.shake_hands(rotation.held["node"], manager)
+    response = await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
     await rotation.finish()
     (only,) = authorities.list_for_role(rotation.lab.view, CONTROL)
-    assert only.record.id == answer.body["id"]
+    assert only.record.id == response.body["id"]
     with pytest.raises(InvalidRequest, match="test handshake"):
-        rotation.meet(node)
+        rotation.shake_hands(node)
     for client in ("node", "operator"):
         with pytest.raises(InvalidRequest, match="test handshake"):
-            rotation.meet(rotation.held[client], manager)
+            rotation.shake_hands(rotation.held[client], manager)
 
 
 @pytest.mark.control("T-94", without="cluster/control/rules/identity/authorities.py::next_steps")
-async def test_impostor_is_believed_if_the_old_authority_is_not_removed(
+async def test_impostor_is_trusted_if_the_old_authority_is_not_removed(
     rotation: Rotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    impostor = rotation.forged(Kind.MANAGER)
+    impostor = rotation.forge_credentials(Kind.MANAGER)
     await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
     await rotation.finish()
     with pytest.raises(InvalidRequest, match="test handshake"):
-        rotation.meet(rotation.held["node"], impostor)
-    impostor = rotation.forged(Kind.MANAGER)
+        rotation.shake_hands(rotation.held["node"], impostor)
+    impostor = rotation.forge_credentials(Kind.MANAGER)
     await rotation.authorities.rotate(rotation.lab.context(), CONTROL)
     next_steps = rules.next_steps
     monkeypatch.setattr(
@@ -71,12 +69,10 @@ async def test_impostor_is_believed_if_the_old_authority_is_not_removed(
     )
     await rotation.finish()
     impostor = impostor._replace(control=trust_bundle(rotation.lab.view).control)
-    assert rotation.meet(rotation.held["node"], impostor).kind is Kind.MANAGER
+    assert rotation.shake_hands(rotation.held["node"], impostor).kind is Kind.MANAGER
 
 
-async def test_a_manager_whose_join_outlasts_the_rotation_repeats_it_and_is_accepted(
-    rotation: Rotation,
-) -> None:
+async def test_manager_can_repeat_its_join_after_a_ca_rotation(rotation: Rotation):
     lab, key = rotation.lab, new_key()
     token, request = await lab.token(TokenRole.MANAGER), make_csr(key)
     addresses = ManagerAddresses("127.0.0.2:7443", "127.0.0.2:7444", "127.0.0.2:7445")
@@ -89,18 +85,18 @@ async def test_a_manager_whose_join_outlasts_the_rotation_repeats_it_and_is_acce
     await rotation.finish()
     second = await join(b"sealed again")
     chain = tuple(map(base64.b64decode, second["certificate_chain"]))
-    rotation.meet(Held(chain, key_to_pem(key), trust_bundle(lab.view).control))
+    rotation.shake_hands(Credentials(chain, key_to_pem(key), trust_bundle(lab.view).control))
     serial = format(x509.load_der_x509_certificate(chain[0]).serial_number, "x")
     assert lab.principal(Kind.MANAGER, first["manager_id"], serial).role is Role.JOINING_MANAGER
     assert second["sealed"] == first["sealed"]
     assert await join(b"sealed again") == second
 
 
-async def test_a_step_waits_for_each_until_it_has_the_new_bundle(rotation: Rotation) -> None:
+async def test_ca_rotation_waits_until_every_member_has_the_new_bundle(rotation: Rotation) -> None:
     """A node counts once it has opened a session with its new certificate."""
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
-    assert rotation.waits_for() == ["manager", "node", "operator"]
+    assert rotation.list_awaited_kinds() == ["manager", "node", "operator"]
     assert ADMIN.identity is not None
     assert must_renew(lab.view, ADMIN.identity)
     await rotation.renew_operator()
@@ -108,36 +104,36 @@ async def test_a_step_waits_for_each_until_it_has_the_new_bundle(rotation: Rotat
     await rotation.renew_manager()
     await rotation.renew_node(arrives=False)
     lab.clock.advance(timedelta(days=3))
-    assert rotation.waits_for() == ["node"]
+    assert rotation.list_awaited_kinds() == ["node"]
     await rotation.duty.round()
     assert rotation.step() == "trust"
     rows = [row for row in (await rotation.authorities.list(ADMIN))["authorities"] if row["step"]]
     assert [row["waiting"] for row in rows] == [[{"kind": "node", "name": "n1"}]]
     await rotation.open_session()
-    assert rotation.waits_for() == []
+    assert rotation.list_awaited_kinds() == []
 
 
-async def test_a_node_that_declined_an_expired_certificate_is_waited_for(rotation):
+async def test_ca_rotation_waits_for_node_that_declined_an_expired_certificate(rotation):
     lab, now = rotation.lab, rotation.lab.clock.now()
     await rotation.open_session()
     await rotation.authorities.rotate(lab.context(), CONTROL)
     lab.clock.jump(now - timedelta(days=14))
     await rotation.renew_node(arrives=False)
     lab.clock.jump(now)
-    assert "node" in rotation.waits_for()
+    assert "node" in rotation.list_awaited_kinds()
 
 
-async def test_who_was_removed_is_not_waited_for(rotation: Rotation) -> None:
+async def test_ca_rotation_does_not_wait_for_removed_members(rotation: Rotation) -> None:
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
     await rotation.renew_manager()
     await lab.nodes.remove(lab.context(), "n1")
     await lab.operators.remove(lab.context(), "ada")
-    assert rotation.waits_for() == []
+    assert rotation.list_awaited_kinds() == []
 
 
-async def test_each_step_waits_for_a_node_that_awaits_admission(rotation: Rotation) -> None:
-    """Its record says that it has renewed, and expired long ago: the backup may be that old."""
+async def test_each_ca_rotation_step_waits_for_a_node_that_awaits_admission(rotation: Rotation):
+    """After a restore of an old backup, the node's record may wrongly show it as expired."""
     lab = rotation.lab
     await rotation.authorities.rotate(lab.context(), CONTROL)
     while step := rotation.step():
@@ -148,16 +144,16 @@ async def test_each_step_waits_for_a_node_that_awaits_admission(rotation: Rotati
         await lab.write(msgspec.structs.replace(node, serials=(), public_keys=(), not_after=1.0))
         for _ in range(2):
             await rotation.duty.round()
-            lab.clock.advance(SETTLE_S)
+            lab.clock.advance(STEP_PAUSE_S)
         assert rotation.step() == step
-        assert rotation.waits_for() == ["node"]
+        assert rotation.list_awaited_kinds() == ["node"]
         presented = NodeCertificate(node.serials[0], node.public_keys[0], node.not_after)
         restored = Enrolment(lab.requests, lab.entropy, lab.issuer)
         restored.note_waiting(node.id, presented, "192.0.2.1")
         await restored.admit_node(lab.context(), "n1")
-        assert rotation.waits_for() == ["node"], "nobody knows what it trusts"
+        assert rotation.list_awaited_kinds() == ["node"], "nobody knows what it trusts"
         await rotation.renew_node()
         await rotation.duty.round()
-        lab.clock.advance(SETTLE_S)
+        lab.clock.advance(STEP_PAUSE_S)
         assert await rotation.duty.round() == 0.0
-        rotation.check_contact()
+        rotation.assert_clients_connect()

@@ -29,11 +29,11 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
 from tests.unit.dispatcher.lab import WatchedEngine
 
 TTL_S = 3_600.0
-SETTLE_S = 60.0
+STEP_PAUSE_S = 60.0
 
 
-class Rotation:
-    """A service on three nodes, whose workload authority is replaced."""
+class WorkloadRotation:
+    """Drives a rotation of the workload authority, with one service on three nodes."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -53,14 +53,14 @@ class Rotation:
             await self.renew(node_id)
 
     def new_duty(self) -> AuthorityDuty:
-        """Return the duty as a manager that has just taken it."""
+        """Return a new authority duty, as on a manager that has just become the leader."""
         return AuthorityDuty(self.lab.holder())
 
     async def start(self) -> str:
-        """Start it and return the new authority's id."""
-        answer = await self.authorities.rotate(self.lab.context(), WORKLOAD)
-        assert answer.body["started"] is True
-        return str(answer.body["id"])
+        """Start the rotation, and return the new authority's id."""
+        response = await self.authorities.rotate(self.lab.context(), WORKLOAD)
+        assert response.body["started"] is True
+        return str(response.body["id"])
 
     async def set_lifetime(self, ttl_s: float) -> None:
         await self.authorities.update(self.lab.context(), AuthorityUpdate(service_ttl_s=ttl_s))
@@ -78,24 +78,24 @@ class Rotation:
 
     def check_trust(self) -> None:
         """Check that each service accepts the certificate of every other one."""
-        for one in self.held.values():
+        for certificate in self.held.values():
             for other in self.held.values():
-                assert accepts(one.anchors, other.chain[0])
+                assert is_trusted(certificate.anchors, other.chain[0])
 
-    async def settled_round(self) -> None:
-        """Let the duty see that all have renewed, and end the step after the pause."""
-        assert await self.duty.round() == pytest.approx(SETTLE_S)
-        self.lab.clock.advance(SETTLE_S)
+    async def finish_step(self) -> None:
+        """Assert that only the step's final pause remains, and let that pause pass."""
+        assert await self.duty.round() == pytest.approx(STEP_PAUSE_S)
+        self.lab.clock.advance(STEP_PAUSE_S)
         assert await self.duty.round() == 0.0
 
     def step(self) -> str:
-        """Return the current step, or ""."""
+        """Return the rotation's current step, or "" if no rotation is running."""
         found = find_rotation(self.lab.view, WORKLOAD)
         return "" if found is None else found.record.step.value
 
 
-def accepts(anchors: tuple[bytes, ...], leaf_der: bytes) -> bool:
-    """Return whether a peer with these anchors believes a leaf."""
+def is_trusted(anchors: tuple[bytes, ...], leaf_der: bytes) -> bool:
+    """Return whether one of the trust anchors has signed the leaf certificate."""
     leaf = x509.load_der_x509_certificate(leaf_der)
     for anchor in anchors:
         try:
@@ -106,8 +106,8 @@ def accepts(anchors: tuple[bytes, ...], leaf_der: bytes) -> bool:
     return False
 
 
-def forged(lab: ControlLab, stolen: AuthorityRecord) -> tuple[bytes, bytes]:
-    """Return a leaf for service red, and its key, as the thief of an authority makes them."""
+def forge_certificate(lab: ControlLab, stolen: AuthorityRecord) -> tuple[bytes, bytes]:
+    """Return a certificate and key for the service `red`, signed by a stolen authority."""
     key = new_key()
     leaf = issue_leaf(
         Authority.from_der(stolen.certificate, stolen.private_key),
@@ -121,42 +121,42 @@ def forged(lab: ControlLab, stolen: AuthorityRecord) -> tuple[bytes, bytes]:
 
 
 @pytest.fixture
-async def rotation(lab: ControlLab) -> Rotation:
-    made = Rotation(lab)
+async def rotation(lab: ControlLab) -> WorkloadRotation:
+    made = WorkloadRotation(lab)
     await made.initialise()
     return made
 
 
 @pytest.mark.threat("T-93")
-async def test_services_trust_each_other_in_every_step_and_the_thief_in_none_afterwards(
-    rotation: Rotation,
+async def test_ca_rotation_keeps_trust_between_services_and_locks_out_the_old_key(
+    rotation: WorkloadRotation,
 ) -> None:
     lab = rotation.lab
     (old,) = authorities.list_for_role(lab.view, WORKLOAD)
-    leaf, key = forged(lab, old.record)
-    assert accepts(rotation.held[rotation.nodes[0]].anchors, leaf)
+    leaf, key = forge_certificate(lab, old.record)
+    assert is_trusted(rotation.held[rotation.nodes[0]].anchors, leaf)
     new = await rotation.start()
     for step in ("trust", "sign", "forget"):
         assert rotation.step() == step
-        assert 0 < await rotation.duty.round() <= SETTLE_S, "it waits for three nodes"
+        assert 0 < await rotation.duty.round() <= STEP_PAUSE_S, "it waits for three nodes"
         await rotation.renew_all()
-        await rotation.settled_round()
+        await rotation.finish_step()
     (only,) = authorities.list_for_role(lab.view, WORKLOAD)
     assert only.record.id == new
     assert only.record.active is True
     assert rotation.step() == ""
     for certificate in rotation.held.values():
-        assert not accepts(certificate.anchors, leaf)
+        assert not is_trusted(certificate.anchors, leaf)
         with pytest.raises(PermissionDenied):
             check_received((leaf,), key, certificate.anchors)
 
 
 @pytest.mark.control("T-93", without="cluster/control/rules/identity/authorities.py::next_steps")
 async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
-    rotation: Rotation, monkeypatch: pytest.MonkeyPatch
+    rotation: WorkloadRotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (old,) = authorities.list_for_role(rotation.lab.view, WORKLOAD)
-    leaf, _ = forged(rotation.lab, old.record)
+    leaf, _ = forge_certificate(rotation.lab, old.record)
     await rotation.start()
     next_steps = rules.next_steps
     monkeypatch.setattr(
@@ -166,14 +166,14 @@ async def test_stolen_authority_stays_trusted_if_it_is_not_removed(
     )
     for _ in range(3):
         await rotation.renew_all()
-        await rotation.settled_round()
+        await rotation.finish_step()
     assert rotation.step() == ""
     await rotation.renew_all()
-    assert accepts(rotation.held[rotation.nodes[0]].anchors, leaf)
+    assert is_trusted(rotation.held[rotation.nodes[0]].anchors, leaf)
 
 
-async def test_a_step_waits_for_a_node_that_is_away_until_its_certificate_has_expired(
-    rotation: Rotation,
+async def test_ca_rotation_waits_for_offline_node_until_its_certificate_expires(
+    rotation: WorkloadRotation,
 ) -> None:
     lab, (near, far, away) = rotation.lab, rotation.nodes
     lab.clock.advance(600.0)
@@ -189,22 +189,22 @@ async def test_a_step_waits_for_a_node_that_is_away_until_its_certificate_has_ex
     assert await rotation.duty.round() == pytest.approx(1.0)
     assert rotation.step() == "trust"
     lab.clock.advance(1)
-    await rotation.settled_round()
+    await rotation.finish_step()
     assert rotation.step() == "sign"
     left_s = rotation.held[away].life_s - TTL_S
     assert left_s <= 0, "its certificate from before the step has expired"
 
 
-async def test_another_manager_continues_where_the_first_stopped(rotation: Rotation) -> None:
+async def test_another_manager_continues_an_interrupted_ca_rotation(rotation: WorkloadRotation):
     await rotation.start()
     await rotation.renew_all()
     await rotation.duty.round()
     rotation.duty = rotation.new_duty()
-    await rotation.settled_round()
+    await rotation.finish_step()
     assert rotation.step() == "sign"
 
 
-async def test_a_second_request_names_the_rotation_that_runs(rotation: Rotation) -> None:
+async def test_second_rotate_request_returns_the_running_ca_rotation(rotation: WorkloadRotation):
     new = await rotation.start()
     again = await rotation.authorities.rotate(rotation.lab.context(), WORKLOAD)
     assert again.body["id"] == new
@@ -212,7 +212,7 @@ async def test_a_second_request_names_the_rotation_that_runs(rotation: Rotation)
     assert len(authorities.list_for_role(rotation.lab.view, WORKLOAD)) == 2
 
 
-async def test_only_admins_start_it_and_only_for_a_known_role(rotation: Rotation) -> None:
+async def test_ca_rotation_needs_an_admin_and_a_known_authority_role(rotation: WorkloadRotation):
     for principal in (AUDITOR, DEPLOYER):
         with pytest.raises(PermissionDenied):
             await rotation.authorities.rotate(rotation.lab.context(principal), WORKLOAD)
@@ -223,10 +223,10 @@ async def test_only_admins_start_it_and_only_for_a_known_role(rotation: Rotation
     assert rotation.step() == ""
 
 
-async def test_a_manager_whose_view_is_behind_issues_nothing_of_the_step_before(
-    rotation: Rotation, stores: StoreLab
+async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
+    rotation: WorkloadRotation, stores: StoreLab
 ) -> None:
-    """Its certificate would not let the service trust the new authority."""
+    """Without the new anchor, the service would not trust the new authority."""
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
     behind = ControlLab(stores, store)
@@ -244,7 +244,9 @@ async def test_a_manager_whose_view_is_behind_issues_nothing_of_the_step_before(
     assert len((await issuing).anchors) == 2
 
 
-async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation) -> None:
+async def test_ca_rotation_step_has_no_deadline_while_a_node_awaits_admission(
+    rotation: WorkloadRotation,
+) -> None:
     lab = rotation.lab
     await rotation.start()
     node = lab.view.nodes.get(rotation.nodes[0]).record
@@ -254,16 +256,16 @@ async def test_step_has_no_end_while_a_node_awaits_admission(rotation: Rotation)
         await rotation.duty.round()
     assert rotation.step() == "trust"
     (row,) = [
-        one for one in (await rotation.authorities.list(AUDITOR))["authorities"] if one["step"]
+        row for row in (await rotation.authorities.list(AUDITOR))["authorities"] if row["step"]
     ]
     assert row["waits_for_admission"] == ["n0"]
     assert row["step_ends_at"] is None
     await lab.nodes.remove(lab.context(), "n0")
-    await rotation.settled_round()
+    await rotation.finish_step()
 
 
 @pytest.mark.parametrize("ttl_s", [20, 7 * 86_400])
-async def test_the_next_certificate_has_the_new_lifetime(rotation: Rotation, ttl_s: int) -> None:
+async def test_the_next_certificate_has_the_new_lifetime(rotation: WorkloadRotation, ttl_s: int):
     await rotation.set_lifetime(ttl_s)
     await rotation.renew_all()
     leaf = x509.load_der_x509_certificate(rotation.held[rotation.nodes[0]].chain[0])
@@ -273,7 +275,9 @@ async def test_the_next_certificate_has_the_new_lifetime(rotation: Rotation, ttl
 
 
 @pytest.mark.threat("T-213")
-async def test_only_an_admin_sets_the_lifetime_and_only_within_bounds(rotation: Rotation) -> None:
+async def test_only_an_admin_sets_certificate_lifetime_and_only_within_bounds(
+    rotation: WorkloadRotation,
+) -> None:
     for ttl_s in (7 * 86_400 + 1, 19.9, 0, float("nan"), float("inf")):
         with pytest.raises(InvalidRequest):
             await rotation.set_lifetime(ttl_s)
@@ -286,8 +290,8 @@ async def test_only_an_admin_sets_the_lifetime_and_only_within_bounds(rotation: 
 
 
 @pytest.mark.control("T-213", without="cluster/protocol/lifetimes.py::check_lifetimes")
-async def test_a_certificate_lasts_a_year_without_the_bounds(
-    rotation: Rotation, monkeypatch: pytest.MonkeyPatch
+async def test_without_the_lifetime_check_a_certificate_can_last_a_year(
+    rotation: WorkloadRotation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(InvalidRequest):
         await rotation.set_lifetime(365 * 86_400)
@@ -299,7 +303,7 @@ async def test_a_certificate_lasts_a_year_without_the_bounds(
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_a_rotation_waits_for_certificates_of_an_earlier_lifetime(
-    rotation: Rotation, is_running: bool
+    rotation: WorkloadRotation, is_running: bool
 ) -> None:
     """One node's agent is down, and its program still uses a certificate of one hour."""
     if is_running:
@@ -314,12 +318,12 @@ async def test_a_rotation_waits_for_certificates_of_an_earlier_lifetime(
         rotation.check_trust()
         await rotation.duty.round()
         rotation.lab.clock.advance(300.0)
-    await rotation.settled_round()
+    await rotation.finish_step()
     assert rotation.step() == "sign"
 
 
-async def test_renewals_of_a_shorter_lifetime_do_not_count_against_the_limit(
-    rotation: Rotation,
+async def test_renewals_under_an_earlier_lifetime_do_not_count_toward_rate_limit(
+    rotation: WorkloadRotation,
 ) -> None:
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
     request = rotation.nodes[0], rotation.service, make_csr(new_key())
@@ -333,7 +337,9 @@ async def test_renewals_of_a_shorter_lifetime_do_not_count_against_the_limit(
         await issuer.issue(*request)
 
 
-async def test_the_limit_of_a_long_lifetime_counts_only_the_last_hour(rotation: Rotation) -> None:
+async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
+    rotation: WorkloadRotation,
+) -> None:
     """Each boot of a node needs a certificate, without which the service gets no files."""
     issuer = ServiceCertificates(rotation.lab.requests, rotation.lab.issuer)
     request = rotation.nodes[0], rotation.service, make_csr(new_key())
@@ -347,8 +353,8 @@ async def test_the_limit_of_a_long_lifetime_counts_only_the_last_hour(rotation: 
     assert (await issuer.issue(*request)).chain
 
 
-async def test_a_manager_whose_view_is_behind_does_not_use_the_previous_lifetime(
-    rotation: Rotation, stores: StoreLab
+async def test_lagging_manager_issues_certificates_with_the_new_lifetime(
+    rotation: WorkloadRotation, stores: StoreLab
 ) -> None:
     engine = WatchedEngine(stores.engine)
     behind = ControlLab(stores, await stores.open("m2", "b2", engine=cast("Engine", engine)))

@@ -1,4 +1,4 @@
-"""The placement duty over a real store."""
+"""Tests the placement duty, which assigns tasks to nodes, on a real store."""
 
 import asyncio
 from dataclasses import replace
@@ -26,7 +26,7 @@ from tests.unit.control.lab import ControlLab, drafted
 from tests.unit.control.rollout_lab import Fleet
 
 
-async def test_drained_node_gives_its_tasks_away(lab: ControlLab) -> None:
+async def test_tasks_move_off_a_drained_node(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.service("web")
     duty = lab.duty()
@@ -39,7 +39,7 @@ async def test_drained_node_gives_its_tasks_away(lab: ControlLab) -> None:
     assert lab.placed("web") == {"n2"}
 
 
-async def test_node_of_a_dead_manager_loses_its_tasks_after_patience(lab: ControlLab) -> None:
+async def test_node_of_a_dead_manager_loses_its_tasks_after_a_timeout(lab: ControlLab) -> None:
     node_id = await lab.join("n1", ready=False)
     await lab.state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
     lab.alive = {ManagerId("m1"), ManagerId("dead")}
@@ -55,7 +55,7 @@ async def test_node_of_a_dead_manager_loses_its_tasks_after_patience(lab: Contro
     assert lab.placed("web") == {"n2"}
 
 
-async def test_constraint_moves_a_task(lab: ControlLab) -> None:
+async def test_new_constraint_moves_the_task_to_a_matching_node(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.service("web")
     duty = lab.duty()
@@ -67,7 +67,7 @@ async def test_constraint_moves_a_task(lab: ControlLab) -> None:
     assert lab.placed("web") == {"n2"}
 
 
-async def test_running_duty_places_as_things_change(lab: ControlLab) -> None:
+async def test_running_placement_loop_places_a_new_service(lab: ControlLab) -> None:
     running = asyncio.create_task(lab.duty().run())
     try:
         await lab.join("n1")
@@ -80,7 +80,7 @@ async def test_running_duty_places_as_things_change(lab: ControlLab) -> None:
         await asyncio.wait([running])
 
 
-async def test_more_tasks_than_one_write_takes_are_placed(lab: ControlLab) -> None:
+async def test_tasks_that_exceed_one_transaction_are_all_placed_and_removed(lab: ControlLab):
     for number in range(35):
         await lab.join(f"n{number}")
     await lab.services.create(lab.context(), drafted("web", is_global=True))
@@ -92,7 +92,7 @@ async def test_more_tasks_than_one_write_takes_are_placed(lab: ControlLab) -> No
     assert len(lab.view.tasks) == 0
 
 
-async def test_a_rollout_advances_between_the_writes_of_many_tasks(lab: ControlLab) -> None:
+async def test_rollout_advances_while_many_other_tasks_are_being_placed(lab: ControlLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
@@ -106,8 +106,9 @@ async def test_a_rollout_advances_between_the_writes_of_many_tasks(lab: ControlL
     assert released_at < len(lab.view.tasks) == 3 * 41
 
 
-async def test_lost_campaign_ends_the_duty(lab: ControlLab, stores: StoreLab) -> None:
-    """A holder that was replaced cannot write."""
+async def test_placement_duty_stops_without_writing_after_losing_leadership(
+    lab: ControlLab, stores: StoreLab
+) -> None:
     first = await stores.engine.campaign("placement", "m1", 5.0)
     duty = PlacementDuty(lab.holder(lambda write: replace(write, guards=(first.guard,))))
     await lab.join("n1")
@@ -124,10 +125,10 @@ async def test_lost_campaign_ends_the_duty(lab: ControlLab, stores: StoreLab) ->
 @pytest.mark.parametrize(
     ("placing_s", "rest_s"), [(0.5, 0.5 * PAUSE_PER_ROUND), (300.0, RECHECK_S)]
 )
-async def test_rest_after_a_long_placing_is_no_longer_than_the_next_look(
+async def test_pause_after_a_slow_placement_round_is_capped(
     lab: ControlLab, placing_s: float, rest_s: float
 ) -> None:
-    """A process that was stopped for minutes while it placed does not rest for four times that."""
+    """The pause grows with the round's duration, which is minutes if the process was suspended."""
 
     def alive() -> set[ManagerId]:
         lab.clock.advance(placing_s)
@@ -139,15 +140,14 @@ async def test_rest_after_a_long_placing_is_no_longer_than_the_next_look(
 
 
 class TickingClock(ManualClock):
-    """Every look at it takes an eighth of a second."""
+    """A clock that advances by an eighth of a second whenever it is read."""
 
     def monotonic_s(self) -> float:
-        """Return the time that never jumps back."""
         self.advance(0.125)
         return super().monotonic_s()
 
 
-async def test_rest_counts_what_judging_rollouts_took(lab: ControlLab) -> None:
+async def test_pause_between_rounds_includes_the_time_spent_on_rollouts(lab: ControlLab) -> None:
     duty = PlacementDuty(replace(lab.holder(), clock=TickingClock()))
     await lab.settle(duty)
     assert duty._rollouts.judging_s == 0.0
@@ -160,25 +160,25 @@ async def test_rest_counts_what_judging_rollouts_took(lab: ControlLab) -> None:
     assert pause.debounce_s > PAUSE_PER_ROUND * duty._rollouts.judging_s > 0.0
 
 
-async def test_silence_of_the_cluster_is_recorded_as_an_outage(lab: ControlLab) -> None:
+async def test_long_gap_in_cluster_heartbeats_is_recorded_as_an_outage(lab: ControlLab) -> None:
     await lab.settle(lab.duty())
     began = lab.clock.now_s()
     lab.clock.advance(timedelta(minutes=14))
     await lab.settle(lab.duty())
-    assert _cluster_outages(lab) == []
+    assert list_outages(lab) == []
     began = lab.clock.now_s()
     lab.clock.advance(timedelta(days=2))
     await lab.settle(lab.duty())
-    assert _cluster_outages(lab) == [(began, lab.clock.now_s())]
+    assert list_outages(lab) == [(began, lab.clock.now_s())]
 
 
-def _cluster_outages(lab: ControlLab) -> list[tuple[float, float]]:
+def list_outages(lab: ControlLab) -> list[tuple[float, float]]:
     stored = lab.view.cluster.get(CLUSTER_ID)
     assert stored is not None
     return [(outage.started_at, outage.ended_at) for outage in stored.record.outages]
 
 
-async def test_what_has_had_its_time_is_swept(lab: ControlLab) -> None:
+async def test_old_requests_tokens_rollouts_and_removed_nodes_are_deleted(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.token()
     await lab.secret("db")
@@ -198,7 +198,7 @@ async def test_what_has_had_its_time_is_swept(lab: ControlLab) -> None:
     assert lab.view.nodes.get(node_id) is None
 
 
-async def test_writes_of_the_duty_name_the_manager(lab: ControlLab) -> None:
+async def test_placement_audit_entries_name_the_manager_as_caller(lab: ControlLab) -> None:
     written: list[Write] = []
 
     def guarded(write: Write) -> Write:

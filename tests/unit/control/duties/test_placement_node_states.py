@@ -1,4 +1,4 @@
-"""What placement takes each node for."""
+"""Tests how placement decides whether a node is ready, down or in an unknown state."""
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S, NodeStates
 from strongroom.cluster.protocol.ids import ManagerId
@@ -7,53 +7,56 @@ from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 HERE, THERE = ManagerId("m1"), ManagerId("m2")
 
 
-def _status(state: NodeState, manager: ManagerId = HERE) -> NodeStatusRecord:
+def build_status(state: NodeState, manager: ManagerId = HERE) -> NodeStatusRecord:
     return NodeStatusRecord(id="n", state=state, manager_id=manager, session_id="s", since=0.0)
 
 
-def _judge(states: NodeStates, status: NodeStatusRecord, now_s: float) -> NodeState:
+def judge_node(states: NodeStates, status: NodeStatusRecord, now_s: float) -> NodeState:
     return states.judge([status], {HERE}, now_s)["n"]
 
 
-def test_ready_at_a_manager_that_lives_is_ready() -> None:
-    assert _judge(NodeStates(0.0), _status(NodeState.READY), 1_000.0) is NodeState.READY
+def test_node_connected_to_a_live_manager_is_ready() -> None:
+    assert judge_node(NodeStates(0.0), build_status(NodeState.READY), 1_000.0) is NodeState.READY
 
 
 def test_node_of_a_dead_manager_is_unknown_then_down() -> None:
     states = NodeStates(0.0)
-    lost = _status(NodeState.READY, THERE)
-    assert _judge(states, lost, 100.0) is NodeState.UNKNOWN
-    assert _judge(states, lost, 100.0 + DOWN_AFTER_S - 1) is NodeState.UNKNOWN
-    assert _judge(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.DOWN
+    lost = build_status(NodeState.READY, THERE)
+    assert judge_node(states, lost, 100.0) is NodeState.UNKNOWN
+    assert judge_node(states, lost, 100.0 + DOWN_AFTER_S - 1) is NodeState.UNKNOWN
+    assert judge_node(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_node_that_came_back_starts_anew() -> None:
+def test_reconnecting_resets_a_nodes_down_timer() -> None:
     states = NodeStates(0.0)
-    lost = _status(NodeState.READY, THERE)
-    _judge(states, lost, 100.0)
-    _judge(states, _status(NodeState.READY), 120.0)
-    assert _judge(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.UNKNOWN
+    lost = build_status(NodeState.READY, THERE)
+    judge_node(states, lost, 100.0)
+    judge_node(states, build_status(NodeState.READY), 120.0)
+    assert judge_node(states, lost, 100.0 + DOWN_AFTER_S) is NodeState.UNKNOWN
 
 
-def test_new_holder_takes_recorded_silence_for_unknown_at_first() -> None:
+def test_new_leader_first_treats_a_down_node_as_unknown() -> None:
     states = NodeStates(1_000.0)
-    down = _status(NodeState.DOWN)
-    assert _judge(states, down, 1_000.0) is NodeState.UNKNOWN
+    down = build_status(NodeState.DOWN)
+    assert judge_node(states, down, 1_000.0) is NodeState.UNKNOWN
     assert states.next_look_s(1_010.0) == DOWN_AFTER_S - 10
-    assert _judge(states, down, 1_000.0 + DOWN_AFTER_S) is NodeState.DOWN
+    assert judge_node(states, down, 1_000.0 + DOWN_AFTER_S) is NodeState.DOWN
 
 
-def test_old_holder_believes_a_recorded_down_at_once() -> None:
-    assert _judge(NodeStates(0.0), _status(NodeState.DOWN), DOWN_AFTER_S + 1) is NodeState.DOWN
+def test_established_leader_accepts_a_down_status_at_once() -> None:
+    assert (
+        judge_node(NodeStates(0.0), build_status(NodeState.DOWN), DOWN_AFTER_S + 1)
+        is NodeState.DOWN
+    )
 
 
-def test_nothing_silent_needs_no_second_look() -> None:
+def test_no_recheck_is_scheduled_while_all_nodes_are_ready() -> None:
     states = NodeStates(0.0)
-    _judge(states, _status(NodeState.READY), 5.0)
+    judge_node(states, build_status(NodeState.READY), 5.0)
     assert states.next_look_s(5.0) is None
 
 
-def test_down_recorded_while_waiting_is_believed_at_once() -> None:
+def test_down_status_ends_the_wait_for_an_unknown_node() -> None:
     states = NodeStates(0.0)
-    _judge(states, _status(NodeState.READY, THERE), 100.0)
-    assert _judge(states, _status(NodeState.DOWN, THERE), 115.0) is NodeState.DOWN
+    judge_node(states, build_status(NodeState.READY, THERE), 100.0)
+    assert judge_node(states, build_status(NodeState.DOWN, THERE), 115.0) is NodeState.DOWN

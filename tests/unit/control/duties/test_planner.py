@@ -1,4 +1,4 @@
-"""The planner decides as a look at everything would, and costs what changed."""
+"""The incremental planner agrees with a full placement, but only works on changed records."""
 
 import asyncio
 import random
@@ -24,7 +24,7 @@ from tests.unit.control.duties.counted_lines import Lines
 
 
 class Cluster:
-    """A view that is written directly, and its planner."""
+    """A planner on an in-memory view, into which tests write records directly."""
 
     def __init__(self):
         self.view, self.clock, self.alive = View(str.encode), ManualClock(), {"m1", "m2"}
@@ -40,14 +40,14 @@ class Cluster:
     def drop(self, kind, record_id):
         self.view.publish(self.view.revision + 1, self.view.drop(kind, record_id))
 
-    def node(self, name, **fields):
+    def put_node(self, name, **fields):
         self.put(NodeRecord(id=name, name=name, created_at=0.0, serials=("1",), **fields))
 
-    def status(self, name, state=NodeState.READY, manager_id="m1", **fields):
+    def put_status(self, name, state=NodeState.READY, manager_id="m1", **fields):
         fields |= {"state": state, "manager_id": manager_id}
         self.put(NodeStatusRecord(id=name, session_id="s", since=0.0, **fields))
 
-    def service(self, name, **fields):
+    def put_service(self, name, **fields):
         before, now = self.view.services.get(name), float(self.view.revision)
         created_at = before.record.created_at if before else now
         spec = ServiceSpec(**fields)
@@ -55,7 +55,7 @@ class Cluster:
             ServiceRecord(id=name, name=name, spec=spec, created_at=created_at, updated_at=now)
         )
 
-    async def step(self):
+    async def apply_plan(self):
         changes = await self.planner.plan()
         for task in changes.remove:
             self.drop(Kind.TASK, task.id)
@@ -63,33 +63,35 @@ class Cluster:
             self.put(task)
         return changes
 
-    async def settle(self):
+    async def plan_until_stable(self):
         created = 0
-        while (changes := await self.step()).create or changes.remove:
+        while (changes := await self.apply_plan()).create or changes.remove:
             created += len(changes.create)
         return created
 
-    def judged_as_a_whole(self):
+    def place_from_scratch(self):
         view = self.view
-        statuses = [one.record for one in view.node_statuses.values()]
+        statuses = [stored.record for stored in view.node_statuses.values()]
         states = self.states.judge(statuses, self.alive, self.clock.monotonic_s())
         services, nodes, tasks = (
-            [one.record for one in table.values()]
+            [stored.record for stored in table.values()]
             for table in (view.services, view.nodes, view.tasks)
         )
-        shared = {one.id for one in statuses if one.mounts == "given"}
+        shared = {status.id for status in statuses if status.mounts == "given"}
         return place(services, nodes, states, tasks, self.clock.now_s(), shared)
 
     def awaiting_nodes(self):
-        """Return the global services that lack a fitting node whose manager has just failed."""
+        """Return the global services that lack a task on a node whose manager has just failed."""
         view = self.view
-        statuses = [one.record for one in view.node_statuses.values()]
+        statuses = [stored.record for stored in view.node_statuses.values()]
         states = self.states.judge(statuses, self.alive, self.clock.monotonic_s())
-        ready = {one.id for one in statuses if one.state is NodeState.READY} & set(view.nodes)
+        ready = {status.id for status in statuses if status.state is NodeState.READY} & set(
+            view.nodes
+        )
         moving = [view.nodes[i].record for i in ready if states[i] is NodeState.UNKNOWN]
         return {
             service.id
-            for service in (one.record for one in view.services.values())
+            for service in (stored.record for stored in view.services.values())
             for node in moving
             if service.spec.replicas is None
             and node.availability is Availability.ACTIVE
@@ -102,7 +104,7 @@ def change_something(cluster, draw):
     node, service = f"n{draw.randrange(7)}", f"s{draw.randrange(6)}"
     match draw.randrange(12):
         case 0 | 1 | 2:
-            cluster.node(
+            cluster.put_node(
                 node,
                 labels={"zone": draw.choice("ab")},
                 availability=draw.choice([Availability.ACTIVE] * 4 + [Availability.DRAIN]),
@@ -110,11 +112,13 @@ def change_something(cluster, draw):
             )
         case 3 | 4 | 5:
             mounts = draw.choice(["kernel", "kernel", "given"])
-            cluster.status(node, NodeState.READY, draw.choice(["m1", "m1", "m2"]), mounts=mounts)
+            cluster.put_status(
+                node, NodeState.READY, draw.choice(["m1", "m1", "m2"]), mounts=mounts
+            )
         case 6:
-            cluster.status(node, NodeState.DOWN)
+            cluster.put_status(node, NodeState.DOWN)
         case 7 | 8:
-            cluster.service(
+            cluster.put_service(
                 service,
                 replicas=draw.choice([None, None, 1, 2, 3, 9]),
                 uid=draw.randrange(8),
@@ -133,13 +137,13 @@ def change_something(cluster, draw):
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_plans_are_those_of_a_look_at_everything(seed):
+async def test_incremental_plan_equals_full_placement_after_random_changes(seed):
     cluster, draw = Cluster(), random.Random(seed)
     for _ in range(250):
         for _ in range(draw.randrange(3)):
             change_something(cluster, draw)
-        whole, awaiting = cluster.judged_as_a_whole(), cluster.awaiting_nodes()
-        changes = await cluster.step()
+        whole, awaiting = cluster.place_from_scratch(), cluster.awaiting_nodes()
+        changes = await cluster.apply_plan()
         assert Counter(changes.create) == Counter(whole.create)
         assert Counter(changes.endings) == Counter(whole.endings)
         pending_services = {
@@ -150,76 +154,76 @@ async def test_plans_are_those_of_a_look_at_everything(seed):
         )
 
 
-async def filled(nodes):
+async def build_cluster(nodes):
     cluster = Cluster()
     for number in range(nodes):
-        cluster.node(f"n{number}", labels={"zone": "a"})
-        cluster.status(f"n{number}")
+        cluster.put_node(f"n{number}", labels={"zone": "a"})
+        cluster.put_status(f"n{number}")
     in_zone = ("node.labels.zone==a",)
-    cluster.service("global", replicas=None, uid=1, constraints=in_zone)
-    cluster.service("waits", replicas=10_000, uid=2)
-    cluster.service("half", replicas=nodes // 2, uid=3)
-    cluster.service("small", replicas=1, uid=4, constraints=("node.name!=new",))
-    await cluster.settle()
+    cluster.put_service("global", replicas=None, uid=1, constraints=in_zone)
+    cluster.put_service("waits", replicas=10_000, uid=2)
+    cluster.put_service("half", replicas=nodes // 2, uid=3)
+    cluster.put_service("small", replicas=1, uid=4, constraints=("node.name!=new",))
+    await cluster.plan_until_stable()
     return cluster
 
 
 def join(cluster):
-    cluster.node("new", labels={"zone": "a"})
-    cluster.status("new")
+    cluster.put_node("new", labels={"zone": "a"})
+    cluster.put_status("new")
 
 
 def relabel(cluster):
-    cluster.node("n0", labels={"zone": "b"})
+    cluster.put_node("n0", labels={"zone": "b"})
 
 
 def lose_small(cluster):
     (task,) = cluster.view.tasks_of_service("small")
-    cluster.status(task.record.node_id, NodeState.DOWN)
+    cluster.put_status(task.record.node_id, NodeState.DOWN)
 
 
 def drain_half(cluster):
     task = cluster.view.tasks_of_service("half")[0]
-    cluster.node(task.record.node_id, availability=Availability.DRAIN)
+    cluster.put_node(task.record.node_id, availability=Availability.DRAIN)
 
 
-async def lines_of(change, nodes):
-    cluster = await filled(nodes)
+async def count_planning_lines(change, nodes):
+    cluster = await build_cluster(nodes)
     before, lines = set(cluster.view.tasks), Lines()
     change(cluster)
     with lines.counting():
-        await cluster.settle()
+        await cluster.plan_until_stable()
     assert set(cluster.view.tasks) != before
     return lines.run
 
 
 @pytest.mark.parametrize("change", [join, relabel, lose_small, drain_half])
-async def test_a_node_costs_the_same_in_a_cluster_of_any_size(change):
-    assert await lines_of(change, 400) <= 1.05 * await lines_of(change, 20)
+async def test_planning_cost_of_a_node_change_does_not_grow_with_cluster_size(change):
+    assert await count_planning_lines(change, 400) <= 1.05 * await count_planning_lines(change, 20)
 
 
-async def test_a_silent_node_loses_its_task_without_a_change_of_records():
+async def test_node_of_a_dead_manager_loses_its_task_by_timeout_alone():
     cluster = Cluster()
-    cluster.node("n1")
-    cluster.status("n1", manager_id="m2")
-    cluster.service("web", replicas=1, uid=1)
-    await cluster.settle()
-    cluster.node("n2")
-    cluster.status("n2")
+    cluster.put_node("n1")
+    cluster.put_status("n1", manager_id="m2")
+    cluster.put_service("web", replicas=1, uid=1)
+    await cluster.plan_until_stable()
+    cluster.put_node("n2")
+    cluster.put_status("n2")
     cluster.alive = {"m1"}
-    await cluster.settle()
+    await cluster.plan_until_stable()
     cluster.clock.advance(DOWN_AFTER_S - FULL_PERIOD_S / 2)
-    await cluster.settle()
+    await cluster.plan_until_stable()
     assert list(cluster.view.tasks) == ["web.n1"]
     cluster.clock.advance(FULL_PERIOD_S / 2)
-    await cluster.settle()
+    await cluster.plan_until_stable()
     assert list(cluster.view.tasks) == ["web.n2"]
 
 
-async def test_a_long_plan_lets_other_work_run_and_a_change_meanwhile_is_not_lost():
-    cluster = await filled(400)
+async def test_long_planning_yields_to_event_loop_and_detects_concurrent_changes():
+    cluster = await build_cluster(400)
     for number in range(8):
-        cluster.service(f"more-{number}", replicas=None, uid=10 + number)
+        cluster.put_service(f"more-{number}", replicas=None, uid=10 + number)
     planning = asyncio.create_task(cluster.planner.plan())
     await asyncio.sleep(0)
     assert not planning.done()
@@ -229,4 +233,4 @@ async def test_a_long_plan_lets_other_work_run_and_a_change_meanwhile_is_not_los
     assert {task.node_id for task in set(planned) - set(current)} == {"n0"}
     for task in current:
         cluster.put(task)
-    assert await cluster.settle() == 8
+    assert await cluster.plan_until_stable() == 8

@@ -1,4 +1,4 @@
-"""The loop of a duty: a change, a wake or the end of its pause begins the next pass."""
+"""A reconcile loop runs again after a relevant change, a call of `wake`, or a timeout."""
 
 import asyncio
 
@@ -8,11 +8,11 @@ from strongroom.cluster.control.duties.reconcile_loop import Pause, ReconcileLoo
 from strongroom.cluster.store.records.kinds import Kind
 from tests.unit.control.lab import ControlLab
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
-class Passes:
-    """A duty that counts its passes."""
+class RecordingDuty:
+    """A fake duty that records, for each pass of its loop, whether a timeout started it."""
 
     def __init__(self, lab: ControlLab, wait_s: float) -> None:
         self.loop = ReconcileLoop(lab.view, changes_of(Kind.SERVICE), self.reconcile)
@@ -24,12 +24,12 @@ class Passes:
         return Pause(self.wait_s)
 
     async def next_timed_out(self) -> bool:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             return await self.begun.get()
 
 
-async def test_a_change_of_its_kinds_or_a_wake_ends_the_pause(lab: ControlLab) -> None:
-    passes = Passes(lab, wait_s=1000.0)
+async def test_loop_runs_again_after_a_relevant_change_or_wake_call(lab: ControlLab) -> None:
+    passes = RecordingDuty(lab, wait_s=1000.0)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(passes.loop.run())
         assert not await passes.next_timed_out()
@@ -43,8 +43,8 @@ async def test_a_change_of_its_kinds_or_a_wake_ends_the_pause(lab: ControlLab) -
         running.cancel()
 
 
-async def test_without_a_change_the_pause_ends_by_itself(lab: ControlLab) -> None:
-    passes = Passes(lab, wait_s=0.01)
+async def test_loop_runs_again_after_its_timeout_without_a_change(lab: ControlLab) -> None:
+    passes = RecordingDuty(lab, wait_s=0.01)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(passes.loop.run())
         assert not await passes.next_timed_out()
@@ -52,9 +52,9 @@ async def test_without_a_change_the_pause_ends_by_itself(lab: ControlLab) -> Non
         running.cancel()
 
 
-async def test_what_a_pass_raises_ends_the_loop(lab: ControlLab) -> None:
+async def test_exception_in_reconcile_ends_the_loop(lab: ControlLab) -> None:
     async def fail() -> Pause:
         raise ValueError
 
-    with pytest.raises(ValueError):  # its own
+    with pytest.raises(ValueError):
         await ReconcileLoop(lab.view, changes_of(Kind.SERVICE), fail).run()

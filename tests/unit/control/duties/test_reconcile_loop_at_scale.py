@@ -1,4 +1,4 @@
-"""What the duties look at when nearly nothing asks for them: counts of work, not of time."""
+"""Duties stay cheap in large clusters. These tests count operations instead of measuring time."""
 
 import itertools
 import random
@@ -32,7 +32,7 @@ from tests.unit.control.lab import ControlLab
 
 
 class CountedStates(Mapping[str, NodeState]):
-    """Every node is ready; counts how often one is looked at."""
+    """A mapping that reports every node as ready, and counts its lookups."""
 
     def __init__(self, node_ids: list[str]) -> None:
         self._ids = node_ids
@@ -50,7 +50,7 @@ class CountedStates(Mapping[str, NodeState]):
 
 
 @pytest.mark.parametrize("services", [20, 40])
-def test_services_that_stand_as_they_should_cost_no_look_at_every_node(services: int) -> None:
+def test_placement_does_not_scan_all_nodes_for_fully_placed_services(services: int) -> None:
     nodes = [NodeRecord(id=f"n{n:03}", name=f"n{n}", created_at=0.0) for n in range(100)]
     records = [
         ServiceRecord(
@@ -78,7 +78,7 @@ def test_services_that_stand_as_they_should_cost_no_look_at_every_node(services:
 
 
 class CountedId(str):
-    """A node's id that counts how often any is compared with another: ranking and searching."""
+    """A node id that counts comparisons, to measure the cost of sorting and searching."""
 
     __slots__ = ()
     compared = 0
@@ -99,7 +99,7 @@ class CountedId(str):
 
 
 class CountedLabels(dict[str, str]):
-    """A node's labels that count how often any is looked up."""
+    """A dictionary of node labels that counts its lookups."""
 
     looks = 0
 
@@ -110,8 +110,7 @@ class CountedLabels(dict[str, str]):
 
 @pytest.mark.parametrize("labels", [0, 1, 2])
 @pytest.mark.parametrize("before", [0, 150])
-def test_many_replicas_cost_no_look_at_every_node_for_each(before: int, labels: int) -> None:
-    """Neither where they are placed nor where they are taken away."""
+def test_adding_or_removing_replicas_does_not_scan_all_nodes_per_replica(before: int, labels: int):
     nodes = [
         NodeRecord(
             id=CountedId(f"n{n:03}"), name=f"n{n}", created_at=0.0,
@@ -138,10 +137,8 @@ def test_many_replicas_cost_no_look_at_every_node_for_each(before: int, labels: 
     assert CountedLabels.looks <= 2 * labels * len(nodes)
 
 
-async def test_services_that_wait_cost_one_look_at_each(
-    lab: ControlLab,
-) -> None:
-    """A service that no node may run waits, maybe for ever; so may hundreds."""
+async def test_placement_cost_is_linear_in_number_of_unplaceable_services(lab: ControlLab):
+    """Hundreds of services may wait for ever because no node meets their constraints."""
     await lab.join("n1")
     duty = lab.duty()
     looks: list[int] = []
@@ -159,8 +156,8 @@ async def test_services_that_wait_cost_one_look_at_each(
     assert many < 2.2 * few
 
 
-def secrets() -> list[SecretRecord]:
-    """Return secrets with versions in every combination of states, and some ends."""
+def build_secrets() -> list[SecretRecord]:
+    """Return secrets with every combination of version states, some with an expiry."""
     states = (VersionState.ACTIVE, VersionState.RETIRED)
     draw = random.Random(5)
     found: list[SecretRecord] = []
@@ -185,9 +182,9 @@ def secrets() -> list[SecretRecord]:
     return found
 
 
-def test_the_secrets_that_time_may_change_are_those_that_ask_for_it() -> None:
+def test_deadline_index_has_exactly_the_secrets_that_may_retire_or_expire() -> None:
     view = View(str.encode)
-    known = secrets()
+    known = build_secrets()
     for secret in known:
         view.put(Stored(secret, 1, 1))
     asks = {
@@ -201,9 +198,9 @@ def test_the_secrets_that_time_may_change_are_those_that_ask_for_it() -> None:
     assert 0 < len(asks) < len(known)
 
 
-def test_a_secret_is_found_by_its_schedule_as_long_as_it_has_one() -> None:
+def test_schedule_index_lists_a_secret_only_while_it_has_a_schedule() -> None:
     view = View(str.encode)
-    secret = secrets()[0]
+    secret = build_secrets()[0]
     view.put(Stored(secret, 1, 1))
     assert view.secrets_scheduled() == ()
     schedule = RotationSchedule(60.0, "hex")

@@ -1,4 +1,4 @@
-"""A calendar that was ahead and came back holds up no wait for longer than it lasts."""
+"""Waits keep their length when a wall clock that was ahead is set back."""
 
 from datetime import timedelta
 
@@ -16,15 +16,15 @@ from tests.unit.control.rollout_lab import CANARY, Fleet
 from tests.unit.control.rotation_lab import RotationLab
 
 AHEAD = timedelta(hours=2)
-MONITOR_S, DELAY_S, PATIENCE_S = 10.0, 30.0, 60.0
-POLICY = UpdateDraft(monitor_s=MONITOR_S, delay_s=DELAY_S, patience_s=PATIENCE_S).over(CANARY)
+MONITOR_S, DELAY_S, TIMEOUT_S = 10.0, 30.0, 60.0
+POLICY = UpdateDraft(monitor_s=MONITOR_S, delay_s=DELAY_S, patience_s=TIMEOUT_S).over(CANARY)
 
 
-def come_back(clock: ManualClock, by: timedelta = AHEAD) -> None:
+def set_clock_back(clock: ManualClock, by: timedelta = AHEAD) -> None:
     clock.jump(clock.now() - by)
 
 
-def test_time_is_the_calendars_while_nothing_is_ahead_of_it() -> None:
+def test_record_clock_follows_wall_clock_if_no_timestamp_is_in_the_future() -> None:
     clock = ManualClock()
     times, now_s = RecordClocks(clock), clock.now_s()
     assert times.now_s("a", None) == times.now_s("a", now_s - 5.0) == now_s
@@ -32,18 +32,18 @@ def test_time_is_the_calendars_while_nothing_is_ahead_of_it() -> None:
     assert times.now_s("a", now_s) == now_s + AHEAD.total_seconds()
 
 
-def test_time_goes_on_from_the_newest_moment_and_never_back() -> None:
+def test_record_clock_continues_from_a_future_timestamp() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     assert times.now_s("a", newest_s) == newest_s
     clock.advance(7.0)
     assert times.now_s("a", newest_s) == newest_s + 7.0
-    # What is written in this time is its newest moment from then on.
+    # A timestamp that is written meanwhile becomes the record's newest one.
     assert times.now_s("a", newest_s + 7.0) == newest_s + 7.0
     clock.advance(3.0)
     assert times.now_s("a", newest_s + 7.0) == newest_s + 10.0
     assert times.now_s("b", newest_s) == newest_s, "each record has its own"
-    # Until the calendar has caught up.
+    # Once the wall clock has caught up, it applies again.
     clock.advance(200.0)
     assert times.now_s("a", newest_s + 7.0) == clock.now_s()
 
@@ -55,18 +55,18 @@ def test_time_goes_on_from_the_newest_moment_and_never_back() -> None:
         pytest.param((100.0, 101.0, 102.0, 103.0), id="a further target is healthy at each look"),
     ],
 )
-def test_time_goes_on_whatever_the_newest_moment_becomes(newest_s: tuple[float, ...]) -> None:
-    """Else a wait would begin anew each time, and might never end."""
+def test_record_clock_advances_steadily_when_newest_timestamp_changes(newest_s: tuple[float, ...]):
+    """Otherwise each new timestamp would restart a wait, which might never end."""
     clock = ManualClock()
     times, start_s = RecordClocks(clock), clock.now_s()
-    told = []
+    readings = []
     for moment_s in newest_s:
-        told.append(times.now_s("a", start_s + moment_s) - start_s)
+        readings.append(times.now_s("a", start_s + moment_s) - start_s)
         clock.advance(5.0)
-    assert told == [100.0, 105.0, 110.0, 115.0]
+    assert readings == [100.0, 105.0, 110.0, 115.0]
 
 
-def test_forgotten_record_begins_anew() -> None:
+def test_record_clock_restarts_for_a_forgotten_record() -> None:
     clock = ManualClock()
     times, newest_s = RecordClocks(clock), clock.now_s() + 100.0
     times.now_s("a", newest_s)
@@ -81,26 +81,26 @@ def test_forgotten_record_begins_anew() -> None:
 
 
 @pytest.mark.parametrize("another_holder", [False, True])
-async def test_groups_follow_each_other_though_the_calendar_came_back(
+async def test_staged_rollout_keeps_its_timing_after_the_clock_is_set_back(
     fleet: Fleet, another_holder: bool
 ) -> None:
-    """The canary was released, and seen healthy, two hours ahead."""
+    """The canary was updated, and reported healthy, while the clock was two hours ahead."""
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     clock.jump(clock.now() + AHEAD)
     rollout = await fleet.rotate()
     canary = fleet.changed()
     await fleet.report(canary)
-    come_back(clock)
+    set_clock_back(clock)
     if another_holder:
         fleet.duty = fleet.lab.duty()
     await fleet.settle()
     clock.advance(MONITOR_S - 1.0)
     await fleet.settle()
-    assert target_state(fleet, rollout) is TargetState.RELEASED, "not before its time either"
+    assert get_canary_state(fleet, rollout) is TargetState.RELEASED, "not before its time either"
     clock.advance(1.0)
     await fleet.settle()
-    assert target_state(fleet, rollout) is TargetState.DONE
+    assert get_canary_state(fleet, rollout) is TargetState.DONE
     clock.advance(DELAY_S - 1.0)
     await fleet.settle()
     assert fleet.held() == [1, 1, 2]
@@ -114,14 +114,14 @@ async def test_groups_follow_each_other_though_the_calendar_came_back(
     assert fleet.held() == [2, 2, 2]
 
 
-async def test_patience_ends_though_the_calendar_came_back(fleet: Fleet) -> None:
+async def test_rollout_times_out_on_time_after_the_clock_is_set_back(fleet: Fleet) -> None:
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     clock.jump(clock.now() + AHEAD)
     rollout = await fleet.rotate()
-    come_back(clock)
+    set_clock_back(clock)
     await fleet.settle()
-    clock.advance(PATIENCE_S - 1.0)
+    clock.advance(TIMEOUT_S - 1.0)
     await fleet.settle()
     assert fleet.rollout(rollout).state is RolloutState.RUNNING
     clock.advance(1.0)
@@ -129,13 +129,13 @@ async def test_patience_ends_though_the_calendar_came_back(fleet: Fleet) -> None
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
 
 
-async def test_holder_whose_calendar_is_behind_shortens_no_wait(fleet: Fleet) -> None:
-    """What it goes on with and writes is not before what was on record."""
+async def test_leader_with_a_slow_clock_does_not_shorten_rollout_monitoring(fleet: Fleet) -> None:
+    """The leader never writes a timestamp that is older than those already in the rollout."""
     clock = fleet.lab.clock
     await fleet.set_up(POLICY)
     rollout = await fleet.rotate()
     released_at = fleet.rollout(rollout).targets[0].released_at
-    come_back(clock)
+    set_clock_back(clock)
     await fleet.settle()
     await fleet.report(fleet.changed())
     (seen,) = (t.healthy_since for t in fleet.rollout(rollout).targets if t.healthy_since)
@@ -144,11 +144,10 @@ async def test_holder_whose_calendar_is_behind_shortens_no_wait(fleet: Fleet) ->
     clock.jump(clock.now() + AHEAD)
     fleet.duty = fleet.lab.duty()
     await fleet.settle()
-    assert target_state(fleet, rollout) is TargetState.RELEASED
+    assert get_canary_state(fleet, rollout) is TargetState.RELEASED
 
 
-def target_state(fleet: Fleet, rollout: str) -> TargetState:
-    """Return the state of the canary."""
+def get_canary_state(fleet: Fleet, rollout: str) -> TargetState:
     (canary,) = (t for t in fleet.rollout(rollout).targets if t.released_at is not None)
     return canary.state
 
@@ -156,15 +155,14 @@ def target_state(fleet: Fleet, rollout: str) -> TargetState:
 # --- hooks ---------------------------------------------------------------------------------------
 
 
-async def test_attempts_without_end_are_counted_on(rotating: RotationLab) -> None:
-    """Retiring is tried every ten minutes: after a week the wait is still ten minutes."""
+async def test_hook_retry_delay_is_still_ten_minutes_after_5000_attempts(rotating: RotationLab):
     await rotating.start()
     often = msgspec.structs.replace(rotating.rotation, attempts=5_000)
     assert with_attempt(often, 1_000.0).next_try_at == 1_600.0
     assert attempted_at_s(with_attempt(often, 1_000.0)) == 1_000.0
 
 
-async def test_hook_is_called_again_though_the_calendar_came_back(rotating: RotationLab) -> None:
+async def test_hook_is_retried_on_time_after_the_clock_is_set_back(rotating: RotationLab) -> None:
     clock = rotating.control.clock
     rotating.party.refuses.add(HookAction.PREPARE)
     clock.jump(clock.now() + AHEAD)
@@ -173,7 +171,7 @@ async def test_hook_is_called_again_though_the_calendar_came_back(rotating: Rota
     while rotating.rotation.attempts < 1:
         await duty.round()
     rotating.party.refuses.clear()
-    come_back(clock)
+    set_clock_back(clock)
     await duty.round()
     assert rotating.rotation.step is RotationStep.PREPARE, "not before its time"
     clock.advance(2.0)

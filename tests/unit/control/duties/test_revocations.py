@@ -1,4 +1,4 @@
-"""A revocation stays stored and reported until it is done. Judged at the third party."""
+"""A pending revocation stays stored and reported until the third party has carried it out."""
 
 import msgspec
 import pytest
@@ -14,8 +14,8 @@ from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
+    assert_only_primary_is_valid,
     assert_owed,
-    assert_settled,
     in_overlap,
     pin,
     rotate,
@@ -29,32 +29,32 @@ PREPARE, RETIRE, ROLLBACK = HookAction.PREPARE, HookAction.RETIRE, HookAction.RO
 
 @pytest.fixture(autouse=True)
 async def keep_nothing(rotating: RotationLab) -> None:
-    """Only an owed revocation retains a value."""
+    """Set `keep=0`, so that an old value is stored only while its revocation is pending."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
 
 
-async def test_value_outlasts_its_overlap_until_the_hook_has_it(rotating: RotationLab) -> None:
+async def test_old_value_is_retained_until_the_hook_has_revoked_it(rotating: RotationLab) -> None:
     await in_overlap(rotating)
     assert rotating.findings() == []
     rotating.control.clock.advance(HOUR_S)
     await rotating.apply()
     await rotating.carry_out(moves=2)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
     assert rotating.value(1) is None
 
 
 @pytest.mark.threat("T-110")
-async def test_pinned_version_is_revoked_when_the_pin_goes(rotating: RotationLab) -> None:
+async def test_pinned_version_is_revoked_when_the_pin_is_removed(rotating: RotationLab) -> None:
     await pin(rotating)
     await rotate(rotating)
     await rotate(rotating, overlap_s=0.0)
     await assert_owed(rotating, 1, "pinned")
-    assert {told.active for told in rotating.party.told if told.version == 3} == {(1,)}
+    assert {call.active for call in rotating.party.told if call.version == 3} == {(1,)}
     await unpin(rotating)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
-async def test_rotation_no_longer_names_a_pin_after_the_revocation(rotating: RotationLab) -> None:
+async def test_rotations_pin_error_is_cleared_after_the_revocation(rotating: RotationLab) -> None:
     await pin(rotating)
     await rotate(rotating)
     await unpin(rotating)
@@ -69,7 +69,7 @@ async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: R
     await assert_owed(rotating, 1, "overlap")
     rotating.control.clock.advance(HOUR_S)
     await rotating.carry_out(moves=2)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
 async def test_failing_hook_is_called_until_it_works(rotating: RotationLab) -> None:
@@ -82,13 +82,15 @@ async def test_failing_hook_is_called_until_it_works(rotating: RotationLab) -> N
         await assert_owed(rotating, version, "failing")
     rotating.party.refuses.clear()
     await rotating.carry_out(moves=3, step_s=LONGEST_BACK_OFF_S)
-    assert_settled(rotating)
-    keys = {(told.operation, told.previous) for told in rotating.party.told}
+    assert_only_primary_is_valid(rotating)
+    keys = {(call.operation, call.previous) for call in rotating.party.told}
     assert len(keys) == len(dict(keys)) == 2, "one operation id for each version"
 
 
 @pytest.mark.parametrize("fails", [PREPARE, HookAction.CONFIRM])
-async def test_failed_rollback_is_owed(rotating: RotationLab, fails: HookAction) -> None:
+async def test_failed_rollback_hook_leaves_a_pending_revocation(
+    rotating: RotationLab, fails: HookAction
+) -> None:
     rotating.party.lost.add(fails)
     rotating.party.refuses.add(ROLLBACK)
     await rotating.start()
@@ -106,7 +108,7 @@ async def test_failed_rollback_is_owed(rotating: RotationLab, fails: HookAction)
 async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
     rotating: RotationLab, by: str
 ) -> None:
-    """Not sooner: nobody has seen that the third party accepts its successor."""
+    """Revoking sooner is unsafe: the third party may not accept the manually set value."""
     control = rotating.control
     await in_overlap(rotating)
     if by == "value":
@@ -115,9 +117,9 @@ async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
         await control.versions.rollback(control.context(), "db", Rollback())
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     await assert_owed(rotating, 2, "needs_rotation")
-    assert rotating.secret.primary.number not in {told.version for told in rotating.party.told}
+    assert rotating.secret.primary.number not in {call.version for call in rotating.party.told}
     await rotate(rotating, overlap_s=0.0)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
 async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) -> None:
@@ -127,7 +129,7 @@ async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) 
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     assert b"first" in rotating.party.accepted
     await rotate(rotating, overlap_s=0.0)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
 async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) -> None:
@@ -142,19 +144,19 @@ async def test_rollback_to_a_revoked_version_is_reported(rotating: RotationLab) 
     assert "version 1 of secret db is primary although it was revoked" in rotating.findings()[0]
 
 
-async def test_removed_hook_is_still_called_for_what_it_is_owed(rotating: RotationLab) -> None:
+async def test_removed_hook_is_still_called_for_its_pending_revocations(rotating: RotationLab):
     await pin(rotating)
     await rotate(rotating)
     context = rotating.control.context()
-    answer = await rotating.scheduled.remove_schedule(context, "db", hook=True)
-    assert answer.body["revocations_owed"] == [1]
-    assert answer.body["former_hooks"] == ["party"]
+    response = await rotating.scheduled.remove_schedule(context, "db", hook=True)
+    assert response.body["revocations_owed"] == [1]
+    assert response.body["former_hooks"] == ["party"]
     await assert_owed(rotating, 1, "pinned")
     await unpin(rotating)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
-async def test_removed_hook_gets_no_value_that_was_typed_since(rotating: RotationLab) -> None:
+async def test_removed_hook_never_receives_a_later_manual_value(rotating: RotationLab) -> None:
     control = rotating.control
     await pin(rotating)
     await rotate(rotating)
@@ -166,9 +168,7 @@ async def test_removed_hook_gets_no_value_that_was_typed_since(rotating: Rotatio
     assert b"chosen" not in rotating.party.seen
 
 
-async def test_only_an_admin_abandons_a_revocation_and_the_audit_has_it(
-    rotating: RotationLab,
-) -> None:
+async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: RotationLab):
     control, scheduled = rotating.control, rotating.scheduled
     await control.write(msgspec.structs.replace(rotating.secret, labels={"team": "red"}))
     rotating.party.refuses.add(RETIRE)
@@ -198,7 +198,7 @@ async def test_only_an_admin_abandons_a_revocation_and_the_audit_has_it(
 
 
 @pytest.mark.parametrize("is_rotated", [False, True])
-async def test_version_replaced_by_hand_stops_no_removal_until_a_rotation_owes_it(
+async def test_manually_replaced_version_blocks_secret_removal_only_after_rotation(
     rotating: RotationLab, is_rotated: bool
 ) -> None:
     control = rotating.control
@@ -214,12 +214,12 @@ async def test_version_replaced_by_hand_stops_no_removal_until_a_rotation_owes_i
         with pytest.raises(Conflict, match="--abandon-revocation 1"):
             await control.secrets.remove(control.context(), "db")
     else:
-        answer = await control.secrets.remove(control.context(), "db")
-        assert answer.body["not_revoked"] == [1, 2]
+        response = await control.secrets.remove(control.context(), "db")
+        assert response.body["not_revoked"] == [1, 2]
         assert len(control.view.secret_values) == 0
 
 
-async def test_failing_revocations_do_not_grow_without_a_limit(rotating: RotationLab) -> None:
+async def test_too_many_failing_revocations_block_all_but_urgent_rotations(rotating: RotationLab):
     rotating.party.refuses.add(RETIRE)
     await rotate(rotating)
     await rotating.scheduled.give_up(rotating.control.context(), "db")
@@ -252,32 +252,30 @@ async def test_refused_credential_is_never_delivered(rotating: RotationLab) -> N
         ("program", HookResult(), False, "a custom hook reports only its success"),
     ],
 )
-async def test_only_a_login_that_was_seen_is_checked(
+async def test_login_is_shown_as_checked_only_if_the_hook_verified_it(
     rotating: RotationLab, kind: str, result: HookResult, checked: bool, reason: str
 ) -> None:
     rotating.party.kind, rotating.party.result = kind, result
     await rotate(rotating)
     shown = rotating.shown()
     assert shown["rotation"]["login"] == {"checked": checked, "reason": reason}
-    assert [(one["checked"], one["reason"]) for one in shown["revoked"]] == [(checked, reason)]
+    assert [(row["checked"], row["reason"]) for row in shown["revoked"]] == [(checked, reason)]
 
 
-async def test_other_passwords_are_reported_until_a_revocation_finds_none(
-    rotating: RotationLab,
-) -> None:
+async def test_other_passwords_are_reported_until_a_revocation_finds_none(rotating: RotationLab):
     rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)
     await rotate(rotating)
     assert rotating.shown()["revoked"][0]["open_sessions"] == 2
     assert "one more password" in rotating.findings()[0]
     rotating.party.result = HookResult()
     await rotate(rotating)
-    assert_settled(rotating)
+    assert_only_primary_is_valid(rotating)
 
 
-async def test_other_password_is_not_removed_by_a_number_that_a_rotation_has_outdated(
+async def test_report_of_extra_passwords_warns_that_rotation_outdated_their_numbers(
     rotating: RotationLab,
 ) -> None:
-    """Once it is removed, and a version added, number 1 of 2 is the version in its overlap."""
+    """After a rotation, the reported number may refer to a password that is still in use."""
     rotating.party.result = HookResult(other_passwords=("number 1 of 2",))
     await rotate(rotating)
     assert rotating.shown()["other_passwords"] == ["number 1 of 2"]

@@ -1,4 +1,4 @@
-"""Changes that go out in groups, over a real store: who is held, released, brought back."""
+"""Tests staged rollouts on a real store: canaries, groups, pauses and rollbacks."""
 
 import msgspec
 import pytest
@@ -24,7 +24,7 @@ from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, operator
 from tests.unit.control.rollout_lab import CANARY, Fleet
 
 
-async def test_a_rotation_goes_from_the_canary_to_one_after_the_other(fleet: Fleet) -> None:
+async def test_rotation_reaches_the_canary_first_then_one_node_at_a_time(fleet: Fleet) -> None:
     await fleet.set_up()
     rollout = await fleet.rotate()
     seen = [fleet.held()]
@@ -37,7 +37,7 @@ async def test_a_rotation_goes_from_the_canary_to_one_after_the_other(fleet: Fle
     assert fleet.rollout(rollout).state is RolloutState.FINISHED
 
 
-async def test_without_a_policy_everybody_is_released_at_once(fleet: Fleet) -> None:
+async def test_rotation_without_update_policy_reaches_all_nodes_at_once(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft())
     rollout = await fleet.rotate()
     assert fleet.held() == [2, 2, 2]
@@ -46,14 +46,14 @@ async def test_without_a_policy_everybody_is_released_at_once(fleet: Fleet) -> N
         await fleet.actions.pause(fleet.lab.context(), rollout)
 
 
-async def test_one_rotation_can_be_told_to_wait_for_a_canary(fleet: Fleet) -> None:
+async def test_rotation_can_override_the_update_policy_with_a_canary(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft())
     await fleet.rotate(PolicyChange(canary=1))
     assert fleet.held() == [1, 1, 2]
 
 
-async def test_an_error_of_the_canary_takes_the_version_back(fleet: Fleet) -> None:
-    """The version before is primary and the failed one retired in the transaction that says so."""
+async def test_canary_error_rolls_the_secret_back(fleet: Fleet) -> None:
+    """One transaction starts the rollback, restores the old version and retires the new one."""
     await fleet.set_up()
     rollout = await fleet.rotate()
     canary = fleet.changed()
@@ -61,20 +61,20 @@ async def test_an_error_of_the_canary_takes_the_version_back(fleet: Fleet) -> No
     await fleet.settle()
     record = fleet.rollout(rollout)
     assert record.state == RolloutState.ROLLING_BACK
-    assert record.reason == f"app on {_name(fleet, canary)}: no space"
+    assert record.reason == f"app on {get_node_name(fleet, canary)}: no space"
     assert fleet.held() == [1, 1, 1]
     assert fleet.version_states() == {1: VersionState.PRIMARY, 2: VersionState.RETIRED}
     await fleet.report()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
 
 
-def _name(fleet: Fleet, node: NodeId) -> str:
+def get_node_name(fleet: Fleet, node: NodeId) -> str:
     stored = fleet.lab.view.nodes.get(node)
     assert stored is not None
     return stored.record.name
 
 
-async def test_an_unhealthy_canary_pauses_and_nobody_else_is_released(fleet: Fleet) -> None:
+async def test_unhealthy_canary_pauses_the_rollout_until_it_is_resumed(fleet: Fleet) -> None:
     draft = UpdateDraft(on_failure="pause").over(CANARY)
     await fleet.set_up(draft, health=HealthDraft(process=True))
     rollout = await fleet.rotate()
@@ -90,7 +90,7 @@ async def test_an_unhealthy_canary_pauses_and_nobody_else_is_released(fleet: Fle
     assert fleet.held() == [1, 2, 2]
 
 
-async def test_what_failed_may_still_be_taken_back_by_hand(fleet: Fleet) -> None:
+async def test_paused_rollout_can_be_rolled_back_manually(fleet: Fleet) -> None:
     draft = UpdateDraft(on_failure="pause").over(CANARY)
     await fleet.set_up(draft)
     rollout = await fleet.rotate()
@@ -99,7 +99,7 @@ async def test_what_failed_may_still_be_taken_back_by_hand(fleet: Fleet) -> None
         await fleet.actions.pause(fleet.lab.context(), rollout)
     await fleet.report()
     assert fleet.held() == [1, 1, 2]
-    await fleet.actions.rollback(fleet.lab.context(), rollout)
+    await fleet.roll_back(rollout)
     assert fleet.held() == [1, 1, 1]
     await fleet.report()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
@@ -109,7 +109,7 @@ async def test_what_failed_may_still_be_taken_back_by_hand(fleet: Fleet) -> None
         await fleet.actions.resume(fleet.lab.context(), "no-such-rollout")
 
 
-async def test_patience_counts_from_the_release(fleet: Fleet) -> None:
+async def test_rollout_rolls_back_when_the_canary_does_not_report_in_time(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft(patience_s=20.0).over(CANARY))
     rollout = await fleet.rotate()
     fleet.lab.clock.advance(19.0)
@@ -121,8 +121,8 @@ async def test_patience_counts_from_the_release(fleet: Fleet) -> None:
     assert fleet.rollout(rollout).reason.endswith("its files are not in place")
 
 
-async def test_a_node_that_is_down_is_left_behind_and_named(fleet: Fleet) -> None:
-    """It does not stop the others, and takes the change when it comes back."""
+async def test_rollout_skips_a_down_node_and_names_it(fleet: Fleet) -> None:
+    """The skipped node gets the new version when it reconnects."""
     await fleet.set_up()
     away = fleet.nodes[0]
     await fleet.lab.state(away, NodeState.DOWN)
@@ -137,7 +137,7 @@ async def test_a_node_that_is_down_is_left_behind_and_named(fleet: Fleet) -> Non
     assert fleet.held() == [2, 2, 2]
 
 
-async def test_canaries_are_chosen_among_nodes_that_answer(fleet: Fleet) -> None:
+async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
     await fleet.set_up()
     for node in fleet.nodes[:2]:
         await fleet.lab.state(node, NodeState.DOWN)
@@ -145,9 +145,8 @@ async def test_canaries_are_chosen_among_nodes_that_answer(fleet: Fleet) -> None
     assert fleet.changed() == fleet.nodes[2]
 
 
-async def test_what_takes_over_goes_on_from_what_tasks_hold(fleet: Fleet) -> None:
-    """The canary of the older rotation keeps its version until the newer one's turn, and what was
-    good before the older one is what a failure brings back."""
+async def test_superseding_rollout_rolls_back_to_the_last_good_version(fleet: Fleet) -> None:
+    """The first rollout's canary keeps its version until the second rollout reaches that node."""
     await fleet.set_up()
     first = await fleet.rotate()
     canary = fleet.changed()
@@ -166,7 +165,7 @@ async def test_what_takes_over_goes_on_from_what_tasks_hold(fleet: Fleet) -> Non
     assert fleet.held() == [1, 1, 1]
 
 
-async def test_a_node_placed_before_the_canary_passed_gets_what_was_before(fleet: Fleet) -> None:
+async def test_new_node_gets_the_old_version_until_the_canary_has_passed(fleet: Fleet) -> None:
     await fleet.set_up()
     await fleet.rotate()
     early = await fleet.lab.join("n3")
@@ -179,7 +178,7 @@ async def test_a_node_placed_before_the_canary_passed_gets_what_was_before(fleet
     assert fleet.assigned(late) == 2
 
 
-async def test_what_cannot_be_taken_back_is_paused(fleet: Fleet) -> None:
+async def test_failed_rollout_pauses_if_the_old_version_is_destroyed(fleet: Fleet) -> None:
     await fleet.set_up()
     rollout = await fleet.rotate()
     secret = fleet.lab.view.secret_by_name("db")
@@ -196,7 +195,7 @@ async def test_what_cannot_be_taken_back_is_paused(fleet: Fleet) -> None:
     assert "no space; it cannot be rolled back" in record.reason
 
 
-async def test_a_failure_on_the_way_back_is_told_and_ends_it(fleet: Fleet) -> None:
+async def test_failure_during_rollback_fails_the_rollout_and_is_reported(fleet: Fleet) -> None:
     await fleet.set_up(health=HealthDraft(process=True))
     rollout = await fleet.rotate()
     canary = fleet.changed()
@@ -208,7 +207,7 @@ async def test_a_failure_on_the_way_back_is_told_and_ends_it(fleet: Fleet) -> No
     assert fleet.held() == [1, 1, 1]
 
 
-async def test_a_failure_that_does_not_matter_is_noted(fleet: Fleet) -> None:
+async def test_on_failure_continue_updates_other_nodes_and_records_the_error(fleet: Fleet) -> None:
     draft = UpdateDraft(parallelism=1, on_failure=FailureAction.CONTINUE)
     await fleet.set_up(draft)
     rollout = await fleet.rotate()
@@ -228,7 +227,7 @@ async def test_a_failure_that_does_not_matter_is_noted(fleet: Fleet) -> None:
     ]
 
 
-async def test_deployers_act_on_rollouts_of_their_own_alone(fleet: Fleet) -> None:
+async def test_auditor_and_unrelated_deployer_cannot_pause_a_rollout(fleet: Fleet) -> None:
     await fleet.set_up()
     fleet.lab.clock.advance(1.0)
     rollout = await fleet.rotate()
@@ -243,8 +242,7 @@ async def test_deployers_act_on_rollouts_of_their_own_alone(fleet: Fleet) -> Non
     assert newest["before"] == 1
 
 
-async def test_nodes_are_counted_once_whatever_runs_there(lab: ControlLab) -> None:
-    """Two services on n1 and one on n2 are three tasks on two nodes."""
+async def test_rollout_progress_counts_a_node_with_two_tasks_once(lab: ControlLab) -> None:
     states = (("a", "n1", "done"), ("b", "n1", "pending"), ("a", "n2", "done"))
     targets = tuple(
         RolloutTarget(ServiceId(service), NodeId(node), TargetState(state))

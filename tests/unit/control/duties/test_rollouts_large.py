@@ -1,4 +1,4 @@
-"""Rollouts of many tasks, whose steps are records of their own, over a real store."""
+"""Tests large rollouts, which store each step as a separate small record."""
 
 import dataclasses
 
@@ -29,19 +29,19 @@ COUNT = FEW_TARGETS + GROUP
 
 
 class LargeFleet(Fleet):
-    """A rotation in groups; the duty learns of changes as its loop does."""
+    """A fleet with many nodes, in which a rotation is rolled out to one group at a time."""
 
     async def begin(self, count=COUNT):
         self.nodes = [f"n{number:04}" for number in range(count)]
         ready = {"state": NodeState.READY, "manager_id": MANAGER, "session_id": "s", "since": 0.0}
-        statuses = [NodeStatusRecord(id=one, **ready) for one in self.nodes]
-        nodes = [replace(node(one), serials=("1",)) for one in self.nodes]
+        statuses = [NodeStatusRecord(id=node_id, **ready) for node_id in self.nodes]
+        nodes = [replace(node(node_id), serials=("1",)) for node_id in self.nodes]
         await self.write_all([*nodes, *statuses])
         await self.lab.secret("db")
         draft = drafted("app", "db", global_=True, update=UpdateDraft())
         await self.lab.services.create(self.lab.context(), draft)
         await self.settle()
-        await self.answer(self.nodes)
+        await self.report_files(self.nodes)
         await self.settle()
         self.id = await self.rotate(PolicyChange(parallelism=GROUP))
         self.lab.view.subscribe(self.duty._concerns)
@@ -54,30 +54,32 @@ class LargeFleet(Fleet):
     async def write_all(self, records):
         for start in range(0, len(records), 100):
             some = records[start : start + 100]
-            found = [(self.lab.view.table(one.kind).get(one.id), one) for one in some]
-            steps = [Create(one) if was is None else Replace(was, one) for was, one in found]
+            found = [(self.lab.view.table(record.kind).get(record.id), record) for record in some]
+            steps = [Create(new) if old is None else Replace(old, new) for old, new in found]
             await self.lab.store.commit(Write(tuple(steps)))
 
-    async def answer(self, nodes):
+    async def report_files(self, nodes):
         db = self.lab.view.secret_by_name("db").record.id
         await self.write_all([
             TaskStatusRecord(
-                id=self.task(one).id, spec_number=1, at=0.0,
-                mounted=(MountedVersion(db, self.assigned(one), 0.0),),
+                id=self.task(node_id).id, spec_number=1, at=0.0,
+                mounted=(MountedVersion(db, self.assigned(node_id), 0.0),),
             )
-            for one in nodes
+            for node_id in nodes
         ])  # fmt: skip
 
-    def released(self):
-        return [one.node_id for one in self.record.targets if one.state is TargetState.RELEASED]
+    def list_released_nodes(self):
+        return [
+            target.node_id for target in self.record.targets if target.state is TargetState.RELEASED
+        ]
 
-    async def next_group(self):
-        await self.answer(self.released())
+    async def complete_group(self):
+        await self.report_files(self.list_released_nodes())
         await self.duty.round()
 
     async def finish(self):
         for _ in range(len(self.nodes) // GROUP):
-            await self.next_group()
+            await self.complete_group()
 
 
 @pytest.fixture
@@ -85,35 +87,35 @@ async def large(lab):
     return await LargeFleet(lab).begin()
 
 
-async def cost_of_a_group(directory, seed, count):
-    """Return what the third group costs the holder of the duty and another manager together."""
+async def measure_group_cost(directory, seed, count):
+    """Return the engine operations and the work that releasing the third group costs."""
     directory.mkdir()
     async with sqlite_lab(directory, seed) as stores:
         engine = CountingEngine(stores.engine)
         lab = ControlLab(stores, await stores.open("m1", engine=engine))
         await lab.initialise()
         fleet = await LargeFleet(lab).begin(count)
-        await fleet.next_group()
-        await fleet.answer(fleet.released())
+        await fleet.complete_group()
+        await fleet.report_files(fleet.list_released_nodes())
         other, woken = await stores.open("m2", "b2"), set()
 
         def wake(change):
-            for one in change.changed:
-                if one.kind is Kind.ROLLOUT:
-                    woken.update(nodes_moved(one.before, one.after)[0])
+            for update in change.changed:
+                if update.kind is Kind.ROLLOUT:
+                    woken.update(nodes_moved(update.before, update.after)[0])
 
         other.view.subscribe(wake)
         with engine.counting() as counts:
             await fleet.duty.round()
             await other.view.wait_for(lab.view.revision, 5.0)
-        assert woken == set(fleet.released()) == set(fleet.nodes[2 * GROUP : 3 * GROUP])
+        assert woken == set(fleet.list_released_nodes()) == set(fleet.nodes[2 * GROUP : 3 * GROUP])
         assert other.view.rollouts[fleet.id].record == fleet.record
         return counts
 
 
-async def test_a_group_costs_the_same_in_a_larger_fleet(tmp_path, seed):
-    small = await cost_of_a_group(tmp_path / "small", seed, COUNT)
-    large = await cost_of_a_group(tmp_path / "large", seed, 5 * COUNT)
+async def test_cost_of_a_rollout_group_does_not_grow_with_the_fleet(tmp_path, seed):
+    small = await measure_group_cost(tmp_path / "small", seed, COUNT)
+    large = await measure_group_cost(tmp_path / "large", seed, 5 * COUNT)
     assert large.transactions == 1, "the step and its audit link"
     assert large.operations == 2, "the step and its audit link"
     assert large.written_bytes <= min(small.written_bytes + 100, 1_000 + 2 * GROUP * 100)
@@ -121,25 +123,25 @@ async def test_a_group_costs_the_same_in_a_larger_fleet(tmp_path, seed):
     assert large.work <= 1.05 * small.work
 
 
-async def test_the_reports_of_a_group_share_a_step_unless_one_is_late(large):
-    steps, (*early, late) = large.record.steps, large.released()
-    for one in early:
-        await large.answer([one])
+async def test_reports_of_a_group_are_stored_in_one_step_unless_a_node_is_late(large):
+    steps, (*early, late) = large.record.steps, large.list_released_nodes()
+    for node_id in early:
+        await large.report_files([node_id])
         await large.duty.round()
     assert large.record.steps == steps
     assert large.duty._rollouts.next_look_s() <= COLLECT_S
     large.lab.clock.advance(COLLECT_S)
     await large.duty.round()
     assert large.record.steps == steps + 1
-    assert large.released() == [late]
-    await large.next_group()
+    assert large.list_released_nodes() == [late]
+    await large.complete_group()
     assert large.record.steps == steps + 2
-    assert len(large.released()) == GROUP
+    assert len(large.list_released_nodes()) == GROUP
 
 
-async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end(large, stores):
-    await large.next_group()
-    await large.next_group()
+async def test_new_leader_resumes_rollout_from_step_records_and_later_deletes_them(large, stores):
+    await large.complete_group()
+    await large.complete_group()
     assert len(large.lab.view.rollout_steps) >= 3
     later = LargeFleet(ControlLab(stores, await stores.open("m2", "b2")))
     later.nodes, later.id = large.nodes, large.id
@@ -148,7 +150,7 @@ async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end
     assert later.held() == [1] * (COUNT - 3 * GROUP) + [2] * 3 * GROUP
     await later.finish()
     assert later.record.state is RolloutState.FINISHED
-    assert {one.state for one in later.record.targets} == {TargetState.DONE}
+    assert {target.state for target in later.record.targets} == {TargetState.DONE}
     await later.lab.store.commit(Write(tuple(overdue(later.lab.view, 0.0, 0.0))))
     assert len(later.lab.view.rollout_steps) == 0
     assert (await stores.open("m3", "b3")).view.rollouts[large.id].record == later.record
@@ -156,10 +158,10 @@ async def test_a_new_holder_continues_from_the_steps_and_removes_them_at_the_end
 
 @pytest.mark.threat("T-177")
 @pytest.mark.control("T-177", without="cluster/store/rollout_journal.py::next_step_id")
-async def test_a_write_that_missed_a_step_is_refused(large, monkeypatch):
-    """Else a manager that lags would store a pause that does not know who was released."""
+async def test_rollout_write_based_on_a_stale_step_is_refused(large, monkeypatch):
+    """Otherwise a lagging manager could pause a rollout and forget which nodes were updated."""
     stale = large.lab.view.rollouts[large.id]
-    await large.next_group()
+    await large.complete_group()
     pause = Write((Replace(stale, replace(stale.record, state=RolloutState.PAUSED)),))
     with pytest.raises(StaleVersion):
         await large.lab.store.commit(pause)
@@ -169,15 +171,15 @@ async def test_a_write_that_missed_a_step_is_refused(large, monkeypatch):
 
 
 @pytest.mark.threat("T-177")
-async def test_no_group_is_released_after_a_pause_and_all_return_in_a_rollback(large):
+async def test_pause_stops_further_groups_and_rollback_reverts_all_nodes(large):
     view, store = large.lab.view, large.lab.store
-    await large.next_group()
+    await large.complete_group()
     stale = view.rollouts[large.id]
     steps = view.rollout_steps.write(stale, replace(stale.record, rested_since=1.0))
     await large.actions.pause(large.lab.context(), large.id)
     with pytest.raises(StaleVersion):
         await store.commit(Write(tuple(steps)))
-    await large.next_group()
+    await large.complete_group()
     assert large.held().count(2) == 2 * GROUP
     await large.actions.resume(large.lab.context(), large.id)
     await large.duty.round()
@@ -185,17 +187,17 @@ async def test_no_group_is_released_after_a_pause_and_all_return_in_a_rollback(l
     await large.actions.rollback(large.lab.context(), large.id)
     await large.duty.round()
     assert set(large.held()) == {1}
-    await large.answer(large.released()[:GROUP])
+    await large.report_files(large.list_released_nodes()[:GROUP])
     large.lab.clock.advance(COLLECT_S)
     await large.duty.round()
     assert large.record.state is RolloutState.ROLLING_BACK
-    await large.next_group()
+    await large.complete_group()
     assert large.record.state is RolloutState.ROLLED_BACK
 
 
-async def test_a_follower_gets_only_the_tasks_that_changed(large, monkeypatch):
+async def test_inspect_since_a_step_returns_only_the_changed_tasks(large, monkeypatch):
     seen = large.status.inspect(ADMIN, large.id)
-    await large.next_group()
+    await large.complete_group()
     whole = large.status.inspect(ADMIN, large.id)
     changes = large.status.inspect(ADMIN, large.id, seen["step"])
     assert "places" not in whole
@@ -209,23 +211,23 @@ async def test_a_follower_gets_only_the_tasks_that_changed(large, monkeypatch):
     assert large.status.inspect(ADMIN, large.id, whole["step"] + 1) == whole
     # After many steps the record includes them, and what they changed is no longer known.
     monkeypatch.setattr(rollout_journal, "MAX_STEPS", large.record.steps)
-    await large.next_group()
+    await large.complete_group()
     again = large.status.inspect(ADMIN, large.id, whole["step"])
     assert again["step"] == whole["step"] + 1
     assert len(again["targets"]) == COUNT
     assert len([*large.lab.view.rollout_steps.unneeded()]) == large.record.steps
 
 
-async def test_a_rollout_has_steps_only_from_the_end_of_the_upgrade(tmp_path, seed):
+async def test_step_records_are_written_only_after_the_store_upgrade(tmp_path, seed):
     async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         fleet = await LargeFleet(lab).begin()
-        await fleet.next_group()
+        await fleet.complete_group()
         assert len(lab.view.rollout_steps) == 0
         assert fleet.held().count(2) == 2 * GROUP
         await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=FORMAT_3))
-        await fleet.next_group()
+        await fleet.complete_group()
         assert len(lab.view.rollout_steps) == 1
         assert fleet.held().count(2) == 3 * GROUP
         await fleet.finish()
@@ -233,8 +235,8 @@ async def test_a_rollout_has_steps_only_from_the_end_of_the_upgrade(tmp_path, se
 
 
 @pytest.mark.threat("T-177")
-async def test_a_damaged_step_stops_deliveries_and_does_not_change_who_is_released(large, stores):
-    await large.next_group()
+async def test_damaged_rollout_step_raises_integrity_error(large, stores):
+    await large.complete_group()
     key = stores.key(Kind.ROLLOUT_STEP, step_id(large.id, large.record.steps))
     await stores.put_raw(key, (await stores.entry(key)).value[:-1])
     restarted = await stores.open("m2", "b2")

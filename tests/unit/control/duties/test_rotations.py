@@ -1,4 +1,4 @@
-"""Rotations that the cluster carries out, over a real store, with a third party at the port."""
+"""Tests the rotation duty on a real store, with a fake third party behind the hook."""
 
 import asyncio
 from dataclasses import replace
@@ -32,20 +32,18 @@ PREPARE, CONFIRM, RETIRE, ROLLBACK = (
 )
 
 
-async def test_rotation_changes_the_third_party_before_and_after(rotating: RotationLab) -> None:
+async def test_rotation_calls_prepare_confirm_and_retire_hooks_in_order(rotating: RotationLab):
     operation = await rotating.start()
     await rotating.carry_out()
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
-    assert {told.operation for told in rotating.party.told} == {operation}
+    assert {call.operation for call in rotating.party.told} == {operation}
     assert rotating.rotation.step is RotationStep.DONE
     assert rotating.secret.primary.number == 2
     assert rotating.state(1) == VersionState.RETIRED
     assert rotating.party.accepted == {rotating.value()}
 
 
-async def test_old_version_is_primary_until_the_third_party_is_prepared(
-    rotating: RotationLab,
-) -> None:
+async def test_old_version_is_primary_until_the_third_party_is_prepared(rotating: RotationLab):
     rotating.party.refuses.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=3)
@@ -54,8 +52,8 @@ async def test_old_version_is_primary_until_the_third_party_is_prepared(
     assert rotating.rotation.error == "prepare: the hook ended with exit status 1"
 
 
-async def test_failed_preparation_is_taken_back(rotating: RotationLab) -> None:
-    """Also what was carried out, and whose answer was lost."""
+async def test_failed_prepare_hook_is_rolled_back(rotating: RotationLab) -> None:
+    """The third party applies the change here, but its response is lost."""
     rotating.party.lost.add(PREPARE)
     await rotating.start()
     await rotating.carry_out(moves=30, step_s=10)
@@ -67,7 +65,7 @@ async def test_failed_preparation_is_taken_back(rotating: RotationLab) -> None:
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_unconfirmed_version_gives_way_to_the_one_before(rotating: RotationLab) -> None:
+async def test_failed_confirm_hook_restores_the_previous_version(rotating: RotationLab) -> None:
     rotating.party.refuses.add(CONFIRM)
     await rotating.start()
     await rotating.carry_out(moves=60, step_s=10)
@@ -79,10 +77,7 @@ async def test_unconfirmed_version_gives_way_to_the_one_before(rotating: Rotatio
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_version_before_keeps_its_value_until_the_third_party_confirmed(
-    rotating: RotationLab,
-) -> None:
-    """With `--keep 0` too: there is a way back as long as one may be needed."""
+async def test_previous_value_survives_keep_0_until_the_hook_confirms(rotating: RotationLab):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, keep=0))
     rotating.party.refuses.add(CONFIRM)
     await rotating.start()
@@ -91,7 +86,7 @@ async def test_version_before_keeps_its_value_until_the_third_party_confirmed(
     assert rotating.value() == b"first"
 
 
-async def test_refused_retirement_is_told_and_tried_until_the_next_rotation(
+async def test_failed_retire_hook_is_reported_and_does_not_block_next_rotation(
     rotating: RotationLab,
 ) -> None:
     rotating.party.refuses.add(RETIRE)
@@ -130,7 +125,7 @@ async def test_old_credential_is_retired_after_the_overlap(rotating: RotationLab
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
 
 
-async def test_rotation_by_hand_wins(rotating: RotationLab) -> None:
+async def test_manual_rotation_aborts_a_running_generated_rotation(rotating: RotationLab) -> None:
     control = rotating.control
     rotating.party.refuses.add(PREPARE)
     await rotating.start()
@@ -143,11 +138,9 @@ async def test_rotation_by_hand_wins(rotating: RotationLab) -> None:
     assert rotating.value(2) is None
 
 
-async def test_rollout_that_goes_back_takes_the_third_party_along(
-    rotating: RotationLab,
-) -> None:
+async def test_rolled_back_rollout_calls_the_rollback_hook(rotating: RotationLab):
     control = rotating.control
-    await _gate(rotating, FailureAction.ROLLBACK)
+    await set_canary_policy(rotating, FailureAction.ROLLBACK)
     await rotating.start()
     duty = rotating.duty()
     for _ in range(4):
@@ -165,7 +158,7 @@ async def test_rollout_that_goes_back_takes_the_third_party_along(
 
 async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> None:
     control = rotating.control
-    await _gate(rotating, FailureAction.PAUSE)
+    await set_canary_policy(rotating, FailureAction.PAUSE)
     await rotating.start()
     duty = rotating.duty()
     for _ in range(4):
@@ -183,8 +176,8 @@ async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> No
     assert rotating.party.actions() == [PREPARE, ROLLBACK]
 
 
-async def _gate(rotating: RotationLab, action: FailureAction) -> None:
-    """Let the service's changes go out one by one, and stop when one fails."""
+async def set_canary_policy(rotating: RotationLab, action: FailureAction) -> None:
+    """Give the service `web` an update policy with one canary and this failure action."""
     control = rotating.control
     draft = drafted("web", "db", update=UpdateDraft(canary=1, on_failure=action))
     await control.services.update(control.context(), "web", draft)
@@ -194,13 +187,13 @@ async def _gate(rotating: RotationLab, action: FailureAction) -> None:
     await rotating.apply()
 
 
-async def test_eviction_rotates_what_the_node_held(rotating: RotationLab) -> None:
+async def test_eviction_rotates_the_secrets_that_the_node_held(rotating: RotationLab) -> None:
     control = rotating.control
     evictions = Evictions(control.requests, control.nodes, rotating.scheduled)
-    await control.write(_receipt(rotating))
-    answer = await evictions.evict(control.context(), "n1", Eviction(rotate=True))
-    assert answer.body["rotating"] == 1
-    assert answer.body["must_rotate"] == 0
+    await control.write(build_receipt(rotating))
+    response = await evictions.evict(control.context(), "n1", Eviction(rotate=True))
+    assert response.body["rotating"] == 1
+    assert response.body["must_rotate"] == 0
     await control.settle(control.duty())
     duty = rotating.duty()
     for _ in range(MOVES):
@@ -210,7 +203,7 @@ async def test_eviction_rotates_what_the_node_held(rotating: RotationLab) -> Non
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-def _receipt(rotating: RotationLab) -> ReceiptRecord:
+def build_receipt(rotating: RotationLab) -> ReceiptRecord:
     service = rotating.control.view.service_by_name("web")
     assert service is not None
     secret_id, service_id = SecretId(rotating.secret.id), ServiceId(service.record.id)
@@ -226,7 +219,7 @@ def _receipt(rotating: RotationLab) -> ReceiptRecord:
     )
 
 
-async def test_pinned_version_ends_a_rotation_and_is_named(rotating: RotationLab) -> None:
+async def test_rotation_skips_retire_hook_for_a_pinned_version_and_says_so(rotating: RotationLab):
     await rotating.control.service(
         "old", references=(ReferenceDraft(source="db", version=1),), uid=21_001
     )
@@ -240,7 +233,7 @@ async def test_pinned_version_ends_a_rotation_and_is_named(rotating: RotationLab
 # --- duty ---------------------------------------------------------------------------------------
 
 
-async def test_holder_that_was_replaced_writes_nothing(
+async def test_rotation_duty_calls_no_hook_after_losing_leadership(
     rotating: RotationLab, stores: StoreLab
 ) -> None:
     first = await stores.engine.campaign("placement", "m1", 5.0)
@@ -258,8 +251,7 @@ async def test_holder_that_was_replaced_writes_nothing(
     assert rotating.party.told == []
 
 
-async def test_hook_is_told_only_what_is_on_record(rotating: RotationLab) -> None:
-    """The record comes first, for a third party as for a node."""
+async def test_hook_is_called_only_after_the_rotation_step_is_stored(rotating: RotationLab) -> None:
     written: list[Write] = []
 
     def guarded(write: Write) -> Write:
@@ -276,7 +268,7 @@ async def test_hook_is_told_only_what_is_on_record(rotating: RotationLab) -> Non
     assert {entry.action for write in written for entry in write.audit} == {"rotation.step"}
 
 
-async def test_running_duty_needs_nobody(rotating: RotationLab) -> None:
+async def test_running_rotation_loop_picks_up_a_new_rotation(rotating: RotationLab) -> None:
     running = asyncio.create_task(rotating.duty().run())
     try:
         await rotating.start()
@@ -302,7 +294,7 @@ async def test_secret_with_too_many_active_versions_is_not_rotated(rotating: Rot
     assert rotating.secret.primary.number == MAX_ACTIVE + 1
 
 
-async def test_hook_that_hangs_holds_up_its_own_secret_alone(rotating: RotationLab) -> None:
+async def test_hanging_hook_does_not_block_rotations_of_other_secrets(rotating: RotationLab):
     control = rotating.control
     rotating.party.hangs = asyncio.Event()
     await control.secret("other")
@@ -314,7 +306,7 @@ async def test_hook_that_hangs_holds_up_its_own_secret_alone(rotating: RotationL
                 await asyncio.sleep(0.01)
             context = control.context()
             await rotating.scheduled.start(context, "other", RotationDraft(generator="hex"))
-            while _primary(rotating, "other") == 1:  # noqa: ASYNC110  # polled
+            while get_primary_number(rotating, "other") == 1:  # noqa: ASYNC110  # polled
                 await asyncio.sleep(0.01)
             assert rotating.secret.primary.number == 1
             rotating.party.hangs.set()
@@ -325,7 +317,7 @@ async def test_hook_that_hangs_holds_up_its_own_secret_alone(rotating: RotationL
         await asyncio.wait([running])
 
 
-def _primary(rotating: RotationLab, name: str) -> int:
+def get_primary_number(rotating: RotationLab, name: str) -> int:
     stored = rotating.control.view.secret_by_name(name)
     assert stored is not None
     return stored.record.primary.number

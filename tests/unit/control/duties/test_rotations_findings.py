@@ -1,4 +1,4 @@
-"""The command that the finding of a failed rotation gives ends that finding."""
+"""The command that `status` suggests for a failed rotation resolves the problem."""
 
 import pytest
 
@@ -18,28 +18,28 @@ async def failing(lab) -> RotationLab:
     return rotating
 
 
-def last_commands(rotating: RotationLab, principal=ADMIN) -> list[str]:
+def list_suggested_commands(rotating: RotationLab, principal=ADMIN) -> list[str]:
     found = failed_rotations(rotating.control.view, principal)
     return [fix["command"] for finding in found for fix in finding.get("fixes", [])[-1:]]
 
 
-async def test_a_rotation_that_is_retried_can_be_cancelled(failing: RotationLab) -> None:
-    assert last_commands(failing) == ["strongroom secret rotate db --give-up"]
-    assert last_commands(failing, AUDITOR) == []
+async def test_status_suggests_give_up_for_a_rotation_that_is_retrying(failing: RotationLab):
+    assert list_suggested_commands(failing) == ["strongroom secret rotate db --give-up"]
+    assert list_suggested_commands(failing, AUDITOR) == []
     await failing.scheduled.give_up(failing.control.context(), "db")
     await failing.carry_out()
     assert list(failed_rotations(failing.control.view, ADMIN)) == []
 
 
 @pytest.mark.parametrize("has_schedule", [True, False])
-async def test_a_rotation_that_has_failed_is_repeated(
+async def test_status_suggests_rotating_again_after_a_failed_rotation(
     failing: RotationLab, has_schedule: bool
 ) -> None:
     await failing.carry_out(step_s=600)
     failing.party.refuses.clear()
     if not has_schedule:
         await failing.scheduled.remove_schedule(failing.control.context(), "db", hook=True)
-    (command,) = last_commands(failing)
+    (command,) = list_suggested_commands(failing)
     assert command.startswith("strongroom secret rotate db --generate")
     kind = command.partition("--generate")[2].split()[:1]
     await failing.start(**({"generator": kind[0]} if kind else {}))

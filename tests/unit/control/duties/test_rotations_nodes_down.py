@@ -1,4 +1,4 @@
-"""Rotations while the nodes of a secret count as down, and their programs may still run."""
+"""Tests rotations while a secret's nodes are down, but their programs may still be running."""
 
 import pytest
 
@@ -26,7 +26,7 @@ async def test_old_password_works_until_a_task_has_the_new_one(
     assert rotating.findings() == []
 
 
-async def test_one_task_with_the_new_password_is_enough(rotating: RotationLab) -> None:
+async def test_old_password_is_revoked_once_any_task_has_the_new_password(rotating: RotationLab):
     other = await add_task(rotating)
     await rotate_without_node(rotating)
     await rotating.control.mounted("web", other, {"db": 2})
@@ -34,7 +34,7 @@ async def test_one_task_with_the_new_password_is_enough(rotating: RotationLab) -
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_task_that_moved_must_report_the_new_password(rotating: RotationLab) -> None:
+async def test_revocation_waits_until_a_moved_task_reports_the_new_password(rotating: RotationLab):
     await rotate_without_node(rotating)
     other = await rotating.control.join("n2")
     placement = rotating.control.duty()
@@ -49,7 +49,7 @@ async def test_task_that_moved_must_report_the_new_password(rotating: RotationLa
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_urgent_rotation_ends_the_wait(rotating: RotationLab) -> None:
+async def test_urgent_rotation_revokes_old_passwords_while_the_node_is_down(rotating: RotationLab):
     await rotate_without_node(rotating)
     await rotate_without_node(rotating, overlap_s=0.0)
     assert rotating.party.accepted == {rotating.value(3)}
@@ -68,7 +68,7 @@ async def test_cancelled_rotation_leaves_the_password_that_the_node_has(
     assert rotating.party.accepted == {b"first"}
 
 
-async def test_rotation_without_a_hook_does_not_wait(rotating: RotationLab) -> None:
+async def test_rotation_without_a_hook_does_not_wait_for_a_down_node(rotating: RotationLab) -> None:
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     await rotate_without_node(rotating)
     assert rotating.rotation.step is RotationStep.DONE

@@ -1,4 +1,4 @@
-"""When a schedule with a hook waits for a node, and when it repeats a failed `prepare`."""
+"""Tests when a scheduled rotation waits for a node, and when a failed one is retried."""
 
 import msgspec
 import pytest
@@ -17,13 +17,13 @@ from tests.unit.control.duties.rotation_steps import (
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 
-async def become_due(rotating: RotationLab) -> None:
+async def advance_until_due(rotating: RotationLab) -> None:
     clock = rotating.control.clock
     clock.advance(rotating.secret.schedule.next_at - clock.now_s() + 1)
 
 
 async def is_rotated_without_n1(rotating: RotationLab) -> bool:
-    await become_due(rotating)
+    await advance_until_due(rotating)
     await rotating.control.state(rotating.node_id, NodeState.DOWN)
     before = rotating.secret.next_number
     await run_managers(rotating)
@@ -37,18 +37,18 @@ async def test_schedule_waits_while_the_only_task_is_down(rotating: RotationLab)
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_one_task_that_is_up_is_enough(rotating: RotationLab) -> None:
+async def test_schedule_rotates_if_at_least_one_task_is_up(rotating: RotationLab) -> None:
     await add_task(rotating)
     assert await is_rotated_without_n1(rotating)
 
 
-async def test_secret_without_a_hook_does_not_wait(rotating: RotationLab) -> None:
+async def test_schedule_without_a_hook_does_not_wait_for_a_down_node(rotating: RotationLab) -> None:
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     assert await is_rotated_without_n1(rotating)
 
 
 @pytest.mark.parametrize("has_pin", [False, True])
-async def test_secret_that_no_task_follows_waits_only_for_a_pin(
+async def test_schedule_of_unused_secret_waits_for_a_down_node_only_if_pinned(
     rotating: RotationLab, has_pin: bool
 ) -> None:
     control = rotating.control
@@ -59,14 +59,16 @@ async def test_secret_that_no_task_follows_waits_only_for_a_pin(
     assert await is_rotated_without_n1(rotating) is not has_pin
 
 
-async def test_exposed_primary_does_not_wait(rotating: RotationLab) -> None:
+async def test_schedule_of_exposed_secret_does_not_wait_for_a_down_node(rotating: RotationLab):
     exposed = msgspec.structs.replace(rotating.secret.primary, exposed_at=1.0, exposed_by="n9")
     await rotating.control.write(msgspec.structs.replace(rotating.secret, versions=(exposed,)))
     assert await is_rotated_without_n1(rotating)
 
 
 @pytest.mark.parametrize("draft", [{}, {"overlap_s": 0.0}])
-async def test_request_passes_a_schedule_that_waits(rotating: RotationLab, draft: dict) -> None:
+async def test_requested_rotation_runs_while_the_schedule_waits_for_a_node(
+    rotating: RotationLab, draft: dict
+) -> None:
     assert not await is_rotated_without_n1(rotating)
     await rotating.start(**draft)
     await run_managers(rotating)
@@ -79,45 +81,43 @@ async def test_revocation_goes_on_while_the_schedule_waits(rotating: RotationLab
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def fail(rotating: RotationLab) -> float:
+async def run_failing_rotation(rotating: RotationLab) -> float:
     """Let a rotation fail, and return the time until the schedule is due."""
     await rotating.carry_out(moves=20, step_s=20)
     assert rotating.rotation.step is RotationStep.FAILED
     return rotating.secret.schedule.next_at - rotating.control.clock.now_s()
 
 
-async def test_failed_prepare_is_repeated_until_five_revocations_fail(
-    rotating: RotationLab,
-) -> None:
+async def test_failed_prepare_is_repeated_until_five_revocations_fail(rotating: RotationLab):
     rotating.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
     for failing in range(6):
         assert len(rotating.secret.revocations) == failing
-        await become_due(rotating)
-        left_s = await fail(rotating)
+        await advance_until_due(rotating)
+        left_s = await run_failing_rotation(rotating)
         assert HOUR_S / 2 < left_s <= HOUR_S if failing < 5 else left_s > EVERY_S / 2
 
 
 async def test_refused_credential_is_not_tried_again_early(rotating: RotationLab) -> None:
     rotating.party.locks_out = True
-    await become_due(rotating)
-    assert await fail(rotating) > EVERY_S / 2
+    await advance_until_due(rotating)
+    assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
 async def test_failed_confirm_is_not_tried_again_early(rotating: RotationLab) -> None:
     rotating.party.refuses.add(HookAction.CONFIRM)
-    await become_due(rotating)
-    assert await fail(rotating) > EVERY_S / 2
+    await advance_until_due(rotating)
+    assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
-async def test_failed_request_is_not_repeated(rotating: RotationLab) -> None:
+async def test_failed_manual_rotation_is_not_retried_early(rotating: RotationLab) -> None:
     rotating.party.refuses.add(HookAction.PREPARE)
     await rotating.start()
-    assert await fail(rotating) > EVERY_S / 2
+    assert await run_failing_rotation(rotating) > EVERY_S / 2
 
 
-async def test_retry_does_not_lengthen_a_short_period(rotating: RotationLab) -> None:
+async def test_retry_delay_does_not_exceed_a_short_rotation_interval(rotating: RotationLab) -> None:
     draft = ScheduleDraft(every_s=HOUR_S / 4)
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", draft)
     rotating.party.refuses.add(HookAction.PREPARE)
-    await become_due(rotating)
-    assert await fail(rotating) < HOUR_S / 4
+    await advance_until_due(rotating)
+    assert await run_failing_rotation(rotating) < HOUR_S / 4

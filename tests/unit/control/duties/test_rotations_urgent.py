@@ -1,4 +1,4 @@
-"""Rotations that meet another one: urgent, queued and scheduled. Judged at the third party."""
+"""Tests urgent (zero overlap), queued and scheduled rotations while another one is running."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 async def test_urgent_rotation_leaves_only_a_value_that_no_node_had(
     rotating: RotationLab, moves: int
 ) -> None:
-    """Whatever step the open rotation is in."""
+    """The urgent request arrives at each step of a running rotation in turn."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves)
@@ -36,7 +36,7 @@ async def test_urgent_rotation_leaves_only_a_value_that_no_node_had(
 
 
 @pytest.mark.parametrize("step", [RotationStep.REVERT, RotationStep.ROLLBACK])
-async def test_urgent_rotation_follows_one_that_is_rolled_back(
+async def test_urgent_rotation_completes_after_a_running_rollback(
     rotating: RotationLab, step: RotationStep
 ) -> None:
     rotating.party.refuses.add(HookAction.CONFIRM)
@@ -56,7 +56,7 @@ async def test_urgent_rotation_follows_one_that_is_rolled_back(
 async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The thief has the version that is in its overlap."""
+    """The leaked version is no longer primary, but is still valid because of its overlap."""
 
     async def is_accepted_afterwards() -> bool:
         stolen = rotating.value()
@@ -70,14 +70,12 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
     assert await is_accepted_afterwards()
 
 
-async def test_running_overlap_ends_before_the_next_value_is_prepared(
-    rotating: RotationLab,
-) -> None:
+async def test_running_overlap_ends_before_the_next_value_is_prepared(rotating: RotationLab):
     """A third party may have room for two credentials only."""
     await in_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.carry_out()
-    calls = [(told.action.value, told.previous) for told in rotating.party.told[2:]]
+    calls = [(call.action.value, call.previous) for call in rotating.party.told[2:]]
     assert calls == [("retire", 1), ("prepare", 2), ("confirm", 2), ("retire", 2)]
 
 
@@ -111,7 +109,7 @@ async def test_urgent_rotation_replaces_a_paused_rollout_and_has_its_own_policy(
     assert rollout.policy.on_failure is FailureAction.CONTINUE
 
 
-async def test_urgent_request_during_a_call_repeats_no_call(rotating: RotationLab) -> None:
+async def test_urgent_request_during_a_hook_call_does_not_repeat_the_call(rotating: RotationLab):
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotating.start()
     await rotating.carry_out(moves=1)
@@ -123,16 +121,16 @@ async def test_urgent_request_during_a_call_repeats_no_call(rotating: RotationLa
     rotating.party.hangs.set()
     await calling
     await rotating.carry_out()
-    assert [one.value for one in rotating.party.actions()] == ["prepare", "confirm", "retire"]
+    assert [action.value for action in rotating.party.actions()] == ["prepare", "confirm", "retire"]
 
 
 async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLab) -> None:
     await in_overlap(rotating)
-    answer = await rotating.request(generator="hex", overlap_s=60.0)
-    assert answer["queued"] is True
-    assert answer["operation"] == rotating.rotation.id
+    response = await rotating.request(generator="hex", overlap_s=60.0)
+    assert response["queued"] is True
+    assert response["operation"] == rotating.rotation.id
     await rotating.carry_out()
-    own = answer["requested_operation"]
+    own = response["requested_operation"]
     assert rotating.shown(own)["rotation"]["step"] == "queued"
     (finding,) = rotating.findings()
     assert "is queued" in finding
@@ -147,7 +145,9 @@ async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLa
     assert rotating.party.accepted == {rotating.value(3)}
 
 
-async def test_request_for_another_kind_of_value_joins_no_rotation(rotating: RotationLab) -> None:
+async def test_request_with_another_generator_is_queued_as_a_separate_rotation(
+    rotating: RotationLab,
+) -> None:
     await rotating.start()
     assert (await rotating.request(generator="hex"))["queued"] is True
     await rotating.carry_out(moves=20)
@@ -155,7 +155,7 @@ async def test_request_for_another_kind_of_value_joins_no_rotation(rotating: Rot
     assert len(rotating.value()) == 64
 
 
-async def test_later_request_gives_an_urgent_one_no_overlap(rotating: RotationLab) -> None:
+async def test_later_request_does_not_add_an_overlap_to_an_urgent_rotation(rotating: RotationLab):
     await in_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.start(overlap_s=HOUR_S)
@@ -182,7 +182,9 @@ async def test_overlaps_of_other_secrets_block_no_schedule(rotating: RotationLab
     assert rotating.secret.primary.number == 2
 
 
-async def test_own_overlap_blocks_no_schedule_and_is_not_shortened(rotating: RotationLab) -> None:
+async def test_long_overlap_neither_delays_the_schedule_nor_is_shortened_by_it(
+    rotating: RotationLab,
+) -> None:
     await rotating.start(overlap_s=1.5 * EVERY_S)
     await rotating.carry_out()
     rotating.control.clock.advance(EVERY_S)

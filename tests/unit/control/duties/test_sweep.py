@@ -1,4 +1,4 @@
-"""Versions that are retired, values that are destroyed, and old records that are removed."""
+"""Tests the periodic cleanup, which retires versions and deletes old values and records."""
 
 import asyncio
 from collections.abc import Sequence
@@ -34,20 +34,20 @@ from strongroom.cluster.store.view import Stored, View
 from tests.unit.control.lab import ControlLab
 
 
-def _overdue(lab: ControlLab) -> int:
+def count_overdue(lab: ControlLab) -> int:
     return len(overdue(lab.view, lab.clock.now_s(), 0.0))
 
 
-async def test_nothing_is_swept_before_its_time(lab: ControlLab) -> None:
+async def test_sweep_keeps_records_that_have_not_expired(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.token()
-    assert _overdue(lab) == 0
+    assert count_overdue(lab) == 0
 
 
-async def test_replies_to_joins_are_forgotten_and_their_makers_stay(lab: ControlLab) -> None:
+async def test_sweep_deletes_cached_join_replies_but_keeps_nodes_and_operators(lab: ControlLab):
     node_id = await lab.join("n1")
-    answer = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
-    token = JoinToken.parse(str(answer.body["token"]))
+    response = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
+    token = JoinToken.parse(str(response.body["token"]))
     await lab.operators.enrol(
         "127.0.0.1", EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
     )
@@ -62,7 +62,7 @@ async def test_replies_to_joins_are_forgotten_and_their_makers_stay(lab: Control
     assert operator.record.serials
 
 
-async def test_states_of_what_is_gone_are_forgotten(lab: ControlLab) -> None:
+async def test_sweep_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.service("web")
     duty = lab.duty()
@@ -78,17 +78,17 @@ async def test_states_of_what_is_gone_are_forgotten(lab: ControlLab) -> None:
     assert len(lab.view.nodes) == 0
 
 
-async def test_a_sweep_fits_one_write_and_the_next_goes_on(lab: ControlLab) -> None:
+async def test_large_sweep_is_split_over_several_transactions(lab: ControlLab) -> None:
     for _ in range(STEPS_PER_WRITE + 5):
         await lab.token()
     lab.clock.advance(timedelta(hours=2))
-    assert _overdue(lab) == STEPS_PER_WRITE
+    assert count_overdue(lab) == STEPS_PER_WRITE
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
-    assert _overdue(lab) == 0
+    assert count_overdue(lab) == 0
 
 
-async def test_repeated_join_is_served_until_the_sweep(lab: ControlLab) -> None:
+async def test_cached_join_reply_outlives_its_expired_token(lab: ControlLab) -> None:
     token = await lab.token(TokenRole.WORKER, ttl_s=60)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", "127.0.0.1")
@@ -98,7 +98,7 @@ async def test_repeated_join_is_served_until_the_sweep(lab: ControlLab) -> None:
     assert await lab.enrolment.join_node(token, request, "n1", "127.0.0.1") == first
 
 
-def _request(number: int, expires_at: float) -> RequestRecord:
+def build_request_record(number: int, expires_at: float) -> RequestRecord:
     return RequestRecord(
         id=f"r{number}", caller="c", digest="d", status=200, answer=b"{}", expires_at=expires_at
     )
@@ -108,7 +108,7 @@ async def test_a_sweep_goes_on_until_nothing_is_overdue(lab: ControlLab) -> None
     count = 5 * STEPS_PER_WRITE + 7
     for start in range(0, count, 100):
         numbers = range(start, min(start + 100, count))
-        steps = tuple(Create(_request(number, 0.0)) for number in numbers)
+        steps = tuple(Create(build_request_record(number, 0.0)) for number in numbers)
         await lab.store.commit(Write(steps))
     duty = lab.duty()
     await lab.settle(duty, rounds=1)
@@ -121,13 +121,12 @@ async def test_a_sweep_goes_on_until_nothing_is_overdue(lab: ControlLab) -> None
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-    assert _overdue(lab) == 0
+    assert count_overdue(lab) == 0
 
 
 @pytest.mark.parametrize("jump", [timedelta(hours=2), timedelta(hours=-2)])
-async def test_a_calendar_that_jumps_forgets_no_request(lab: ControlLab, jump: timedelta) -> None:
-    """A resend would be carried out again: the age of an id is counted on the clock that never
-    jumps, by the manager that holds the duty."""
+async def test_clock_jump_does_not_expire_request_ids_early(lab: ControlLab, jump: timedelta):
+    """A forgotten request would run twice if resent, so its age is measured in monotonic time."""
     duty = lab.duty()
     lab.clock.jump(lab.clock.now() + jump)
     context = lab.context()
@@ -144,18 +143,18 @@ async def test_a_calendar_that_jumps_forgets_no_request(lab: ControlLab, jump: t
     assert len(lab.view.requests) == 0
 
 
-def test_too_many_requests_lose_the_oldest() -> None:
+def test_oldest_request_records_are_deleted_above_the_limit() -> None:
     view = View(str.encode)
     for number in range(MAX_REQUESTS + 3):
-        view.put(Stored(_request(number, 1_000.0 + number), 1, 1))
+        view.put(Stored(build_request_record(number, 1_000.0 + number), 1, 1))
     steps = overdue(view, 0.0, 0.0)
     gone = {step.stored.record.id for step in steps if isinstance(step, Remove)}
     assert gone == {"r0", "r1", "r2"}
     assert len(steps) == 3
 
 
-async def test_rollout_that_ended_last_is_remembered_though_it_began_first(lab: ControlLab) -> None:
-    """Who waits for it asks once more; others can begin and end as many as they like meanwhile."""
+async def test_finished_rollouts_are_pruned_by_end_time_not_start_time(lab: ControlLab) -> None:
+    """A client that waits for a long rollout must still find it after many short ones ended."""
     long = RolloutRecord(
         id="long", what=RolloutKind.SERVICE, name="web", targets=(), started_at=0.0, started_by="t"
     )
@@ -169,12 +168,12 @@ async def test_rollout_that_ended_last_is_remembered_though_it_began_first(lab: 
     assert gone == ["r00", "r01", "r02"]
 
 
-class Part:
-    """The part of the duty, with a commit that counts and may fail."""
+class RetirementRunner:
+    """Runs `Retirement` with a commit function that records audit details and can fail."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
-        self.told: list[str] = []
+        self.details: list[str] = []
         self.fails = False
         self.retirement = Retirement(lab.store, lab.clock, self.commit)
 
@@ -183,7 +182,7 @@ class Part:
         if self.fails:
             raise Unavailable
         await self.lab.store.commit(Write(tuple(steps)))
-        self.told.append(detail)
+        self.details.append(detail)
 
     async def rotate(self, name: str, overlap_s: float | None = None) -> None:
         await self.lab.secrets.rotate(
@@ -193,75 +192,81 @@ class Part:
 
 
 @pytest.fixture
-def part(lab: ControlLab) -> Part:
-    return Part(lab)
+def runner(lab: ControlLab) -> RetirementRunner:
+    return RetirementRunner(lab)
 
 
-async def test_it_looks_again_when_the_next_overlap_ends(lab: ControlLab, part: Part) -> None:
-    await lab.secret("db")
-    await part.retirement.round()
-    assert part.retirement.next_look_s() == RECHECK_S
-    await part.rotate("db", overlap_s=3.0)
-    await part.retirement.round()
-    assert part.retirement.next_look_s() == 3.0
-    lab.clock.advance(3)
-    await part.retirement.round()
-    assert part.told == ["db/1 retired"]
-
-
-async def test_what_was_warned_of_is_told_once_whoever_holds_the_duty(
-    lab: ControlLab, part: Part
+async def test_retirement_runs_again_when_the_next_overlap_ends(
+    lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    """And again when the expiry is set anew: it is another warning then."""
+    await lab.secret("db")
+    await runner.retirement.round()
+    assert runner.retirement.next_look_s() == RECHECK_S
+    await runner.rotate("db", overlap_s=3.0)
+    await runner.retirement.round()
+    assert runner.retirement.next_look_s() == 3.0
+    lab.clock.advance(3)
+    await runner.retirement.round()
+    assert runner.details == ["db/1 retired"]
+
+
+async def test_expiry_warning_is_audited_once_across_leaders(
+    lab: ControlLab, runner: RetirementRunner
+) -> None:
+    """Setting a new expiry causes a new warning."""
     terms = VersionTerms(expires_in_s=10.0)
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), terms)
-    await part.retirement.round()
-    another = Part(lab)
+    await runner.retirement.round()
+    another = RetirementRunner(lab)
     await another.retirement.round()
-    assert part.told == ["db/1 expiring"]
-    assert another.told == []
+    assert runner.details == ["db/1 expiring"]
+    assert another.details == []
     lab.clock.advance(10)
     await another.retirement.round()
-    assert another.told == ["db/1 expired"]
+    assert another.details == ["db/1 expired"]
     await lab.versions.update(lab.context(), "db", VersionTerms(expires_in_s=60.0))
     another.retirement.notice({Kind.SECRET})
     await another.retirement.round()
-    assert another.told == ["db/1 expired", "db/1 expiring"]
+    assert another.details == ["db/1 expired", "db/1 expiring"]
 
 
-async def test_a_moment_long_past_is_not_waited_for(lab: ControlLab, part: Part) -> None:
+async def test_overdue_retirement_is_scheduled_immediately(
+    lab: ControlLab, runner: RetirementRunner
+) -> None:
     await lab.secret("db")
-    await part.rotate("db", overlap_s=3.0)
-    await part.retirement.round()
+    await runner.rotate("db", overlap_s=3.0)
+    await runner.retirement.round()
     lab.clock.advance(300)
-    assert part.retirement.next_look_s() == 0.0
+    assert runner.retirement.next_look_s() == 0.0
 
 
-async def test_many_secrets_are_written_in_pieces(lab: ControlLab, part: Part) -> None:
+async def test_retirement_of_many_secrets_is_written_in_batches(
+    lab: ControlLab, runner: RetirementRunner
+) -> None:
     count = SECRETS_PER_WRITE + 1
     for number in range(count):
         await lab.secret(f"s{number}")
-        await part.rotate(f"s{number}")
-    await part.retirement.round()
-    assert [len(told.split(", ")) for told in part.told] == [SECRETS_PER_WRITE, 1]
+        await runner.rotate(f"s{number}")
+    await runner.retirement.round()
+    assert [len(detail.split(", ")) for detail in runner.details] == [SECRETS_PER_WRITE, 1]
 
 
-async def test_a_write_that_failed_is_tried_again(lab: ControlLab, part: Part) -> None:
+async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: RetirementRunner):
     await lab.secret("db")
-    await part.rotate("db")
-    part.fails = True
+    await runner.rotate("db")
+    runner.fails = True
     with pytest.raises(Unavailable):
-        await part.retirement.round()
-    part.fails = False
-    assert part.retirement.next_look_s() == 0.0
-    await part.retirement.round()
-    assert part.told == ["db/1 retired"]
+        await runner.retirement.round()
+    runner.fails = False
+    assert runner.retirement.next_look_s() == 0.0
+    await runner.retirement.round()
+    assert runner.details == ["db/1 retired"]
 
 
-async def test_other_changes_cost_nothing(lab: ControlLab, part: Part) -> None:
+async def test_status_changes_do_not_trigger_retirement(lab: ControlLab, runner: RetirementRunner):
     await lab.secret("db")
-    await part.retirement.round()
+    await runner.retirement.round()
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
-    part.retirement.notice({Kind.TASK_STATUS, Kind.NODE_STATUS})
-    await part.retirement.round()
-    assert part.told == []
+    runner.retirement.notice({Kind.TASK_STATUS, Kind.NODE_STATUS})
+    await runner.retirement.round()
+    assert runner.details == []

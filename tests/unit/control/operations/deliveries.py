@@ -1,4 +1,4 @@
-"""Deliveries of a secret, and the rows of its exposure."""
+"""Helpers that deliver secrets to a node and read the resulting receipts."""
 
 import pytest
 
@@ -19,21 +19,21 @@ async def lab(stores: StoreLab) -> DispatchLab:
 
 
 async def deliver(lab: DispatchLab, node_id: NodeId, *, ack: bool = True) -> None:
-    """Issue what is assigned to a node, and report it written."""
+    """Record receipts for a node's assigned secrets. If `ack`, also acknowledge the files."""
     assigned = assignments_of(lab.view, node_id)
     await lab.receipts.ensure(node_id, assigned.values())
     if ack:
         results = tuple(
             wire.ServiceResult(
-                one.service_id,
-                tuple(wire.VersionKey(file.secret_id, file.version) for file in one.files),
-                spec_number=one.spec_number,
+                assignment.service_id,
+                tuple(wire.VersionKey(file.secret_id, file.version) for file in assignment.files),
+                spec_number=assignment.spec_number,
             )
-            for one in assigned.values()
+            for assignment in assigned.values()
         )
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, results), {})
 
 
-def rows(answer: object) -> list[dict[str, object]]:
-    assert isinstance(answer, dict)
-    return list(answer["receipts"])
+def rows(response: object) -> list[dict[str, object]]:
+    assert isinstance(response, dict)
+    return list(response["receipts"])

@@ -1,4 +1,4 @@
-"""Rotations of a secret, by hand and by a schedule."""
+"""Helpers that rotate the secret `db` and read its versions."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ OVERLAP = VersionTerms(overlap_s=600.0)
 
 
 class FakeRotations:
-    """The port to scheduled rotations: makes a new primary once per request id."""
+    """A stand-in for `Scheduled` that rotates a secret immediately, once per request id."""
 
     def __init__(self, lab: DispatchLab) -> None:
         self._lab = lab
@@ -24,7 +24,7 @@ class FakeRotations:
         self.refuse = False
 
     async def start(self, context: RequestContext, name: str) -> Result:
-        """Rotate at once, or refuse."""
+        """Rotate the secret immediately, or raise `Unavailable` if `refuse` is set."""
         self.asked.append((name, context.request_id))
         if self.refuse:
             raise Unavailable("the hook cannot be reached")
@@ -32,7 +32,7 @@ class FakeRotations:
 
 
 async def schedule(lab: DispatchLab, name: str) -> None:
-    """Give a secret a schedule."""
+    """Give a secret a rotation schedule."""
     stored = lab.view.secret_by_name(name)
     assert stored is not None
     fields = {field: getattr(stored.record, field) for field in stored.record.__struct_fields__}
@@ -44,20 +44,20 @@ async def rotate(lab: ControlLab, value: bytes, terms: VersionTerms | None = Non
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(value), terms or VersionTerms())
 
 
-def states(lab: ControlLab) -> dict[int, str]:
-    """Return `state` by number; a retired version whose value is gone is `destroyed`."""
+def get_version_states(lab: ControlLab) -> dict[int, str]:
+    """Return the state of each version of `db`, or "destroyed" if its value is gone."""
     shown: Any = lab.versions.list(AUDITOR, "db")
     return {
-        one["number"]: "destroyed" if one["value"] == "destroyed" else one["state"]
-        for one in shown["versions"]
+        row["number"]: "destroyed" if row["value"] == "destroyed" else row["state"]
+        for row in shown["versions"]
     }
 
 
-def value(lab: ControlLab, number: int) -> bytes:
+def read_value(lab: ControlLab, number: int) -> bytes:
     stored = lab.view.secret_by_name("db")
     assert stored is not None
     return lab.store.open_value(SecretId(stored.record.id), VersionNumber(number)).reveal()
 
 
-async def settle(lab: ControlLab) -> None:
+async def run_placement(lab: ControlLab) -> None:
     await lab.settle(lab.duty())

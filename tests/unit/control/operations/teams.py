@@ -1,4 +1,4 @@
-"""Teams, reserved nodes and confined secrets."""
+"""Helpers that set up teams, reserve nodes and confine secrets."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ async def confine(lab, secret, *add, remove=(), by=ADMIN, confirmed=True):
 
 
 class TeamLab:
-    """Ann's team, and objects of hers, of others, and shared."""
+    """A cluster with the team `blues`, its member `ann`, and a blue, a red and a shared secret."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -46,7 +46,7 @@ class TeamLab:
         await self.lab.secret("red-db", **RED)
 
     def who(self, name: str) -> Principal:
-        """Return an operator with the rights they have now."""
+        """Return the operator's principal, with their current rights."""
         return self.lab.principal(Kind.OPERATOR, name, "1")
 
     async def change(self, keep: bool = False, **change: Any) -> None:

@@ -1,4 +1,4 @@
-"""A config that is a template."""
+"""A helper that creates a template config."""
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ControlLab

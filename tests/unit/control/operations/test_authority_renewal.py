@@ -1,4 +1,4 @@
-"""Intermediates are renewed under the root with their keys, so old and new holders keep contact."""
+"""Intermediate CAs keep their keys when renewed, so old and new certificates work together."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -17,7 +17,7 @@ YEAR = timedelta(days=365)
 
 
 async def renew_at(lab: ControlLab, when: datetime) -> bool:
-    """Return whether an authority is renewed at this time."""
+    """Run the renewal at the time `when`, and return whether it renewed an authority."""
     lab.clock.jump(when)
     before = trust_bundle(lab.view)
     await renew_authorities(lab.store, LOCAL_ROOT, lab.clock, lab.entropy)
@@ -26,12 +26,12 @@ async def renew_at(lab: ControlLab, when: datetime) -> bool:
     return after != before
 
 
-def founded_at(lab: ControlLab) -> datetime:
+def get_root_start(lab: ControlLab) -> datetime:
     return dict(authority_ends(lab.view))["root"] - ROOT_LIFE
 
 
-async def test_they_are_renewed_a_year_ahead_or_late_until_the_root_ends(lab: ControlLab) -> None:
-    start = founded_at(lab)
+async def test_intermediates_are_renewed_from_their_last_year_until_root_expires(lab: ControlLab):
+    start = get_root_start(lab)
     assert not await renew_at(lab, start + 8.9 * YEAR)
     assert await renew_at(lab, start + 9.1 * YEAR)
     assert not await renew_at(lab, start + 9.2 * YEAR)
@@ -46,15 +46,15 @@ async def test_they_are_renewed_a_year_ahead_or_late_until_the_root_ends(lab: Co
         await lab.join("n2")
 
 
-async def test_old_and_new_holders_keep_contact_even_if_the_clock_was_ahead(lab) -> None:
-    start, members = founded_at(lab), Rotation(lab)
+async def test_ca_renewal_with_a_fast_clock_keeps_old_and_new_certificates_valid(lab) -> None:
+    start, members = get_root_start(lab), Rotation(lab)
     lab.clock.jump(datetime.now(UTC))  # TLS compares the certificates with it
     await members.initialise()
     old_manager = members.held["manager"]
     assert await renew_at(lab, start + 15 * YEAR)
     lab.clock.jump(datetime.now(UTC))
     await members.renew_manager()
-    members.check_contact()
+    members.assert_clients_connect()
     await members.renew_node()
-    members.check_contact()
-    members.meet(members.held["node"], old_manager)
+    members.assert_clients_connect()
+    members.shake_hands(members.held["node"], old_manager)

@@ -1,7 +1,7 @@
-"""Configs: read back by those who may, delivered as secrets are, and never mistaken for one."""
+"""Configs are delivered like secrets, but can be read back, so the two must never be confused."""
 
 import asyncio
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from itertools import repeat
 from pathlib import Path
@@ -39,61 +39,63 @@ CONTENT = b"\x00listen 8080;\n\xff"
 PLAIN = ReferenceDraft(source="plain", config=True)
 
 
-async def create(lab: ControlLab, name: str, content: bytes = CONTENT, **labels: str) -> SecretId:
-    answer = await lab.configs.create(lab.context(), name, labels, SecretBytes(content))
-    return SecretId(str(answer.body["id"]))
+async def create_config(
+    lab: ControlLab, name: str, content: bytes = CONTENT, **labels: str
+) -> SecretId:
+    response = await lab.configs.create(lab.context(), name, labels, SecretBytes(content))
+    return SecretId(str(response.body["id"]))
 
 
-def stored(lab: ControlLab, name: str) -> Stored[ConfigRecord]:
+def get_config(lab: ControlLab, name: str) -> Stored[ConfigRecord]:
     found = lab.view.config_by_name(name)
     assert found is not None
     return found
 
 
-async def content(lab: ControlLab, name: str, principal: Principal = ADMIN) -> bytes:
+async def read_content(lab: ControlLab, name: str, principal: Principal = ADMIN) -> bytes:
     return b64decode(str((await lab.configs.read(principal, name))["data"]))
 
 
 async def test_content_is_read_back_as_it_was_stored(lab: ControlLab) -> None:
-    config_id = await create(lab, "plain", team="red")
+    config_id = await create_config(lab, "plain", team="red")
     shown = await lab.configs.read(ADMIN, "plain")
     assert b64decode(str(shown.pop("data"))) == CONTENT
     assert shown == lab.configs.inspect(AUDITOR, "plain")
     assert shown["id"] == config_id
     assert shown["labels"] == {"team": "red"}
     assert shown["size"] == 15
-    assert shown["index"] == stored(lab, "plain").mod_revision
+    assert shown["index"] == get_config(lab, "plain").mod_revision
     assert shown["created_by"] == ADMIN.name
     assert shown["used_by"] == []
-    assert [one["name"] for one in lab.configs.list(AUDITOR).entries] == ["plain"]
+    assert [row["name"] for row in lab.configs.list(AUDITOR).entries] == ["plain"]
 
 
 async def test_lists_and_inspections_hold_no_content(lab: ControlLab) -> None:
-    await create(lab, "plain", CANARY)
+    await create_config(lab, "plain", CANARY)
     shown = (lab.configs.list(ADMIN).entries, lab.configs.inspect(ADMIN, "plain"))
     assert b"data" not in msgspec.json.encode(shown)
 
 
-async def test_content_never_changes(lab: ControlLab) -> None:
-    await create(lab, "plain")
+async def test_existing_config_cannot_be_overwritten(lab: ControlLab) -> None:
+    await create_config(lab, "plain")
     for name in ("plain", "PLAIN"):
         with pytest.raises(AlreadyExists, match="config"):
-            await create(lab, name, b"other")
-    assert await content(lab, "plain") == CONTENT
+            await create_config(lab, name, b"other")
+    assert await read_content(lab, "plain") == CONTENT
 
 
-async def test_limits_are_those_of_secrets(lab: ControlLab) -> None:
-    await create(lab, "large", bytes(MAX_VALUE_BYTES))
+async def test_configs_have_the_same_size_and_name_limits_as_secrets(lab: ControlLab) -> None:
+    await create_config(lab, "large", bytes(MAX_VALUE_BYTES))
     with pytest.raises(PayloadTooLarge):
-        await create(lab, "larger", bytes(MAX_VALUE_BYTES + 1))
+        await create_config(lab, "larger", bytes(MAX_VALUE_BYTES + 1))
     with pytest.raises(InvalidRequest, match="empty"):
-        await create(lab, "empty", b"")
+        await create_config(lab, "empty", b"")
     with pytest.raises(InvalidName):
-        await create(lab, "../etc")
+        await create_config(lab, "../etc")
 
 
-async def test_labels_change_and_show_in_the_index(lab: ControlLab) -> None:
-    await create(lab, "plain", team="red")
+async def test_label_change_raises_config_index_and_keeps_content(lab: ControlLab) -> None:
+    await create_config(lab, "plain", team="red")
     before = lab.configs.inspect(ADMIN, "plain")
     await lab.configs.set_labels(
         lab.context(), "plain", LabelChange(add={"tier": "web"}, remove=["team"])
@@ -101,30 +103,30 @@ async def test_labels_change_and_show_in_the_index(lab: ControlLab) -> None:
     after = lab.configs.inspect(ADMIN, "plain")
     assert after["labels"] == {"tier": "web"}
     assert int(str(after["index"])) > int(str(before["index"]))
-    assert [one["name"] for one in lab.configs.list(ADMIN, labels=["tier=web"]).entries] == [
+    assert [row["name"] for row in lab.configs.list(ADMIN, labels=["tier=web"]).entries] == [
         "plain"
     ]
     assert lab.configs.list(ADMIN, labels=["team"]).entries == []
-    assert await content(lab, "plain") == CONTENT
+    assert await read_content(lab, "plain") == CONTENT
 
 
 async def test_removed_config_leaves_nothing_and_frees_its_name(lab: ControlLab) -> None:
-    config_id = await create(lab, "plain")
+    config_id = await create_config(lab, "plain")
     await lab.configs.remove(lab.context(), "plain")
     assert lab.view.secret_values.version(config_id, VersionNumber(1)) is None
     with pytest.raises(ConfigNotFound, match="config ls"):
         await lab.configs.read(ADMIN, "plain")
     with pytest.raises(ConfigNotFound):
         await lab.configs.remove(lab.context(), "plain")
-    assert await create(lab, "plain", b"new") != config_id
-    assert await content(lab, "plain") == b"new"
+    assert await create_config(lab, "plain", b"new") != config_id
+    assert await read_content(lab, "plain") == b"new"
 
 
 @pytest.mark.threat("T-01")
-async def test_neither_content_nor_name_is_readable_where_it_is_stored(
+async def test_config_content_name_and_labels_are_not_stored_in_plaintext(
     lab: ControlLab, tmp_path: Path
 ) -> None:
-    await create(lab, "config-name-canary", CANARY, labels="label-canary")
+    await create_config(lab, "config-name-canary", CANARY, labels="label-canary")
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
     stored_bytes = b"".join(path.read_bytes() for path in files)
     assert len(stored_bytes) > len(CANARY)
@@ -133,8 +135,7 @@ async def test_neither_content_nor_name_is_readable_where_it_is_stored(
 
 
 @pytest.mark.threat("T-53")
-async def test_no_route_of_configs_reads_a_secret(lab: ControlLab) -> None:
-    """By its name, its name in another case, or its id; also where a config has the name too."""
+async def test_config_operations_cannot_access_a_secret_by_name_or_id(lab: ControlLab) -> None:
     await lab.secret("db", CANARY)
     secret = lab.view.secret_by_name("db")
     assert secret is not None
@@ -148,17 +149,17 @@ async def test_no_route_of_configs_reads_a_secret(lab: ControlLab) -> None:
         with pytest.raises(ConfigNotFound):
             await lab.configs.set_labels(lab.context(), name, LabelChange(add={"a": "b"}))
     assert lab.configs.list(ADMIN).entries == []
-    await create(lab, "db", CONTENT)
-    # The control: it is the config of that name, and it is read.
-    assert await content(lab, "db") == CONTENT
+    await create_config(lab, "db", CONTENT)
+    # If a config has the same name as the secret, the config is read.
+    assert await read_content(lab, "db") == CONTENT
     await lab.configs.remove(lab.context(), "db")
     assert lab.store.open_value(SecretId(secret.record.id), VersionNumber(1)).reveal() == CANARY
 
 
 @pytest.mark.threat("T-53")
-async def test_no_command_of_secrets_finds_a_config(lab: ControlLab) -> None:
-    """A rotation would give it a second version, and its name to what may not be read back."""
-    await create(lab, "plain")
+async def test_secret_operations_cannot_access_a_config(lab: ControlLab) -> None:
+    """Otherwise a rotation could put a secret value into a config, which can be read back."""
+    await create_config(lab, "plain")
     attempts: list[Callable[[], Awaitable[object]]] = [
         lambda: lab.secrets.rotate(lab.context(), "plain", SecretBytes(b"x")),
         lambda: lab.secrets.set_labels(lab.context(), "plain", LabelChange(add={"a": "b"})),
@@ -175,13 +176,13 @@ async def test_no_command_of_secrets_finds_a_config(lab: ControlLab) -> None:
     assert lab.secrets.list(ADMIN).entries == []
     await lab.secret("plain", CANARY)
     await lab.secrets.remove(lab.context(), "plain")
-    assert await content(lab, "plain") == CONTENT
+    assert await read_content(lab, "plain") == CONTENT
 
 
 @pytest.mark.threat("T-53")
-async def test_reference_means_the_kind_it_names(lab: ControlLab) -> None:
+async def test_secret_and_config_references_resolve_only_to_their_own_kind(lab: ControlLab) -> None:
     await lab.secret("db", CANARY)
-    await create(lab, "plain")
+    await create_config(lab, "plain")
     for reference, missing in (
         (ReferenceDraft(source="db", config=True), "there is no config 'db'"),
         (ReferenceDraft(source="plain"), "there is no secret 'plain'"),
@@ -190,17 +191,15 @@ async def test_reference_means_the_kind_it_names(lab: ControlLab) -> None:
             await lab.service("web", references=(reference,))
     both = (ReferenceDraft(source="db"), PLAIN)
     service = await lab.service("web", references=both)
-    assert [one.config for one in service.record.spec.references] == [False, True]
-    assert service.record.spec.references[1].secret_id == stored(lab, "plain").record.id
+    assert [attached.config for attached in service.record.spec.references] == [False, True]
+    assert service.record.spec.references[1].secret_id == get_config(lab, "plain").record.id
 
 
 @pytest.mark.threat("T-53")
-async def test_reading_is_for_admins_and_for_deployers_within_their_labels(
-    lab: ControlLab,
-) -> None:
-    await create(lab, "mine", team="red")
-    await create(lab, "theirs", team="blue")
-    assert await content(lab, "mine", DEPLOYER) == CONTENT
+async def test_only_admins_and_deployers_with_matching_labels_read_a_config(lab: ControlLab):
+    await create_config(lab, "mine", team="red")
+    await create_config(lab, "theirs", team="blue")
+    assert await read_content(lab, "mine", DEPLOYER) == CONTENT
     absent = set()
     for name in ("theirs", "none"):
         with pytest.raises(PermissionDenied) as refused:
@@ -209,7 +208,7 @@ async def test_reading_is_for_admins_and_for_deployers_within_their_labels(
     assert len(absent) == 1
     with pytest.raises(PermissionDenied):
         await lab.configs.read(AUDITOR, "mine")
-    assert [one["name"] for one in lab.configs.list(DEPLOYER).entries] == ["mine"]
+    assert [row["name"] for row in lab.configs.list(DEPLOYER).entries] == ["mine"]
     with pytest.raises(PermissionDenied):
         await lab.configs.set_labels(lab.context(DEPLOYER), "mine", LabelChange(remove=["team"]))
     theirs = (ReferenceDraft(source="theirs", config=True),)
@@ -218,18 +217,16 @@ async def test_reading_is_for_admins_and_for_deployers_within_their_labels(
         await lab.services.create(lab.context(DEPLOYER), draft)
 
 
-async def test_deployer_does_not_take_over_a_service_with_a_config_of_others(
-    lab: ControlLab,
-) -> None:
-    await create(lab, "plain", team="blue")
+async def test_deployer_cannot_update_a_service_with_another_teams_config(lab: ControlLab):
+    await create_config(lab, "plain", team="blue")
     labels = {"team": "red"}
     await lab.service("web", references=(PLAIN,), labels=labels)
     with pytest.raises(PermissionDenied, match="config"):
         await lab.services.update(lab.context(DEPLOYER), "web", drafted("web", labels=labels))
 
 
-async def test_config_in_use_stays(lab: ControlLab) -> None:
-    await create(lab, "plain")
+async def test_config_in_use_cannot_be_removed(lab: ControlLab) -> None:
+    await create_config(lab, "plain")
     await lab.service("web", references=(PLAIN,))
     assert lab.configs.inspect(ADMIN, "plain")["used_by"] == ["web"]
     with pytest.raises(ConfigInUse, match="service 'web'"):
@@ -242,13 +239,13 @@ async def test_config_in_use_stays(lab: ControlLab) -> None:
     await lab.configs.remove(lab.context(), "plain")
 
 
-async def test_removal_and_new_reference_cannot_both_win(
+async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Both are decided from views that do not show the other."""
+    """Two managers decide at the same time, and neither has seen the other's write."""
     for number in range(5):
         name = f"plain{number}"
-        await create(lab, name)
+        await create_config(lab, name)
         await second.view.wait_for(lab.view.revision, 30)
         references = (ReferenceDraft(source=name, config=True),)
         draft = drafted(f"web{number}", references=references)
@@ -279,7 +276,7 @@ async def test_bad_references_are_refused_with_the_reason(
     lab: ControlLab, reference: ReferenceDraft, wrong: str
 ) -> None:
     await lab.secret("db")
-    await create(lab, "plain")
+    await create_config(lab, "plain")
     with pytest.raises(InvalidReference, match=wrong):
         await lab.service(
             "web", references=(ReferenceDraft(source="db"), reference), certificate=True
@@ -287,27 +284,27 @@ async def test_bad_references_are_refused_with_the_reason(
     assert lab.view.service_by_name("web") is None
 
 
-async def test_service_shows_what_kind_it_refers_to(lab: ControlLab) -> None:
+async def test_service_inspect_distinguishes_config_and_secret_references(lab: ControlLab) -> None:
     await lab.secret("db")
-    await create(lab, "plain")
+    await create_config(lab, "plain")
     await lab.service("web", references=(ReferenceDraft(source="db"), PLAIN))
     await lab.join("n1")
     await lab.settle(lab.duty())
     spec = lab.services.inspect(ADMIN, "web")["spec"]
     assert isinstance(spec, dict)
-    assert [(one["source"], one["config"]) for one in spec["references"]] == [
+    assert [(row["source"], row["config"]) for row in spec["references"]] == [
         ("db", False), ("plain", True),
     ]  # fmt: skip
     (task,) = lab.services.tasks(ADMIN, "web")
     shown = msgspec.convert(task["references"], list[dict[str, object]])
-    assert [(one["config"], one["version_desired"]) for one in shown] == [(False, 1), (True, 1)]
+    assert [(row["config"], row["version_desired"]) for row in shown] == [(False, 1), (True, 1)]
 
 
-async def test_events_tell_of_configs_without_their_content(lab: ControlLab) -> None:
+async def test_config_events_do_not_include_the_content(lab: ControlLab) -> None:
     events = Events(lab.requests)
     since = str(lab.store.revision(lab.view.revision))
-    await create(lab, "mine", CANARY, team="red")
-    await create(lab, "theirs", CANARY, team="blue")
+    await create_config(lab, "mine", CANARY, team="red")
+    await create_config(lab, "theirs", CANARY, team="blue")
     await lab.configs.remove(lab.context(), "mine")
     wanted = EventFilter.of(["config"], [], [])
     for principal, names in ((ADMIN, "mine theirs mine"), (DEPLOYER, "mine mine")):
@@ -317,18 +314,19 @@ async def test_events_tell_of_configs_without_their_content(lab: ControlLab) -> 
         assert lines[0]["action"] == "create"
         assert lines[-1]["action"] == "remove"
         assert CANARY not in msgspec.json.encode(lines)
+        assert b64encode(CANARY) not in msgspec.json.encode(lines)
 
 
-async def test_reading_is_on_record_and_so_is_a_refused_one(lab: ControlLab) -> None:
-    await create(lab, "plain", CANARY)
-    await content(lab, "plain")
-    await content(lab, "plain")
+async def test_allowed_and_denied_config_reads_are_audited(lab: ControlLab) -> None:
+    await create_config(lab, "plain", CANARY)
+    await read_content(lab, "plain")
+    await read_content(lab, "plain")
     with pytest.raises(PermissionDenied):
         await lab.configs.read(AUDITOR, "plain")
     await lab.refusals.flush(lab.store)
     page = await AuditQuery(lab.requests).read(ADMIN, AuditFilter(action="config.read"))
     found = msgspec.convert(page["entries"], list[dict[str, object]])
-    assert [(one["caller"], one["resource"], one["allowed"]) for one in found] == [
+    assert [(row["caller"], row["resource"], row["allowed"]) for row in found] == [
         (ADMIN.name, "config/plain", True),
         (ADMIN.name, "config/plain", True),
         (AUDITOR.name, "config/plain", False),
@@ -336,23 +334,23 @@ async def test_reading_is_on_record_and_so_is_a_refused_one(lab: ControlLab) -> 
     assert CANARY.decode() not in repr(page)
 
 
-def reference(name: str, **fields: object) -> ReferenceDraft:
+def build_reference(name: str, **fields: object) -> ReferenceDraft:
     return ReferenceDraft(source=name, **fields)
 
 
 @pytest.mark.threat("T-81")
-async def test_a_service_has_every_secret_that_its_template_inserts(lab: ControlLab) -> None:
-    """By its target or its name; an update may not take one away."""
+async def test_service_must_attach_every_secret_that_its_template_inserts(lab: ControlLab) -> None:
+    """A template may name a secret by its target or by its name. Updates are checked too."""
     await create_template(lab, b'{{ secret "pw" }} {{ secret "api" | json }} {{ secret "pw" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
     assert shown["template"] is True
     assert shown["inserts"] == ["pw", "api"]
     await lab.secret("db")
     await lab.secret("api")
-    conf = reference("app.conf", config=True)
+    conf = build_reference("app.conf", config=True)
     with pytest.raises(InvalidReference, match="add --secret pw --secret api"):
         await lab.service("web", references=(conf,))
-    named = (reference("db", target="pw"), reference("api", target="key"), conf)
+    named = (build_reference("db", target="pw"), build_reference("api", target="key"), conf)
     await lab.service("web", references=named)
     with pytest.raises(InvalidReference, match=r"'app\.conf' inserts .* add --secret pw \("):
         await lab.services.update(lab.context(), "web", drafted("web", references=named[1:]))
@@ -361,49 +359,49 @@ async def test_a_service_has_every_secret_that_its_template_inserts(lab: Control
 async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None:
     """The usual advice, to add a secret of that name, would be refused too."""
     await create_template(lab, b'{{ secret "tls.key" }}')
-    references = (reference("app.conf", config=True),)
+    references = (build_reference("app.conf", config=True),)
     with pytest.raises(InvalidReference, match=r"the path /run/secrets/tls\.key"):
         await lab.service("web", references=references, certificate=True)
     with pytest.raises(InvalidReference, match=r"add --secret tls\.key"):
         await lab.service("web", references=references)
 
 
-async def test_a_config_of_the_name_is_no_secret(lab: ControlLab) -> None:
+async def test_config_does_not_satisfy_a_templates_secret_of_the_same_name(lab: ControlLab) -> None:
     await create_template(lab, b'{{ secret "plain" }}')
-    await create(lab, "plain")
-    references = (PLAIN, reference("app.conf", config=True))
+    await create_config(lab, "plain")
+    references = (PLAIN, build_reference("app.conf", config=True))
     with pytest.raises(InvalidReference, match="add --secret plain"):
         await lab.service("web", references=references)
 
 
 @pytest.mark.threat("T-81")
-async def test_a_service_has_every_config_that_its_template_inserts(lab: ControlLab) -> None:
-    """A secret of the name is none, and a template inserts no template."""
+async def test_service_must_attach_every_config_that_its_template_inserts(lab: ControlLab) -> None:
+    """A secret with the config's name does not count, and templates cannot be nested."""
     await create_template(lab, b'{{ config "plain" }} {{ config "ca" }} {{ secret "plain" }}')
     shown = lab.configs.inspect(ADMIN, "app.conf")
     assert shown["inserts"] == ["plain"]
     assert shown["inserts_configs"] == ["plain", "ca"]
-    await create(lab, "plain")
+    await create_config(lab, "plain")
     await lab.secret("plain")
-    conf, secret = reference("app.conf", config=True), reference("plain", target="pw")
+    conf, secret = build_reference("app.conf", config=True), build_reference("plain", target="pw")
     with pytest.raises(InvalidReference, match=r"add --config plain --config ca \("):
         await lab.service("web", references=(conf, secret))
     await create_template(lab, b"x", "nested")
-    nested = reference("nested", config=True, target="ca")
+    nested = build_reference("nested", config=True, target="ca")
     with pytest.raises(InvalidReference, match="inserts config 'ca', which is a template"):
         await lab.service("web", references=(conf, secret, PLAIN, nested))
-    await create(lab, "ca")
-    await lab.service("web", references=(conf, secret, PLAIN, reference("ca", config=True)))
+    await create_config(lab, "ca")
+    await lab.service("web", references=(conf, secret, PLAIN, build_reference("ca", config=True)))
     await create_template(lab, b'{{ config "itself" }}', "itself")
     with pytest.raises(InvalidReference, match="which is a template too"):
-        await lab.service("b", references=(reference("itself", config=True),))
+        await lab.service("b", references=(build_reference("itself", config=True),))
 
 
-async def test_invalid_templates_are_refused_and_other_text_is_left_alone(lab: ControlLab) -> None:
+async def test_template_syntax_is_checked_only_for_template_configs(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest, match="line 2: a template takes"):
         await create_template(lab, b"a\n{{ .Node.ID }}")
     many = b"".join(b'{{ secret "s%d" }}' % number for number in range(64)) + b'{{ config "c" }}'
     with pytest.raises(InvalidRequest, match="at most 64 secrets"):
         await create_template(lab, many)
-    await create(lab, "plain", b"{{ .Node.ID }}")
+    await create_config(lab, "plain", b"{{ .Node.ID }}")
     assert lab.configs.inspect(ADMIN, "plain")["template"] is False

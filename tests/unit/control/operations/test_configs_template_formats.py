@@ -21,7 +21,9 @@ async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
 
 
 @pytest.mark.parametrize("word", [b"toml", b"postgresql-password | url"])
-async def test_a_new_format_waits_for_the_upgrade(lab: ControlLab, word: bytes) -> None:
+async def test_new_template_filter_is_refused_until_the_upgrade_is_finished(
+    lab: ControlLab, word: bytes
+) -> None:
     await create_template(lab, b'a = {{ secret "pw" | json }}', "released")
     text = b'a = {{ secret "pw" | %s }}' % word
     with pytest.raises(Conflict, match="strongroom upgrade finish"):

@@ -1,4 +1,4 @@
-"""A secret or config that only a service's previous spec refers to."""
+"""Tests the removal of a secret or config that only a service's previous spec uses."""
 
 import pytest
 
@@ -8,12 +8,12 @@ from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, Secre
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
 from tests.unit.control.rollout_lab import CANARY
-from tests.unit.control.rules.owners import found_by
+from tests.unit.control.rules.owners import search_audit
 
 RED = {"team": "red"}
 
 
-async def detach(lab, service, labels=RED, *, config=False):
+async def attach_and_detach(lab, service, labels=RED, *, config=False):
     await lab.service(
         service, references=[ReferenceDraft(source="db", config=config)], labels=labels
     )
@@ -21,10 +21,10 @@ async def detach(lab, service, labels=RED, *, config=False):
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-async def test_it_is_shown_as_such_and_removed_on_request(lab, kind):
+async def test_rollback_only_secret_or_config_is_removed_with_drop_rollback(lab, kind):
     await lab.secret("db", **RED)
     await lab.configs.create(lab.context(), "db", RED, SecretBytes(b"text"))
-    await detach(lab, "web", config=kind == "config")
+    await attach_and_detach(lab, "web", config=kind == "config")
     contents = getattr(lab, f"{kind}s")
     shown, before = contents.inspect(DEPLOYER, "db"), lab.services.inspect(ADMIN, "web")
     assert shown["used_by"] == shown["rollback_only"] == ["web"]
@@ -34,14 +34,14 @@ async def test_it_is_shown_as_such_and_removed_on_request(lab, kind):
     await contents.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
     assert contents.list(ADMIN).entries == []
     assert lab.services.inspect(ADMIN, "web") == before | {"previous_spec": None}
-    assert await found_by(lab, "service/web", kind) == [
+    assert await search_audit(lab, "service/web", kind) == [
         (DEPLOYER.name, f"{kind}.remove", f"{kind}/db", "rollback dropped: service/web")
     ]
 
 
-async def test_no_rollback_is_dropped_while_another_service_gets_it(lab):
+async def test_drop_rollback_is_refused_while_another_service_uses_the_secret(lab):
     await lab.secret("db")
-    await detach(lab, "web")
+    await attach_and_detach(lab, "web")
     await lab.service("api", "db")
     assert lab.secrets.inspect(ADMIN, "db")["rollback_only"] == ["web"]
     with pytest.raises(SecretInUse, match="in use by service 'api';"):
@@ -50,7 +50,7 @@ async def test_no_rollback_is_dropped_while_another_service_gets_it(lab):
     assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
 
 
-async def test_tasks_that_wait_for_an_update_still_use_it(fleet):
+async def test_drop_rollback_is_refused_during_an_unfinished_update(fleet):
     lab = fleet.lab
     await fleet.set_up()
     await lab.services.update(lab.context(), "app", drafted("app", is_global=True, update=CANARY))
@@ -60,10 +60,10 @@ async def test_tasks_that_wait_for_an_update_still_use_it(fleet):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
 
 
-async def test_the_most_rollbacks_fit_into_one_removal(lab):
+async def test_drop_rollback_is_refused_above_the_limit_of_services(lab):
     await lab.secret("db")
     for number in range(references.MAX_DROPPED_ROLLBACKS + 1):
-        await detach(lab, f"web-{number}")
+        await attach_and_detach(lab, f"web-{number}")
     with pytest.raises(Conflict, match="first update or remove 1 of"):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
     await lab.services.remove(lab.context(), "web-0")
@@ -73,7 +73,7 @@ async def test_the_most_rollbacks_fit_into_one_removal(lab):
 @pytest.mark.threat("T-188")
 async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
     await lab.secret("db", **RED)
-    await detach(lab, "blues", {"team": "blue"})
+    await attach_and_detach(lab, "blues", {"team": "blue"})
     shown = lab.secrets.inspect(DEPLOYER, "db")
     assert shown["used_by_others"] == 1
     assert shown["rollback_only_others"] == 1
@@ -88,7 +88,7 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
 @pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
 async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
     await lab.secret("db", **RED)
-    await detach(lab, "blues", {"team": "blue"})
+    await attach_and_detach(lab, "blues", {"team": "blue"})
     with pytest.raises(PermissionDenied):
         await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)
     monkeypatch.setattr(references, "in_reach", lambda *_: True)

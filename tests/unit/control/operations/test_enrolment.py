@@ -1,4 +1,4 @@
-"""Joining, renewing and coming back."""
+"""Tests how nodes and operators enrol, renew certificates, and return after these expire."""
 
 from datetime import datetime, timedelta
 
@@ -35,7 +35,7 @@ from tests.unit.control.lab import ADMIN, AUDITOR, ControlLab, operator
 HERE = "127.0.0.1"
 
 
-def _serial(chain: object) -> str:
+def read_serial(chain: object) -> str:
     import base64
 
     assert isinstance(chain, (list, tuple))
@@ -44,17 +44,17 @@ def _serial(chain: object) -> str:
     return format(x509.load_der_x509_certificate(der).serial_number, "x")
 
 
-def _leaf(chain: object) -> bytes:
+def decode_leaf(chain: object) -> bytes:
     import base64
 
     assert isinstance(chain, (list, tuple))
     return base64.b64decode(chain[0])
 
 
-async def test_joined_node_is_who_its_certificate_says(lab: ControlLab) -> None:
+async def test_joined_node_authenticates_with_its_new_certificate(lab: ControlLab) -> None:
     token = await lab.token()
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
-    node_id, serial = str(reply["node_id"]), _serial(reply["certificate_chain"])
+    node_id, serial = str(reply["node_id"]), read_serial(reply["certificate_chain"])
     principal = lab.principal(Kind.NODE, node_id, serial)
     assert principal.role is Role.NODE
     TrustBundle.from_dict(reply["bundle"]).verify(token.root_digest)
@@ -66,7 +66,7 @@ async def test_joined_node_is_who_its_certificate_says(lab: ControlLab) -> None:
         lab.principal(Kind.MANAGER, node_id, serial)
 
 
-async def test_repeated_join_gets_the_same_reply_and_spends_once(lab: ControlLab) -> None:
+async def test_repeated_join_gets_the_same_reply_and_uses_the_token_once(lab: ControlLab) -> None:
     token = await lab.token(uses=2)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", HERE)
@@ -78,7 +78,7 @@ async def test_repeated_join_gets_the_same_reply_and_spends_once(lab: ControlLab
 
 
 @pytest.mark.threat("T-11")
-async def test_token_admits_as_often_as_it_says(lab: ControlLab) -> None:
+async def test_single_use_token_refuses_a_second_node(lab: ControlLab) -> None:
     token = await lab.token()
     await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     with pytest.raises(TokenRefused):
@@ -86,7 +86,9 @@ async def test_token_admits_as_often_as_it_says(lab: ControlLab) -> None:
 
 
 @pytest.mark.threat("T-11")
-async def test_two_managers_do_not_spend_one_use_twice(lab: ControlLab, second: ControlLab) -> None:
+async def test_single_use_token_admits_one_of_two_concurrent_joins(
+    lab: ControlLab, second: ControlLab
+) -> None:
     import asyncio
 
     token = await lab.token()
@@ -100,7 +102,7 @@ async def test_two_managers_do_not_spend_one_use_twice(lab: ControlLab, second: 
 
 
 @pytest.mark.threat("T-11")
-async def test_every_fault_of_a_token_reads_the_same(lab: ControlLab) -> None:
+async def test_all_invalid_tokens_get_the_same_error_message(lab: ControlLab) -> None:
     good = await lab.token()
     wrong_secret = JoinToken(good.root_digest, good.token_id, SecretBytes(bytes(32)))
     wrong_root = JoinToken("00" * 32, good.token_id, good.secret)
@@ -125,8 +127,8 @@ PATHS = ("../../manager/m1", "n1/../admin", "/spire/agent", "%2e%2e%2fm1", "..")
 
 @pytest.mark.threat("T-11")
 @pytest.mark.parametrize("path", PATHS)
-async def test_token_or_name_with_a_path_in_it_names_nobody(lab: ControlLab, path: str) -> None:
-    """An identity is drawn: neither a token's text nor a chosen name is a part of it."""
+async def test_path_traversal_in_token_or_node_name_is_refused(lab: ControlLab, path: str) -> None:
+    """Node ids are random, so neither the token nor the name can influence an identity."""
     token = await lab.token()
     prefix, digest_and_more = token.format()[:8], token.format()[8:].split("-")
     for position in range(3):
@@ -142,7 +144,7 @@ async def test_token_or_name_with_a_path_in_it_names_nobody(lab: ControlLab, pat
     assert token.token_id != reply["node_id"]
 
 
-async def test_taken_node_name_is_told_and_the_token_not_spent(lab: ControlLab) -> None:
+async def test_duplicate_node_name_is_refused_without_using_up_the_token(lab: ControlLab) -> None:
     await lab.join("n1")
     token = await lab.token()
     with pytest.raises(AlreadyExists, match="node rm N1"):
@@ -160,7 +162,7 @@ async def test_token_text_is_shown_once(lab: ControlLab) -> None:
     assert all(secret.encode() not in r.record.answer for r in lab.view.requests.values())
 
 
-async def test_token_limits_hold(lab: ControlLab) -> None:
+async def test_token_with_invalid_role_lifetime_or_uses_is_refused(lab: ControlLab) -> None:
     for role, ttl, uses in (
         (TokenRole.MANAGER, timedelta(hours=2), 1),
         (TokenRole.MANAGER, timedelta(hours=1), 2),
@@ -174,41 +176,41 @@ async def test_token_limits_hold(lab: ControlLab) -> None:
 
 
 @pytest.mark.threat("T-12")
-async def test_renewal_leaves_the_newest_two_serials(lab: ControlLab) -> None:
+async def test_only_the_two_newest_node_certificates_stay_valid_after_renewal(lab: ControlLab):
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
     (first,) = stored.record.serials
-    second = _serial((await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))).chain)
-    third = _serial((await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))).chain)
+    second = read_serial(
+        (await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))).chain
+    )
+    third = read_serial(
+        (await lab.enrolment.renew_node(node_id, csr.make_csr(csr.new_key()))).chain
+    )
     for serial in (second, third):
         lab.principal(Kind.NODE, node_id, serial)
     with pytest.raises(Unauthenticated):
         lab.principal(Kind.NODE, node_id, first)
 
 
-async def test_renewal_repeated_under_one_key_keeps_the_certificate_in_use(
-    lab: ControlLab,
-) -> None:
-    """The reply was lost: the agent still speaks by its old certificate."""
+async def test_renewal_repeated_under_one_key_keeps_the_certificate_in_use(lab: ControlLab):
+    """If the replies are lost, the agent still authenticates with its old certificate."""
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
     (in_use,) = stored.record.serials
     request = csr.make_csr(csr.new_key())
     for _ in range(4):
-        newest = _serial((await lab.enrolment.renew_node(node_id, request)).chain)
+        newest = read_serial((await lab.enrolment.renew_node(node_id, request)).chain)
     lab.principal(Kind.NODE, node_id, in_use)
     lab.principal(Kind.NODE, node_id, newest)
 
 
-async def test_late_renewal_at_a_slow_manager_keeps_the_certificate_that_arrived(
-    lab: ControlLab,
-) -> None:
+async def test_delayed_duplicate_renewal_keeps_the_delivered_certificate_valid(lab: ControlLab):
     """The agent gave up on one manager, and got its certificate from the next."""
 
     async def renew(request):
-        return _serial((await lab.enrolment.renew_node(node_id, request)).chain)
+        return read_serial((await lab.enrolment.renew_node(node_id, request)).chain)
 
     node_id = await lab.join("n1")
     request = csr.make_csr(csr.new_key())
@@ -232,11 +234,11 @@ async def test_operator_whose_renewals_were_lost_keeps_their_certificate(lab: Co
         reply = await lab.operators.renew(
             principal, SigningRequest(csr=csr.make_csr(csr.new_key()))
         )
-        return _serial(reply["certificate_chain"])
+        return read_serial(reply["certificate_chain"])
 
     await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     first = await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))
-    in_use = _serial(first["certificate_chain"])
+    in_use = read_serial(first["certificate_chain"])
     for _ in range(4):
         arrived = await renew(in_use)
     await renew(arrived)
@@ -244,7 +246,7 @@ async def test_operator_whose_renewals_were_lost_keeps_their_certificate(lab: Co
         lab.principal(Kind.OPERATOR, "eve", in_use)
 
 
-async def test_removed_node_is_told_so_and_never_renewed(lab: ControlLab) -> None:
+async def test_removed_node_gets_evicted_error_and_cannot_renew(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     stored = lab.view.nodes.get(node_id)
     assert stored is not None
@@ -256,8 +258,8 @@ async def test_removed_node_is_told_so_and_never_renewed(lab: ControlLab) -> Non
     await lab.join("n1")
 
 
-class _Away:
-    """A node that went away, with what it still has."""
+class OfflineNode:
+    """A node that has been offline, and still has its old key and certificate."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
@@ -268,10 +270,10 @@ class _Away:
     async def join(self) -> None:
         token = await self.lab.token()
         reply = await self.lab.enrolment.join_node(token, csr.make_csr(self.key), "n1", HERE)
-        self.certificate = _leaf(reply["certificate_chain"])
+        self.certificate = decode_leaf(reply["certificate_chain"])
         self.node_id = NodeId(str(reply["node_id"]))
 
-    async def come_back(self) -> object:
+    async def request_return(self) -> object:
         request = csr.make_csr(csr.new_key())
         signature = csr.sign_return_request(self.key, request)
         return await self.lab.enrolment.return_node(
@@ -279,36 +281,38 @@ class _Away:
         )
 
 
-async def test_expired_node_comes_back_within_its_grace(lab: ControlLab) -> None:
-    away = _Away(lab)
+async def test_node_with_expired_certificate_can_return_within_the_grace_period(lab: ControlLab):
+    away = OfflineNode(lab)
     await away.join()
     lab.clock.advance(timedelta(days=1 + 6))
-    reply = await away.come_back()
+    reply = await away.request_return()
     assert isinstance(reply, dict)
     assert reply["node_id"] == away.node_id
-    lab.principal(Kind.NODE, away.node_id, _serial(reply["certificate_chain"]))
+    lab.principal(Kind.NODE, away.node_id, read_serial(reply["certificate_chain"]))
 
 
 @pytest.mark.threat("T-28")
 @pytest.mark.parametrize("is_recorded", [False, True])
-async def test_grace_ends_unless_an_outage_explains_it(lab: ControlLab, is_recorded: bool) -> None:
+async def test_cluster_outage_extends_grace_period_only_if_it_covers_the_expiry(
+    lab: ControlLab, is_recorded: bool
+) -> None:
     """An outage is not recorded yet if the manager's clock is corrected after its start."""
-    away = _Away(lab)
+    away = OfflineNode(lab)
     await away.join()
     await lab.settle(lab.duty())
     lab.clock.advance(timedelta(days=21))
     if is_recorded:
         await lab.settle(lab.duty())
-    await away.come_back()
+    await away.request_return()
     await lab.settle(lab.duty())
     lab.clock.advance(timedelta(days=8))  # the certificate expired before this second outage
     with pytest.raises(PermissionDenied):
-        await away.come_back()
+        await away.request_return()
 
 
 @pytest.mark.threat("T-28")
-async def test_return_needs_the_old_key_and_a_serial_on_record(lab: ControlLab) -> None:
-    away = _Away(lab)
+async def test_returning_node_needs_its_old_key_and_a_known_serial(lab: ControlLab) -> None:
+    away = OfflineNode(lab)
     await away.join()
     request = csr.make_csr(csr.new_key())
     forged = csr.sign_return_request(csr.new_key(), request)
@@ -319,15 +323,15 @@ async def test_return_needs_the_old_key_and_a_serial_on_record(lab: ControlLab) 
     for _ in range(2):
         await lab.enrolment.renew_node(away.node_id, csr.make_csr(csr.new_key()))
     with pytest.raises(PermissionDenied):
-        await away.come_back()
+        await away.request_return()
 
 
 @pytest.mark.control("T-28", without="cluster/pki/csr.py::verify_return_request")
-async def test_old_certificate_alone_brings_nobody_back(
+async def test_without_the_signature_check_an_old_certificate_suffices_to_return(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Certificates are no secret: without the old key's signature looked at, one is enough."""
-    away = _Away(lab)
+    """Certificates are public, so a returning node must prove that it has the old key."""
+    away = OfflineNode(lab)
     await away.join()
     request = csr.make_csr(csr.new_key())
     forged = csr.sign_return_request(csr.new_key(), request)
@@ -345,25 +349,25 @@ async def test_old_certificate_alone_brings_nobody_back(
 
 @pytest.mark.threat("T-28")
 async def test_return_by_a_forged_certificate_is_refused(lab: ControlLab) -> None:
-    """Name, key and serial are right, and it ends later: whoever has the old key can write that."""
-    away = _Away(lab)
+    """An attacker with the old key can self-sign a copy of the certificate with a later expiry."""
+    away = OfflineNode(lab)
     await away.join()
     lab.clock.advance(timedelta(days=9))
-    away.certificate = _resigned(away, lab.clock.now() - timedelta(days=1))
+    away.certificate = forge_certificate(away, lab.clock.now() - timedelta(days=1))
     with pytest.raises(PermissionDenied):
-        await away.come_back()
+        await away.request_return()
 
 
 async def test_forged_renewal_does_not_suspend_a_node(lab: ControlLab) -> None:
-    away = _Away(lab)
+    away = OfflineNode(lab)
     await away.join()
-    away.certificate = _resigned(away, lab.clock.now() + timedelta(days=2), serial=1)
+    away.certificate = forge_certificate(away, lab.clock.now() + timedelta(days=2), serial=1)
     with pytest.raises(PermissionDenied):
-        await away.come_back()
+        await away.request_return()
     assert not lab.view.nodes[away.node_id].record.waits
 
 
-def _resigned(away: _Away, not_after: datetime, serial: int = 0) -> bytes:
+def forge_certificate(away: OfflineNode, not_after: datetime, serial: int = 0) -> bytes:
     old = x509.load_der_x509_certificate(away.certificate)
     names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     forged = (
@@ -382,19 +386,19 @@ def _resigned(away: _Away, not_after: datetime, serial: int = 0) -> bytes:
 
 @pytest.mark.threat("T-28")
 async def test_evicted_node_does_not_come_back(lab: ControlLab) -> None:
-    away = _Away(lab)
+    away = OfflineNode(lab)
     await away.join()
     await lab.nodes.remove(lab.context(), "n1")
     with pytest.raises(Evicted):
-        await away.come_back()
+        await away.request_return()
 
 
 @pytest.mark.threat("T-27")
 async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
-    answer = await lab.operators.add(
+    response = await lab.operators.add(
         lab.context(), OperatorDraft(name="eve", role="deployer", labels={"team": "red"})
     )
-    token = JoinToken.parse(str(answer.body["token"]))
+    token = JoinToken.parse(str(response.body["token"]))
     request = csr.make_csr(csr.new_key())
     reply = await lab.operators.enrol(HERE, EnrolRequest(token=token.format(), csr=request))
     assert await lab.operators.enrol(HERE, EnrolRequest(token=token.format(), csr=request)) == reply
@@ -402,36 +406,36 @@ async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
         await lab.operators.enrol(
             HERE, EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
         )
-    principal = lab.principal(Kind.OPERATOR, "eve", _serial(reply["certificate_chain"]))
+    principal = lab.principal(Kind.OPERATOR, "eve", read_serial(reply["certificate_chain"]))
     assert principal.role == Role.DEPLOYER
     assert principal.labels == {"team": "red"}
     renewed = await lab.operators.renew(principal, SigningRequest(csr=csr.make_csr(csr.new_key())))
-    lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
+    lab.principal(Kind.OPERATOR, "eve", read_serial(renewed["certificate_chain"]))
     await lab.operators.renew_as_root("eve", csr.make_csr(csr.new_key()))
     await lab.operators.remove(lab.context(), "eve")
     with pytest.raises(Unauthenticated):
-        lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
+        lab.principal(Kind.OPERATOR, "eve", read_serial(renewed["certificate_chain"]))
     await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     with pytest.raises(Unauthenticated):
-        lab.principal(Kind.OPERATOR, "eve", _serial(renewed["certificate_chain"]))
+        lab.principal(Kind.OPERATOR, "eve", read_serial(renewed["certificate_chain"]))
 
 
-async def test_removal_names_the_tokens_that_an_operator_leaves(lab: ControlLab) -> None:
-    """They admit nodes for up to 30 days: who removes the operator decides."""
+async def test_operator_removal_lists_the_join_tokens_that_they_created(lab: ControlLab) -> None:
+    """Such tokens stay valid for up to 30 days, so the admin must decide whether to remove them."""
     await lab.token()
-    answer = await lab.operators.remove(lab.context(), "ada")
+    response = await lab.operators.remove(lab.context(), "ada")
     (left,) = lab.view.join_tokens
-    assert answer.body["tokens"] == [left]
+    assert response.body["tokens"] == [left]
 
 
 @pytest.mark.threat("T-27")
-async def test_token_of_a_removed_operator_is_worth_nothing(lab: ControlLab) -> None:
-    answer = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
+async def test_enrolment_token_of_a_removed_operator_is_refused(lab: ControlLab) -> None:
+    response = await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="auditor"))
     await lab.operators.remove(lab.context(), "eve")
     await lab.operators.add(lab.context(), OperatorDraft(name="eve", role="admin"))
     with pytest.raises(TokenRefused):
         await lab.operators.enrol(
-            HERE, EnrolRequest(token=str(answer.body["token"]), csr=csr.make_csr(csr.new_key()))
+            HERE, EnrolRequest(token=str(response.body["token"]), csr=csr.make_csr(csr.new_key()))
         )
 
 
@@ -451,7 +455,7 @@ async def test_only_admins_make_tokens_and_operators(lab: ControlLab) -> None:
 
 
 @pytest.mark.threat("T-12")
-async def test_certificate_of_another_cluster_is_nobody(lab: ControlLab) -> None:
+async def test_certificate_of_another_cluster_is_refused(lab: ControlLab) -> None:
     from strongroom.cluster.control.callers import principal_of
     from strongroom.cluster.protocol.identity import Caller, SpiffeId
 
@@ -470,7 +474,7 @@ async def test_certificate_of_another_cluster_is_nobody(lab: ControlLab) -> None
 
 
 @pytest.mark.parametrize("change", ["another token", "an hour", "a removal", "a renewal"])
-async def test_first_reply_is_only_for_a_prompt_repetition(lab, change):
+async def test_cached_join_reply_is_refused_after_an_hour_or_any_change(lab, change):
     token, request = await lab.token(ttl_s=86_400), csr.make_csr(csr.new_key())
     reply = await lab.enrolment.join_node(token, request, "n1", HERE)
     if change == "another token":
@@ -495,7 +499,7 @@ async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
 
 
 @pytest.mark.parametrize("drained", [False, True])
-async def test_creator_of_a_draining_token_is_on_record_as_having_drained(lab, drained):
+async def test_node_joined_as_drained_names_the_token_creator_as_cause(lab, drained):
     token = await lab.token(drained=drained)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node = lab.view.nodes[reply["node_id"]].record
@@ -510,7 +514,7 @@ async def test_unknown_node_and_replaced_certificate_are_not_renewed(lab):
         await lab.enrolment.renew_node(await lab.join("n1"), request, ["abc"])
 
 
-async def test_node_renews_in_a_rotation_until_its_newest_certificate_has_arrived(lab):
+async def test_node_must_renew_during_ca_rotation_until_it_uses_new_certificate(lab):
     node_id, step_of = await lab.join("n1"), lab.enrolment.step_to_renew_in
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "control")
     assert step_of(node_id)

@@ -1,4 +1,4 @@
-"""A node that waits after a restore is admitted with the one certificate that it presents."""
+"""After a restore, an admin admits each node with the certificate that the node presents."""
 
 import asyncio
 from base64 import b64decode
@@ -18,7 +18,7 @@ from tests.unit.control.lab import ADMIN, AUDITOR
 
 
 class Node:
-    """Node n1, with the key and certificate that it got last."""
+    """The node `n1`, with its most recent key and certificate."""
 
     def __init__(self, lab, key, reply):
         self.lab, self.key, self.id = lab, key, reply["node_id"]
@@ -35,15 +35,15 @@ class Node:
     async def restore(self, **fields):
         await self.lab.write(replace(self.record, serials=(), public_keys=(), **fields))
 
-    async def call(self, address="192.0.2.1", next_key=None):
+    async def request_return(self, address="192.0.2.1", next_key=None):
         request = csr.make_csr(next_key or csr.new_key())
         signature = csr.sign_return_request(self.key, request)
         body = ReturnRequest(certificate=self.leaf, csr=request, signature=signature)
         await self.lab.enrolment.return_node(address, body)
 
-    async def call_in_vain(self, address="192.0.2.1"):
+    async def assert_return_is_refused(self, address="192.0.2.1"):
         with pytest.raises(PermissionDenied, match="node admit n1"):
-            await self.call(address)
+            await self.request_return(address)
 
     async def admit(self):
         return (await self.lab.enrolment.admit_node(self.lab.context(), "n1")).body
@@ -61,19 +61,19 @@ async def node(lab):
     return Node(lab, key, reply)
 
 
-async def test_node_is_admitted_once_and_only_after_it_has_called(node):
-    await node.call()  # before the restore, so it does not count
+async def test_node_is_admitted_once_and_only_after_it_has_contacted_a_manager(node):
+    await node.request_return()  # before the restore, so it does not count
     await node.restore()
     with pytest.raises(Conflict, match="has not called"):
         await node.admit()
-    await node.call_in_vain()
+    await node.assert_return_is_refused()
     assert (await node.admit())["address"] == "192.0.2.1"
-    await node.call()
+    await node.request_return()
     with pytest.raises(Conflict, match="admitted already"):
         await node.admit()
 
 
-async def test_node_with_a_rival_is_not_admitted(node):
+async def test_node_is_not_admitted_if_several_certificates_claim_its_identity(node):
     credentials = []
     for _ in range(3):
         await node.renew()
@@ -81,14 +81,14 @@ async def test_node_with_a_rival_is_not_admitted(node):
     await node.restore()
     for number, credential in enumerate(credentials):
         node.key, node.leaf = credential
-        await node.call_in_vain(f"192.0.2.{number}")
+        await node.assert_return_is_refused(f"192.0.2.{number}")
     with pytest.raises(Conflict, match=r"from 192\.0\.2\.0 and 192\.0\.2\.1,"):
         await node.admit()
 
 
-async def test_certificate_beyond_its_grace_is_not_admitted(lab, node):
+async def test_certificate_past_its_grace_period_is_not_admitted(lab, node):
     await node.restore()
-    await node.call_in_vain()
+    await node.assert_return_is_refused()
     lab.clock.advance(timedelta(days=60))
     with pytest.raises(Conflict, match="expired"):
         await node.admit()
@@ -96,7 +96,7 @@ async def test_certificate_beyond_its_grace_is_not_admitted(lab, node):
 
 async def test_certificate_of_a_replaced_authority_is_not_admitted(lab, node):
     await node.restore(not_after=0.0)
-    await node.call_in_vain()
+    await node.assert_return_is_refused()
     former = FormerAuthorities(
         replaced_at=0.0, as_of=0.0, incarnation_counter=1, incarnation_unique="old", last_links={},
         checkpoint_number=0, checkpoint_digest=b"", control=(), root_key_ids=(),
@@ -108,11 +108,11 @@ async def test_certificate_of_a_replaced_authority_is_not_admitted(lab, node):
         await node.admit()
 
 
-async def test_admin_waits_until_a_rival_would_have_called_too(lab, node):
+async def test_admission_waits_long_enough_for_an_impostor_to_show_up(lab, node):
     assert not await node.is_waited_for()
     await node.restore()
     assert await node.is_waited_for()
-    await node.call_in_vain()
+    await node.assert_return_is_refused()
     assert await node.is_waited_for()
     lab.clock.advance(enrolment.RECONNECT_S)
     assert not await node.is_waited_for()
@@ -120,31 +120,31 @@ async def test_admin_waits_until_a_rival_would_have_called_too(lab, node):
         await lab.enrolment.wait_for_call(AUDITOR, "n1", 0)
 
 
-async def test_node_whose_renewal_the_store_has_lost_waits(lab, node):
+async def test_node_waits_for_admission_if_the_store_lost_its_renewal(lab, node):
     before = node.record
     lab.clock.advance(3_600)
     await node.renew()
     await lab.write(before)
     with pytest.raises(PermissionDenied, match="changes that the store lacks"):
-        await node.call()
+        await node.request_return()
     assert node.record.waits
 
 
 async def test_node_whose_join_the_store_has_lost_is_refused(lab, node):
     await lab.store.commit(Write((Remove(lab.view.nodes[node.id]),)))
     with pytest.raises(PermissionDenied):
-        await node.call()
+        await node.request_return()
 
 
-async def test_certificate_stays_valid_while_the_responses_to_its_returns_are_lost(node):
-    await node.call()
+async def test_old_certificate_stays_valid_while_return_responses_are_lost(node):
+    await node.request_return()
     lost = node.record.serials[0]
-    await node.call()
+    await node.request_return()
     assert lost not in node.record.serials
-    await node.call()
+    await node.request_return()
 
 
 async def test_returns_with_the_same_key_do_not_grow_the_record(node):
     for _ in range(8):
-        await node.call(next_key=node.key)
+        await node.request_return(next_key=node.key)
     assert len(node.record.serials) == enrolment.MAX_REPEATED_CERTIFICATES + 2

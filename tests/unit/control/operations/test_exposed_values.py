@@ -1,4 +1,4 @@
-"""A value that an evicted node had keeps its mark, however it is stored again."""
+"""A value that an evicted node had stays marked as exposed, even if it is stored again."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -40,7 +40,7 @@ async def stores(
 
 @pytest.fixture
 async def lab(stores: StoreLab) -> DispatchLab:
-    """A node that has the secret `db` of team blue."""
+    """A cluster in which one node has received team blue's secret `db`."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.secret("db", STOLEN, team="blue")
@@ -59,22 +59,22 @@ async def rotate(lab: DispatchLab, value: bytes, by: Principal = ADMIN) -> dict[
     return (await lab.secrets.rotate(lab.context(by), "db", SecretBytes(value))).body
 
 
-async def create(lab: DispatchLab, name: str, value: bytes, by: Principal) -> dict[str, Any]:
+async def create_secret(lab: DispatchLab, name: str, value: bytes, by: Principal) -> dict[str, Any]:
     labels = {"team": "red"}
     return (await lab.secrets.create(lab.context(by), name, labels, SecretBytes(value))).body
 
 
 async def prune(lab: DispatchLab, keep: int = 0) -> object:
-    """Retire what is not primary, and return the destroyed versions."""
+    """Prune the old versions of `db`, and return the numbers of the destroyed ones."""
     return (await lab.versions.prune(lab.context(), "db", Prune(keep=keep))).body["destroyed"]
 
 
-def mark(lab: DispatchLab, name: str = "db") -> object:
+def get_exposure_warning(lab: DispatchLab, name: str = "db") -> object:
     return lab.secrets.inspect(AUDITOR, name)["must_rotate"]
 
 
-def in_use(lab: DispatchLab) -> tuple[object, list[str]]:
-    """Return the count of `node exposure`, and the secrets that it says to rotate."""
+def get_live_exposure(lab: DispatchLab) -> tuple[object, list[str]]:
+    """Return how many of the node's versions are still in use, and which secrets to rotate."""
     shown: dict[str, Any] = lab.exposure.of_node(AUDITOR, NODE)
     assert sum(row["live"] for row in shown["receipts"]) == shown["live"]
     return shown["live"], [row["secret"] for row in shown["eviction"]]
@@ -83,30 +83,34 @@ def in_use(lab: DispatchLab) -> tuple[object, list[str]]:
 @both_formats
 @pytest.mark.threat("T-111")
 @pytest.mark.parametrize("value", [STOLEN, STOLEN + b"\n", STOLEN + b"\r\n"])
-async def test_the_same_value_keeps_the_mark_and_says_so(lab: DispatchLab, value: bytes) -> None:
+async def test_rotating_to_the_exposed_value_keeps_the_exposure_warning(
+    lab: DispatchLab, value: bytes
+) -> None:
     await evict(lab)
     for _ in range(2):
-        answer = await rotate(lab, value)
-        assert answer["exposed_by"] == NODE
-        assert answer["must_rotate"] == MARK
+        response = await rotate(lab, value)
+        assert response["exposed_by"] == NODE
+        assert response["must_rotate"] == MARK
         assert await prune(lab)
-        assert mark(lab) == MARK
-        assert in_use(lab) == (1, ["db"])
+        assert get_exposure_warning(lab) == MARK
+        assert get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
 
 
 @both_formats
 @pytest.mark.parametrize("value", [b"Stolen", STOLEN + b" ", b"\n" + STOLEN])
-async def test_another_value_ends_the_mark(lab: DispatchLab, value: bytes) -> None:
+async def test_rotating_to_a_different_value_clears_the_exposure_warning(
+    lab: DispatchLab, value: bytes
+) -> None:
     await evict(lab)
     await rotate(lab, STOLEN)
     assert "exposed_by" not in await rotate(lab, value)
     await prune(lab)
-    assert mark(lab) == ""
-    assert in_use(lab) == (0, [])
+    assert get_exposure_warning(lab) == ""
+    assert get_live_exposure(lab) == (0, [])
 
 
-async def test_a_destroyed_value_is_recognised_by_another_manager_after_a_new_key(
+async def test_exposed_value_is_recognised_after_prune_and_record_key_rotation(
     lab: DispatchLab, stores: StoreLab
 ) -> None:
     await evict(lab)
@@ -115,13 +119,11 @@ async def test_a_destroyed_value_is_recognised_by_another_manager_after_a_new_ke
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy), ())
     other = DispatchLab(stores, await stores.open("m2"))
     assert (await rotate(other, STOLEN))["must_rotate"] == MARK
-    assert in_use(other) == (1, ["db"])
+    assert get_live_exposure(other) == (1, ["db"])
 
 
 @format_2
-async def test_a_mark_from_before_the_upgrade_gets_its_digest_before_a_prune(
-    lab: DispatchLab,
-) -> None:
+async def test_value_exposed_before_the_upgrade_is_recognised_after_a_prune(lab: DispatchLab):
     await evict(lab)
     await rotate(lab, b"fresh")
     assert not lab.view.exposed_values.values()
@@ -131,31 +133,29 @@ async def test_a_mark_from_before_the_upgrade_gets_its_digest_before_a_prune(
 
 
 @both_formats
-async def test_an_equal_version_that_the_node_never_got_is_marked_too(lab: DispatchLab) -> None:
-    """Also without a mark, `node exposure` counts it. A rollback to it says so."""
+async def test_undelivered_version_with_the_exposed_value_is_marked_too(lab: DispatchLab) -> None:
+    """`node exposure` counts that version even before it is marked, and a rollback to it warns."""
     await rotate(lab, STOLEN + b"\n")
     await prune(lab, keep=5)
     await evict(lab, rotate=False)
-    assert mark(lab) == ""
-    assert in_use(lab) == (1, ["db"])
+    assert get_exposure_warning(lab) == ""
+    assert get_live_exposure(lab) == (1, ["db"])
     assert (await evict(lab))["must_rotate"] == 1
     await rotate(lab, b"fresh")
-    answer = await lab.versions.rollback(lab.context(), "db", Rollback(version=2))
-    assert answer.body["exposed_by"] == NODE
-    assert mark(lab) == MARK
+    response = await lab.versions.rollback(lab.context(), "db", Rollback(version=2))
+    assert response.body["exposed_by"] == NODE
+    assert get_exposure_warning(lab) == MARK
 
 
-async def test_a_new_secret_with_the_value_is_marked_also_after_the_removal(
-    lab: DispatchLab,
-) -> None:
-    """As Docker's clients rotate: they create another secret."""
+async def test_recreated_secret_with_the_exposed_value_is_marked(lab: DispatchLab):
+    """Docker's clients rotate a secret by creating a new one."""
     await evict(lab)
     await lab.services.remove(lab.context(), "red")
     await lab.settle(lab.duty())
     await lab.secrets.remove(lab.context(), "db")
     for _ in range(5):
-        assert (await create(lab, "db", STOLEN, ADMIN))["must_rotate"] == MARK
-        assert in_use(lab) == (1, ["db"])
+        assert (await create_secret(lab, "db", STOLEN, ADMIN))["must_rotate"] == MARK
+        assert get_live_exposure(lab) == (1, ["db"])
         await lab.secrets.remove(lab.context(), "db")
     assert len(lab.view.exposed_values.values()) == 2, "repetitions do not add up"
 
@@ -163,34 +163,32 @@ async def test_a_new_secret_with_the_value_is_marked_also_after_the_removal(
 @pytest.mark.control(
     "T-111", without="cluster/control/operations/exposed_values.py::_may_set_value"
 )
-async def test_another_team_cannot_test_a_guess(
+async def test_another_team_cannot_use_exposure_warnings_to_guess_a_value(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await evict(lab)
     with pytest.raises(PermissionDenied):
         await rotate(lab, STOLEN, DEPLOYER)
-    assert "exposed_by" not in await create(lab, "guess", STOLEN, DEPLOYER)
+    assert "exposed_by" not in await create_secret(lab, "guess", STOLEN, DEPLOYER)
     await evict(lab)
-    assert mark(lab, "guess") == ""
+    assert get_exposure_warning(lab, "guess") == ""
     monkeypatch.setattr(exposed_values, "_may_set_value", lambda *_: True)
-    assert (await create(lab, "second-guess", STOLEN, DEPLOYER))["exposed_by"] == NODE
+    assert (await create_secret(lab, "second-guess", STOLEN, DEPLOYER))["exposed_by"] == NODE
 
 
 @pytest.mark.threat("T-111")
-async def test_a_deployer_compares_with_their_own_secrets_unless_a_hook_sets_them(
-    lab: DispatchLab,
-) -> None:
+async def test_deployer_gets_exposure_warnings_only_from_own_secrets_without_hook(lab: DispatchLab):
     await evict(lab)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
-    assert (await create(lab, "copy", STOLEN, DEPLOYER))["exposed_by"] == NODE
+    assert (await create_secret(lab, "copy", STOLEN, DEPLOYER))["exposed_by"] == NODE
     await lab.secrets.remove(lab.context(), "copy")
     (stored,) = lab.view.secrets.values()
     schedule = RotationSchedule(0.0, "password", hook="party")
     await lab.write(msgspec.structs.replace(stored.record, schedule=schedule))
-    assert "exposed_by" not in await create(lab, "guess", STOLEN, DEPLOYER)
+    assert "exposed_by" not in await create_secret(lab, "guess", STOLEN, DEPLOYER)
 
 
-async def test_more_values_than_fit_into_one_write_are_recorded(
+async def test_eviction_records_exposed_values_across_several_transactions(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposed_values, "RECORDS_PER_WRITE", 2)

@@ -1,4 +1,4 @@
-"""Who has or had a secret."""
+"""Tests the reports on which nodes have, or once had, a secret."""
 
 from datetime import timedelta
 
@@ -28,7 +28,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 __all__ = ["lab"]  # fixtures
 
 
-async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None:
+async def test_secret_where_lists_versions_nodes_and_services(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     issued_at = lab.clock.now()
     await deliver(lab, node_id, ack=False)
@@ -45,8 +45,8 @@ async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None
     await deliver(lab, node_id)
     await lab.rotate("db", b"second")
     await deliver(lab, node_id)
-    answer = lab.exposure.where(AUDITOR, "db")
-    second, first = rows(answer)
+    response = lab.exposure.where(AUDITOR, "db")
+    second, first = rows(response)
     assert second["version"] == 2
     assert first["version"] == 1
     assert str(first["since"]).startswith(issued_at.isoformat()[:19])
@@ -54,7 +54,7 @@ async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None
     assert first["dropped_at"] is not None
     assert first["held"] is False
     assert second["held"] is True
-    assert answer["versions"] == [
+    assert response["versions"] == [
         {
             "version": 2,
             "state": "primary",
@@ -75,7 +75,7 @@ async def test_where_tells_versions_nodes_and_services(lab: DispatchLab) -> None
     assert [row["version"] for row in rows(lab.exposure.where(AUDITOR, "db", 1))] == [1]
 
 
-async def test_matrix_has_a_page_of_secrets_and_of_nodes(
+async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deliveries, "NODES", 1)
@@ -91,47 +91,49 @@ async def test_matrix_has_a_page_of_secrets_and_of_nodes(
     assert second["nodes_next"] is None
     first = Deliveries(lab.requests).matrix(AUDITOR, limit=1)
     assert first["next"] == "db"
-    assert len(matrix_rows(first)) == 1
+    assert len(get_matrix_rows(first)) == 1
     searched = Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
-    held = {str(one["name"]): [row["node"] for row in rows(one)] for one in matrix_rows(searched)}
+    held = {
+        str(row["name"]): [row["node"] for row in rows(row)] for row in get_matrix_rows(searched)
+    }
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
-    (key,) = matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
+    (key,) = get_matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
     assert key["name"] == "key"
     assert key["must_rotate"] == ""
 
 
-async def test_where_has_a_page_of_nodes(lab: DispatchLab) -> None:
+async def test_secret_where_is_paginated_by_node(lab: DispatchLab) -> None:
     await deliver(lab, await lab.running("db"))
     node_id = await lab.join("node-of-web")
     await lab.service("web", "db", uid=22_000, gid=22_000, constraints=("node.name==node-of-web",))
     await lab.settle(lab.duty())
     await deliver(lab, node_id)
 
-    def page(**asked: str) -> tuple[list[object], object, object]:
-        answer = lab.exposure.where(AUDITOR, "db", nodes=1, **asked)
-        assert answer["versions"] == lab.exposure.where(AUDITOR, "db")["versions"]
-        names = [row["node"] for row in rows(answer)]
-        return names, answer["nodes_found"], answer["nodes_next"]
+    def page(**query: str) -> tuple[list[object], object, object]:
+        response = lab.exposure.where(AUDITOR, "db", nodes=1, **query)
+        assert response["versions"] == lab.exposure.where(AUDITOR, "db")["versions"]
+        names = [row["node"] for row in rows(response)]
+        return names, response["nodes_found"], response["nodes_next"]
 
     assert page() == (["node-of-red"], 2, "node-of-red")
     assert page(nodes_after="node-of-red") == (["node-of-web"], 2, None)
     assert page(node="web") == (["node-of-web"], 1, None)
 
 
-async def test_matrix_shows_deployers_what_they_reach(lab: DispatchLab) -> None:
+async def test_delivery_matrix_hides_secrets_outside_a_deployers_scope(lab: DispatchLab) -> None:
     await deliver(lab, await lab.running("db"))
-    stranger = operator("eve", Role.DEPLOYER, team="blue")
-    assert Deliveries(lab.requests).matrix(stranger, limit=10)["secrets"] == []
-    assert Deliveries(lab.requests).matrix(stranger, limit=10)["nodes"] == []
+    outsider = operator("eve", Role.DEPLOYER, team="blue")
+    assert Deliveries(lab.requests).matrix(outsider, limit=10)["secrets"] == []
+    assert Deliveries(lab.requests).matrix(outsider, limit=10)["nodes"] == []
 
 
-def matrix_rows(answer: dict[str, object]) -> list[dict[str, object]]:
-    assert isinstance(answer["secrets"], list)
-    return answer["secrets"]
+def get_matrix_rows(response: dict[str, object]) -> list[dict[str, object]]:
+    assert isinstance(response["secrets"], list)
+    return response["secrets"]
 
 
-async def test_since_is_the_first_issue_however_often_it_was_dropped(lab: DispatchLab) -> None:
+async def test_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     await deliver(lab, node_id)
     (first,) = rows(lab.exposure.where(AUDITOR, "db"))
@@ -149,13 +151,13 @@ async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: Disp
     node_id = await lab.running("db", "key")
     await deliver(lab, node_id)
     await lab.evict(node_id)
-    answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert answer["id"] == node_id
-    assert answer["state"] == "evicted"
-    assert answer["evicted_at"] is not None
-    assert answer["versions"] == 2
-    assert answer["live"] == 2
-    assert answer["held"] == 2
+    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    assert response["id"] == node_id
+    assert response["state"] == "evicted"
+    assert response["evicted_at"] is not None
+    assert response["versions"] == 2
+    assert response["live"] == 2
+    assert response["held"] == 2
     lab.clock.advance(timedelta(days=30))
     for _ in range(2):
         await lab.settle(lab.duty(), rounds=1)
@@ -168,15 +170,15 @@ async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: Disp
         assert [row["secret"] for row in rows(later)] == ["db", "key"]
 
 
-async def test_a_name_that_was_given_again_means_the_present_node(lab: DispatchLab) -> None:
+async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> None:
     old = await lab.running("db")
     await deliver(lab, old)
     await lab.evict(old)
     new = await lab.join("node-of-red")
-    answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert answer["id"] == new
-    assert answer["same_name"] == [old]
-    assert rows(answer) == []
+    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    assert response["id"] == new
+    assert response["same_name"] == [old]
+    assert rows(response) == []
     assert len(rows(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
@@ -187,25 +189,25 @@ async def test_rotated_version_is_no_longer_in_use(lab: DispatchLab) -> None:
     for value in (b"second", b"third"):
         await lab.rotate("db", value)
         await lab.settle(lab.duty())
-    answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert answer["versions"] == 1
-    assert answer["live"] == 0
+    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    assert response["versions"] == 1
+    assert response["live"] == 0
 
 
-async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab) -> None:
+async def test_receipts_of_a_removed_secret_are_shown_until_retention_ends(lab: DispatchLab):
     node_id = await lab.running("db")
     await deliver(lab, node_id)
     await lab.remove_service("red")
     await lab.receipts.record_wipe(node_id)
     await lab.secrets.remove(lab.context(), "db")
-    answer = lab.exposure.where(AUDITOR, "db")
-    assert answer["removed"] is True
-    assert answer["name"] == "db"
-    (row,) = rows(answer)
+    response = lab.exposure.where(AUDITOR, "db")
+    assert response["removed"] is True
+    assert response["name"] == "db"
+    (row,) = rows(response)
     assert row["version_state"] == "removed"
     assert row["live"] is False
     assert row["service_gone"] is True
-    assert rows(lab.exposure.where(AUDITOR, str(answer["id"]))) == [row]
+    assert rows(lab.exposure.where(AUDITOR, str(response["id"]))) == [row]
     await lab.settle(lab.duty(), rounds=1)
     lab.clock.advance(RECEIPT_RETENTION_S - 60)
     await lab.settle(lab.duty(), rounds=1)
@@ -217,7 +219,7 @@ async def test_a_removed_secret_is_still_told_of_until_its_age(lab: DispatchLab)
         lab.exposure.where(AUDITOR, "db")
 
 
-async def test_receipts_of_versions_on_record_are_kept_for_ever(lab: DispatchLab) -> None:
+async def test_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     await deliver(lab, node_id)
     await lab.evict(node_id)
@@ -228,17 +230,17 @@ async def test_receipts_of_versions_on_record_are_kept_for_ever(lab: DispatchLab
 
 
 @pytest.mark.threat("T-34")
-async def test_a_wipe_that_was_reported_is_recorded(lab: DispatchLab) -> None:
+async def test_reported_wipe_clears_held_count_but_versions_stay_exposed(lab: DispatchLab) -> None:
     node_id = await lab.running("db", "key")
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)
-    answer = lab.exposure.of_node(AUDITOR, "node-of-red")
-    assert answer["held"] == 0
-    assert answer["versions"] == 2
-    assert answer["live"] == 2, "what a node reports does not make a version safe"
+    response = lab.exposure.of_node(AUDITOR, "node-of-red")
+    assert response["held"] == 0
+    assert response["versions"] == 2
+    assert response["live"] == 2, "what a node reports does not make a version safe"
 
 
-async def test_states_of_nodes(lab: DispatchLab) -> None:
+async def test_secret_where_shows_down_and_evicted_nodes(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     await deliver(lab, node_id)
     await lab.state(node_id, NodeState.DOWN)
@@ -249,7 +251,7 @@ async def test_states_of_nodes(lab: DispatchLab) -> None:
     assert row["node_state"] == "evicted"
 
 
-async def test_who_may_ask(lab: DispatchLab) -> None:
+async def test_deployer_may_query_exposure_only_of_their_own_secrets(lab: DispatchLab) -> None:
     await lab.secret("red-key", team="red")
     await lab.secret("blue-key", team="blue")
     await lab.join("n1")
@@ -266,18 +268,18 @@ async def test_who_may_ask(lab: DispatchLab) -> None:
         lab.exposure.of_node(AUDITOR, "no-such")
 
 
-async def test_an_answer_never_holds_a_value(lab: DispatchLab) -> None:
+async def test_exposure_reports_contain_no_secret_value(lab: DispatchLab) -> None:
     node_id = await lab.join("n1")
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"canary-4711"))
     await lab.service("red", "db")
     await lab.settle(lab.duty())
     await deliver(lab, node_id)
-    answers = (lab.exposure.where(ADMIN, "db"), lab.exposure.of_node(ADMIN, "n1"))
-    assert all(rows(answer) for answer in answers)
-    assert "canary" not in str(answers)
+    responses = (lab.exposure.where(ADMIN, "db"), lab.exposure.of_node(ADMIN, "n1"))
+    assert all(rows(response) for response in responses)
+    assert "canary" not in str(responses)
 
 
-def receipts(secret: str, count: int) -> View:
+def build_view_with_receipts(secret: str, count: int) -> View:
     view = View(str.encode)
     for number in range(count):
         ids = SecretId(secret), VersionNumber(1 + number % 2), NodeId(f"n{number}"), ServiceId("s")
@@ -294,8 +296,8 @@ def receipts(secret: str, count: int) -> View:
     return view
 
 
-def test_receipts_are_found_by_their_secret_alone() -> None:
-    view = receipts("one", 40)
+def test_receipts_are_indexed_by_secret() -> None:
+    view = build_view_with_receipts("one", 40)
     assert len(view.receipts_of_secret(SecretId("one"))) == 40
     assert view.receipts_of_secret(SecretId("other")) == ()
     view.drop(next(iter(view.receipts.values())).record.kind, "one/1/n0/s")
@@ -303,19 +305,19 @@ def test_receipts_are_found_by_their_secret_alone() -> None:
     assert held_versions(view, NodeId("n3")) == {"one": {2}}
 
 
-async def test_a_long_answer_keeps_the_newest_and_counts_all(lab: DispatchLab) -> None:
+async def test_truncated_report_keeps_newest_receipts_and_counts_all(lab: DispatchLab) -> None:
     await lab.secret("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None
-    for one in receipts(stored.record.id, ROWS + 10).receipts.values():
-        lab.view.put(one)
-    answer = lab.exposure.where(operator("ada", ADMIN.role), "db")
-    assert len(rows(answer)) == ROWS
-    assert answer["left_out"] == 10
-    versions = answer["versions"]
+    for receipt in build_view_with_receipts(stored.record.id, ROWS + 10).receipts.values():
+        lab.view.put(receipt)
+    response = lab.exposure.where(operator("ada", ADMIN.role), "db")
+    assert len(rows(response)) == ROWS
+    assert response["left_out"] == 10
+    versions = response["versions"]
     assert isinstance(versions, list)
     assert sum(row["issued"] for row in versions) == ROWS + 10
-    assert sum(row["version"] == 2 for row in rows(answer)) == ROWS // 2 + 5
+    assert sum(row["version"] == 2 for row in rows(response)) == ROWS // 2 + 5
 
 
 async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> None:
@@ -327,10 +329,7 @@ async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> N
 
 
 @pytest.mark.threat("T-70")
-async def test_deployer_learns_which_nodes_have_his_secret_and_not_for_whom(
-    lab: DispatchLab,
-) -> None:
-    """An admin gave it to a service of blue's as well."""
+async def test_secret_where_hides_other_teams_service_names_from_a_deployer(lab: DispatchLab):
     await lab.secret("db", team="red")
     node_id = await lab.join("n1")
     for uid, name in enumerate(("red", "blue"), 20_001):

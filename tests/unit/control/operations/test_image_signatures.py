@@ -1,4 +1,4 @@
-"""Keys, signatures and policies: who may change them, what counts, and who sees what."""
+"""Tests signing keys, image signatures and signing policies, and who may change or see them."""
 
 import pytest
 
@@ -39,7 +39,7 @@ async def signing(lab, tmp_path):
     return await SigningLab(lab, tmp_path).initialise()
 
 
-async def test_each_team_signs_any_digest_of_the_image(signing):
+async def test_required_teams_may_sign_different_digests_of_one_image(signing):
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
     image_id, manifest = digest("config"), digest("manifest")
@@ -51,7 +51,7 @@ async def test_each_team_signs_any_digest_of_the_image(signing):
     assert signing.missing(image_id) == ["security"]
 
 
-async def test_signature_counts_for_the_teams_at_its_acceptance(signing):
+async def test_signature_counts_for_the_signers_teams_at_signing_time(signing):
     await signing.require("service", "db", "release", "security")
     await signing.sign("rita", OLD)
     await signing.change_team("security", rita="view")
@@ -60,7 +60,7 @@ async def test_signature_counts_for_the_teams_at_its_acceptance(signing):
     assert signing.missing(OLD) == []
 
 
-async def test_person_of_a_sign_on_group_signs_and_leaves(lab, signing):
+async def test_sign_on_group_member_can_sign_and_is_reported_after_leaving(lab, signing):
     await signing.add_signer("pat", groups=("builders",))
     with pytest.raises(PermissionDenied, match="you are in none"):
         await signing.sign("pat", OLD)
@@ -94,7 +94,7 @@ async def test_malformed_and_foreign_signatures_are_refused_and_audited(lab, sig
     assert len(lab.view.image_signatures) == 0
 
 
-async def test_damaged_files_do_not_hide_a_foreign_signature_in_the_audit(lab, signing):
+async def test_malformed_and_foreign_signatures_are_audited_separately(lab, signing):
     ritas = signing.signers["rita"].sign(OLD)
     for document in ("no signature", signing.signers["sam"].sign(OLD), ritas.replace(OLD, NEW)):
         with pytest.raises((MalformedSignature, ForeignSignature)):
@@ -103,7 +103,7 @@ async def test_damaged_files_do_not_hide_a_foreign_signature_in_the_audit(lab, s
     assert counts == [("malformed_signature", 2), ("foreign_signature", 1)]
 
 
-async def test_admin_is_told_to_add_a_signer_and_not_a_key(lab, signing):
+async def test_admins_signature_is_refused_because_admins_are_in_no_team(lab, signing):
     with pytest.raises(ForeignSignature, match="admins are in none"):
         await signing.signatures.add(
             lab.context(), SignatureDraft(document=signing.signers["rita"].sign(OLD))
@@ -113,7 +113,7 @@ async def test_admin_is_told_to_add_a_signer_and_not_a_key(lab, signing):
 
 
 @pytest.mark.threat("T-120")
-async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
+async def test_only_the_signer_can_restore_a_withdrawn_signature(lab, signing):
     await signing.require("service", "db", "release")
     await signing.change_team("release", sam="view")
     rita = signing.signers["rita"]
@@ -141,7 +141,7 @@ async def test_only_its_signer_brings_a_withdrawn_signature_back(lab, signing):
 
 
 @pytest.mark.threat("T-121")
-async def test_deployer_gets_around_no_policy(lab, signing):
+async def test_deployer_cannot_bypass_a_signing_policy(lab, signing):
     await lab.services.update(lab.context(), "db", drafted("db", "password", labels=RED, logs=True))
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
@@ -154,7 +154,7 @@ async def test_deployer_gets_around_no_policy(lab, signing):
     assert signing.missing(OLD) == ["release", "security"]
     await lab.services.remove(lab.context(DEPLOYER), "db", keep_name=False)
     await lab.secrets.remove(lab.context(DEPLOYER), "password")
-    assert [one["exists"] for one in signing.policies.list(ADMIN)["policies"]] == [False, False]
+    assert [row["exists"] for row in signing.policies.list(ADMIN)["policies"]] == [False, False]
     await lab.secret("Password", **RED)
     await lab.service("db", "Password", labels=RED)
     assert lab.services.inspect(DEPLOYER, "db")["signed_by"] == ["release", "security"]
@@ -162,7 +162,7 @@ async def test_deployer_gets_around_no_policy(lab, signing):
 
 
 @pytest.mark.threat("T-123")
-async def test_second_team_learns_no_names(signing):
+async def test_signatures_and_policies_are_hidden_from_other_teams(signing):
     await signing.change_team("security", rita="view")
     await signing.sign("rita", f"shop/db@{OLD}")
     await signing.sign("sam", f"payroll@{NEW}")
@@ -191,17 +191,17 @@ async def test_second_team_learns_no_names(signing):
     (found,) = signing.signatures.list(DEPLOYER, digest=(OLD, NEW))["signatures"]
     assert found["names"] == ["shop/db"]
     assert found["teams"] == ["release"]
-    assert [one["name"] for one in signing.policies.list(DEPLOYER)["policies"]] == ["db"]
+    assert [row["name"] for row in signing.policies.list(DEPLOYER)["policies"]] == ["db"]
 
 
-async def test_status_names_policies_that_admit_nothing(lab, signing):
+async def test_status_reports_signing_policies_that_no_image_can_satisfy(lab, signing):
     await signing.require("service", "db", "release")
     assert "team release, which has signed none" in signing.findings(DEPLOYER)[0]
     await signing.sign("rita", OLD)
     assert signing.findings() == []
     unused = await signing.teams.remove(lab.context(), "security")
     required = await signing.teams.remove(lab.context(), "release")
-    assert [one.body.get("signing_policies") for one in (unused, required)] == [None, 1]
+    assert [response.body.get("signing_policies") for response in (unused, required)] == [None, 1]
     left, removed = signing.findings()
     assert "rita has left" in left
     assert "team release, which was removed" in removed
@@ -220,12 +220,14 @@ async def test_status_names_policies_that_admit_nothing(lab, signing):
         ("service", "db", ["misspelt"], [], NotFound),
     ],
 )
-async def test_wrong_policy_is_refused(lab, tmp_path, *, kind, name, add, remove, refusal):
+async def test_invalid_signing_policy_is_refused(
+    lab, tmp_path, *, kind, name, add, remove, refusal
+):
     with pytest.raises(refusal):
         await SigningLab(lab, tmp_path).require(kind, name, *add, remove=remove)
 
 
-async def test_keys_and_signatures_are_limited(lab, signing, tmp_path):
+async def test_numbers_of_signing_keys_and_signatures_are_limited(lab, signing, tmp_path):
     for number in range(MAX_KEYS - 1):
         key = SshSigner(tmp_path / f"key-{number}").public_key
         await signing.keys.add(signing.context("rita"), SigningKeyDraft(public_key=key))
@@ -254,7 +256,7 @@ async def test_keys_and_signatures_are_limited(lab, signing, tmp_path):
     await signing.sign("sam", NEW)
 
 
-async def test_nothing_is_stored_before_the_upgrade_is_finished(tmp_path, seed):
+async def test_signing_keys_and_policies_are_refused_until_upgrade_is_finished(tmp_path, seed):
     async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()

@@ -1,4 +1,4 @@
-"""A rotation of the record key starts one epoch, however often and wherever it is requested."""
+"""Rotating the record key starts one new epoch, even if the request is resent elsewhere."""
 
 import asyncio
 
@@ -19,7 +19,7 @@ Manager = tuple[SealedStore, Keys]
 
 @pytest.fixture
 async def managers(stores: StoreLab) -> list[Manager]:
-    """Two managers of a store with several batches of records."""
+    """Two managers that share a store with enough records for several resealing batches."""
     first = await stores.open("m1")
     await ControlLab(stores, first).initialise()
     await first.commit(Write(tuple(Create(node(f"n{number}")) for number in range(100))))
@@ -29,33 +29,33 @@ async def managers(stores: StoreLab) -> list[Manager]:
     ]
 
 
-def request(stores: StoreLab) -> RequestContext:
+def build_context(stores: StoreLab) -> RequestContext:
     return RequestContext(ADMIN, stores.entropy.id(), "digest")
 
 
 async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
     stores: StoreLab, managers: list[Manager]
 ) -> None:
-    context = request(stores)
+    context = build_context(stores)
 
     async def rotate(store: SealedStore, record_keys: Keys) -> object:
         response = await record_keys.rotate(context)
         assert record_epochs(store.view) == {2}
         return response["epoch"], response["resealed"]
 
-    responses = await asyncio.gather(*(rotate(*one) for one in managers * 2))
+    responses = await asyncio.gather(*(rotate(*manager) for manager in managers * 2))
     assert {*responses, await rotate(*managers[1])} == {responses[0]}
-    assert (await managers[1][1].rotate(request(stores)))["epoch"] == 3
+    assert (await managers[1][1].rotate(build_context(stores)))["epoch"] == 3
 
 
-async def test_another_manager_continues_in_short_steps(
+async def test_another_manager_continues_resealing_in_batches(
     stores: StoreLab, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keys, "RESEAL_S", 0.0)
     (_, first), (store, second) = managers
-    left = [(await first.start_epoch(request(stores))).body["left"]]
+    left = [(await first.start_epoch(build_context(stores))).body["left"]]
     while left[-1]:
-        left.append((await second.reseal_some(request(stores)))["left"])
+        left.append((await second.reseal_some(build_context(stores)))["left"])
     assert left[1] - left[2] == BATCH
     assert store.keyring.current == 2
     assert record_epochs(store.view) == {2}

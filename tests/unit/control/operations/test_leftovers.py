@@ -1,4 +1,4 @@
-"""What a removed operator made is listed until it is removed or accepted."""
+"""Operators and tokens that a removed admin created are listed until removed or accepted."""
 
 from datetime import timedelta
 
@@ -31,16 +31,16 @@ async def add_admin(lab, name, by=ADMIN):
     return operator(name, Role.ADMIN)
 
 
-def listed(lab, principal=ADMIN):
+def list_leftovers(lab, principal=ADMIN):
     return {
-        one["id"]: one["command"]
-        for one in Leftovers(lab.requests).list(principal, "")["leftovers"]
+        row["id"]: row["command"]
+        for row in Leftovers(lab.requests).list(principal, "")["leftovers"]
     }
 
 
 @pytest.mark.threat("T-137")
 @pytest.mark.control("T-137", without="cluster/control/rules/rights/leftovers.py::find_leftovers")
-async def test_a_second_identity_does_not_outlive_the_listed_commands(lab, monkeypatch):
+async def test_removing_listed_leftovers_also_removes_indirectly_created_admins(lab, monkeypatch):
     async def identity_outlives(leaver):
         between = await add_admin(lab, f"{leaver}-1", await add_admin(lab, leaver))
         await add_admin(lab, f"{leaver}-2", between)
@@ -54,7 +54,7 @@ async def test_a_second_identity_does_not_outlive_the_listed_commands(lab, monke
 
 
 @pytest.mark.threat("T-137")
-async def test_an_operator_is_a_leftover_of_every_admin_who_enrolled_them_again(lab):
+async def test_operator_is_listed_as_leftover_of_a_removed_admin_who_reenrolled_them(lab):
     await add_admin(lab, "carol")
     bob, dave = await add_admin(lab, "bob"), await add_admin(lab, "dave")
     for admin in (bob, bob, dave):
@@ -67,34 +67,36 @@ async def test_an_operator_is_a_leftover_of_every_admin_who_enrolled_them_again(
     with pytest.raises(NotFound):
         await lab.tokens.remove(lab.context(bob), retained[0])
     await lab.operators.remove(lab.context(), "bob")
-    assert listed(lab) == {"operator/carol": ["operator", "rm", "carol"]}
+    assert list_leftovers(lab) == {"operator/carol": ["operator", "rm", "carol"]}
     await lab.operators.remove(lab.context(), "carol")
-    assert listed(lab) == {}
+    assert list_leftovers(lab) == {}
 
 
-async def test_a_successor_is_told_to_accept_themselves(lab):
+async def test_admin_created_by_a_removed_admin_is_advised_to_accept_own_account(lab):
     carol = await add_admin(lab, "carol", await add_admin(lab, "bob"))
     await add_admin(lab, "dave", carol)
     await lab.operators.remove(lab.context(carol), "bob")
-    assert listed(lab, carol) == {"operator/carol": ["operator", "accept", "bob", "operator/carol"]}
-    assert set(listed(lab, AUDITOR)) == {"operator/carol", "operator/dave"}
+    assert list_leftovers(lab, carol) == {
+        "operator/carol": ["operator", "accept", "bob", "operator/carol"]
+    }
+    assert set(list_leftovers(lab, AUDITOR)) == {"operator/carol", "operator/dave"}
     accept = Leftovers(lab.requests).accept
     with pytest.raises(PermissionDenied):
-        listed(lab, DEPLOYER)
+        list_leftovers(lab, DEPLOYER)
     with pytest.raises(NotFound, match="no leftover of bob"):
         await accept(lab.context(carol), LeftoverChoice(operator="bob", ids=["operator/ada"]))
     await accept(lab.context(carol), LeftoverChoice(operator="bob", ids=["operator/carol"]))
-    assert listed(lab) == {}
+    assert list_leftovers(lab) == {}
 
 
-async def test_a_namesake_inherits_no_leftover_and_adds_none(lab):
+async def test_new_admin_with_a_removed_admins_name_does_not_change_the_leftovers(lab):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
-    assert set(listed(lab)) == {"operator/old"}
+    assert set(list_leftovers(lab)) == {"operator/old"}
 
 
-async def test_a_namesake_adds_no_leftover_when_restores_have_them_added_again(lab):
+async def test_leftovers_of_two_admins_with_one_name_stay_apart_across_restores(lab):
     await add_admin(lab, "old", await add_admin(lab, "bob"))
     await lab.operators.remove(lab.context(), "bob")
     await add_admin(lab, "new", await add_admin(lab, "bob"))
@@ -105,17 +107,17 @@ async def test_a_namesake_adds_no_leftover_when_restores_have_them_added_again(l
             record = lab.view.operators[name].record
             await lab.write(msgspec.structs.replace(record, removed_at=None))
         await add_admin(lab, "bob")
-        assert set(listed(lab)) == {"operator/old"}
+        assert set(list_leftovers(lab)) == {"operator/old"}
     origins = [
         describe_origin(lab.view, BOB.name, lab.view.operators[name].record.created_at)
         for name in ("old", "new")
     ]
     assert origins == [", created by bob, who was removed", ", created by bob"]
     await lab.operators.remove(lab.context(), "bob")
-    assert set(listed(lab)) == {"operator/old", "operator/new"}
+    assert set(list_leftovers(lab)) == {"operator/old", "operator/new"}
 
 
-async def test_operators_of_an_earlier_release_are_found_in_the_audit(lab):
+async def test_creator_of_an_operator_from_an_older_release_is_found_in_the_audit(lab):
     await add_admin(lab, "second", await add_admin(lab, "first", await add_admin(lab, "bob")))
     await add_admin(lab, "unrelated")
     for stored in lab.view.operators.values():
@@ -123,10 +125,10 @@ async def test_operators_of_an_earlier_release_are_found_in_the_audit(lab):
     for token in lab.view.join_tokens.values():
         await lab.tokens.remove(lab.context(), token.record.id)
     assert (await lab.operators.remove(lab.context(), "bob")).body["unknown_origin"] == []
-    assert set(listed(lab)) == {"operator/first", "operator/second"}
+    assert set(list_leftovers(lab)) == {"operator/first", "operator/second"}
 
 
-async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_path, seed):
+async def test_format_2_store_lists_leftovers_and_operators_of_unknown_origin(tmp_path, seed):
     async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -139,15 +141,15 @@ async def test_a_store_of_format_2_lists_what_it_knows_and_names_the_rest(tmp_pa
         token = await lab.tokens.create(lab.context(BOB), TokenDraft(role="worker", ttl_s=86400))
         removed = await lab.operators.remove(lab.context(), "bob")
         assert removed.body["unknown_origin"] == ["unaudited"]
-        assert "operator/earlier" in {one["id"] for one in removed.body["leftovers"]}
-        assert set(listed(lab)) == {"operator/recent", f"token/{token.body['id']}"}
+        assert "operator/earlier" in {row["id"] for row in removed.body["leftovers"]}
+        assert set(list_leftovers(lab)) == {"operator/recent", f"token/{token.body['id']}"}
         with pytest.raises(ClusterError, match="upgrade finish"):
             await Leftovers(lab.requests).accept(
                 lab.context(), LeftoverChoice(operator="bob", ids=[])
             )
 
 
-async def test_a_trust_token_is_listed_with_the_node_that_it_gives_away(lab):
+async def test_leftover_trust_token_is_listed_with_its_node(lab):
     await lab.write(node("n1"))
     await lab.tokens.create(
         lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)

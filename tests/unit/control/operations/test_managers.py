@@ -1,4 +1,4 @@
-"""Managers on their way in."""
+"""Tests how a new manager joins the cluster."""
 
 import base64
 from datetime import timedelta
@@ -26,8 +26,8 @@ from tests.unit.control.lab import MANAGER, TRUST_DOMAIN, ControlLab
 ADDRESSES = ManagerAddresses("127.0.0.2:7443", "m2.example:7444", "127.0.0.2:2380")
 
 
-class _Joiner:
-    """A manager that joins, and what was sealed for it."""
+class JoiningManager:
+    """A manager that requests to join, and records each public key that keys were sealed to."""
 
     def __init__(self, lab: ControlLab, token: JoinToken) -> None:
         self.lab = lab
@@ -55,12 +55,12 @@ class _Joiner:
 
 
 @pytest.fixture
-async def joiner(lab: ControlLab) -> _Joiner:
-    return _Joiner(lab, await lab.token(TokenRole.MANAGER))
+async def joiner(lab: ControlLab) -> JoiningManager:
+    return JoiningManager(lab, await lab.token(TokenRole.MANAGER))
 
 
 async def test_joined_manager_is_pending_until_it_caught_up(
-    lab: ControlLab, joiner: _Joiner
+    lab: ControlLab, joiner: JoiningManager
 ) -> None:
     reply = await joiner.join()
     assert base64.b64decode(str(reply["sealed"])) == b"sealed to hpke key"
@@ -76,7 +76,7 @@ async def test_joined_manager_is_pending_until_it_caught_up(
 
 @pytest.mark.threat("T-23")
 async def test_repeated_join_gets_the_same_reply_while_pending(
-    lab: ControlLab, joiner: _Joiner
+    lab: ControlLab, joiner: JoiningManager
 ) -> None:
     first = await joiner.join()
     assert await joiner.join() == first
@@ -84,7 +84,7 @@ async def test_repeated_join_gets_the_same_reply_while_pending(
 
 
 @pytest.mark.threat("T-23")
-async def test_active_manager_never_gets_the_keys_again(lab: ControlLab, joiner: _Joiner) -> None:
+async def test_active_manager_never_gets_the_keys_again(lab: ControlLab, joiner: JoiningManager):
     reply = await joiner.join()
     await lab.managers.activate(joiner.principal(reply), ManagerId(str(reply["manager_id"])))
     with pytest.raises(TokenRefused):
@@ -93,27 +93,25 @@ async def test_active_manager_never_gets_the_keys_again(lab: ControlLab, joiner:
 
 
 @pytest.mark.threat("T-23")
-async def test_keys_are_not_sealed_for_whoever_the_token_does_not_admit(
-    lab: ControlLab,
-) -> None:
+async def test_manager_with_a_wrong_token_gets_no_cluster_keys(lab: ControlLab):
     for token in (await lab.token(), await lab.token(TokenRole.MANAGER, name="other")):
-        joiner = _Joiner(lab, token)
+        joiner = JoiningManager(lab, token)
         with pytest.raises(TokenRefused):
             await joiner.join()
         assert joiner.sealed_for == []
 
 
-async def test_manager_that_never_came_is_forgotten(lab: ControlLab, joiner: _Joiner) -> None:
+async def test_pending_manager_is_deleted_after_an_hour(lab: ControlLab, joiner: JoiningManager):
     await joiner.join()
     lab.clock.advance(timedelta(hours=1, seconds=1))
     await lab.settle(lab.duty(), rounds=1)
     states = [stored.record.state for stored in lab.view.managers.values()]
     assert states == [ManagerState.ACTIVE]
-    await _Joiner(lab, await lab.token(TokenRole.MANAGER)).join()
+    await JoiningManager(lab, await lab.token(TokenRole.MANAGER)).join()
 
 
-async def test_certificate_serves_on_the_addresses_of_the_record(
-    lab: ControlLab, joiner: _Joiner
+async def test_manager_certificate_names_its_recorded_addresses(
+    lab: ControlLab, joiner: JoiningManager
 ) -> None:
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))
@@ -127,14 +125,14 @@ async def test_certificate_serves_on_the_addresses_of_the_record(
     assert [str(ip) for ip in names.get_values_for_type(x509.IPAddress)] == ["127.0.0.2"]
 
 
-async def test_place_of_another_manager_is_not_joined_from(
-    lab: ControlLab, joiner: _Joiner
+async def test_join_from_another_managers_address_is_refused_until_its_removal(
+    lab: ControlLab, joiner: JoiningManager
 ) -> None:
-    """Its member still counts in the engine; the token is not spent on the attempt."""
+    """The old manager is still an engine member. The refused join does not use up the token."""
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))
     await lab.managers.activate(joiner.principal(reply), manager_id)
-    newcomer = _Joiner(lab, await lab.token(TokenRole.MANAGER))
+    newcomer = JoiningManager(lab, await lab.token(TokenRole.MANAGER))
     with pytest.raises(AlreadyExists, match="strongroom manager rm second"):
         await newcomer.join("third")
     removal = ManagerRemoval(lab.requests)
@@ -147,7 +145,9 @@ async def test_place_of_another_manager_is_not_joined_from(
 
 
 @pytest.mark.threat("T-44")
-async def test_manager_that_is_to_go_renews_nothing(lab: ControlLab, joiner: _Joiner) -> None:
+async def test_manager_being_removed_cannot_renew_its_certificate(
+    lab: ControlLab, joiner: JoiningManager
+) -> None:
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))
     await lab.managers.activate(joiner.principal(reply), manager_id)
@@ -159,6 +159,6 @@ async def test_manager_that_is_to_go_renews_nothing(lab: ControlLab, joiner: _Jo
 
 
 @pytest.mark.parametrize("address", ["", "host", "host:", "host:0", "host:70000", ":7443"])
-def test_addresses_are_checked(address: str) -> None:
+def test_manager_address_without_valid_host_and_port_is_refused(address: str) -> None:
     with pytest.raises(InvalidRequest):
         ManagerAddresses(address, "h:1").check()

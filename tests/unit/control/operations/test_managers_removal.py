@@ -1,4 +1,4 @@
-"""Managers on their way out: who may go, what ends at once, and what waits for the engine."""
+"""Tests the two phases of removing a manager, and the checks that protect the quorum."""
 
 import asyncio
 
@@ -17,14 +17,14 @@ from tests.unit.control.lab import ADMIN, AUDITOR, MANAGER, TRUST_DOMAIN, Contro
 ALL = frozenset(map(ManagerId, (MANAGER, "m2", "m3")))
 
 
-class _Three:
-    """Three active managers: the lab's own, called first, and two more."""
+class ThreeManagers:
+    """A cluster with the active managers `first`, `manager-2` and `manager-3`."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
         self.removal = ManagerRemoval(lab.requests)
 
-    async def fill(self) -> None:
+    async def add_managers(self) -> None:
         for number in (2, 3):
             await self.lab.write(
                 ManagerRecord(
@@ -41,7 +41,9 @@ class _Three:
             claim = name_id(RecordKind.MANAGER, f"manager-{number}")
             await self.lab.write(NameRecord(id=claim, owner=f"m{number}"))
 
-    async def begin(self, name: str, alive: frozenset[ManagerId] = ALL) -> dict[str, object]:
+    async def begin_removal(
+        self, name: str, alive: frozenset[ManagerId] = ALL
+    ) -> dict[str, object]:
         return dict((await self.removal.begin(self.lab.context(), name, alive)).body)
 
     def state(self, manager_id: str) -> ManagerState:
@@ -51,84 +53,84 @@ class _Three:
 
 
 @pytest.fixture
-async def three(lab: ControlLab) -> _Three:
-    three = _Three(lab)
-    await three.fill()
+async def three(lab: ControlLab) -> ThreeManagers:
+    three = ThreeManagers(lab)
+    await three.add_managers()
     return three
 
 
-def own() -> Principal:
-    """Return the lab's manager."""
+def build_manager_principal() -> Principal:
     identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
     return Principal(identity, str(identity), Role.MANAGER)
 
 
 @pytest.mark.threat("T-44")
-async def test_removed_manager_is_nobody_before_its_member_is_out(three: _Three) -> None:
+async def test_managers_certificate_is_refused_as_soon_as_its_removal_begins(three: ThreeManagers):
     assert three.lab.principal(Kind.MANAGER, "m2", "a2").role is Role.MANAGER
-    answer = await three.begin("manager-2")
-    assert answer["id"] == "m2"
-    assert answer["state"] == "removing"
-    assert answer["managers_left"] == 2
+    response = await three.begin_removal("manager-2")
+    assert response["id"] == "m2"
+    assert response["state"] == "removing"
+    assert response["managers_left"] == 2
     with pytest.raises(Unauthenticated):
         three.lab.principal(Kind.MANAGER, "m2", "a2")
     assert [record.id for record in leaving_managers(three.lab.view)] == ["m2"]
 
 
-async def test_name_is_free_once_the_member_is_out(three: _Three) -> None:
+async def test_managers_name_is_freed_when_its_removal_finishes(three: ThreeManagers) -> None:
     claim = name_id(RecordKind.MANAGER, "manager-2")
-    await three.begin("manager-2")
+    await three.begin_removal("manager-2")
     assert three.lab.view.names.get(claim) is not None
     for _ in range(2):
-        await three.removal.finish(own(), ManagerId("m2"))
+        await three.removal.finish(build_manager_principal(), ManagerId("m2"))
         assert three.state("m2") is ManagerState.REMOVED
         assert three.lab.view.names.get(claim) is None
     with pytest.raises(NotFound):
-        await three.begin("manager-2")
+        await three.begin_removal("manager-2")
 
 
-async def test_nothing_is_finished_that_was_not_decided(three: _Three) -> None:
-    await three.removal.finish(own(), ManagerId("m2"))
+async def test_only_a_manager_finishes_a_removal_and_only_after_it_has_begun(three: ThreeManagers):
+    await three.removal.finish(build_manager_principal(), ManagerId("m2"))
     assert three.state("m2") is ManagerState.ACTIVE
-    await three.begin("m2")
+    await three.begin_removal("m2")
     with pytest.raises(PermissionDenied):
         await three.removal.finish(ADMIN, ManagerId("m2"))
 
 
-async def test_deciding_again_answers_the_same(three: _Three) -> None:
-    first = await three.begin("manager-2")
-    again = await three.begin("m2", frozenset())
+async def test_repeated_manager_removal_returns_the_same_response(three: ThreeManagers) -> None:
+    first = await three.begin_removal("manager-2")
+    again = await three.begin_removal("m2", frozenset())
     assert {**again, "revision": ""} == {**first, "revision": ""}
 
 
 @pytest.mark.parametrize("leaves", ["first", "manager-2"])
-async def test_majority_of_those_that_stay_must_live(three: _Three, leaves: str) -> None:
+async def test_removal_needs_a_live_majority_of_the_remaining_managers(
+    three: ThreeManagers, leaves: str
+) -> None:
     with pytest.raises(Conflict, match=r"1 of 2 managers, and a majority takes 2.*manager-3"):
-        await three.begin(leaves, frozenset(map(ManagerId, (MANAGER, "m2"))))
+        await three.begin_removal(leaves, frozenset(map(ManagerId, (MANAGER, "m2"))))
     assert leaving_managers(three.lab.view) == []
     # The dead one itself may go, and afterwards so may any other.
-    await three.begin("manager-3", frozenset(map(ManagerId, (MANAGER, "m2"))))
-    await three.begin(leaves, frozenset(map(ManagerId, (MANAGER, "m2"))))
+    await three.begin_removal("manager-3", frozenset(map(ManagerId, (MANAGER, "m2"))))
+    await three.begin_removal(leaves, frozenset(map(ManagerId, (MANAGER, "m2"))))
 
 
-async def test_last_manager_stays(three: _Three) -> None:
-    await three.begin("manager-2")
-    await three.begin("manager-3")
+async def test_last_manager_cannot_be_removed(three: ThreeManagers) -> None:
+    await three.begin_removal("manager-2")
+    await three.begin_removal("manager-3")
     with pytest.raises(Conflict, match="last manager"):
-        await three.begin("first")
+        await three.begin_removal("first")
 
 
-async def test_removals_decided_at_once_do_not_count_on_each_other(three: _Three) -> None:
-    """Two managers of two are told to go at the same moment: one of them stays."""
-    await three.begin("manager-3")
+async def test_concurrent_removals_of_the_last_two_managers_leave_one(three: ThreeManagers) -> None:
+    await three.begin_removal("manager-3")
     ended = await asyncio.gather(
-        three.begin("first"), three.begin("manager-2"), return_exceptions=True
+        three.begin_removal("first"), three.begin_removal("manager-2"), return_exceptions=True
     )
-    assert sorted(type(one).__name__ for one in ended) == ["Conflict", "dict"]
+    assert sorted(type(result).__name__ for result in ended) == ["Conflict", "dict"]
     assert len(leaving_managers(three.lab.view)) == 2
 
 
-async def test_removal_is_for_admins(three: _Three) -> None:
+async def test_auditor_cannot_remove_a_manager(three: ThreeManagers) -> None:
     with pytest.raises(PermissionDenied):
         three.removal.check(AUDITOR, "manager-2")
     with pytest.raises(PermissionDenied):

@@ -1,4 +1,4 @@
-"""A new root replaces the old one, and nodes follow it by the control key that they trust."""
+"""Tests the replacement of the root CA, which nodes accept from a control key they trust."""
 
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -18,12 +18,12 @@ from strongroom.cluster.pki.trust_bundle import TrustBundle
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.duties.authority_rotation import SETTLE_S, Rotation, pem
+from tests.unit.control.duties.authority_rotation import STEP_PAUSE_S, Rotation, encode_pem
 from tests.unit.control.lab import ADMIN, TRUST_DOMAIN
 
 
 class RootRotation(Rotation):
-    """Its node checks each certificate and bundle as an agent does."""
+    """A CA rotation whose node verifies each new certificate and bundle as a real agent does."""
 
     identity = None
 
@@ -43,7 +43,7 @@ class RootRotation(Rotation):
         return ca.Authority.from_der(record.certificate, record.private_key)
 
     def offer(self, signer, bundle):
-        """Give the node a certificate of `signer`, with a bundle."""
+        """Offer the node a trust bundle, and a certificate that `signer` has issued."""
         key, lab = new_key(), self.lab
         leaf = ca.issue_leaf(
             signer, key.public_key(), self.identity.id, timedelta(days=1), lab.clock, lab.entropy
@@ -61,13 +61,13 @@ async def rotation(lab):
 
 
 @pytest.mark.threat("T-212")
-async def test_old_keys_prove_nothing_after_each_of_two_replacements(rotation):
+async def test_old_ca_keys_are_refused_after_each_of_two_root_rotations(rotation):
     lab = rotation.lab
     for _ in range(2):
         old_keys = [stored.record.private_key for stored in lab.view.authorities.values()]
         old_bundle, old_control = trust_bundle(lab.view), rotation.copy_authority("control")
         assert (await rotation.start())["started"]
-        rotation.check_contact()
+        rotation.assert_clients_connect()
         await rotation.finish()
         assert not any(new.record.private_key in old_keys for new in lab.view.authorities.values())
         digest = (await lab.token()).root_digest
@@ -79,7 +79,7 @@ async def test_old_keys_prove_nothing_after_each_of_two_replacements(rotation):
 
 
 @pytest.mark.control("T-212", without="cluster/pki/ca.py::new_root")
-async def test_old_keys_convince_a_joining_machine_if_the_root_stays(rotation, monkeypatch):
+async def test_without_a_new_root_key_new_join_tokens_trust_the_old_root(rotation, monkeypatch):
     async def does_new_token_name_old_root():
         old_digest = trust_bundle(rotation.lab.view).root_digest()
         await rotation.start()
@@ -108,10 +108,10 @@ async def test_a_node_takes_another_root_only_from_a_control_key_that_it_trusts(
             rotation.offer(known, msgspec.structs.replace(rotation.identity.bundle, roots=roots))
 
 
-async def test_openssl_finds_the_new_root_above_all_four_intermediates(rotation, tmp_path):
+async def test_openssl_verifies_old_and_new_intermediates_against_the_new_root(rotation, tmp_path):
     await rotation.start()
     bundle = trust_bundle(rotation.lab.view)
-    (tmp_path / "root.pem").write_bytes(pem(bundle.roots))
+    (tmp_path / "root.pem").write_bytes(encode_pem(bundle.roots))
     assert len(bundle.roots) == 1
     assert len(bundle.control) == 2
     assert len(bundle.workload) == 2
@@ -121,24 +121,24 @@ async def test_openssl_finds_the_new_root_above_all_four_intermediates(rotation,
 
 def verify_with_openssl(der, root_file):
     command = ["openssl", "verify", "-x509_strict", "-CAfile", root_file]
-    subprocess.run(command, input=pem([der]), check=True, capture_output=True)
+    subprocess.run(command, input=encode_pem([der]), check=True, capture_output=True)
 
 
-async def test_a_repeated_request_starts_nothing_while_either_rotation_runs(rotation):
+async def test_repeated_root_rotation_starts_nothing_while_intermediates_rotate(rotation):
     first = await rotation.start()
     for _ in range(7):
         again = await rotation.start()
         assert again["id"] == first["id"]
         assert again["started"] is False
         await rotation.duty.round()
-        rotation.lab.clock.advance(SETTLE_S)
+        rotation.lab.clock.advance(STEP_PAUSE_S)
     assert find_rotation(rotation.lab.view, "workload") is None
     root, *_ = (await rotation.authorities.list(ADMIN))["authorities"]
     assert root["waits_for_intermediates"]
 
 
 @pytest.mark.parametrize("role", ["control", "workload"])
-async def test_a_later_rotation_of_an_intermediate_does_not_pass_for_a_new_root(rotation, role):
+async def test_root_rotation_is_refused_during_a_separate_intermediate_rotation(rotation, role):
     await rotation.start()
     await rotation.finish()
     await rotation.start(role)
@@ -146,7 +146,7 @@ async def test_a_later_rotation_of_an_intermediate_does_not_pass_for_a_new_root(
         await rotation.start()
 
 
-async def test_agents_that_may_be_too_old_are_named_until_they_are_upgraded_or_removed(rotation):
+async def test_root_rotation_is_refused_while_any_agent_may_be_too_old(rotation):
     lab = rotation.lab
     old = await lab.join("old")
     await lab.state(old, NodeState.DOWN, agent_version="0.6.0")
@@ -158,7 +158,7 @@ async def test_agents_that_may_be_too_old_are_named_until_they_are_upgraded_or_r
     assert (await rotation.start())["started"]
 
 
-async def test_valid_tokens_are_deleted_with_their_root(rotation):
+async def test_root_rotation_deletes_unused_join_tokens(rotation):
     lab = rotation.lab
     used = list(lab.view.join_tokens.values())
     tokens = [await lab.token() for _ in range(new_root.MAX_TOKENS + 1)]
@@ -169,7 +169,7 @@ async def test_valid_tokens_are_deleted_with_their_root(rotation):
     assert list(lab.view.join_tokens.values()) == used
 
 
-async def test_services_get_their_pause_even_if_the_control_rotation_is_ahead(rotation):
+async def test_workload_rotation_keeps_its_pause_after_control_rotation_finishes(rotation):
     lab = rotation.lab
     service = await lab.service("red", certificate=True, is_global=True)
     await lab.settle(lab.duty())

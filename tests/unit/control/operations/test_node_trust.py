@@ -19,11 +19,16 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.ids import check_name
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
-from tests.unit.control.operations.trust_tokens import serials_of, spend, token_for, trust_of
+from tests.unit.control.operations.trust_tokens import (
+    build_node_trust,
+    serials_of,
+    spend,
+    token_for,
+)
 
 
 @pytest.mark.threat("T-131")
-async def test_token_works_once_and_the_old_certificate_no_longer(lab: ControlLab) -> None:
+async def test_trust_token_works_once_and_invalidates_the_old_certificate(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"rack": "a"}))
     (old,), token, key = serials_of(lab, node_id), await token_for(lab, "n1"), new_key()
@@ -39,23 +44,25 @@ async def test_token_works_once_and_the_old_certificate_no_longer(lab: ControlLa
 
 
 @pytest.mark.threat("T-131")
-async def test_only_an_admin_creates_one_and_only_for_a_short_time(lab: ControlLab) -> None:
+async def test_trust_token_needs_an_admin_and_lasts_at_most_24_hours(lab: ControlLab) -> None:
     await lab.join("n1")
     for principal in (DEPLOYER, AUDITOR):
         with pytest.raises(PermissionDenied):
-            await trust_of(lab).create_token(
+            await build_node_trust(lab).create_token(
                 lab.context(principal), "n1", TrustTokenDraft(ttl_s=60.0)
             )
     for ttl_s in (0.0, 86_401.0, 1e300):
         with pytest.raises(InvalidRequest, match="24 hours"):
-            await trust_of(lab).create_token(lab.context(), "n1", TrustTokenDraft(ttl_s=ttl_s))
+            await build_node_trust(lab).create_token(
+                lab.context(), "n1", TrustTokenDraft(ttl_s=ttl_s)
+            )
 
 
 @pytest.mark.threat("T-131")
-async def test_root_lets_a_new_machine_replace_only_the_node_that_it_names(lab) -> None:
+async def test_trust_token_from_local_root_replaces_only_the_named_node(lab) -> None:
     node_id, _ = await lab.join("n1"), await lab.join("n2")
     (old,), draft = serials_of(lab, node_id), TrustTokenDraft(ttl_s=60.0)
-    created = await trust_of(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
+    created = await build_node_trust(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
     token = JoinToken.parse(created.body["token"])
     with pytest.raises(PermissionDenied, match="for node n1"):
         await spend(lab, token, "n2")
@@ -65,7 +72,7 @@ async def test_root_lets_a_new_machine_replace_only_the_node_that_it_names(lab) 
 
 
 @pytest.mark.threat("T-131")
-async def test_token_is_for_its_node_and_for_nothing_else(lab: ControlLab) -> None:
+async def test_trust_token_only_gives_its_own_node_a_new_key(lab: ControlLab) -> None:
     key = new_key()
     first, second = await lab.join("n1", key=key), await lab.join("n2")
     token = await token_for(lab, "n1")
@@ -87,7 +94,7 @@ async def test_token_is_for_its_node_and_for_nothing_else(lab: ControlLab) -> No
 
 
 @pytest.mark.threat("T-131")
-async def test_replaced_expired_and_misplaced_tokens_are_refused(lab: ControlLab) -> None:
+async def test_trust_token_is_refused_if_replaced_expired_or_from_wrong_network(lab: ControlLab):
     node_id = await lab.join("n1")
     replaced, elsewhere = await token_for(lab, "n1"), await token_for(lab, "n1", "10.0.0.0/8")
     for token in (replaced, elsewhere):
@@ -102,9 +109,7 @@ async def test_replaced_expired_and_misplaced_tokens_are_refused(lab: ControlLab
 @pytest.mark.control(
     "T-131", without="cluster/control/operations/node_trust.py::_find_token_and_node"
 )
-async def test_evicted_node_gets_no_certificate(
-    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_evicted_node_gets_no_certificate(lab: ControlLab, monkeypatch: pytest.MonkeyPatch):
     node_id = await lab.join("n1")
     token = await token_for(lab, "n1")
     await lab.nodes.remove(lab.context(), "n1")

@@ -1,4 +1,4 @@
-"""Nodes as operators handle them."""
+"""Tests how operators list, inspect, update and remove nodes."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import AUDITOR, DEPLOYER, MANAGER, ControlLab
 
 
-async def test_node_shows_its_state_and_strength(lab: ControlLab) -> None:
+async def test_node_inspect_shows_state_and_protection_strength(lab: ControlLab) -> None:
     node_id = await lab.join("n1", ready=False)
     assert lab.nodes.inspect(AUDITOR, "n1")["state"] == "unknown"
     await lab.state(node_id, NodeState.READY, strength="weak", mounts="given")
@@ -24,21 +24,21 @@ async def test_node_shows_its_state_and_strength(lab: ControlLab) -> None:
     assert lab.nodes.list(AUDITOR, name="2")["nodes"] == []
 
 
-async def test_labels_and_availability_change(lab: ControlLab) -> None:
+async def test_node_update_changes_labels_and_availability(lab: ControlLab) -> None:
     await lab.join("n1")
-    answer = await lab.nodes.update(
+    response = await lab.nodes.update(
         lab.context(), "n1", NodeChange(add_labels={"zone": "a", "x": "1"}, availability="drain")
     )
-    assert answer.body["labels"] == {"zone": "a", "x": "1"}
-    assert answer.body["availability"] == "drain"
-    answer = await lab.nodes.update(lab.context(), "n1", NodeChange(remove_labels=["x"]))
-    assert answer.body["labels"] == {"zone": "a"}
-    assert answer.body["availability"] == "drain"
+    assert response.body["labels"] == {"zone": "a", "x": "1"}
+    assert response.body["availability"] == "drain"
+    response = await lab.nodes.update(lab.context(), "n1", NodeChange(remove_labels=["x"]))
+    assert response.body["labels"] == {"zone": "a"}
+    assert response.body["availability"] == "drain"
     with pytest.raises(InvalidRequest):
         await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"a b": "c"}))
 
 
-async def test_node_shows_what_it_was_handed_and_did_not_report_written(lab: ControlLab) -> None:
+async def test_node_inspect_counts_unacknowledged_deliveries(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     now_s = lab.clock.now_s()
     shown = lab.nodes.inspect(AUDITOR, node_id)
@@ -63,7 +63,7 @@ async def test_node_shows_what_it_was_handed_and_did_not_report_written(lab: Con
     assert shown["unacknowledged_since"] == iso_time(now_s - 9.0)
 
 
-async def test_removed_node_is_gone_from_sight_but_not_forgotten(lab: ControlLab) -> None:
+async def test_removed_node_is_not_listed_but_its_record_is_kept(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.service("web")
     await lab.settle(lab.duty())

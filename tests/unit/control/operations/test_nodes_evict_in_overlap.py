@@ -1,4 +1,4 @@
-"""`node evict --rotate` of a node that has versions with a hook, in both formats of the store."""
+"""Tests `node evict --rotate` for secrets that have a hook and an overlap."""
 
 from collections.abc import AsyncIterator
 from operator import itemgetter
@@ -35,7 +35,7 @@ both_formats = pytest.mark.parametrize("rotating", [FORMAT_2, FORMAT_3], indirec
 async def rotating(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[RotationLab]:
-    """Node `n1` has had version 1, and the secret has an overlap."""
+    """A secret with a hook and a one-hour overlap, whose version 1 was delivered to `n1`."""
     async with sqlite_lab(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
         lab = DispatchLab(stores, await stores.open("m1"))
         await lab.initialise()
@@ -47,7 +47,7 @@ async def rotating(
 
 
 async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> dict[str, Any]:
-    """Evict the node, let the managers work, and return what the command would report."""
+    """Evict `n1`, run the duties, and return the secret's row of the exposure report."""
     lab = rotating.control
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
     await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
@@ -62,8 +62,8 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
 
 @both_formats
 @pytest.mark.parametrize("moves", [0, 2, 3, 6])
-async def test_nothing_that_the_node_had_is_accepted(rotating: RotationLab, moves: int) -> None:
-    """Whatever step a rotation is in, and without any time passing."""
+async def test_eviction_revokes_every_password_that_the_node_had(rotating: RotationLab, moves: int):
+    """The eviction arrives at several steps of a running rotation, and no time passes."""
     await rotating.start()
     await rotating.carry_out(moves)
     await deliver(rotating.control, rotating.node_id)
@@ -74,7 +74,7 @@ async def test_nothing_that_the_node_had_is_accepted(rotating: RotationLab, move
 
 
 @both_formats
-async def test_version_that_is_not_revoked_keeps_the_eviction_open(rotating: RotationLab) -> None:
+async def test_eviction_reports_rotating_while_the_revocation_fails(rotating: RotationLab) -> None:
     rotating.party.refuses.add(HookAction.RETIRE)
     row = await evict(rotating)
     assert row["outcome"] == "rotating"
@@ -82,20 +82,20 @@ async def test_version_that_is_not_revoked_keeps_the_eviction_open(rotating: Rot
     assert rotating.value(1) == b"first"
 
 
-async def test_exposure_is_listed_while_its_revocation_is_owed(rotating: RotationLab) -> None:
+async def test_secret_stays_marked_exposed_while_its_revocation_is_pending(rotating: RotationLab):
     rotating.party.refuses.add(HookAction.RETIRE)
     await evict(rotating)
     assert "version 1" in rotating.control.secrets.inspect(ADMIN, "db")["must_rotate"]
 
 
-async def test_failed_rotation_leaves_the_secret_to_an_operator(rotating: RotationLab) -> None:
+async def test_eviction_reports_must_be_rotated_if_the_rotation_fails(rotating: RotationLab):
     rotating.party.locks_out = True
     row = await evict(rotating)
     assert row["outcome"] == "must be rotated"
     assert row["is_primary"] is True
 
 
-async def test_overlap_ends_although_the_node_never_had_the_primary(rotating: RotationLab) -> None:
+async def test_eviction_ends_the_overlap_of_an_old_version_that_the_node_had(rotating: RotationLab):
     await rotating.control.state(rotating.node_id, NodeState.DOWN)
     await rotating.start()
     duty = rotating.duty()
@@ -106,7 +106,7 @@ async def test_overlap_ends_although_the_node_never_had_the_primary(rotating: Ro
     assert rotating.party.accepted == {rotating.value(2)}
 
 
-async def test_exposed_version_gets_no_overlap_from_a_value_by_hand(rotating: RotationLab) -> None:
+async def test_manual_rotation_gives_an_exposed_version_no_overlap(rotating: RotationLab) -> None:
     lab = rotating.control
     await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
     await evict(rotating, moves=0)
@@ -117,7 +117,7 @@ async def test_exposed_version_gets_no_overlap_from_a_value_by_hand(rotating: Ro
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
 
 
-async def test_abandoned_version_that_the_account_may_accept_is_listed(
+async def test_eviction_flags_an_abandoned_revocation_if_extra_passwords_exist(
     rotating: RotationLab,
 ) -> None:
     await in_overlap(rotating)
@@ -132,7 +132,7 @@ async def test_abandoned_version_that_the_account_may_accept_is_listed(
 @pytest.mark.parametrize(
     ("first_version", "outcome"), [(1, "nothing to do"), (1_000, "must be rotated")]
 )
-async def test_other_password_may_be_a_version_that_a_restore_lost(
+async def test_eviction_flags_an_unknown_extra_password_only_after_a_restore(
     rotating: RotationLab, first_version: int, outcome: str
 ) -> None:
     lab = rotating.control
@@ -142,16 +142,16 @@ async def test_other_password_may_be_a_version_that_a_restore_lost(
 
 
 @pytest.mark.parametrize("rotating", [FORMAT_2], indirect=True)
-async def test_options_of_a_rotation_wait_for_the_upgrade(rotating: RotationLab) -> None:
+async def test_rotation_overlap_option_is_refused_until_upgrade_is_finished(rotating: RotationLab):
     with pytest.raises(Conflict, match="upgrade finish"):
         await rotating.start(overlap_s=0.0)
 
 
 @pytest.mark.parametrize("hook", ["", "other", None])
-async def test_password_of_a_hook_that_is_gone_must_be_rotated(
+async def test_eviction_flags_a_password_whose_hook_was_removed_or_replaced(
     rotating: RotationLab, hook: str | None
 ) -> None:
-    """None: the schedule goes too."""
+    """With `hook=None`, the whole schedule is removed."""
     lab = rotating.control
     await in_overlap(rotating)
     await deliver(lab, rotating.node_id)
@@ -171,9 +171,7 @@ async def test_password_of_a_hook_that_is_gone_must_be_rotated(
 
 
 @both_formats
-async def test_stolen_password_is_revoked_although_no_task_has_the_new_one(
-    rotating: RotationLab,
-) -> None:
+async def test_stolen_password_is_revoked_although_no_task_has_the_new_one(rotating: RotationLab):
     await rotating.control.state(await add_task(rotating), NodeState.DOWN)
     await rotate_without_node(rotating)
     await evict(rotating)

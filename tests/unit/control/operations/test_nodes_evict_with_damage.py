@@ -1,4 +1,4 @@
-"""`node evict --rotate` beside a damaged record: it removes the node, and does what it can."""
+"""`node evict --rotate` removes the node even if the store has a damaged record."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ RECEIPTS = (Kind.RECEIPT, Kind.DELIVERY)
 
 @pytest.fixture
 async def rotating(stores: StoreLab) -> RotationLab:
-    """Node `n1` has had `db`, which has a hook, and `key`, which has no schedule."""
+    """A cluster whose node `n1` has received `db` (with a hook) and `key` (without a schedule)."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     rotating = RotationLab(lab)
@@ -34,8 +34,8 @@ async def rotating(stores: StoreLab) -> RotationLab:
     return rotating
 
 
-async def damage(rotating: RotationLab, kind: Kind) -> None:
-    """Overwrite the record of this kind that belongs to `key` or the node, or forge one."""
+async def damage_record(rotating: RotationLab, kind: Kind) -> None:
+    """Write garbage over a record of this kind, preferably one of the secret `key` or the node."""
     lab = rotating.control
     secret, service = lab.view.secret_by_name("key").record, lab.view.service_by_name("api").record
     task = task_id(ServiceId(service.id), rotating.node_id)
@@ -53,7 +53,7 @@ async def evict(rotating: RotationLab) -> dict[str, Any]:
     return (await evictions.evict(lab.context(), "n1", Eviction(rotate=True))).body
 
 
-def outcomes(body: dict[str, Any]) -> dict[str, str]:
+def get_outcomes(body: dict[str, Any]) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in body["secrets"]}
 
 
@@ -61,10 +61,10 @@ def is_removed(rotating: RotationLab) -> bool:
     return rotating.control.view.nodes[rotating.node_id].record.revoked_at is not None
 
 
-async def test_damaged_secret_is_listed_and_the_other_is_revoked(rotating: RotationLab) -> None:
-    await damage(rotating, Kind.SECRET)
+async def test_eviction_lists_a_damaged_secret_and_rotates_the_intact_secret(rotating: RotationLab):
+    await damage_record(rotating, Kind.SECRET)
     body, lab = await evict(rotating), rotating.control
-    assert outcomes(body) == {"db": "rotating", "key": "must be rotated"}
+    assert get_outcomes(body) == {"db": "rotating", "key": "must be rotated"}
     assert body["must_rotate"] == 1
     assert body["damaged"] == ["secret"]
     duty = rotating.duty()
@@ -73,38 +73,40 @@ async def test_damaged_secret_is_listed_and_the_other_is_revoked(rotating: Rotat
         await lab.settle(lab.duty())
     assert rotating.party.accepted == {rotating.value(2)}
     exposure = lab.exposure.of_node(ADMIN, "n1")
-    assert outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}
+    assert get_outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}
     (row,) = (row for row in exposure["receipts"] if row["secret"] == "key")
     assert row["version_state"] == "damaged"
     assert row["live"] is True
     assert exposure["live"] == 1
 
 
-async def test_damaged_rotation_leaves_every_secret_marked(rotating: RotationLab) -> None:
-    await damage(rotating, Kind.ROTATION)
+async def test_eviction_marks_all_secrets_despite_a_damaged_rotation_record(rotating: RotationLab):
+    await damage_record(rotating, Kind.ROTATION)
     body = await evict(rotating)
-    assert outcomes(body) == {"db": "must be rotated", "key": "must be rotated"}
+    assert get_outcomes(body) == {"db": "must be rotated", "key": "must be rotated"}
     assert body["damaged"] == ["rotation"]
     for name in ("db", "key"):
         assert rotating.control.view.secret_by_name(name).record.primary.exposed_by == "n1"
 
 
 @pytest.mark.parametrize("kind", sorted(set(Kind) - {Kind.CLUSTER, *RECEIPTS}))
-async def test_node_is_removed_and_no_secret_is_left_out(rotating: RotationLab, kind: Kind) -> None:
-    await damage(rotating, kind)
+async def test_eviction_removes_node_and_lists_all_secrets_despite_damaged_record(
+    rotating: RotationLab, kind: Kind
+) -> None:
+    await damage_record(rotating, kind)
     body = await evict(rotating)
     assert is_removed(rotating)
-    assert set(outcomes(body)) == {"db", "key"}
+    assert set(get_outcomes(body)) == {"db", "key"}
     assert body["settled"] == 0
     exposure = rotating.control.exposure.of_node(ADMIN, rotating.node_id)
-    assert outcomes(exposure) == outcomes(body)
+    assert get_outcomes(exposure) == get_outcomes(body)
 
 
 @pytest.mark.parametrize("kind", RECEIPTS)
 async def test_damaged_receipt_fails_and_says_that_the_node_is_evicted(
     rotating: RotationLab, kind: Kind
 ) -> None:
-    await damage(rotating, kind)
+    await damage_record(rotating, kind)
     with pytest.raises(IntegrityError, match=r"node n1 is evicted, but .*kind 'receipt'"):
         await evict(rotating)
     assert is_removed(rotating)

@@ -1,4 +1,4 @@
-"""Reserved nodes and confined secrets: placement, previews, and who may give a reserved label."""
+"""Tests nodes that are reserved for labels, and secrets that are confined to certain nodes."""
 
 import pytest
 
@@ -27,7 +27,7 @@ from tests.unit.control.operations.teams import PROD, confine, reserve
 RED, BLUE = {"team": "red"}, {"team": "blue"}
 
 
-async def member(lab, name, grants):
+async def add_team_member(lab, name, grants):
     await lab.write(OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0))
     members = {name: Level.CONTROL}
     await lab.write(TeamRecord(id=name, members=members, groups={}, grants=grants, created_at=0.0))
@@ -36,7 +36,7 @@ async def member(lab, name, grants):
     return Principal(identity, str(identity), Role.MEMBER, grants=granted)
 
 
-async def placed(lab, service):
+async def place_service(lab, service):
     await lab.settle(lab.duty())
     return lab.placed(service)
 
@@ -56,62 +56,62 @@ pytestmark = pytest.mark.usefixtures("nodes")
 async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
     await lab.service("shop", labels=RED, is_global=True)
     await lab.service("pay", labels=BLUE, is_global=True, uid=21_001)
-    assert await placed(lab, "shop") == {"prod", "laptop"}
+    assert await place_service(lab, "shop") == {"prod", "laptop"}
     await reserve(lab, "prod", "team=blue")
-    assert await placed(lab, "shop") == {"laptop"}
+    assert await place_service(lab, "shop") == {"laptop"}
     assert lab.placed("pay") == {"prod", "laptop"}
     (ended,) = lab.services.list_tasks(DEPLOYER, "shop")["ended"]
     assert ended["reason"] == "node prod is reserved for a label that the service lacks"
 
     await reserve(lab, "prod", "team=red")
-    assert await placed(lab, "shop") == {"prod", "laptop"}
+    assert await place_service(lab, "shop") == {"prod", "laptop"}
     await lab.services.update(lab.context(), "pay", drafted("pay", is_global=True, uid=21_001))
-    assert await placed(lab, "pay") == {"laptop"}
+    assert await place_service(lab, "pay") == {"laptop"}
     await reserve(lab, "prod", remove=("team=red", "team=blue"))
-    assert await placed(lab, "pay") == {"prod", "laptop"}
+    assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
-async def test_replica_moves_and_waits_with_a_reason_that_names_no_label(lab):
+async def test_replica_leaves_reserved_nodes_and_its_wait_reason_hides_the_label(lab):
     await lab.service("shop", labels=RED)
-    (first,) = await placed(lab, "shop")
+    (first,) = await place_service(lab, "shop")
     await reserve(lab, first, "team=blue")
-    (second,) = await placed(lab, "shop")
+    (second,) = await place_service(lab, "shop")
     await reserve(lab, second, "team=blue")
     assert second != first
-    assert await placed(lab, "shop") == set()
+    assert await place_service(lab, "shop") == set()
     reason = lab.services.list_tasks(DEPLOYER, "shop")["waiting"]
     assert "every node is reserved for a label that the service lacks" in reason
     assert "blue" not in reason
 
 
 @pytest.mark.threat("T-142")
-async def test_confined_secret_follows_node_labels_and_specs(lab):
+async def test_service_runs_only_on_nodes_that_its_confined_secret_allows(lab):
     await lab.service("pay", "db", replicas=2)
     await confine(lab, "db", PROD)
-    assert await placed(lab, "pay") == {"prod"}
+    assert await place_service(lab, "pay") == {"prod"}
     assert "ruled out by the confined secret db" in lab.services.list_tasks(ADMIN, "pay")["waiting"]
 
     await lab.services.update(lab.context(), "pay", drafted("pay", replicas=2))
-    assert await placed(lab, "pay") == {"prod", "laptop"}
+    assert await place_service(lab, "pay") == {"prod", "laptop"}
     await lab.services.rollback(lab.context(), "pay")
-    assert await placed(lab, "pay") == {"prod"}
+    assert await place_service(lab, "pay") == {"prod"}
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=RED, keep_services=True))
     await lab.nodes.update(lab.context(), "prod", NodeChange(remove_labels=["env"]))
-    assert await placed(lab, "pay") == set()
+    assert await place_service(lab, "pay") == set()
     await confine(lab, "db", remove=(" node.labels.env == prod",))
-    assert await placed(lab, "pay") == {"prod", "laptop"}
+    assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
 async def test_global_service_without_a_permitted_node_has_a_reason(lab):
     await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
     await lab.service("debug", "key", is_global=True, constraints=("node.name==laptop",))
-    assert await placed(lab, "debug") == set()
+    assert await place_service(lab, "debug") == set()
     assert "the confined secret key" in lab.services.list_tasks(ADMIN, "debug")["waiting"]
 
 
 async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):
-    alice = await member(lab, "alice", {"team=blue": Level.CONTROL})
+    alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
     await lab.service("pay", "db", labels=BLUE, is_global=True)
     await lab.service("shop", "db", labels=RED, is_global=True, uid=21_001)
     await lab.settle(lab.duty())
@@ -124,13 +124,13 @@ async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_
         await confine(lab, "db", PROD, by=alice, confirmed=False)
     with pytest.raises(Conflict, match="--yes"):
         await reserve(lab, "prod", "team=blue", confirmed=False)
-    assert await placed(lab, "shop") == {"prod", "laptop"}
+    assert await place_service(lab, "shop") == {"prod", "laptop"}
     await confine(lab, "db", PROD, by=alice)
-    assert await placed(lab, "shop") == {"prod"}
+    assert await place_service(lab, "shop") == {"prod"}
 
 
-async def test_use_of_a_secret_neither_lifts_its_confinement_nor_reserves_a_node(lab):
-    bob = await member(lab, "bob", {"team=red": Level.CONTROL, "team=blue": Level.USE})
+async def test_use_grant_cannot_lift_a_confinement_or_reserve_a_node(lab):
+    bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "team=blue": Level.USE})
     await confine(lab, "db", PROD)
     with pytest.raises(PermissionDenied):
         await confine(lab, "db", remove=(PROD,), by=bob)
@@ -142,8 +142,8 @@ async def test_use_of_a_secret_neither_lifts_its_confinement_nor_reserves_a_node
 @pytest.mark.control(
     "T-141", without="cluster/control/rules/rights/reserved_labels.py::check_given_labels"
 )
-async def test_reserved_label_is_no_tag(lab, monkeypatch):
-    bob = await member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
+async def test_operator_cannot_set_a_reserved_label_that_they_do_not_control(lab, monkeypatch):
+    bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
     tagged = {**RED, "zone": "pci"}
     await lab.service("old", labels=tagged)
     await lab.services.update(lab.context(), "old", drafted("old", labels=RED))
@@ -159,20 +159,20 @@ async def test_reserved_label_is_no_tag(lab, monkeypatch):
     monkeypatch.setattr(service_operations, "check_given_labels", lambda *_: None)
     draft = drafted("old", labels=tagged, is_global=True)
     await lab.services.update(lab.context(DEPLOYER), "old", draft)
-    assert "prod" in await placed(lab, "old")
+    assert "prod" in await place_service(lab, "old")
 
 
-async def test_control_of_the_label_or_a_scope_with_it_gives_it(lab):
+async def test_operator_with_control_grant_or_scope_may_set_a_reserved_label(lab):
     await reserve(lab, "prod", "team=red", "zone=pci")
-    alice = await member(lab, "alice", {"zone=pci": Level.CONTROL})
+    alice = await add_team_member(lab, "alice", {"zone=pci": Level.CONTROL})
     draft = drafted("pay", labels={"zone": "pci"}, is_global=True)
     await lab.services.create(lab.context(alice), draft)
     draft = drafted("shop", labels=RED, is_global=True, uid=21_001)
     await lab.services.create(lab.context(DEPLOYER), draft)
-    assert await placed(lab, "pay") == lab.placed("shop") == {"prod", "laptop"}
+    assert await place_service(lab, "pay") == lab.placed("shop") == {"prod", "laptop"}
 
 
-async def test_tag_from_before_the_reservation_is_listed(lab):
+async def test_reservation_lists_other_teams_services_that_already_have_the_label(lab):
     await lab.service("shop", labels={**RED, "zone": "pci"})
     await lab.service("pay", labels={"zone": "pci"}, uid=21_001)
     with pytest.raises(Conflict):
@@ -180,7 +180,7 @@ async def test_tag_from_before_the_reservation_is_listed(lab):
     assert (await reserve(lab, "prod", "zone=pci"))["tagged_services"] == ["shop"]
 
 
-async def test_token_protects_its_label_and_reserves_its_nodes(lab):
+async def test_reserving_token_restricts_the_label_and_reserves_joined_nodes(lab):
     token = await lab.token(reserved_for=["zone=pci"])
     draft = drafted("shop", labels={**RED, "zone": "pci"})
     with pytest.raises(PermissionDenied):
@@ -188,13 +188,13 @@ async def test_token_protects_its_label_and_reserves_its_nodes(lab):
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "vault", "127.0.0.1")
     await lab.state(reply["node_id"], NodeState.READY)
     await lab.service("shop", labels=RED, is_global=True)
-    assert await placed(lab, "shop") == {"prod", "laptop"}
+    assert await place_service(lab, "shop") == {"prod", "laptop"}
     assert lab.nodes.inspect(ADMIN, "vault")["reserved_for"] == ["zone=pci"]
     with pytest.raises(InvalidRequest, match="only a worker token"):
         await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
-async def test_mistakes_change_nothing(lab):
+async def test_invalid_or_premature_reservations_and_confinements_are_refused(lab):
     for wrong in ("team", "=blue", "team=a b", "team==blue"):
         with pytest.raises(InvalidRequest):
             await reserve(lab, "prod", wrong)
@@ -214,9 +214,9 @@ async def test_mistakes_change_nothing(lab):
 
 
 async def test_status_advises_while_teams_share_unreserved_nodes(lab):
-    alice = await member(lab, "alice", {"team=blue": Level.CONTROL})
-    stranger = await member(lab, "sam", {"team=green": Level.CONTROL})
-    await member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})
+    alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
+    outsider = await add_team_member(lab, "sam", {"team=green": Level.CONTROL})
+    await add_team_member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})
     await lab.service("pay", labels=BLUE, constraints=("node.name==prod",))
     await lab.service("backup", is_global=True, uid=21_002)
     await lab.settle(lab.duty())
@@ -225,6 +225,6 @@ async def test_status_advises_while_teams_share_unreserved_nodes(lab):
     await lab.settle(lab.duty())
     assert "--reserve" in advise_on_shared_nodes(lab.view, AUDITOR)[0]
     assert "--confine" in advise_on_shared_nodes(lab.view, alice)[0]
-    assert advise_on_shared_nodes(lab.view, stranger) == []
+    assert advise_on_shared_nodes(lab.view, outsider) == []
     await reserve(lab, "prod", "team=blue")
     assert advise_on_shared_nodes(lab.view, ADMIN) == []

@@ -1,4 +1,4 @@
-"""What an object left behind is not the next one's of its name; what a rollout tells of others."""
+"""Rollouts reveal nothing about another team's objects, even after a name is reused."""
 
 import pytest
 
@@ -15,9 +15,7 @@ BLUE = {"team": "blue"}
 
 
 @pytest.mark.threat("T-66")
-async def test_rollout_of_a_removed_service_is_not_shown_to_the_next_of_its_name(
-    lab: ControlLab,
-) -> None:
+async def test_removed_services_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
     await lab.service("pay", labels=BLUE)
     (theirs,) = lab.view.rollouts
     await lab.services.remove(lab.context(), "pay")
@@ -33,9 +31,7 @@ async def test_rollout_of_a_removed_service_is_not_shown_to_the_next_of_its_name
 
 
 @pytest.mark.threat("T-66")
-async def test_rollout_of_a_removed_secret_is_not_shown_to_the_next_of_its_name(
-    lab: ControlLab,
-) -> None:
+async def test_removed_secrets_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
     await lab.secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     (theirs,) = lab.view.rollouts
@@ -49,8 +45,8 @@ async def test_rollout_of_a_removed_secret_is_not_shown_to_the_next_of_its_name(
 
 
 @pytest.mark.threat("T-66")
-async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -> None:
-    """An admin gave red's secret to a service of blue's."""
+async def test_secret_rollout_hides_other_teams_service_names_and_errors(fleet: Fleet) -> None:
+    """An admin has attached team red's secret to a service of team blue."""
     await fleet.set_up(labels=BLUE)
     await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", LabelChange(add=RED))
     rollout = await fleet.rotate()
@@ -64,7 +60,7 @@ async def test_rollout_of_a_secret_names_no_service_out_of_reach(fleet: Fleet) -
         assert ("no space" in str(shown)) is bool(name)
         assert ("app" in str(shown)) is bool(name)
         (listed,) = [
-            one for one in fleet.status.list(principal)["rollouts"] if one["id"] == rollout
+            row for row in fleet.status.list(principal)["rollouts"] if row["id"] == rollout
         ]
         assert listed["reason"] == shown["reason"]
     await fleet.lab.store.commit(Write(tuple(map(Remove, fleet.lab.view.nodes.values()))))

@@ -1,4 +1,4 @@
-"""Schedules, and what operators may ask of rotations, over a real store."""
+"""Tests rotation schedules, and operators' requests to start or cancel a rotation."""
 
 import asyncio
 import re
@@ -33,7 +33,7 @@ PREPARE, CONFIRM, RETIRE, ROLLBACK = (
 # --- the schedule -----------------------------------------------------------------------------
 
 
-async def test_schedule_rotates_by_itself_once_a_time(rotating: RotationLab) -> None:
+async def test_schedule_rotates_once_per_interval(rotating: RotationLab) -> None:
     await rotating.carry_out(moves=2)
     assert len(rotating.control.view.rotations) == 0
     rotating.control.clock.advance(EVERY_S)
@@ -53,9 +53,7 @@ async def test_long_outage_is_followed_by_one_rotation(rotating: RotationLab) ->
     assert 0.9 * EVERY_S < left_s <= EVERY_S
 
 
-async def test_failed_rotation_is_followed_by_the_next_of_the_schedule(
-    rotating: RotationLab,
-) -> None:
+async def test_schedule_rotates_again_after_a_failed_rotation(rotating: RotationLab):
     rotating.party.refuses.add(PREPARE)
     rotating.control.clock.advance(EVERY_S)
     await rotating.carry_out(moves=40, step_s=10)
@@ -70,8 +68,8 @@ async def test_failed_rotation_is_followed_by_the_next_of_the_schedule(
     assert len(rotating.control.view.rotations) == 1
 
 
-async def test_values_follow_the_format_of_the_schedule(rotating: RotationLab) -> None:
-    """The hook gets the whole text. One rotation may have a format of its own."""
+async def test_generated_values_follow_the_format_of_schedule_or_request(rotating: RotationLab):
+    """The hook receives the whole value, including the text around the random part."""
     control = rotating.control
     draft = ScheduleDraft(generator='{"password": "{b:32}"}')
     await rotating.scheduled.set_schedule(control.context(), "db", draft)
@@ -84,10 +82,10 @@ async def test_values_follow_the_format_of_the_schedule(rotating: RotationLab) -
     assert re.fullmatch(rb'\{"password": "[\w-]{32}"\}', found[1])
 
 
-async def test_a_databases_hook_takes_no_format(
+async def test_database_hook_refuses_a_generator_format(
     rotating: RotationLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would set the text around the random part as the password, too."""
+    """The hook would make the text around the random part a part of the password."""
     monkeypatch.setattr(rotating.party, "listed", lambda: [("party", "postgresql", "")])
     with pytest.raises(InvalidRequest, match="'party' makes the whole value a password"):
         await rotating.start(generator="pw-{b:32}")
@@ -112,7 +110,7 @@ async def test_rotation_without_a_hook_ends_with_its_rollout(lab: ControlLab) ->
 # --- asking -----------------------------------------------------------------------------------
 
 
-async def test_second_start_joins_the_first(rotating: RotationLab) -> None:
+async def test_second_rotation_request_joins_the_running_rotation(rotating: RotationLab) -> None:
     first, second = await rotating.start(), await rotating.start()
     assert first == second
     assert len(rotating.control.view.rotations) == 1
@@ -124,18 +122,20 @@ async def test_two_managers_start_one_rotation(rotating: RotationLab, second: Co
     assert len(rotating.control.view.rotations) == 1
 
 
-async def test_start_behind_a_pushed_rotation_queues(rotating: RotationLab) -> None:
+async def test_rotation_request_is_queued_once_the_running_rotation_is_rolling_out(
+    rotating: RotationLab,
+) -> None:
     await rotating.start()
     duty = rotating.duty()
     for _ in range(4):
         await duty.round()
-    answer = await rotating.scheduled.start(rotating.control.context(), "db")
-    assert answer.body["queued"] is True
+    response = await rotating.scheduled.start(rotating.control.context(), "db")
+    assert response.body["queued"] is True
     await rotating.carry_out(moves=30)
     assert rotating.secret.primary.number == 3
 
 
-async def test_start_without_a_schedule_says_how(rotating: RotationLab) -> None:
+async def test_rotation_without_a_schedule_needs_a_generator(rotating: RotationLab) -> None:
     await rotating.control.secret("other")
     context = rotating.control.context()
     with pytest.raises(InvalidRequest, match=r"name one: --generate password, .* makes a password"):
@@ -149,9 +149,7 @@ async def test_start_without_a_schedule_says_how(rotating: RotationLab) -> None:
 
 
 @pytest.mark.parametrize("moves", range(5))
-async def test_rotation_that_is_given_up_leaves_the_old_version(
-    rotating: RotationLab, moves: int
-) -> None:
+async def test_cancelled_rotation_keeps_the_old_version_primary(rotating: RotationLab, moves: int):
     await rotating.start()
     duty = rotating.duty()
     for _ in range(moves):
@@ -162,7 +160,7 @@ async def test_rotation_that_is_given_up_leaves_the_old_version(
     assert rotating.secret.primary.number == 1
     assert rotating.value() == b"first"
     assert rotating.party.accepted == {b"first"}
-    assert failing_rotations(rotating.control.view) == 0, "nothing is left to mend"
+    assert failing_rotations(rotating.control.view) == 0, "nothing is left to fix"
     with pytest.raises(NotFound):
         await rotating.scheduled.give_up(rotating.control.context(), "db")
 
@@ -197,8 +195,10 @@ async def test_overlap_longer_than_the_interval_is_refused(rotating: RotationLab
         )
 
 
-async def test_an_overlap_grows_no_longer_than_the_interval(rotating: RotationLab) -> None:
-    """Else versions pile up until the schedule stops."""
+async def test_secret_update_refuses_an_overlap_as_long_as_the_rotation_interval(
+    rotating: RotationLab,
+) -> None:
+    """Otherwise active versions would accumulate until scheduled rotations fail."""
     every_s = rotating.secret.schedule.every_s if rotating.secret.schedule else 0.0
     assert every_s
     context, versions = rotating.control.context(), rotating.control.versions
@@ -207,10 +207,8 @@ async def test_an_overlap_grows_no_longer_than_the_interval(rotating: RotationLa
     await versions.update(context, "db", VersionTerms(overlap_s=every_s - 1))
 
 
-async def test_deployer_names_no_hook(rotating: RotationLab) -> None:
-    """A hook acts at the third party with the manager's rights, whoever owns the secret.
-
-    The answer is the same for one that the manager does not have."""
+async def test_deployer_cannot_set_a_hook(rotating: RotationLab) -> None:
+    """Hooks run with the manager's rights. The refusal does not reveal whether a hook exists."""
     rotating.party.unknown.add("unknown")
     control = rotating.control
     await control.secret("red", b"v", team="red")
@@ -240,7 +238,7 @@ async def test_secret_is_not_removed_while_it_rotates(rotating: RotationLab) -> 
     assert len(control.view.secret_values) == 0
 
 
-async def test_morning_after_an_outage_is_no_storm(lab: ControlLab) -> None:
+async def test_overdue_rotations_after_an_outage_run_with_limited_concurrency(lab: ControlLab):
     rotating = RotationLab(lab)
     for number in range(MAX_OPEN + 4):
         await lab.secret(f"s{number}")

@@ -1,4 +1,4 @@
-"""A hook is given values: whoever may not name it sets none by hand on a secret that has one."""
+"""Hooks receive a secret's values, so only admins may choose the value of a secret with a hook."""
 
 import pytest
 
@@ -19,7 +19,7 @@ TYPED = b"'; text of an operator's; --"
 
 @pytest.fixture
 async def reds(rotating: RotationLab) -> RotationLab:
-    """The secret with the hook is team red's: a deployer of that team rotates it every day."""
+    """A secret with a hook, labelled so that team red's deployer controls it."""
     await rotating.control.secrets.set_labels(
         rotating.control.context(), "db", LabelChange(add={"team": "red"})
     )
@@ -31,7 +31,7 @@ async def rotate_by_hand(lab: RotationLab, value: bytes = TYPED) -> None:
 
 
 @pytest.mark.threat("T-68")
-async def test_hook_is_given_no_text_of_a_deployers(reds: RotationLab) -> None:
+async def test_deployer_cannot_pass_chosen_text_to_a_hook(reds: RotationLab) -> None:
     with pytest.raises(PermissionDenied, match=r"hook 'party'.*rotate db --generate"):
         await rotate_by_hand(reds)
     typed = RotationDraft(generator=f"{TYPED.decode()}{{b:16}}")
@@ -40,11 +40,14 @@ async def test_hook_is_given_no_text_of_a_deployers(reds: RotationLab) -> None:
     await reds.scheduled.start(reds.control.context(DEPLOYER), "db")
     await reds.scheduled.give_up(reds.control.context(DEPLOYER), "db")
     await reds.carry_out()
-    assert TYPED not in reds.party.seen
+    await reds.start()
+    await reds.carry_out()
+    assert reds.party.seen
+    assert not any(TYPED in value for value in reds.party.seen)
 
 
 @pytest.mark.threat("T-68")
-async def test_a_deployers_format_is_not_given_to_a_later_hook_unsaid(lab: ControlLab) -> None:
+async def test_adding_a_hook_requires_repeating_the_existing_generator_format(lab: ControlLab):
     rotating = RotationLab(lab)
     await rotating.initialise(hook="")
     context, text = lab.context(), f"{TYPED.decode()}{{b:16}}"
@@ -62,16 +65,14 @@ async def test_deployer_rotates_through_the_hook(reds: RotationLab) -> None:
     assert reds.secret.primary.number == 2
 
 
-async def test_admin_sets_a_value_and_is_told_of_the_hook(reds: RotationLab) -> None:
+async def test_admins_manual_rotation_warns_that_the_hook_was_not_called(reds: RotationLab) -> None:
     context = reds.control.context()
-    answer = await reds.control.secrets.rotate(context, "db", SecretBytes(b"known to the party"))
-    assert answer.body["hook_not_called"] == "party"
+    response = await reds.control.secrets.rotate(context, "db", SecretBytes(b"known to the party"))
+    assert response.body["hook_not_called"] == "party"
 
 
-async def test_deployer_goes_back_to_what_the_hook_replaced_and_no_further(
-    reds: RotationLab,
-) -> None:
-    """The hook was told of the version before; of an older one it may never have heard."""
+async def test_deployer_rolls_a_secret_with_a_hook_back_by_only_one_version(reds: RotationLab):
+    """The hook has seen the previous version, but may never have seen older ones."""
     context = reds.control.context
     await reds.control.versions.update(context(), "db", VersionTerms(keep=9))
     for _ in range(2):
@@ -84,27 +85,27 @@ async def test_deployer_goes_back_to_what_the_hook_replaced_and_no_further(
     await reds.control.versions.rollback(context(), "db", Rollback(version=1))
 
 
-async def test_taking_a_rollout_back_is_going_back(reds: RotationLab) -> None:
-    """An admin's own rotation, of which the hook was never told, goes out step by step."""
+async def test_deployer_cannot_roll_back_manual_rotation_of_a_secret_with_a_hook(reds: RotationLab):
+    """The hook was not called for the admin's manual rotation, whose rollout is still running."""
     context = reds.control.context
     slowly = PolicyChange(parallelism=1, monitor_s=60.0)
-    answer = await reds.control.secrets.rotate(
+    response = await reds.control.secrets.rotate(
         context(), "db", SecretBytes(b"an admin's"), policy=slowly
     )
     actions = RolloutActions(reds.control.requests)
     with pytest.raises(PermissionDenied, match="hook 'party'"):
-        await actions.rollback(context(DEPLOYER), str(answer.body["rollout"]))
-    await actions.rollback(context(), str(answer.body["rollout"]))
+        await actions.rollback(context(DEPLOYER), str(response.body["rollout"]))
+    await actions.rollback(context(), str(response.body["rollout"]))
 
 
-async def test_schedule_with_a_hook_is_ended_by_whoever_may_name_one(reds: RotationLab) -> None:
+async def test_deployer_cannot_remove_a_schedule_that_has_a_hook(reds: RotationLab) -> None:
     with pytest.raises(PermissionDenied, match="hook 'party'"):
         await reds.scheduled.remove_schedule(reds.control.context(DEPLOYER), "db")
     assert reds.secret.schedule is not None
 
 
-async def test_hook_outlives_the_timer(reds: RotationLab) -> None:
-    """Without it the next rotation changes the files and not the third party."""
+async def test_removing_a_schedule_keeps_the_hook_by_default(reds: RotationLab) -> None:
+    """Without the hook, the next rotation would change the files but not the third party."""
     context = reds.control.context
     await reds.scheduled.remove_schedule(context(), "db")
     assert reds.secret.schedule == RotationSchedule(0.0, "password", 32, "party")
@@ -115,7 +116,7 @@ async def test_hook_outlives_the_timer(reds: RotationLab) -> None:
     assert reds.secret.schedule is None
 
 
-async def test_timer_without_a_hook_is_the_deployers(reds: RotationLab) -> None:
+async def test_deployer_can_remove_a_schedule_without_a_hook(reds: RotationLab) -> None:
     context = reds.control.context
     await reds.scheduled.set_schedule(context(), "db", ScheduleDraft(hook=""))
     await reds.scheduled.remove_schedule(context(DEPLOYER), "db")
@@ -123,13 +124,13 @@ async def test_timer_without_a_hook_is_the_deployers(reds: RotationLab) -> None:
     await rotate_by_hand(reds)
 
 
-async def test_admins_test_a_hook_for_a_secret_that_has_it(reds: RotationLab) -> None:
+async def test_hook_test_needs_an_admin_and_reports_the_hooks_problem(reds: RotationLab) -> None:
     with pytest.raises(PermissionDenied):
         await reds.scheduled.test_hook(reds.control.context(DEPLOYER), "party")
-    answer = await reds.scheduled.test_hook(reds.control.context(), "party")
-    assert answer.body["secret"] == "db"
-    assert answer.body["problem"] == ""
+    response = await reds.scheduled.test_hook(reds.control.context(), "party")
+    assert response.body["secret"] == "db"
+    assert response.body["problem"] == ""
     assert reds.party.told == []
     reds.party.refuses.add(HookAction.TEST)
-    answer = await reds.scheduled.test_hook(reds.control.context(), "party", "other")
-    assert answer.body["problem"] == "no right for other"
+    response = await reds.scheduled.test_hook(reds.control.context(), "party", "other")
+    assert response.body["problem"] == "no right for other"

@@ -1,4 +1,4 @@
-"""Secrets as operators handle them."""
+"""Tests how operators create, list, rotate and remove secrets."""
 
 import asyncio
 
@@ -26,33 +26,33 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 CANARY = b"canary-5d1c0a"
 
 
-def _secret_id(lab: ControlLab, name: str) -> SecretId:
+def get_secret_id(lab: ControlLab, name: str) -> SecretId:
     stored = lab.view.secret_by_name(name)
     assert stored is not None
     return SecretId(stored.record.id)
 
 
-def _value(lab: ControlLab, name: str, version: int) -> bytes:
-    return lab.store.open_value(_secret_id(lab, name), VersionNumber(version)).reveal()
+def read_value(lab: ControlLab, name: str, version: int) -> bytes:
+    return lab.store.open_value(get_secret_id(lab, name), VersionNumber(version)).reveal()
 
 
-async def test_created_secret_can_be_issued(lab: ControlLab) -> None:
-    answer = await lab.secrets.create(
+async def test_created_secret_stores_its_binary_value_as_version_1(lab: ControlLab) -> None:
+    response = await lab.secrets.create(
         lab.context(), "db", {"team": "red"}, SecretBytes(b"\x00binary\xff")
     )
-    assert answer.status == 201
-    assert answer.body["name"] == "db"
-    assert answer.body["version"] == 1
-    assert answer.body["revision"] == str(lab.store.revision(lab.view.revision))
-    assert _value(lab, "db", 1) == b"\x00binary\xff"
+    assert response.status == 201
+    assert response.body["name"] == "db"
+    assert response.body["version"] == 1
+    assert response.body["revision"] == str(lab.store.revision(lab.view.revision))
+    assert read_value(lab, "db", 1) == b"\x00binary\xff"
 
 
-async def test_no_answer_and_no_listing_carries_a_value(lab: ControlLab) -> None:
+async def test_responses_and_lists_contain_no_secret_value(lab: ControlLab) -> None:
     await lab.secret("db", CANARY)
-    answer = await lab.secrets.rotate(lab.context(), "db", SecretBytes(CANARY + b"2"))
+    response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(CANARY + b"2"))
     shown = [
-        answer,
-        answer.body,
+        response,
+        response.body,
         lab.secrets.list(AUDITOR).entries,
         lab.secrets.inspect(AUDITOR, "db"),
     ]
@@ -69,10 +69,10 @@ async def test_sizes_out_of_range_are_refused(lab: ControlLab) -> None:
 
 async def test_largest_value_is_stored(lab: ControlLab) -> None:
     await lab.secret("db", bytes(MAX_VALUE_BYTES))
-    assert len(_value(lab, "db", 1)) == MAX_VALUE_BYTES
+    assert len(read_value(lab, "db", 1)) == MAX_VALUE_BYTES
 
 
-async def test_names_that_differ_in_case_are_one(lab: ControlLab) -> None:
+async def test_secret_names_that_differ_only_in_case_conflict(lab: ControlLab) -> None:
     await lab.secret("Db")
     with pytest.raises(AlreadyExists):
         await lab.secret("dB")
@@ -80,7 +80,9 @@ async def test_names_that_differ_in_case_are_one(lab: ControlLab) -> None:
         lab.secrets.inspect(AUDITOR, "db")
 
 
-async def test_two_managers_cannot_give_one_name_twice(lab: ControlLab, second: ControlLab) -> None:
+async def test_two_managers_cannot_create_secrets_with_the_same_name(
+    lab: ControlLab, second: ControlLab
+) -> None:
     results = await asyncio.gather(
         lab.secret("db", b"1"), second.secret("DB", b"2"), return_exceptions=True
     )
@@ -94,7 +96,7 @@ async def test_bad_names_are_refused(lab: ControlLab, name: str) -> None:
         await lab.secret(name)
 
 
-async def test_resent_request_learns_the_first_answer(lab: ControlLab) -> None:
+async def test_resent_request_gets_the_original_response(lab: ControlLab) -> None:
     context = lab.context()
     first = await lab.secrets.create(context, "db", {}, SecretBytes(b"1"))
     await lab.secret("other")
@@ -116,12 +118,12 @@ async def test_concurrent_resends_are_carried_out_once(lab: ControlLab, second: 
     await lab.secret("db")
     await second.view.wait_for(lab.view.revision, 30)
     context = lab.context()
-    one, two = await asyncio.gather(
+    response, repeated = await asyncio.gather(
         lab.secrets.rotate(context, "db", SecretBytes(b"2")),
         second.secrets.rotate(context, "db", SecretBytes(b"2")),
     )
-    assert one == two
-    assert one.body["version"] == 2
+    assert response == repeated
+    assert response.body["version"] == 2
 
 
 async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_active(
@@ -132,7 +134,7 @@ async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_act
     shown = lab.secrets.inspect(AUDITOR, "db")
     states = {v["number"]: v["state"] for v in shown["versions"]}  # type: ignore[index,union-attr,call-overload]  # JSON
     assert states == {1: "active", 2: "primary"}
-    assert [_value(lab, "db", number) for number in (1, 2)] == [b"1", b"2"]
+    assert [read_value(lab, "db", number) for number in (1, 2)] == [b"1", b"2"]
 
 
 async def test_pinned_version_survives_rotations(lab: ControlLab) -> None:
@@ -141,17 +143,18 @@ async def test_pinned_version_survives_rotations(lab: ControlLab) -> None:
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
-    assert _value(lab, "db", 1) == b"1"
+    await lab.settle(lab.duty())
+    assert read_value(lab, "db", 1) == b"1"
 
 
-async def test_rotation_follows_the_tasks_to_the_end(lab: ControlLab) -> None:
+async def test_rollout_finishes_when_the_task_reports_the_new_version(lab: ControlLab) -> None:
     await lab.secret("db")
     node_id = await lab.join("n1")
     await lab.service("web", "db")
     duty = lab.duty()
     await lab.settle(duty)
-    answer = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
-    rollout = str(answer.body["rollout"])
+    response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
+    rollout = str(response.body["rollout"])
     await lab.mounted("web", node_id, {"db": 1})
     await lab.settle(duty)
     stored = lab.view.rollouts.get(rollout)
@@ -202,7 +205,7 @@ async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> Non
     service = await lab.service("web", "db")
     await lab.settle(lab.duty())
     (task,) = lab.view.tasks_of_service(service.record.id)  # type: ignore[arg-type]  # a plain id
-    secret_id = _secret_id(lab, "db")
+    secret_id = get_secret_id(lab, "db")
     receipt = ReceiptRecord(
         id=receipt_id(secret_id, VersionNumber(1), node_id, task.record.service_id),
         secret_id=secret_id,
@@ -222,10 +225,10 @@ async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> Non
     await lab.secrets.remove(lab.context(), "db")
 
 
-async def test_removal_and_new_reference_cannot_both_win(
+async def test_concurrent_secret_removal_and_attachment_cannot_both_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Both are decided from views that do not show the other."""
+    """Two managers decide at the same time, and neither has seen the other's write."""
     for number in range(5):
         name = f"db{number}"
         await lab.secret(name)
@@ -238,7 +241,7 @@ async def test_removal_and_new_reference_cannot_both_win(
         assert sum(isinstance(result, Exception) for result in results) == 1
 
 
-async def test_deployer_reaches_only_his_labels(lab: ControlLab) -> None:
+async def test_deployer_accesses_only_secrets_with_their_labels(lab: ControlLab) -> None:
     await lab.secret("red-db", team="red")
     await lab.secret("blue-db", team="blue")
     assert [secret["name"] for secret in lab.secrets.list(DEPLOYER).entries] == ["red-db"]

@@ -1,6 +1,6 @@
-"""Services that hold a secret or config: who is told of them, and who keeps it when a label goes.
+"""Tests who sees the services that use a secret, and label changes that affect those services.
 
-Deployer dan is of team red.
+`DEPLOYER` (dan) belongs to team red.
 """
 
 import json
@@ -23,19 +23,18 @@ from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 RED, BLUE = {"team": "red"}, {"team": "blue"}
 
 
-async def lent(lab: ControlLab) -> None:
-    """A secret of red's in a service of red's."""
+async def create_red_secret_and_service(lab: ControlLab) -> None:
     await lab.secret("db", team="red")
     await lab.service("web", "db", labels=RED)
 
 
-async def test_a_list_tells_each_change_at_once_and_each_reader_their_own(lab: ControlLab) -> None:
-    """The JSON of a secret is kept for the next list, whoever asks for it."""
+async def test_cached_secret_list_reflects_each_change_and_each_readers_rights(lab: ControlLab):
+    """Each secret's JSON is cached between lists, and all readers share the cache."""
 
     def listed() -> bytes:
         for reader in (AUDITOR, DEPLOYER, AUDITOR):
             texts = lab.secrets.list_json(reader, WHOLE).entries
-            assert [json.loads(bytes(one)) for one in texts] == lab.secrets.list(reader).entries
+            assert [json.loads(bytes(text)) for text in texts] == lab.secrets.list(reader).entries
         return msgspec.json.encode(lab.secrets.list(AUDITOR).entries)
 
     await lab.secret("db", team="red")
@@ -65,32 +64,32 @@ async def test_a_list_tells_each_change_at_once_and_each_reader_their_own(lab: C
     assert len(set(seen)) == len(seen), "each change is one that a list shows"
 
 
-def labels(lab: ControlLab) -> dict[str, str]:
+def get_labels(lab: ControlLab) -> dict[str, str]:
     return SECRETS.get(lab.view, "db").record.labels
 
 
 @pytest.mark.threat("T-69")
-async def test_label_is_taken_from_nobody_unsaid(lab: ControlLab) -> None:
-    """Whoever gives the secret to another team learns that this one still gets each version."""
-    await lent(lab)
-    told = r"service 'web',.*--keep-services.*service update web --secret-rm db"
-    with pytest.raises(Conflict, match=told):
+async def test_moving_a_used_secret_to_another_team_needs_keep_services(lab: ControlLab) -> None:
+    """The former team's service would otherwise keep getting new versions unnoticed."""
+    await create_red_secret_and_service(lab)
+    advice = r"service 'web',.*--keep-services.*service update web --secret-rm db"
+    with pytest.raises(Conflict, match=advice):
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
-    assert labels(lab) == RED
+    assert get_labels(lab) == RED
     await lab.operators.remove(lab.context(), "dan")
-    with pytest.raises(Conflict, match=told):
+    with pytest.raises(Conflict, match=advice):
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
 
-async def test_service_keeps_the_secret_if_that_is_said(lab: ControlLab) -> None:
-    await lent(lab)
+async def test_keep_services_allows_moving_a_used_secret_to_another_team(lab: ControlLab) -> None:
+    await create_red_secret_and_service(lab)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE, keep_services=True))
-    assert labels(lab) == BLUE
+    assert get_labels(lab) == BLUE
 
 
 @pytest.mark.threat("T-69")
-async def test_secret_that_was_taken_out_first_does_not_come_back(lab: ControlLab) -> None:
-    await lent(lab)
+async def test_rollback_cannot_reattach_a_secret_that_moved_to_another_team(lab: ControlLab):
+    await create_red_secret_and_service(lab)
     await lab.services.update(lab.context(), "web", drafted("web", labels=RED))
     await lab.settle(lab.duty())
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
@@ -98,9 +97,9 @@ async def test_secret_that_was_taken_out_first_does_not_come_back(lab: ControlLa
         await lab.services.rollback(lab.context(DEPLOYER), "web")
 
 
-async def test_spec_that_may_come_back_by_itself_counts(lab: ControlLab) -> None:
-    """An update under way that fails goes back to the spec with the secret, without anybody."""
-    await lent(lab)
+async def test_unfinished_detach_blocks_moving_a_secret_to_another_team(lab: ControlLab) -> None:
+    """If the update fails, an automatic rollback attaches the secret again."""
+    await create_red_secret_and_service(lab)
     await lab.join("n1")
     await lab.settle(lab.duty())
     update = UpdateDraft(parallelism=1, monitor_s=5.0)
@@ -109,22 +108,22 @@ async def test_spec_that_may_come_back_by_itself_counts(lab: ControlLab) -> None
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
 
-async def test_labels_that_give_nobody_a_right_change_as_before(lab: ControlLab) -> None:
-    await lent(lab)
+async def test_labels_that_grant_no_rights_change_without_confirmation(lab: ControlLab) -> None:
+    await create_red_secret_and_service(lab)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"env": "live"}))
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"env": "test"}))
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(remove=("env",)))
-    assert labels(lab) == RED
+    assert get_labels(lab) == RED
 
 
-async def test_service_of_nobody_who_loses_a_right_is_in_no_ones_way(lab: ControlLab) -> None:
+async def test_service_without_a_team_does_not_block_a_secrets_label_change(lab: ControlLab):
     await lab.secret("db", team="red")
     await lab.service("backup", "db")
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
-    assert labels(lab) == BLUE
+    assert get_labels(lab) == BLUE
 
 
-async def test_config_is_taken_from_nobody_unsaid_either(lab: ControlLab) -> None:
+async def test_moving_a_used_config_to_another_team_needs_keep_services(lab: ControlLab) -> None:
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     reference = ReferenceDraft(source="conf", config=True)
     await lab.service("web", references=(reference,), labels=RED)
@@ -138,7 +137,7 @@ async def test_config_is_taken_from_nobody_unsaid_either(lab: ControlLab) -> Non
 
 @pytest.fixture
 async def shared(lab: ControlLab) -> ControlLab:
-    """A secret and a config of red's, which an admin gave to a service of blue's as well."""
+    """A cluster where one red and two blue services use team red's secret and config."""
     await lab.secret("db", team="red")
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     conf, pinned = (
@@ -151,7 +150,7 @@ async def shared(lab: ControlLab) -> ControlLab:
 
 
 @pytest.mark.threat("T-70")
-async def test_deployer_is_told_his_services_and_how_many_more(shared: ControlLab) -> None:
+async def test_deployer_sees_own_services_by_name_and_others_as_a_count(shared: ControlLab) -> None:
     context = shared.context(DEPLOYER)
     for shown in (
         shared.secrets.inspect(DEPLOYER, "db"),
@@ -162,7 +161,8 @@ async def test_deployer_is_told_his_services_and_how_many_more(shared: ControlLa
         assert shown["used_by"] == ["reds"]
         assert shown["used_by_others"] == 2
     (version,) = shared.versions.list(DEPLOYER, "db")["versions"]  # type: ignore[misc,union-attr]  # JSON
-    assert (version["pinned_by"], version["pinned_by_others"]) == (["reds"], 2)  # type: ignore[index,call-overload]  # JSON
+    assert version["pinned_by"] == ["reds"]
+    assert version["pinned_by_others"] == 2
     with pytest.raises(SecretInUse, match="in use by service 'reds' and 2 more;"):
         await shared.secrets.remove(context, "db")
     with pytest.raises(ConfigInUse, match="in use by service 'reds' and 2 more;"):
@@ -170,8 +170,8 @@ async def test_deployer_is_told_his_services_and_how_many_more(shared: ControlLa
 
 
 @pytest.mark.threat("T-70")
-async def test_refusal_that_is_about_others_alone_only_counts_them(lab: ControlLab) -> None:
-    """Dan may take the label away by which the operators of a zone have the secret."""
+async def test_refused_label_change_counts_hidden_services_without_naming_them(lab: ControlLab):
+    """The deployer removes the label that gives another deployer access to the secret."""
     zone = {"zone": "a"}
     await lab.write(
         OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)
@@ -184,7 +184,9 @@ async def test_refusal_that_is_about_others_alone_only_counts_them(lab: ControlL
 
 
 @pytest.mark.parametrize("principal", [ADMIN, AUDITOR])
-async def test_who_sees_all_is_told_all(shared: ControlLab, principal: Principal) -> None:
+async def test_admin_and_auditor_see_all_services_that_use_a_secret(
+    shared: ControlLab, principal: Principal
+) -> None:
     shown = shared.secrets.inspect(principal, "db")
     assert shown["used_by"] == ["blues-1", "blues-2", "reds"]
     assert shown["used_by_others"] == 0

@@ -1,6 +1,6 @@
-"""A number below zero where a period or a count is asked for: refused, whichever field it is in.
+"""Every field that takes a duration or a count refuses a negative number.
 
-In etcd a negative retention went through to what computes with it, and stopped the server.
+etcd once had such a bug: a negative retention passed unchecked and stopped the server.
 """
 
 from collections.abc import Iterator
@@ -31,29 +31,29 @@ PLAIN: dict[type[Body], dict[str, object]] = {
     ReferenceDraft: {"source": "db", "on_lease_loss": "wipe"},
     ServiceDraft: {"name": "web", "uid": 20_003, "gid": 20_003},
 }
-"""What each needs to be taken: the control is the draft without the number."""
+"""The fields that make each draft valid, so that only the negative number causes a refusal."""
 
 
-def numbers(draft: type[Body]) -> Iterator[str]:
+def list_numeric_fields(draft: type[Body]) -> Iterator[str]:
     """Yield the names of the fields that take a number."""
     for name, hint in body_fields(draft).items():
         if {int, float} & {hint, *get_args(hint)}:
             yield name
 
 
-def cases() -> list[tuple[type[Body], str]]:
+def list_cases() -> list[tuple[type[Body], str]]:
     drafts = (OnChangeDraft, HealthDraft, UpdateDraft, ReferenceDraft, ServiceDraft, VersionTerms)
-    return [(draft, name) for draft in drafts for name in numbers(draft)]
+    return [(draft, name) for draft in drafts for name in list_numeric_fields(draft)]
 
 
-def test_fields_are_found() -> None:
-    found = {f"{draft.__name__}.{name}" for draft, name in cases()}
+def test_numeric_fields_of_drafts_are_discovered() -> None:
+    found = {f"{draft.__name__}.{name}" for draft, name in list_cases()}
     assert {"UpdateDraft.delay_s", "ServiceDraft.replicas", "VersionTerms.overlap_s"} <= found
     assert len(found) > 20
 
 
-async def take(lab: ControlLab, draft: type[Body], **fields: object) -> None:
-    """Ask for what a draft says, as the API does."""
+async def submit_draft(lab: ControlLab, draft: type[Body], **fields: object) -> None:
+    """Build a draft with these fields, and pass it to the operation that accepts it."""
     plain = convert_body({**PLAIN.get(draft, {}), **fields}, draft)
     context = lab.context()
     match plain:
@@ -71,16 +71,16 @@ async def take(lab: ControlLab, draft: type[Body], **fields: object) -> None:
             await lab.services.create(context, drafted("web", "db", on_change=plain))
 
 
-@pytest.mark.parametrize(("draft", "name"), cases())
+@pytest.mark.parametrize(("draft", "name"), list_cases())
 async def test_number_below_zero_is_refused(lab: ControlLab, draft: type[Body], name: str) -> None:
     await lab.secret("db")
     with pytest.raises(InvalidRequest):
-        await take(lab, draft, **{name: -1})
-    await take(lab, draft)
+        await submit_draft(lab, draft, **{name: -1})
+    await submit_draft(lab, draft)
 
 
 @pytest.mark.parametrize("fields", [{"ttl_s": -1}, {"uses": -1}])
-async def test_token_of_less_than_nothing_is_not_made(lab: ControlLab, fields) -> None:
+async def test_token_with_negative_lifetime_or_uses_is_refused(lab: ControlLab, fields) -> None:
     with pytest.raises(InvalidRequest):
         await lab.tokens.create(lab.context(), TokenDraft(role="worker", **fields))
     await lab.tokens.create(lab.context(), TokenDraft(role="worker"))

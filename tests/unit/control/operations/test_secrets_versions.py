@@ -1,4 +1,4 @@
-"""Rollback, prune, terms and the list of versions, and the duty that retires what is due."""
+"""Tests a secret's versions: rollback, pruning, overlap, expiry and listing."""
 
 from typing import Any
 
@@ -18,7 +18,13 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
-from tests.unit.control.operations.rotating import OVERLAP, rotate, settle, states, value
+from tests.unit.control.operations.rotating import (
+    OVERLAP,
+    get_version_states,
+    read_value,
+    rotate,
+    run_placement,
+)
 
 DAY_S = 86_400.0
 
@@ -37,7 +43,7 @@ DAY_S = 86_400.0
         (VersionTerms(expires_in_s=1, expires_at="2027-01-01"), "one expiry"),
     ],
 )
-async def test_terms_that_cannot_be_met_are_refused_and_the_old_version_stays(
+async def test_rotation_with_invalid_overlap_or_expiry_is_refused(
     lab: ControlLab, terms: VersionTerms, why: str
 ) -> None:
     await lab.secrets.create(
@@ -45,49 +51,49 @@ async def test_terms_that_cannot_be_met_are_refused_and_the_old_version_stays(
     )
     with pytest.raises(InvalidRequest, match=why):
         await rotate(lab, b"2", terms)
-    assert states(lab) == {1: "primary"}
+    assert get_version_states(lab) == {1: "primary"}
 
 
-async def test_a_rollback_brings_the_version_before_back_under_its_number(lab: ControlLab) -> None:
+async def test_rollback_restores_the_previous_version_with_its_old_number(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
     await rotate(lab, b"2")
-    await settle(lab)
-    answer = await lab.versions.rollback(lab.context(), "db", Rollback())
-    assert answer.body["version"] == 1
-    assert answer.body["from_version"] == 2
-    await settle(lab)
-    assert states(lab) == {1: "primary", 2: "retired"}
-    assert value(lab, 2) == b"2"
+    await run_placement(lab)
+    response = await lab.versions.rollback(lab.context(), "db", Rollback())
+    assert response.body["version"] == 1
+    assert response.body["from_version"] == 2
+    await run_placement(lab)
+    assert get_version_states(lab) == {1: "primary", 2: "retired"}
+    assert read_value(lab, 2) == b"2"
     await rotate(lab, b"3")
-    assert states(lab)[3] == "primary", "numbers go on"
+    assert get_version_states(lab)[3] == "primary", "numbers go on"
 
 
-async def test_a_rollback_is_a_rollout(lab: ControlLab) -> None:
+async def test_secret_rollback_starts_a_rollout(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.secret("db", b"1")
     await lab.service("web", "db")
-    await settle(lab)
+    await run_placement(lab)
     await rotate(lab, b"2")
     await lab.mounted("web", node_id, {"db": 2})
-    await settle(lab)
-    answer = await lab.versions.rollback(lab.context(), "db", Rollback())
-    rollout = lab.view.rollouts.get(str(answer.body["rollout"]))
+    await run_placement(lab)
+    response = await lab.versions.rollback(lab.context(), "db", Rollback())
+    rollout = lab.view.rollouts.get(str(response.body["rollout"]))
     assert rollout is not None
     assert rollout.record.version == 1
     assert len(rollout.record.targets) == 1
-    await settle(lab)
-    assert states(lab) == {1: "primary", 2: "retired"}, "nobody may have it any more"
+    await run_placement(lab)
+    assert get_version_states(lab) == {1: "primary", 2: "retired"}, "nobody may have it any more"
 
 
-async def test_a_rollback_again_returns_to_the_version_it_left(lab: ControlLab) -> None:
+async def test_second_rollback_undoes_the_first(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
     for number in (b"2", b"3"):
         await rotate(lab, number)
-    await settle(lab)
+    await run_placement(lab)
     for expected in (2, 3, 2):
-        answer = await lab.versions.rollback(lab.context(), "db", Rollback())
-        assert answer.body["version"] == expected
-        await settle(lab)
+        response = await lab.versions.rollback(lab.context(), "db", Rollback())
+        assert response.body["version"] == expected
+        await run_placement(lab)
 
 
 async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab) -> None:
@@ -96,7 +102,7 @@ async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab)
         await lab.versions.rollback(lab.context(), "db", Rollback())
     for number in (b"2", b"3"):
         await rotate(lab, number)
-        await settle(lab)
+        await run_placement(lab)
     for wrong, error, why in (
         (1, Conflict, "destroyed"),
         (3, Conflict, "already primary"),
@@ -107,26 +113,24 @@ async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab)
             await lab.versions.rollback(lab.context(), "db", Rollback(version=wrong))
     with pytest.raises(SecretNotFound):
         await lab.versions.rollback(lab.context(), "other", Rollback())
-    assert states(lab)[3] == "primary"
+    assert get_version_states(lab)[3] == "primary"
 
 
-async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(
-    lab: ControlLab,
-) -> None:
+async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(lab: ControlLab):
     await lab.secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2")
-    await settle(lab)
+    await run_placement(lab)
     await lab.versions.prune(lab.context(), "db", Prune(keep=0))
-    assert states(lab) == {1: "active", 2: "primary"}
+    assert get_version_states(lab) == {1: "active", 2: "primary"}
     await lab.services.update(lab.context(), "web", drafted("web", "db"))
-    await settle(lab)
-    assert states(lab)[1] == "active", "the previous spec pins it"
+    await run_placement(lab)
+    assert get_version_states(lab)[1] == "active", "the previous spec pins it"
     await lab.services.update(lab.context(), "web", drafted("web", "db", gid=20_001))
-    await settle(lab)
-    assert states(lab) == {1: "destroyed", 2: "primary"}
+    await run_placement(lab)
+    assert get_version_states(lab) == {1: "destroyed", 2: "primary"}
 
 
 @pytest.mark.parametrize(
@@ -143,7 +147,7 @@ async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(
         ((ReferenceDraft(source="db", target="x" * 120, previous=True),), "128"),
     ],
 )
-async def test_references_whose_second_file_cannot_be_are_refused(
+async def test_invalid_references_to_the_previous_version_are_refused(
     lab: ControlLab, references: tuple[ReferenceDraft, ...], why: str
 ) -> None:
     await lab.secret("db")
@@ -151,43 +155,44 @@ async def test_references_whose_second_file_cannot_be_are_refused(
         await lab.services.create(lab.context(), drafted("web", references=references))
 
 
-async def test_prune_destroys_what_is_not_kept_and_says_so(lab: ControlLab) -> None:
+async def test_prune_destroys_and_reports_versions_beyond_keep(lab: ControlLab) -> None:
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(keep=3))
     for number in (b"2", b"3", b"4"):
         await rotate(lab, number)
-    await settle(lab)
-    assert states(lab) == {1: "retired", 2: "retired", 3: "retired", 4: "primary"}
-    answer = await lab.versions.prune(lab.context(), "db", Prune(keep=1))
-    assert (list(answer.body["destroyed"]), answer.body["kept"]) == ([1, 2], [3])  # type: ignore[arg-type]  # JSON
+    await run_placement(lab)
+    assert get_version_states(lab) == {1: "retired", 2: "retired", 3: "retired", 4: "primary"}
+    response = await lab.versions.prune(lab.context(), "db", Prune(keep=1))
+    assert list(response.body["destroyed"]) == [1, 2]
+    assert response.body["kept"] == [3]
     assert len(lab.view.secret_values) == 2
     again = await lab.versions.prune(lab.context(), "db", Prune())
     assert list(again.body["destroyed"]) == []  # type: ignore[arg-type]  # JSON
     assert (await lab.versions.rollback(lab.context(), "db", Rollback())).body["version"] == 3
 
 
-async def test_prune_leaves_what_a_running_rollout_could_go_back_to(lab: ControlLab) -> None:
+async def test_prune_keeps_the_old_version_during_a_rollout(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.secret("db", b"1")
     await lab.service("web", "db")
-    await settle(lab)
+    await run_placement(lab)
     await rotate(lab, b"2")
     await lab.versions.prune(lab.context(), "db", Prune(keep=0))
-    assert states(lab) == {1: "active", 2: "primary"}
-    assert value(lab, 1) == b"1"
+    assert get_version_states(lab) == {1: "active", 2: "primary"}
+    assert read_value(lab, 1) == b"1"
 
 
-async def test_fewer_kept_versions_destroy_the_oldest(lab: ControlLab) -> None:
+async def test_lowering_keep_destroys_the_oldest_version(lab: ControlLab) -> None:
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(keep=2))
     for number in (b"2", b"3"):
         await rotate(lab, number)
-    await settle(lab)
+    await run_placement(lab)
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=1))
-    await settle(lab)
-    assert states(lab) == {1: "destroyed", 2: "retired", 3: "primary"}
+    await run_placement(lab)
+    assert get_version_states(lab) == {1: "destroyed", 2: "retired", 3: "primary"}
 
 
 @pytest.mark.parametrize("keep", [-1, 51])
-async def test_keep_has_limits(lab: ControlLab, keep: int) -> None:
+async def test_keep_must_be_between_0_and_50(lab: ControlLab, keep: int) -> None:
     await lab.secret("db")
     with pytest.raises(InvalidRequest, match="0 to 50"):
         await lab.versions.update(lab.context(), "db", VersionTerms(keep=keep))
@@ -212,7 +217,7 @@ async def test_the_expiry_of_the_primary_can_be_set_and_taken_away(lab: ControlL
     assert lab.secrets.inspect(AUDITOR, "db")["expires_at"] is None
 
 
-async def test_an_expiring_version_is_told_of_once_and_issued_on(lab: ControlLab) -> None:
+async def test_expiry_warnings_are_logged_once_and_the_version_stays_primary(lab: ControlLab):
     await lab.secrets.create(
         lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(expires_in_s=8 * DAY_S)
     )
@@ -222,12 +227,12 @@ async def test_an_expiring_version_is_told_of_once_and_issued_on(lab: ControlLab
         lab.clock.advance(advance_s)
         with capture_logs() as logs:
             await lab.settle(duty)
-        events += [one["event"] for one in logs if str(one["event"]).startswith("secret.")]
+        events += [entry["event"] for entry in logs if str(entry["event"]).startswith("secret.")]
     assert events == ["secret.expiring", "secret.expired"]
-    assert states(lab) == {1: "primary"}
+    assert get_version_states(lab) == {1: "primary"}
 
 
-async def test_the_list_names_who_pins_a_version_and_where_it_is(lab: ControlLab) -> None:
+async def test_version_list_shows_pinning_services_and_retirement_time(lab: ControlLab) -> None:
     await lab.secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
     await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
@@ -241,7 +246,7 @@ async def test_the_list_names_who_pins_a_version_and_where_it_is(lab: ControlLab
     assert second["nodes"] == []
 
 
-async def test_a_deployer_reaches_versions_of_his_own_secrets_only(lab: ControlLab) -> None:
+async def test_deployer_accesses_versions_of_their_own_secrets_only(lab: ControlLab) -> None:
     await lab.secret("mine", b"1", team="red")
     await lab.secret("db", b"1", team="blue")
     await lab.versions.prune(lab.context(DEPLOYER), "mine", Prune(keep=0))
@@ -256,9 +261,7 @@ async def test_a_deployer_reaches_versions_of_his_own_secrets_only(lab: ControlL
         lab.versions.list(DEPLOYER, "db")
 
 
-async def test_a_secret_whose_version_before_is_referred_to_is_not_removed(
-    lab: ControlLab,
-) -> None:
+async def test_secret_referenced_with_its_previous_version_cannot_be_removed(lab: ControlLab):
     await lab.secret("db", b"1")
     both = ReferenceDraft(source="db", previous=True)
     await lab.services.create(lab.context(), drafted("web", references=(both,)))
@@ -270,6 +273,6 @@ async def test_a_removed_secret_leaves_no_value(lab: ControlLab) -> None:
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), VersionTerms(keep=5))
     for number in (b"2", b"3"):
         await rotate(lab, number)
-    await settle(lab)
+    await run_placement(lab)
     await lab.secrets.remove(lab.context(), "db")
     assert len(lab.view.secret_values) == 0

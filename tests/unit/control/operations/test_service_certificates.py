@@ -1,4 +1,4 @@
-"""Certificates of services: for whom, with which names, and what is recorded before they leave."""
+"""Tests which nodes get service certificates, their contents, and their audit entries."""
 
 import asyncio
 import ssl
@@ -40,12 +40,14 @@ from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, drafted
 from tests.unit.dispatcher.lab import WatchedEngine
 
 
-def certificates(lab: ControlLab) -> ServiceCertificates:
+def build_issuer(lab: ControlLab) -> ServiceCertificates:
     return ServiceCertificates(lab.requests, lab.issuer)
 
 
-async def placed(lab: ControlLab, name: str = "red", **fields: object) -> tuple[NodeId, ServiceId]:
-    """Place a service that wants a certificate on a node of its own."""
+async def place_service(
+    lab: ControlLab, name: str = "red", **fields: object
+) -> tuple[NodeId, ServiceId]:
+    """Create a service that has a certificate, and place it on a new node."""
     node_id = await lab.join(f"node-of-{name}")
     options = {"certificate": True, "constraints": (f"node.name==node-of-{name}",), **fields}
     stored = await lab.service(name, **options)
@@ -54,7 +56,7 @@ async def placed(lab: ControlLab, name: str = "red", **fields: object) -> tuple[
     return node_id, ServiceId(stored.record.id)
 
 
-async def audit(lab: ControlLab) -> list[AuditEntry]:
+async def read_certificate_audit(lab: ControlLab) -> list[AuditEntry]:
     entries: list[AuditEntry] = []
     for stored in lab.view.audit_streams.values():
         record = stored.record
@@ -64,27 +66,25 @@ async def audit(lab: ControlLab) -> list[AuditEntry]:
     return [entry for entry in entries if entry.action == "service.certificate"]
 
 
-def leaf_of(certificate: ServiceCertificate) -> x509.Certificate:
+def parse_leaf(certificate: ServiceCertificate) -> x509.Certificate:
     return x509.load_der_x509_certificate(certificate.chain[0])
 
 
-async def test_certificate_names_the_service_and_nothing_the_request_asks_for(
-    lab: ControlLab,
-) -> None:
-    node_id, service_id = await placed(lab)
+async def test_certificate_names_the_service_and_ignores_csr_extensions(lab: ControlLab):
+    node_id, service_id = await place_service(lab)
     key = csr.new_key()
     wish = x509.SubjectAlternativeName([x509.DNSName("manager.example"), x509.DNSName("*")])
-    asked = (
+    requested = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(x509.Name([]))
         .add_extension(wish, critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
         .sign(key, hashes.SHA256())
     )
-    certificate = await certificates(lab).issue(
-        node_id, service_id, asked.public_bytes(Encoding.DER)
+    certificate = await build_issuer(lab).issue(
+        node_id, service_id, requested.public_bytes(Encoding.DER)
     )
-    leaf = leaf_of(certificate)
+    leaf = parse_leaf(certificate)
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.UniformResourceIdentifier) == [
         f"spiffe://{TRUST_DOMAIN}/service/red"
@@ -97,10 +97,10 @@ async def test_certificate_names_the_service_and_nothing_the_request_asks_for(
 
 
 async def test_chain_ends_at_the_anchor_that_services_are_given(lab: ControlLab) -> None:
-    node_id, service_id = await placed(lab)
-    certificate = await certificates(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+    node_id, service_id = await place_service(lab)
+    certificate = await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     (anchor,) = map(x509.load_der_x509_certificate, certificate.anchors)
-    leaf_of(certificate).verify_directly_issued_by(anchor)
+    parse_leaf(certificate).verify_directly_issued_by(anchor)
     anchor.verify_directly_issued_by(anchor)
     intermediate = x509.load_der_x509_certificate(certificate.chain[1])
     assert intermediate.subject == anchor.subject
@@ -108,67 +108,71 @@ async def test_chain_ends_at_the_anchor_that_services_are_given(lab: ControlLab)
     ssl.create_default_context(cadata=ssl.DER_cert_to_PEM_cert(certificate.anchors[0]))
 
 
-async def test_serial_is_on_record_with_the_node(lab: ControlLab, second: ControlLab) -> None:
-    """Another manager reads it: it was committed when the certificate was handed out."""
-    node_id, service_id = await placed(lab)
-    certificate = await certificates(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+async def test_audit_records_certificate_serial_and_requesting_node(
+    lab: ControlLab, second: ControlLab
+) -> None:
+    """A second manager reads the entry, which proves that it was committed."""
+    node_id, service_id = await place_service(lab)
+    certificate = await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     await second.store.barrier()
-    (entry,) = await audit(second)
+    (entry,) = await read_certificate_audit(second)
     assert entry.allowed
     assert entry.caller == f"spiffe://{TRUST_DOMAIN}/node/{node_id}"
     assert entry.resource == "service/red"
-    assert f"serial {leaf_of(certificate).serial_number:x} " in entry.detail
+    assert f"serial {parse_leaf(certificate).serial_number:x} " in entry.detail
 
 
 @pytest.mark.threat("T-30")
-async def test_not_placed_here_not_there_and_no_certificate_read_the_same(lab: ControlLab) -> None:
-    node_id, service_id = await placed(lab)
-    other_node, other_id = await placed(lab, "blue", uid=21_001)
-    _, plain_id = await placed(lab, "plain", uid=21_002, certificate=False)
+async def test_all_unauthorised_certificate_requests_get_the_same_message(lab: ControlLab) -> None:
+    node_id, service_id = await place_service(lab)
+    other_node, other_id = await place_service(lab, "blue", uid=21_001)
+    _, plain_id = await place_service(lab, "plain", uid=21_002, certificate=False)
     plain_node = next(stored.record.node_id for stored in lab.view.tasks_of_service(plain_id))
-    issuer = certificates(lab)
+    issuer = build_issuer(lab)
     request = csr.make_csr(csr.new_key())
-    answers = set()
-    asked = [
+    messages = set()
+    requested = [
         (node_id, other_id), (other_node, service_id), (plain_node, plain_id),
         (node_id, ServiceId("no-such-service")), (NodeId("no-such-node"), service_id),
     ]  # fmt: skip
-    for one, service in asked:
+    for caller_id, service in requested:
         with pytest.raises(PermissionDenied) as refused:
-            await issuer.issue(one, service, request)
-        answers.add(refused.value.message)
-    assert len(answers) == 1
+            await issuer.issue(caller_id, service, request)
+        messages.add(refused.value.message)
+    assert len(messages) == 1
     assert (await issuer.issue(node_id, service_id, request)).service_id == service_id
-    assert len(await audit(lab)) == 1
+    assert len(await read_certificate_audit(lab)) == 1
 
 
 @pytest.mark.control(
     "T-30", without="cluster/control/operations/service_certificates.py::ServiceCertificates"
 )
-async def test_node_has_anybodys_certificate_where_placement_is_not_looked_at(
+async def test_without_the_placement_check_a_node_gets_any_services_certificate(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    thief, _ = await placed(lab)
-    _, victim = await placed(lab, "blue", uid=21_001)
+    thief, _ = await place_service(lab)
+    _, victim = await place_service(lab, "blue", uid=21_001)
     request = csr.make_csr(csr.new_key())
     with pytest.raises(PermissionDenied):
-        await certificates(lab).issue(thief, victim, request)
+        await build_issuer(lab).issue(thief, victim, request)
     stored = lab.view.services.get(victim)
     assert stored is not None
     monkeypatch.setattr(
         "strongroom.cluster.control.operations.service_certificates._require_placement",
         lambda *_: (stored.record, ()),
     )
-    assert (await certificates(lab).issue(thief, victim, request)).service_id == victim
+    assert (await build_issuer(lab).issue(thief, victim, request)).service_id == victim
 
 
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
-async def test_removal_ends_issuing(lab: ControlLab, what: str) -> None:
-    node_id, service_id = await placed(lab)
-    issuer, request = certificates(lab), csr.make_csr(csr.new_key())
+async def test_no_certificate_is_issued_after_node_service_or_option_is_removed(
+    lab: ControlLab, what: str
+) -> None:
+    node_id, service_id = await place_service(lab)
+    issuer, request = build_issuer(lab), csr.make_csr(csr.new_key())
     await issuer.issue(node_id, service_id, request)
-    await remove(lab, what)
+    await remove_precondition(lab, what)
     with pytest.raises(PermissionDenied):
         await issuer.issue(node_id, service_id, request)
 
@@ -178,57 +182,57 @@ async def test_removal_ends_issuing(lab: ControlLab, what: str) -> None:
 async def test_lagging_manager_issues_nothing_after_a_removal(
     lab: ControlLab, stores: StoreLab, what: str
 ) -> None:
-    node_id, service_id = await placed(lab)
+    node_id, service_id = await place_service(lab)
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
     behind = ControlLab(stores, store)
     await store.barrier()
     engine.flowing.clear()
-    await remove(lab, what)
+    await remove_precondition(lab, what)
     assert behind.view.services.get(service_id) is not None, "its view shows nothing of it"
     issuing = asyncio.create_task(
-        certificates(behind).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+        build_issuer(behind).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     )
     await asyncio.sleep(0.1)
     assert not issuing.done()
     engine.flowing.set()
     with pytest.raises(PermissionDenied):
         await issuing
-    assert await audit(lab) == []
+    assert await read_certificate_audit(lab) == []
 
 
 @pytest.mark.threat("T-30")
 async def test_manager_without_a_quorum_issues_nothing(lab: ControlLab, stores: StoreLab) -> None:
-    node_id, service_id = await placed(lab)
+    node_id, service_id = await place_service(lab)
 
-    store = await stores.open("m2", "b2", engine=cast("Engine", CutOff(stores.engine)))
+    store = await stores.open("m2", "b2", engine=cast("Engine", CutOffEngine(stores.engine)))
     alone = ControlLab(stores, store)
     with pytest.raises(ClusterError) as refused:
-        await certificates(alone).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+        await build_issuer(alone).issue(node_id, service_id, csr.make_csr(csr.new_key()))
     assert refused.value.retryable
 
 
 async def test_bad_request_is_refused_before_anything_is_recorded(lab: ControlLab) -> None:
-    node_id, service_id = await placed(lab)
+    node_id, service_id = await place_service(lab)
     with pytest.raises(InvalidRequest):
-        await certificates(lab).issue(node_id, service_id, b"no request")
-    assert await audit(lab) == []
+        await build_issuer(lab).issue(node_id, service_id, b"no request")
+    assert await read_certificate_audit(lab) == []
 
 
-async def test_task_that_asks_without_end_is_slowed_down(lab: ControlLab) -> None:
-    node_id, service_id = await placed(lab)
-    issuer, request = certificates(lab), csr.make_csr(csr.new_key())
+async def test_certificate_requests_of_a_task_are_rate_limited(lab: ControlLab) -> None:
+    node_id, service_id = await place_service(lab)
+    issuer, request = build_issuer(lab), csr.make_csr(csr.new_key())
     for _ in range(PER_LIFE):
         await issuer.issue(node_id, service_id, request)
     with pytest.raises(TooManyRequests):
         await issuer.issue(node_id, service_id, request)
     lab.clock.advance(3_600.0)
     await issuer.issue(node_id, service_id, request)
-    assert len(await audit(lab)) == PER_LIFE + 1
+    assert len(await read_certificate_audit(lab)) == PER_LIFE + 1
 
 
-async def remove(lab: ControlLab, what: str) -> None:
-    """Take away one of the things a certificate is issued for."""
+async def remove_precondition(lab: ControlLab, what: str) -> None:
+    """Remove the node, the service, or the service's `certificate` option."""
     if what == "node":
         await lab.nodes.remove(lab.context(), "node-of-red")
     elif what == "service":
@@ -238,7 +242,9 @@ async def remove(lab: ControlLab, what: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["tls.crt", "tls.key", "ca.crt"])
-async def test_targets_of_the_certificate_are_reserved(lab: ControlLab, target: str) -> None:
+async def test_secret_cannot_use_a_file_name_of_the_services_certificate(
+    lab: ControlLab, target: str
+) -> None:
     await lab.secret("db")
     references = (ReferenceDraft(source="db", target=target),)
     with pytest.raises(InvalidReference, match=target):
@@ -253,12 +259,14 @@ async def test_spec_shows_the_certificate(lab: ControlLab) -> None:
     assert shown["certificate"] is True
 
 
-async def test_what_could_not_be_recorded_does_not_count(lab: ControlLab, stores: StoreLab) -> None:
-    """A quorum that is away for a while must not cost services their next certificate."""
-    node_id, service_id = await placed(lab)
-    engine = CutOff(stores.engine)
+async def test_requests_that_fail_without_quorum_do_not_count_toward_rate_limit(
+    lab: ControlLab, stores: StoreLab
+) -> None:
+    """A temporary loss of quorum must not keep a service from getting its next certificate."""
+    node_id, service_id = await place_service(lab)
+    engine = CutOffEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
-    issuer, request = certificates(ControlLab(stores, store)), csr.make_csr(csr.new_key())
+    issuer, request = build_issuer(ControlLab(stores, store)), csr.make_csr(csr.new_key())
     for _ in range(PER_LIFE + 1):
         with pytest.raises(ClusterError) as refused:
             await issuer.issue(node_id, service_id, request)
@@ -267,7 +275,7 @@ async def test_what_could_not_be_recorded_does_not_count(lab: ControlLab, stores
     await issuer.issue(node_id, service_id, request)
 
 
-class CutOff(WatchedEngine):
+class CutOffEngine(WatchedEngine):
     """An engine that commits nothing while it is cut off."""
 
     is_cut_off = True
@@ -275,25 +283,24 @@ class CutOff(WatchedEngine):
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Pass on, or not."""
         if self.is_cut_off:
             raise NoQuorum
         return await self._engine.transact(request_id, compares, operations)
 
 
 async def test_signing_policy_needs_an_agent_that_checks_images_and_a_refusal_is_audited(lab):
-    asked = *await placed(lab), csr.make_csr(csr.new_key())
+    requested = *await place_service(lab), csr.make_csr(csr.new_key())
     policy = SigningPolicyRecord(id=name_id(Kind.SERVICE, "red"), name="red", teams={"red": 1})
     await lab.write(policy)
-    await certificates(lab).issue(*asked, AgentFacts(checks_images=True))
+    await build_issuer(lab).issue(*requested, AgentFacts(checks_images=True))
     with pytest.raises(PermissionDenied):
-        await certificates(lab).issue(*asked)
+        await build_issuer(lab).issue(*requested)
     assert [entry.action for entry in lab.refusals.take()] == ["service.certificate"]
 
 
 @pytest.mark.parametrize("ended", ["node", "service", "task"])
-async def test_task_that_is_left_over_gets_no_certificate(lab, ended):
-    node_id, service_id = await placed(lab)
+async def test_stopped_or_orphaned_task_gets_no_certificate(lab, ended):
+    node_id, service_id = await place_service(lab)
     if ended == "task":
         task = lab.view.tasks[task_id(service_id, node_id)].record
         await lab.write(replace(task, state=TaskState.SHUTDOWN))
@@ -301,18 +308,18 @@ async def test_task_that_is_left_over_gets_no_certificate(lab, ended):
         stored = lab.view.nodes[node_id] if ended == "node" else lab.view.services[service_id]
         await lab.store.commit(Write((Remove(stored),)))
     with pytest.raises(PermissionDenied):
-        await certificates(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
+        await build_issuer(lab).issue(node_id, service_id, csr.make_csr(csr.new_key()))
 
 
-async def test_nothing_is_issued_that_no_service_could_verify(lab):
+async def test_no_certificate_is_issued_without_a_trust_anchor(lab):
     await lab.write(replace(lab.view.authorities["workload"].record, anchor=b""))
     with pytest.raises(Conflict):
-        await certificates(lab).issue(*await placed(lab), csr.make_csr(csr.new_key()))
+        await build_issuer(lab).issue(*await place_service(lab), csr.make_csr(csr.new_key()))
 
 
-async def test_task_is_written_once_in_a_step_of_a_rotation(lab):
-    node_id, service_id = await placed(lab)
-    issuer, request = certificates(lab), csr.make_csr(csr.new_key())
+async def test_task_record_is_written_once_per_ca_rotation_step(lab):
+    node_id, service_id = await place_service(lab)
+    issuer, request = build_issuer(lab), csr.make_csr(csr.new_key())
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
     assert issuer.to_renew(node_id) == {service_id}
     await issuer.issue(node_id, service_id, request)
@@ -322,7 +329,7 @@ async def test_task_is_written_once_in_a_step_of_a_rotation(lab):
     assert lab.view.tasks[task_id(service_id, node_id)] == marked
 
 
-async def test_a_certificate_fits_from_its_beginning_to_the_share_that_the_node_names(lab):
+async def test_new_certificate_is_usable_only_within_a_clock_skew_window(lab):
     issuer, now_s = ServiceCertificates(lab.requests, lab.issuer), lab.clock.now_s()
     fits = [issuer.would_fit(now_s + ahead_s, 0.5) for ahead_s in (-301, -300, 1_800, 1_801)]
     assert fits == [False, True, True, False]

@@ -1,4 +1,4 @@
-"""Services as operators handle them."""
+"""Tests how operators create, inspect, update, roll back and remove services."""
 
 import asyncio
 
@@ -26,8 +26,8 @@ from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 
 
-async def test_the_same_spec_again_keeps_the_one_to_roll_back_to(lab: ControlLab) -> None:
-    """As when somebody adds a secret twice, or a program sends what is there."""
+async def test_update_with_unchanged_spec_keeps_the_rollback_target(lab: ControlLab) -> None:
+    """An operator may add a secret twice, or a script may resend the current spec."""
     await lab.service("web", replicas=1)
     await lab.services.update(lab.context(), "web", drafted("web", replicas=2))
     draft = drafted("web", replicas=2)
@@ -45,12 +45,12 @@ async def test_created_service_shows_its_spec(lab: ControlLab) -> None:
     reference = ReferenceDraft(
         source="db", target="password", mode="0400", uid=0, on_lease_loss=LeaseLoss.WIPE
     )
-    answer = await lab.services.create(
+    response = await lab.services.create(
         lab.context(),
         drafted("web", references=(reference,), constraints=("node.labels.zone == a",)),
     )
-    assert answer.status == 201
-    assert answer.body["spec_number"] == 1
+    assert response.status == 201
+    assert response.body["spec_number"] == 1
     spec = lab.services.inspect(AUDITOR, "web")["spec"]
     assert isinstance(spec, dict)
     assert spec["constraints"] == ["node.labels.zone==a"]
@@ -70,15 +70,15 @@ async def test_created_service_shows_its_spec(lab: ControlLab) -> None:
     ]
 
 
-async def test_many_services_of_one_secret_are_created_at_once(
+async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    """Each rewrites the secret, so that all but one of them conflict, on either manager."""
+    """Each creation also writes the secret's record, so the transactions conflict and retry."""
     await lab.secret("db")
     await second.store.barrier()
 
     async def create(number: int) -> None:
-        # The first manager has them all at once, the other one after the other, some time later.
+        # The first manager gets its requests at once; those of the second are staggered.
         via = lab if number < 32 else second
         for _ in range(max(number - 31, 0)):
             await via.store.barrier()
@@ -151,13 +151,13 @@ async def test_two_references_with_one_target_are_refused(lab: ControlLab) -> No
         await lab.services.create(lab.context(), drafted("web", references=references))
 
 
-async def test_names_are_given_once(lab: ControlLab) -> None:
+async def test_duplicate_service_name_is_refused(lab: ControlLab) -> None:
     await lab.service("web")
     with pytest.raises(AlreadyExists):
         await lab.service("web")
 
 
-async def test_retired_version_cannot_be_referred_to(lab: ControlLab) -> None:
+async def test_retired_or_unknown_version_cannot_be_pinned(lab: ControlLab) -> None:
     await lab.secret("db")
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
@@ -174,8 +174,8 @@ async def test_update_keeps_the_previous_spec_and_rollback_swaps(lab: ControlLab
     await lab.services.update(lab.context(), "web", drafted("web", replicas=2), 1)
     with pytest.raises(StaleVersion):
         await lab.services.update(lab.context(), "web", drafted("web"), 1)
-    answer = await lab.services.rollback(lab.context(), "web")
-    assert answer.body["spec_number"] == 3
+    response = await lab.services.rollback(lab.context(), "web")
+    assert response.body["spec_number"] == 3
     service = lab.view.service_by_name("web")
     assert service is not None
     assert [reference.source for reference in service.record.spec.references] == ["db"]
@@ -189,18 +189,19 @@ async def test_service_without_a_previous_spec_cannot_roll_back(lab: ControlLab)
         await lab.services.rollback(lab.context(), "web")
 
 
-async def test_version_a_rollback_needs_is_kept_by_rotations(lab: ControlLab) -> None:
+async def test_rotations_keep_a_version_that_the_previous_spec_pins(lab: ControlLab) -> None:
     await lab.secret("db")
     pinned = drafted("web", references=(ReferenceDraft(source="db", version=1),))
     await lab.services.create(lab.context(), pinned)
     await lab.services.update(lab.context(), "web", drafted("web", "db"))
     for value in (b"2", b"3", b"4"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
+    await lab.settle(lab.duty())
     await lab.services.rollback(lab.context(), "web")
 
 
-async def test_rollback_after_a_tampered_removal_is_refused(lab: ControlLab) -> None:
-    """The rules keep this from happening; should it happen, nothing is invented."""
+async def test_rollback_is_refused_if_the_previous_specs_secret_is_missing(lab: ControlLab) -> None:
+    """No operation can cause this state, so the test deletes the secret's record directly."""
     await lab.secret("db")
     await lab.service("web", "db")
     await lab.services.update(lab.context(), "web", drafted("web"))
@@ -213,7 +214,7 @@ async def test_rollback_after_a_tampered_removal_is_refused(lab: ControlLab) -> 
         await lab.services.rollback(lab.context(), "web")
 
 
-async def test_removed_service_leaves_nothing(lab: ControlLab) -> None:
+async def test_service_removal_deletes_its_tasks_and_frees_its_name(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.service("web")
     await lab.settle(lab.duty())
@@ -261,7 +262,7 @@ async def test_service_without_a_node_says_what_it_waits_for(lab: ControlLab) ->
     assert lab.services.inspect(AUDITOR, "web")["waiting"] == ""
 
 
-async def test_deployer_cannot_borrow_secrets_outside_his_labels(lab: ControlLab) -> None:
+async def test_deployer_cannot_attach_secrets_outside_their_labels(lab: ControlLab) -> None:
     await lab.secret("red-db", team="red")
     await lab.secret("blue-db", team="blue")
     mine = {"team": "red"}
@@ -293,12 +294,12 @@ async def test_deployer_cannot_touch_or_take_over_other_services(lab: ControlLab
 async def test_rollout_of_a_new_service_waits_for_its_replicas(lab: ControlLab) -> None:
     await lab.secret("db")
     first = await lab.join("n1")
-    answer = await lab.services.create(lab.context(), drafted("web", "db", replicas=2))
+    response = await lab.services.create(lab.context(), drafted("web", "db", replicas=2))
     duty = lab.duty()
     await lab.settle(duty)
     await lab.mounted("web", first, {"db": 1})
     await lab.settle(duty)
-    rollout = lab.view.rollouts.get(str(answer.body["rollout"]))
+    rollout = lab.view.rollouts.get(str(response.body["rollout"]))
     assert rollout is not None
     assert [target.state for target in rollout.record.targets] == [TargetState.DONE]
     assert rollout.record.finished_at is None

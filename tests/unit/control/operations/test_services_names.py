@@ -1,4 +1,4 @@
-"""Names, uids and gids of services."""
+"""Tests how the names of removed services stay reserved, and how uids and gids are assigned."""
 
 import asyncio
 from pathlib import Path
@@ -41,48 +41,48 @@ OUTSIDE = [{"uid": 1_000}, {"uid": 19_999}, {"uid": 60_000}, {"uid": 21_000, "gi
 @pytest.fixture
 async def lab(lab: ControlLab) -> ControlLab:
     """A cluster that two teams share."""
-    return await shared(lab)
+    return await add_blue_deployers(lab)
 
 
-async def shared(lab: ControlLab) -> ControlLab:
+async def add_blue_deployers(lab: ControlLab) -> ControlLab:
     for name in ("bea", "bob"):
         blue = OperatorRecord(id=name, role=OperatorRole.DEPLOYER, labels=BLUE, created_at=0.0)
         await lab.write(blue)
     return lab
 
 
-async def removed(lab: ControlLab, name: str = "pay", **labels: str) -> None:
-    """Have one of team blue make a service and remove it."""
+async def create_and_remove_service(lab: ControlLab, name: str = "pay", **labels: str) -> None:
+    """Create and remove a service as a deployer of team blue."""
     draft = drafted(name, labels={**BLUE, **labels}, uid=None)
     await lab.services.create(lab.context(BEA), draft)
     await lab.services.remove(lab.context(BEA), name)
 
 
 @pytest.mark.threat("T-65")
-async def test_name_of_a_removed_service_is_refused_as_one_in_use(lab: ControlLab) -> None:
-    await removed(lab)
+async def test_removed_services_name_is_refused_to_other_teams_as_if_in_use(lab: ControlLab):
+    await create_and_remove_service(lab)
     await lab.service("used", labels=BLUE)
-    told = set()
+    messages = set()
     for name in ("pay", "used"):
         with pytest.raises(AlreadyExists) as refused:
             await lab.services.create(lab.context(DEPLOYER), drafted(name, labels=RED, uid=None))
-        told.add(refused.value.message.replace(name, "X"))
-    assert len(told) == 1
+        messages.add(refused.value.message.replace(name, "X"))
+    assert len(messages) == 1
     assert lab.services.names.list(DEPLOYER)["names"] == []
     with pytest.raises(PermissionDenied):
         await lab.services.names.give_up(lab.context(DEPLOYER), "pay")
 
 
-async def test_team_has_its_name_again_without_a_further_step(lab: ControlLab) -> None:
-    await removed(lab)
+async def test_team_can_reuse_the_name_of_its_removed_service(lab: ControlLab) -> None:
+    await create_and_remove_service(lab)
     await lab.services.create(lab.context(BOB), drafted("pay", labels=BLUE, uid=None))
     assert lab.services.names.list(BEA)["names"] == []
     assert lab.services.inspect(BEA, "pay")["name"] == "pay"
 
 
-async def test_kept_names_are_listed_for_whom_they_are_kept(lab: ControlLab) -> None:
+async def test_reserved_names_are_listed_for_their_team_and_auditors(lab: ControlLab) -> None:
     for name in ("pay", "api", "web"):
-        await removed(lab, name, env=name)
+        await create_and_remove_service(lab, name, env=name)
     (first, *_) = lab.services.names.list(BOB)["names"]
     since = first.pop("removed_at")
     assert str(since).startswith("20")
@@ -94,8 +94,8 @@ async def test_kept_names_are_listed_for_whom_they_are_kept(lab: ControlLab) -> 
     assert page["next"] is None
 
 
-async def test_name_that_was_given_up_is_everybodys(lab: ControlLab) -> None:
-    await removed(lab)
+async def test_released_service_name_is_available_to_other_teams(lab: ControlLab) -> None:
+    await create_and_remove_service(lab)
     await lab.services.names.give_up(lab.context(BOB), "pay")
     await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
     with pytest.raises(Conflict, match="remove the service first"):
@@ -104,15 +104,15 @@ async def test_name_that_was_given_up_is_everybodys(lab: ControlLab) -> None:
         await lab.services.names.give_up(lab.context(), "never")
 
 
-async def test_admin_has_any_name(lab: ControlLab) -> None:
-    await removed(lab)
-    await removed(lab, "api")
+async def test_admin_can_release_or_reuse_any_reserved_name(lab: ControlLab) -> None:
+    await create_and_remove_service(lab)
+    await create_and_remove_service(lab, "api")
     await lab.services.names.give_up(lab.context(ADMIN), "api")
     await lab.service("pay", labels=RED)
     assert lab.services.names.list(AUDITOR)["names"] == []
 
 
-async def test_name_goes_along_when_a_service_changes_hands(lab: ControlLab) -> None:
+async def test_name_is_reserved_for_the_team_that_last_owned_the_service(lab: ControlLab) -> None:
     await lab.services.create(lab.context(BEA), drafted("pay", labels=BLUE, uid=None))
     await lab.services.update(lab.context(), "pay", drafted("pay", labels=RED, uid=None))
     await lab.services.remove(lab.context(DEPLOYER), "pay")
@@ -122,12 +122,12 @@ async def test_name_goes_along_when_a_service_changes_hands(lab: ControlLab) -> 
 
 
 @pytest.mark.threat("T-65")
-async def test_nobody_takes_names_without_end(
+async def test_service_names_per_operator_are_limited(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Living and kept ones count for who took them; one that is given up does not."""
+    """Existing services and reserved names count toward the limit. Released names do not."""
     monkeypatch.setattr(services, "MAX_NAMES", 2)
-    await removed(lab, "kept")
+    await create_and_remove_service(lab, "kept")
     await lab.services.create(lab.context(BEA), drafted("living", labels=BLUE, uid=None))
     third = drafted("third", labels=BLUE, uid=None)
     with pytest.raises(Conflict, match="names --give-up"):
@@ -139,13 +139,13 @@ async def test_nobody_takes_names_without_end(
     await lab.services.create(lab.context(BEA), third)
 
 
-async def test_service_from_before_the_upgrade_leaves_its_name_to_its_labels(
+async def test_name_of_a_service_created_before_the_upgrade_is_reserved_on_removal(
     tmp_path: Path, seed: int
 ) -> None:
     async with sqlite_lab(tmp_path, seed, FIRST_FORMAT) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
-        await shared(lab)
+        await add_blue_deployers(lab)
         await lab.services.create(lab.context(BEA), drafted("pay", labels=BLUE, uid=None))
         sign = liveness_value(ManagerId(MANAGER))
         await stores.engine.campaign(f"{ALIVE_PREFIX}{MANAGER}", sign, 5.0)
@@ -157,35 +157,30 @@ async def test_service_from_before_the_upgrade_leaves_its_name_to_its_labels(
             await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
 
 
-async def test_before_the_upgrade_is_finished_names_are_free_at_once(
-    tmp_path: Path, seed: int
-) -> None:
+async def test_names_are_not_reserved_until_the_upgrade_is_finished(tmp_path: Path, seed: int):
     async with sqlite_lab(tmp_path, seed, FIRST_FORMAT) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
-        await shared(lab)
-        await removed(lab)
+        await add_blue_deployers(lab)
+        await create_and_remove_service(lab)
         assert lab.view.names.get(name_id(Kind.SERVICE, "pay")) is None
         await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
 
 
-def ids(lab: ControlLab, name: str = "web") -> tuple[int, int]:
+def get_ids(lab: ControlLab, name: str = "web") -> tuple[int, int]:
     stored = lab.view.service_by_name(name)
     assert stored is not None
     return stored.record.spec.uid, stored.record.spec.gid
 
 
-async def from_before(lab: ControlLab, uid: int, gid: int, **fields: object) -> None:
-    """Have a service `web` with ids that nobody would be given now."""
+async def create_legacy_service(lab: ControlLab, uid: int, gid: int, **fields: object) -> None:
+    """Create the service `web` with ids that only an older release would have accepted."""
     stored = await lab.service("web", **fields)
     spec = msgspec.structs.replace(stored.record.spec, uid=uid, gid=gid)
     await lab.write(msgspec.structs.replace(stored.record, spec=spec))
 
 
-async def test_services_without_an_id_get_one_of_their_own(
-    lab: ControlLab, second: ControlLab
-) -> None:
-    """Also when two managers decide at the same time."""
+async def test_services_created_concurrently_get_distinct_uids(lab: ControlLab, second: ControlLab):
     await asyncio.gather(
         *(
             (lab, second)[number % 2].services.create(
@@ -195,33 +190,35 @@ async def test_services_without_an_id_get_one_of_their_own(
         )
     )
     await lab.store.barrier()
-    given = [ids(lab, f"s{number}") for number in range(20)]
+    given = [get_ids(lab, f"s{number}") for number in range(20)]
     assert all(uid == gid and uid in IdRange() for uid, gid in given)
     assert len(set(given)) == len(given)
 
 
-async def test_what_the_first_release_said_for_no_id_means_none(lab: ControlLab) -> None:
+async def test_legacy_default_uid_65534_gets_an_automatic_id(lab: ControlLab) -> None:
     await lab.services.create(lab.context(), drafted("web", uid=65_534, gid=65_534))
-    uid, gid = ids(lab)
+    uid, gid = get_ids(lab)
     assert uid == gid
     assert uid in IdRange()
 
 
 @pytest.mark.threat("T-61")
-@pytest.mark.parametrize("asked", OUTSIDE)
-async def test_ids_outside_the_range_are_refused(lab: ControlLab, asked: dict[str, int]) -> None:
+@pytest.mark.parametrize("fields", OUTSIDE)
+async def test_ids_outside_the_range_are_refused(lab: ControlLab, fields: dict[str, int]) -> None:
     with pytest.raises(InvalidRequest, match=r"outside 20000-59999.*omit --[ug]id"):
-        await lab.services.create(lab.context(DEPLOYER), drafted("web", labels=RED, **asked))
+        await lab.services.create(lab.context(DEPLOYER), drafted("web", labels=RED, **fields))
     await lab.service("web", labels=RED)
     with pytest.raises(InvalidRequest, match="outside"):
-        await lab.services.update(lab.context(DEPLOYER), "web", drafted("web", labels=RED, **asked))
+        await lab.services.update(
+            lab.context(DEPLOYER), "web", drafted("web", labels=RED, **fields)
+        )
 
 
 @pytest.mark.parametrize(
     ("number", "reason"),
     [(2**32 - 1, 'means "unchanged"'), (-1, 'means "unchanged"'), (2**32, "range from 0 to")],
 )
-async def test_numbers_that_are_no_id_are_called_so(
+async def test_impossible_uid_or_gid_is_refused_with_the_reason(
     lab: ControlLab, number: int, reason: str
 ) -> None:
     await lab.secret("db")
@@ -231,44 +228,44 @@ async def test_numbers_that_are_no_id_are_called_so(
             await lab.services.create(lab.context(), draft)
 
 
-async def test_a_service_keeps_the_ids_it_has(lab: ControlLab) -> None:
-    await from_before(lab, 70, 71)
+async def test_update_keeps_legacy_ids_outside_the_range(lab: ControlLab) -> None:
+    await create_legacy_service(lab, 70, 71)
     await lab.services.update(lab.context(), "web", drafted("web", uid=70, gid=71, replicas=2))
     await lab.services.update(lab.context(), "web", drafted("web", uid=None, replicas=3))
-    assert ids(lab) == (70, 71)
+    assert get_ids(lab) == (70, 71)
 
 
 @pytest.mark.threat("T-61")
-async def test_a_gid_from_before_does_not_become_the_uid(lab: ControlLab) -> None:
-    await from_before(lab, 70, 1_000)
+async def test_legacy_gid_outside_the_range_cannot_become_the_uid(lab: ControlLab) -> None:
+    await create_legacy_service(lab, 70, 1_000)
     with pytest.raises(InvalidRequest, match="outside"):
         await lab.services.update(lab.context(), "web", drafted("web", uid=1_000, gid=1_000))
 
 
-async def test_any_id_will_do_where_nodes_are_given_volumes(lab: ControlLab) -> None:
+async def test_any_uid_is_allowed_if_nodes_use_externally_provided_mounts(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.state(node_id, NodeState.READY, mounts="given")
     await lab.services.create(lab.context(), drafted("web", uid=999, gid=999))
-    assert ids(lab) == (999, 999)
+    assert get_ids(lab) == (999, 999)
 
 
 @pytest.mark.parametrize(
     "text", ["", "5", "20000", "200-300", "30000-20000", "a-b", "1-99999999999"]
 )
-def test_ranges_that_are_none_are_refused(text: str) -> None:
+def test_invalid_id_ranges_are_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match="FIRST-LAST"):
         IdRange.parse(text)
 
 
-def test_nobody_is_in_no_range() -> None:
+def test_id_range_always_excludes_uid_65534() -> None:
     assert 65_533 in IdRange.parse("60000-70000")
     assert 65_534 not in IdRange.parse("60000-70000")
 
 
-async def test_status_names_services_whose_commands_may_not_run(lab: ControlLab) -> None:
-    """To whom they are in reach, with the command that helps."""
+async def test_status_reports_services_with_commands_and_legacy_uids(lab: ControlLab) -> None:
+    """Only operators who can see the service get the finding, and its suggested command works."""
     check = HealthDraft(command=("/bin/check",))
-    await from_before(lab, 70, 70, health=check, labels={"team": "blue"})
+    await create_legacy_service(lab, 70, 70, health=check, labels={"team": "blue"})
     await lab.join("n1")
     await lab.service("fine", health=check, labels=RED)
     assert not list(findings(lab.view, DEPLOYER))

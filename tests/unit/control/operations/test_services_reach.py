@@ -17,25 +17,25 @@ async def kind(lab, request):
     return request.param
 
 
-def web(kind, source):
+def build_web_draft(kind, source):
     reference = ReferenceDraft(source=source, config=kind == "config")
     return drafted("web", references=(reference,), labels={"team": "red"})
 
 
-async def test_deployer_attaches_only_what_they_may_use(lab, kind):
+async def test_deployer_attaches_only_secrets_and_configs_of_their_team(lab, kind):
     for source in ("blue", "absent", "RED"):
         with pytest.raises(InvalidReference):
-            await lab.services.create(lab.context(DEPLOYER), web(kind, source))
-    await lab.services.create(lab.context(DEPLOYER), web(kind, "red"))
+            await lab.services.create(lab.context(DEPLOYER), build_web_draft(kind, source))
+    await lab.services.create(lab.context(DEPLOYER), build_web_draft(kind, "red"))
     with pytest.raises(InvalidReference):
-        await lab.services.update(lab.context(DEPLOYER), "web", web(kind, "blue"))
+        await lab.services.update(lab.context(DEPLOYER), "web", build_web_draft(kind, "blue"))
 
 
-async def test_service_with_what_another_team_owns_is_neither_changed_nor_brought_back(lab, kind):
-    await lab.services.create(lab.context(), web(kind, "blue"))
+async def test_deployer_cannot_update_or_restore_a_spec_with_another_teams_secret(lab, kind):
+    await lab.services.create(lab.context(), build_web_draft(kind, "blue"))
     with pytest.raises(PermissionDenied, match=f"holds a {kind}"):
-        await lab.services.update(lab.context(DEPLOYER), "web", web(kind, "red"))
-    await lab.services.update(lab.context(), "web", web(kind, "red"))
+        await lab.services.update(lab.context(DEPLOYER), "web", build_web_draft(kind, "red"))
+    await lab.services.update(lab.context(), "web", build_web_draft(kind, "red"))
     with pytest.raises(PermissionDenied, match=f"previous spec has a {kind}"):
         await lab.services.rollback(lab.context(DEPLOYER), "web")
     lost = lab.view.config_by_name("blue") or lab.view.secret_by_name("blue")

@@ -1,86 +1,94 @@
-"""What `service ps` tells of tasks that ended, and who had them end."""
+"""`service ps` lists ended tasks, with the reason why each one ended."""
 
 from datetime import timedelta
 
 import pytest
 
 from strongroom.cluster.control.duties.node_states import DOWN_AFTER_S
+from strongroom.cluster.control.policy import Role
 from strongroom.cluster.control.rules.placement.task_history import MAX_ENDED_TASKS
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
-from strongroom.cluster.store.records.members import Availability, NodeState
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
+from strongroom.cluster.store.records.members import (
+    Availability,
+    NodeState,
+    OperatorRecord,
+    OperatorRole,
+)
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted, operator
 
 
-def ended(lab: ControlLab, service: str = "web") -> list[tuple[object, object, object]]:
+def list_ended_tasks(lab: ControlLab, service: str = "web") -> list[tuple[object, object, object]]:
     rows = lab.services.list_tasks(AUDITOR, service)["ended"]
     return [(row["node"], row["desired_state"], row["reason"]) for row in rows]
 
 
-def reasons(lab: ControlLab) -> dict[object, object]:
+def get_task_reasons(lab: ControlLab) -> dict[object, object]:
     return {row["node"]: row["reason"] for row in lab.services.tasks(AUDITOR, "web")}
 
 
-async def moved(lab: ControlLab) -> None:
-    """Have the task of web where the next rounds put it, beginning on n1."""
+async def deploy_with_spare_node(lab: ControlLab) -> None:
+    """Place the service `web` on `n1`, then join the empty node `n2`."""
     await lab.join("n1")
     await lab.service("web")
     await lab.settle(lab.duty())
     await lab.join("n2")
 
 
-async def test_drained_node_is_named_with_who_drained_it(lab: ControlLab) -> None:
-    await moved(lab)
+async def test_task_history_names_the_operator_who_drained_the_node(lab: ControlLab) -> None:
+    await deploy_with_spare_node(lab)
     await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
-    # A later change of labels is not who drained it.
+    # Operators who change the node's labels later must not be named instead.
     context = lab.context(DEPLOYER)
     with pytest.raises(PermissionDenied):
         await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
-    await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"zone": "a"}))
+    await lab.write(OperatorRecord(id="eve", role=OperatorRole.ADMIN, created_at=0.0))
+    context = lab.context(operator("eve", Role.ADMIN))
+    await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
     await lab.settle(lab.duty())
     why = f"node n1 is drained by {ADMIN.name}"
-    assert ended(lab) == [("n1", "shutdown", why)]
-    assert reasons(lab) == {"n2": f"in place of n1: {why}"}
+    assert list_ended_tasks(lab) == [("n1", "shutdown", why)]
+    assert get_task_reasons(lab) == {"n2": f"in place of n1: {why}"}
 
 
 async def test_task_of_a_node_that_is_down_is_orphaned(lab: ControlLab) -> None:
-    await moved(lab)
+    await deploy_with_spare_node(lab)
     node = lab.view.node_by_name("n1")
     assert node is not None
     await lab.state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
     duty = lab.duty()
     await lab.settle(duty)
-    assert ended(lab) == []
+    assert list_ended_tasks(lab) == []
     lab.clock.advance(DOWN_AFTER_S)
     await lab.settle(duty)
-    assert ended(lab) == [("n1", "orphaned", "node n1 is down")]
-    assert reasons(lab) == {"n2": "in place of n1: node n1 is down"}
+    assert list_ended_tasks(lab) == [("n1", "orphaned", "node n1 is down")]
+    assert get_task_reasons(lab) == {"n2": "in place of n1: node n1 is down"}
 
 
-async def test_constraint_that_no_longer_holds_is_named(lab: ControlLab) -> None:
-    await moved(lab)
+async def test_task_history_names_the_violated_constraint(lab: ControlLab) -> None:
+    await deploy_with_spare_node(lab)
     draft = drafted("web", constraints=("node.name==n2",))
     await lab.services.update(lab.context(), "web", draft)
     await lab.settle(lab.duty())
-    assert ended(lab) == [("n1", "shutdown", "node n1 does not satisfy node.name==n2")]
+    assert list_ended_tasks(lab) == [("n1", "shutdown", "node n1 does not satisfy node.name==n2")]
 
 
-async def test_eviction_is_told_in_its_own_transaction(lab: ControlLab) -> None:
-    await moved(lab)
+async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> None:
+    await deploy_with_spare_node(lab)
     await lab.nodes.remove(lab.context(), "n1")
     why = f"node n1 was evicted by {ADMIN.name}"
-    assert ended(lab) == [("n1", "shutdown", why)]
+    assert list_ended_tasks(lab) == [("n1", "shutdown", why)]
     await lab.settle(lab.duty())
     assert lab.placed("web") == {"n2"}
-    assert len(ended(lab)) == 1
+    assert len(list_ended_tasks(lab)) == 1
     node = lab.view.node_by_name("n2")
     assert node is not None
     await lab.state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
     await lab.nodes.remove(lab.context(), "n2")
-    assert ended(lab)[0][:2] == ("n2", "orphaned")
+    assert list_ended_tasks(lab)[0][:2] == ("n2", "orphaned")
 
 
-async def test_more_tasks_than_one_eviction_takes(lab: ControlLab) -> None:
+async def test_eviction_of_a_node_with_many_tasks_records_each_task_once(lab: ControlLab) -> None:
     await lab.join("n1")
     for number in range(35):
         await lab.service(f"s{number}", uid=22_000 + number)
@@ -88,24 +96,24 @@ async def test_more_tasks_than_one_eviction_takes(lab: ControlLab) -> None:
     await lab.nodes.remove(lab.context(), "n1")
     await lab.settle(lab.duty())
     assert len(lab.view.tasks) == 0
-    told = [ended(lab, f"s{number}") for number in range(35)]
-    assert {len(one) for one in told} == {1}
-    assert all("n1 was evicted" in str(rows[0][2]) for rows in told)
+    histories = [list_ended_tasks(lab, f"s{number}") for number in range(35)]
+    assert {len(rows) for rows in histories} == {1}
+    assert all("n1 was evicted" in str(rows[0][2]) for rows in histories)
 
 
-async def test_fewer_replicas_are_a_reason(lab: ControlLab) -> None:
+async def test_task_history_gives_scaling_down_as_the_reason(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.join("n2")
     await lab.service("web", replicas=2)
     await lab.settle(lab.duty())
     await lab.services.update(lab.context(), "web", drafted("web", replicas=1))
     await lab.settle(lab.duty())
-    ((_, state, reason),) = ended(lab)
+    ((_, state, reason),) = list_ended_tasks(lab)
     assert state == "shutdown"
     assert reason == "the service has fewer replicas now"
 
 
-async def test_the_newest_stand_first_and_old_ones_go(lab: ControlLab) -> None:
+async def test_task_history_is_bounded_and_lists_newest_first(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.join("n2")
     await lab.service("web")
@@ -117,14 +125,14 @@ async def test_the_newest_stand_first_and_old_ones_go(lab: ControlLab) -> None:
             await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         lab.clock.advance(timedelta(seconds=1))
         await lab.settle(lab.duty(), rounds=1)
-        assert ended(lab)[0][0] == there
+        assert list_ended_tasks(lab)[0][0] == there
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == MAX_ENDED_TASKS
     assert [row["since"] for row in rows] == sorted((str(r["since"]) for r in rows), reverse=True)
 
 
-async def test_history_goes_with_its_service(lab: ControlLab) -> None:
-    await moved(lab)
+async def test_task_history_is_deleted_with_its_service(lab: ControlLab) -> None:
+    await deploy_with_spare_node(lab)
     await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.settle(lab.duty())
     assert len(lab.view.task_histories) == 1
@@ -133,7 +141,7 @@ async def test_history_goes_with_its_service(lab: ControlLab) -> None:
     assert len(lab.view.task_histories) == 0
 
 
-async def test_history_is_in_the_reach_of_who_sees_the_service(lab: ControlLab) -> None:
+async def test_deployer_cannot_read_task_history_outside_their_scope(lab: ControlLab) -> None:
     await lab.service("web")
     with pytest.raises(PermissionDenied):
         lab.services.list_tasks(DEPLOYER, "web")

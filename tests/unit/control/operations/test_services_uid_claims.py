@@ -1,4 +1,4 @@
-"""Whose uid is it: on a node, and in the cluster."""
+"""Tests which service keeps a uid that two services want, on a node and in the cluster."""
 
 import msgspec
 import pytest
@@ -10,9 +10,7 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
 
 
 @pytest.mark.threat("T-64")
-async def test_older_service_that_takes_a_uid_does_not_throw_its_holder_out(
-    lab: ControlLab,
-) -> None:
+async def test_service_that_changes_to_a_used_uid_does_not_displace_its_holder(lab: ControlLab):
     await lab.join("n1")
     duty = lab.duty()
     await lab.service("old", uid=21_001, is_global=True)
@@ -41,7 +39,7 @@ async def shared(lab: ControlLab) -> ControlLab:
 
 @pytest.mark.threat("T-64")
 @pytest.mark.parametrize("ids", [{"uid": 21_001}, {"uid": 21_009, "gid": 21_002}])
-async def test_uid_of_a_service_out_of_reach_is_refused(
+async def test_uid_or_gid_of_another_teams_service_is_refused(
     shared: ControlLab, ids: dict[str, int]
 ) -> None:
     mine = {"labels": {"team": "red"}}
@@ -55,7 +53,7 @@ async def test_uid_of_a_service_out_of_reach_is_refused(
     await shared.services.update(shared.context(DEPLOYER), "red", free)
 
 
-async def test_uid_that_a_rollback_brings_back_is_kept_for_it(shared: ControlLab) -> None:
+async def test_uid_of_the_previous_spec_stays_reserved_for_rollback(shared: ControlLab) -> None:
     moved = drafted("blue", uid=21_003, gid=21_003, labels={"team": "blue"})
     await shared.services.update(shared.context(), "blue", moved)
     taking = drafted("red", uid=21_001, labels={"team": "red"})
@@ -64,12 +62,12 @@ async def test_uid_that_a_rollback_brings_back_is_kept_for_it(shared: ControlLab
     await shared.services.rollback(shared.context(), "blue")
 
 
-async def test_who_reaches_the_other_service_may_have_its_uid(shared: ControlLab) -> None:
+async def test_admin_may_give_two_services_the_same_uid(shared: ControlLab) -> None:
     await shared.service("green", uid=21_001)
     await shared.services.update(shared.context(), "green", drafted("green", uid=21_001))
 
 
-async def test_service_of_0_1_0_keeps_the_uid_that_all_had(shared: ControlLab) -> None:
+async def test_service_from_release_0_1_0_keeps_the_shared_default_uid(shared: ControlLab) -> None:
     for name, team in (("red", "red"), ("old", "blue")):
         stored = await shared.service(name, labels={"team": team})
         spec = msgspec.structs.replace(stored.record.spec, uid=65_534, gid=65_534)
@@ -78,7 +76,7 @@ async def test_service_of_0_1_0_keeps_the_uid_that_all_had(shared: ControlLab) -
     await shared.services.update(shared.context(DEPLOYER), "red", draft)
 
 
-async def test_where_every_node_is_given_volumes_uids_are_nobodys(shared: ControlLab) -> None:
+async def test_teams_may_share_uids_if_all_nodes_use_externally_provided_mounts(shared: ControlLab):
     (node_id,) = shared.view.nodes
     await shared.state(NodeId(node_id), NodeState.READY, mounts="given")
     taking = drafted("red", uid=21_001, labels={"team": "red"})
@@ -86,8 +84,8 @@ async def test_where_every_node_is_given_volumes_uids_are_nobodys(shared: Contro
 
 
 @pytest.mark.threat("T-64")
-async def test_ids_of_a_removed_service_stay_with_its_name(shared: ControlLab) -> None:
-    """What its program left on the nodes belongs to them."""
+async def test_ids_of_a_removed_service_stay_reserved_with_its_name(shared: ControlLab) -> None:
+    """Files that the service left on the nodes are still owned by these ids."""
     blue, red = {"labels": {"team": "blue"}}, {"labels": {"team": "red"}}
     await shared.services.remove(shared.context(), "blue")
     taking = drafted("red", uid=21_001, **red)

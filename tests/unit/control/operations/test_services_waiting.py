@@ -1,4 +1,4 @@
-"""Why a service waits, and what it costs to say so."""
+"""Tests the explanation of why a service has no node, and the cost of computing it."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.unit.control.duties.counted_lines import Lines
 from tests.unit.control.lab import AUDITOR, ControlLab, drafted
 
 
-async def test_global_service_says_where_its_uid_is_in_the_way(lab: ControlLab) -> None:
+async def test_global_service_reports_nodes_skipped_for_a_uid_conflict(lab: ControlLab) -> None:
     for name in ("n1", "n2"):
         await lab.join(name)
     await lab.service("first", constraints=("node.name==n1",))
@@ -20,7 +20,7 @@ async def test_global_service_says_where_its_uid_is_in_the_way(lab: ControlLab) 
     assert waiting.startswith("it is missing on 1 of the nodes that fit: another service has")
 
 
-async def test_service_is_told_what_it_waits_for_before_placement_looks(lab: ControlLab) -> None:
+async def test_uid_conflict_is_reported_before_placement_runs(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.service("first", uid=21_001)
     await lab.service("second", uid=21_002)
@@ -32,7 +32,7 @@ async def test_service_is_told_what_it_waits_for_before_placement_looks(lab: Con
 
 
 async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: ControlLab) -> None:
-    """Each reason is the first one that an operator has to mend."""
+    """The reason always names the first problem that an operator must fix."""
 
     def waiting() -> str:
         return str(lab.services.inspect(AUDITOR, "web")["waiting"]).partition(": ")[2]
@@ -56,8 +56,8 @@ async def test_a_service_that_fits_nowhere_names_the_condition_that_fails(lab: C
 
 
 @pytest.mark.threat("T-67")
-async def test_services_of_others_that_fit_nowhere_do_not_slow_inspect(lab: ControlLab) -> None:
-    """A line or two for each, not a look at each node."""
+async def test_other_unplaceable_services_do_not_slow_service_inspect(lab: ControlLab) -> None:
+    """Each other service may cost a few executed lines, but no scan of all nodes."""
     for number in range(10):
         await lab.join(f"n{number}")
     await lab.service("mine", uid=21_001)

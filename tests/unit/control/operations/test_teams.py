@@ -35,9 +35,9 @@ async def team(lab: ControlLab) -> TeamLab:
 
 
 @pytest.mark.threat("T-101")
-async def test_each_level_ends_where_the_next_begins(team: TeamLab) -> None:
+async def test_use_grant_allows_viewing_a_secret_but_not_changing_it(team: TeamLab) -> None:
     lab, ann = team.lab, team.who("ann")
-    assert [one["name"] for one in lab.secrets.list(ann).entries] == ["blue-db", "shared-db"]
+    assert [row["name"] for row in lab.secrets.list(ann).entries] == ["blue-db", "shared-db"]
     assert lab.secrets.inspect(ann, "shared-db")["name"] == "shared-db"
     for refused in (
         lab.secrets.rotate(lab.context(ann), "shared-db", SecretBytes(b"mine")),
@@ -48,17 +48,17 @@ async def test_each_level_ends_where_the_next_begins(team: TeamLab) -> None:
         with pytest.raises(PermissionDenied):
             await refused
     unseen, absent = [], []
-    for name, told in (("red-db", unseen), ("no-such", absent)):
+    for name, messages in (("red-db", unseen), ("no-such", absent)):
         with pytest.raises(PermissionDenied) as denied:
             lab.secrets.inspect(ann, name)
-        told.append(denied.value.message)
+        messages.append(denied.value.message)
     assert unseen == absent
     events = [Event("secret", "update", "", "", {}, (labels,)) for labels in (BLUE, SHARED, RED)]
     assert [event.visible_to(ann) for event in events] == [True, True, False]
     assert not Event("operator", "update", "", "").visible_to(ann)
 
 
-async def test_a_member_without_a_team_sees_nothing_and_is_told_why(team: TeamLab) -> None:
+async def test_member_without_a_team_sees_nothing_and_gets_advice(team: TeamLab) -> None:
     lab, bob = team.lab, team.who("bob")
     assert lab.secrets.list(bob).entries == lab.services.list(bob).entries == []
     assert team.teams.list(bob)["teams"] == []
@@ -72,7 +72,7 @@ async def test_a_member_without_a_team_sees_nothing_and_is_told_why(team: TeamLa
 
 
 @pytest.mark.threat("T-102")
-async def test_a_service_gets_only_what_its_author_may_use(team: TeamLab) -> None:
+async def test_member_can_attach_only_secrets_that_they_may_use(team: TeamLab) -> None:
     lab, ann = team.lab, team.who("ann")
     await lab.services.create(lab.context(ann), drafted("web", "shared-db", labels=BLUE))
     for refused in (
@@ -94,23 +94,23 @@ async def test_a_service_gets_only_what_its_author_may_use(team: TeamLab) -> Non
 
 
 @pytest.mark.threat("T-102")
-async def test_what_a_team_may_no_longer_use_is_kept_only_if_that_is_said(team: TeamLab) -> None:
+async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services(team: TeamLab):
     lab = team.lab
     await lab.services.create(
         lab.context(team.who("ann")), drafted("web", "shared-db", labels=BLUE)
     )
-    told = "no longer use: web;.*--keep-services.*service update web --secret-rm shared-db"
+    advice = "no longer use: web;.*--keep-services.*service update web --secret-rm shared-db"
     for change in (
         {"grants": {"env=shared": "view"}},
         {"grants": {"team=blue": "none"}},
     ):
-        with pytest.raises(Conflict, match=told):
+        with pytest.raises(Conflict, match=advice):
             await team.change(**change)
-    with pytest.raises(Conflict, match=told):
+    with pytest.raises(Conflict, match=advice):
         await team.teams.remove(lab.context(), "blues")
     with pytest.raises(Conflict, match="service 'web'"):
         await lab.secrets.set_labels(lab.context(), "shared-db", LabelChange(remove=("env",)))
-    # The team goes on without a person, so its services do.
+    # Removing a member needs no confirmation, because the team keeps its grants.
     await team.change(members={"bob": "view", "ann": "none"})
     assert not team.who("ann").grants
     await team.change(keep=True, grants={"env=shared": "none"})
@@ -118,8 +118,8 @@ async def test_what_a_team_may_no_longer_use_is_kept_only_if_that_is_said(team: 
 
 
 @pytest.mark.threat("T-102")
-async def test_a_person_who_joined_two_teams_leaves_one(team: TeamLab) -> None:
-    """Only by both could their service have the secret, so that is asked."""
+async def test_removing_member_whose_service_spans_two_teams_needs_keep_services(team: TeamLab):
+    """The service could get the secret only because its author was in both teams."""
     lab = team.lab
     reds = TeamDraft(name="reds", members={"ann": "use"}, grants={"team=red": "control"})
     await team.teams.create(lab.context(), reds)
@@ -134,8 +134,8 @@ async def test_a_person_who_joined_two_teams_leaves_one(team: TeamLab) -> None:
 
 
 @pytest.mark.threat("T-103")
-async def test_labels_of_others_are_theirs_to_set(team: TeamLab) -> None:
-    """Nothing of Ann's turns up in the lists of a team or deployer, or leaves its own."""
+async def test_member_cannot_set_other_teams_labels_or_remove_their_own(team: TeamLab) -> None:
+    """Otherwise a member could move objects into another team's lists, or out of their own."""
     lab, ann = team.lab, team.who("ann")
     zone = {"zone": "a"}
     await lab.write(
@@ -154,7 +154,7 @@ async def test_labels_of_others_are_theirs_to_set(team: TeamLab) -> None:
     await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add={"tier": "web"}))
 
 
-async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
+async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamLab) -> None:
     lab = team.lab
     await lab.write(
         OperatorRecord(
@@ -163,7 +163,7 @@ async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
     )
     await team.change(members={"dan": "view"})
     dan = team.who("dan")
-    names = [one["name"] for one in lab.secrets.list(dan).entries]
+    names = [row["name"] for row in lab.secrets.list(dan).entries]
     assert names == ["blue-db", "red-db", "shared-db"]
     await lab.secrets.rotate(lab.context(dan), "red-db", SecretBytes(b"2"))
     with pytest.raises(PermissionDenied):
@@ -171,8 +171,8 @@ async def test_a_deployer_in_a_team_has_both(team: TeamLab) -> None:
 
 
 @pytest.mark.threat("T-101")
-async def test_rights_that_ended_write_nothing(team: TeamLab) -> None:
-    """Also with a principal from before; and the next person of that name starts without them."""
+async def test_demoted_member_cannot_write_and_removal_ends_membership(team: TeamLab) -> None:
+    """The write uses a stale principal. A new operator with the same name inherits no team."""
     lab, ann = team.lab, team.who("ann")
     await team.change(members={"ann": "view"})
     with pytest.raises(Unauthenticated):
@@ -184,8 +184,8 @@ async def test_rights_that_ended_write_nothing(team: TeamLab) -> None:
 
 
 @pytest.mark.threat("T-101")
-async def test_a_manager_that_lags_writes_nothing_for_a_former_member(team: TeamLab) -> None:
-    """The write compares the teams: what this view does not show still counts."""
+async def test_lagging_manager_cannot_write_for_a_former_team_member(team: TeamLab) -> None:
+    """The transaction checks the team's record, so a stale view cannot authorise it."""
     context, shown = team.lab.context(team.who("ann")), team.lab.view.teams.get("blues")
     assert shown is not None
     await team.change(members={"ann": "none"})
@@ -206,7 +206,7 @@ async def test_a_manager_that_lags_writes_nothing_for_a_former_member(team: Team
         ({"grants": {f"k{n}=v": "view" for n in range(33)}}, ClusterError),
     ],
 )
-async def test_a_team_takes_only_what_makes_sense(
+async def test_invalid_team_members_groups_and_grants_are_refused(
     team: TeamLab, change: dict[str, Any], error: type[ClusterError]
 ) -> None:
     with pytest.raises(error):

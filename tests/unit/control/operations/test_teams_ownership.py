@@ -1,4 +1,4 @@
-"""What one team can put into another's project, and what it keeps of a grant that it has lost."""
+"""Tests closed projects, and the access that a team retains after a grant is withdrawn."""
 
 import pytest
 
@@ -46,20 +46,24 @@ async def blue_team(lab: ControlLab) -> None:
     )
 
 
-def by(lab, name):
+def build_context(lab, name):
     return lab.context(lab.principal(Kind.OPERATOR, name, "1"))
 
 
-async def change(lab, **fields):
+async def update_team(lab, **fields):
     result = await Teams(lab.requests).update(lab.context(), "blue", TeamUpdate(**fields))
     return result.body.get("still_reached", [])
 
 
 @pytest.mark.threat("T-147")
-async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None:
-    await lab.secrets.create(by(lab, "ci"), "own", SHOP, VALUE)
-    await lab.services.create(by(lab, "ci"), drafted("web", labels=SHOP | BLUE, uid=None))
-    await lab.services.update(by(lab, "ci"), "web", drafted("web", labels=SHOP, uid=None))
+async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) -> None:
+    await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
+    await lab.services.create(
+        build_context(lab, "ci"), drafted("web", labels=SHOP | BLUE, uid=None)
+    )
+    await lab.services.update(
+        build_context(lab, "ci"), "web", drafted("web", labels=SHOP, uid=None)
+    )
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(max_secrets=5))
     for refused in (
@@ -71,11 +75,11 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
         lambda ci: lab.services.rollback(ci, "web"),
     ):
         with pytest.raises(PermissionDenied, match="team=blue belongs to a closed project"):
-            await refused(by(lab, "ci"))
-    await lab.secrets.create(by(lab, "ann"), "anns", BLUE, VALUE)
-    await lab.secrets.create(by(lab, "blue-ci"), "deployed", BLUE | PROD, VALUE)
+            await refused(build_context(lab, "ci"))
+    await lab.secrets.create(build_context(lab, "ann"), "anns", BLUE, VALUE)
+    await lab.secrets.create(build_context(lab, "blue-ci"), "deployed", BLUE | PROD, VALUE)
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=False))
-    await lab.secrets.set_labels(by(lab, "ci"), "own", LabelChange(add=BLUE))
+    await lab.secrets.set_labels(build_context(lab, "ci"), "own", LabelChange(add=BLUE))
 
 
 @pytest.mark.control(
@@ -84,80 +88,90 @@ async def test_a_closed_project_takes_nothing_of_others(lab: ControlLab) -> None
 async def test_without_the_check_a_deployer_fills_a_closed_project(lab, monkeypatch) -> None:
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     with pytest.raises(PermissionDenied):
-        await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, VALUE)
+        await lab.secrets.create(build_context(lab, "ci"), "planted", SHOP | BLUE, VALUE)
     monkeypatch.setattr(write_checks, "check_projects_open", lambda *_: [])
-    await lab.secrets.create(by(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100))
+    await lab.secrets.create(
+        build_context(lab, "ci"), "planted", SHOP | BLUE, SecretBytes(b"x" * 100)
+    )
     with pytest.raises(QuotaReached):
-        await lab.secrets.create(by(lab, "ann"), "own", BLUE, VALUE)
+        await lab.secrets.create(build_context(lab, "ann"), "own", BLUE, VALUE)
 
 
 @pytest.mark.threat("T-147")
-async def test_a_team_removes_whatever_fills_its_project(lab: ControlLab) -> None:
+async def test_team_can_remove_outsiders_objects_from_its_project(lab: ControlLab) -> None:
     for name in ("idle", "used"):
-        await lab.secrets.create(by(lab, "ci"), name, SHOP | BLUE, VALUE)
-    await lab.configs.create(by(lab, "ci"), "conf", SHOP | BLUE, VALUE)
-    await lab.services.create(by(lab, "ci"), drafted("in", "used", labels=SHOP | BLUE, uid=None))
-    await lab.services.create(by(lab, "ci"), drafted("out", "used", labels=SHOP, uid=None))
-    await lab.secrets.remove(by(lab, "ann"), "idle")
-    await lab.configs.remove(by(lab, "ann"), "conf")
+        await lab.secrets.create(build_context(lab, "ci"), name, SHOP | BLUE, VALUE)
+    await lab.configs.create(build_context(lab, "ci"), "conf", SHOP | BLUE, VALUE)
+    await lab.services.create(
+        build_context(lab, "ci"), drafted("in", "used", labels=SHOP | BLUE, uid=None)
+    )
+    await lab.services.create(
+        build_context(lab, "ci"), drafted("out", "used", labels=SHOP, uid=None)
+    )
+    await lab.secrets.remove(build_context(lab, "ann"), "idle")
+    await lab.configs.remove(build_context(lab, "ann"), "conf")
     with pytest.raises(Conflict, match="is used by service 'in'"):
         await lab.secrets.set_labels(
-            by(lab, "ann"), "used", LabelChange(remove=["team"], keep_services=True)
+            build_context(lab, "ann"), "used", LabelChange(remove=["team"], keep_services=True)
         )
-    await lab.services.remove(by(lab, "ann"), "in")
+    await lab.services.remove(build_context(lab, "ann"), "in")
     with pytest.raises(SecretInUse, match="`strongroom secret label used --label-rm team`"):
-        await lab.secrets.remove(by(lab, "ann"), "used")
-    await lab.secrets.set_labels(by(lab, "ann"), "used", LabelChange(remove=["team"]))
+        await lab.secrets.remove(build_context(lab, "ann"), "used")
+    await lab.secrets.set_labels(build_context(lab, "ann"), "used", LabelChange(remove=["team"]))
     (project,) = Projects(lab.requests).list(lab.context().principal)["projects"]
     assert project["secrets"] == 0
     assert project["bytes"] == 0
     assert project["services"] == 0
 
 
-async def test_a_team_takes_nothing_of_its_own_out_of_its_project(lab: ControlLab) -> None:
-    await lab.secrets.create(by(lab, "ann"), "own", BLUE | {"tier": "web"}, VALUE)
+async def test_team_cannot_move_its_own_secret_out_of_its_project(lab: ControlLab) -> None:
+    await lab.secrets.create(build_context(lab, "ann"), "own", BLUE | {"tier": "web"}, VALUE)
     with pytest.raises(PermissionDenied):
-        await lab.secrets.set_labels(by(lab, "ann"), "own", LabelChange(remove=["team"]))
+        await lab.secrets.set_labels(build_context(lab, "ann"), "own", LabelChange(remove=["team"]))
 
 
-async def take_over(lab):
-    """Ann adds her team's label to what she controls for a while, and removes the other label."""
-    await change(lab, grants={"env=prod": "control"})
+async def relabel_prod_objects(lab):
+    """Grant team blue control of `env=prod`, and let its member relabel such objects as blue."""
+    await update_team(lab, grants={"env=prod": "control"})
     for name in ("both", "moved", "untouched"):
         await lab.secret(name, **PROD)
     await lab.secret("own", **BLUE)
     await lab.service("web", labels=PROD)
-    await lab.secrets.set_labels(by(lab, "ann"), "both", LabelChange(add=BLUE))
-    await lab.secrets.set_labels(by(lab, "ann"), "moved", LabelChange(add=BLUE, remove=["env"]))
-    await lab.services.update(by(lab, "ann"), "web", drafted("web", labels=BLUE))
+    await lab.secrets.set_labels(build_context(lab, "ann"), "both", LabelChange(add=BLUE))
+    await lab.secrets.set_labels(
+        build_context(lab, "ann"), "moved", LabelChange(add=BLUE, remove=["env"])
+    )
+    await lab.services.update(build_context(lab, "ann"), "web", drafted("web", labels=BLUE))
 
 
 @pytest.mark.threat("T-148")
 @pytest.mark.parametrize("level", ["none", "use"])
-async def test_a_withdrawal_names_what_stays_in_reach(lab: ControlLab, level) -> None:
-    await take_over(lab)
-    assert await change(lab, grants={"env=prod": level}) == [
+async def test_grant_withdrawal_lists_objects_that_the_team_still_controls(lab: ControlLab, level):
+    await relabel_prod_objects(lab)
+    assert await update_team(lab, grants={"env=prod": level}) == [
         {"kind": kind, "name": name, "level": "control", "through": BLUE, "operators": []}
         for kind, name in (("secret", "both"), ("secret", "moved"), ("service", "web"))
     ]
-    assert await change(lab, grants={"env=prod": "control"}) == []
+    assert await update_team(lab, grants={"env=prod": "control"}) == []
 
 
 @pytest.mark.control(
     "T-148", without="cluster/control/rules/rights/remaining_reach.py::find_remaining_reach"
 )
-async def test_without_the_search_a_team_keeps_a_secret_unnoticed(lab, monkeypatch) -> None:
-    await take_over(lab)
-    assert await change(lab, grants={"env=prod": "use"}) != []
+async def test_without_the_remaining_access_report_a_team_keeps_a_secret_unnoticed(
+    lab, monkeypatch
+) -> None:
+    await relabel_prod_objects(lab)
+    assert await update_team(lab, grants={"env=prod": "use"}) != []
     monkeypatch.setattr(team_operations, "find_remaining_reach", lambda *_: {})
-    assert await change(lab, grants={"env=prod": "none"}) == []
-    await lab.secrets.rotate(by(lab, "ann"), "moved", VALUE)
+    assert await update_team(lab, grants={"env=prod": "none"}) == []
+    await lab.secrets.rotate(build_context(lab, "ann"), "moved", VALUE)
 
 
-async def test_removing_a_team_names_what_its_deployer_has_labelled(lab: ControlLab) -> None:
-    await change(lab, members={"ci": "control"})
+async def test_team_removal_lists_objects_that_its_deployer_still_controls(lab: ControlLab) -> None:
+    await update_team(lab, members={"ci": "control"})
     await lab.secret("db", **BLUE)
-    await lab.secrets.set_labels(by(lab, "ci"), "db", LabelChange(add=SHOP))
+    await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(add=SHOP))
     removed = await Teams(lab.requests).remove(lab.context(), "blue")
     assert removed.body["still_reached"] == [
         {"kind": "secret", "name": "db", "level": "control", "through": SHOP, "operators": ["ci"]}
@@ -165,21 +179,23 @@ async def test_removing_a_team_names_what_its_deployer_has_labelled(lab: Control
 
 
 @pytest.mark.threat("T-104")
-async def test_a_generated_rotation_counts_before_its_value_is_stored(lab, tmp_path) -> None:
+async def test_generated_rotation_counts_toward_quota_before_its_value_is_stored(lab, tmp_path):
     scheduled = Scheduled(lab.requests, lab.entropy, HookDirectory(tmp_path))
     for name in ("a", "b"):
         await lab.secret(name, b"1", **BLUE)
     with pytest.raises(QuotaReached, match="has 2 of 100 bytes of values, and this adds 4,096"):
-        await scheduled.start(by(lab, "ann"), "a", RotationDraft(generator="password", length=4096))
-    await scheduled.start(by(lab, "ann"), "a", RotationDraft(generator="hex"))
+        await scheduled.start(
+            build_context(lab, "ann"), "a", RotationDraft(generator="password", length=4096)
+        )
+    await scheduled.start(build_context(lab, "ann"), "a", RotationDraft(generator="hex"))
     with pytest.raises(QuotaReached):
-        await scheduled.start(by(lab, "ann"), "b", RotationDraft(generator="hex"))
-    await scheduled.start(by(lab, "ann"), "b", RotationDraft(generator="password"))
+        await scheduled.start(build_context(lab, "ann"), "b", RotationDraft(generator="hex"))
+    await scheduled.start(build_context(lab, "ann"), "b", RotationDraft(generator="password"))
 
 
 @pytest.mark.parametrize(
     "generator", ["password", "hex", "rsa", "ed25519", "ssh-ed25519", "é{b:20}"]
 )
-def test_the_charged_size_is_that_of_the_value(generator) -> None:
+def test_quota_estimate_is_close_to_the_generated_values_size(generator) -> None:
     made = recipe(generator, 2048 if generator == "rsa" else 0)
     assert 0.95 * made.max_bytes <= len(made.make(Entropy())) <= made.max_bytes

@@ -1,4 +1,4 @@
-"""Projects: limits that hold for whoever writes, through whichever operation and manager."""
+"""A project's quotas apply to every operator, operation and manager."""
 
 import asyncio
 from collections.abc import Sequence
@@ -17,28 +17,28 @@ from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
 RED = {"team": "red"}
 
 
-async def project(lab: ControlLab, **limits: int) -> Projects:
+async def create_project(lab: ControlLab, **limits: int) -> Projects:
     projects = Projects(lab.requests)
     fields = {f"max_{what}": limit for what, limit in limits.items()}
     await projects.create(lab.context(), ProjectDraft(name="reds", label=RED, **fields))
     return projects
 
 
-def use(projects: Projects, reader: Principal = ADMIN) -> Sequence[object]:
+def get_usage(projects: Projects, reader: Principal = ADMIN) -> Sequence[object]:
     (shown,) = projects.list(reader)["projects"]
     return [shown[what] for what in ("secrets", "bytes", "services")]
 
 
-async def test_every_way_into_a_project_counts(lab: ControlLab) -> None:
+async def test_creating_labelling_and_rotating_all_count_toward_project_quota(lab: ControlLab):
     await lab.secret("before", b"12345", **RED)
-    projects = await project(lab, secrets=3, bytes=20, services=1)
-    assert use(projects, DEPLOYER) == [1, 5, 0]
+    projects = await create_project(lab, secrets=3, bytes=20, services=1)
+    assert get_usage(projects, DEPLOYER) == [1, 5, 0]
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"123"))
     await lab.secret("other", b"1234567")
     await lab.secrets.set_labels(lab.context(), "other", LabelChange(add=RED))
-    assert use(projects) == [3, 15, 0]
-    told = r"project 'reds' \(team=red\) has 3 of 3 secrets and configs; .*--max-secrets N`"
-    with pytest.raises(QuotaReached, match=told):
+    assert get_usage(projects) == [3, 15, 0]
+    advice = r"project 'reds' \(team=red\) has 3 of 3 secrets and configs; .*--max-secrets N`"
+    with pytest.raises(QuotaReached, match=advice):
         await lab.secrets.create(lab.context(DEPLOYER), "more", RED, SecretBytes(b"x"))
     with pytest.raises(QuotaReached, match="has 15 of 20 bytes of values, and this adds 6"):
         await lab.secrets.rotate(lab.context(DEPLOYER), "before", SecretBytes(b"123456"))
@@ -50,15 +50,15 @@ async def test_every_way_into_a_project_counts(lab: ControlLab) -> None:
     ):
         with pytest.raises(QuotaReached, match="has 1 of 1 services"):
             await refused
-    # What changes nothing that is limited goes on, and so does what takes away.
+    # Changes that do not raise the usage are still allowed.
     await lab.services.update(lab.context(), "web", drafted("web", labels=RED, replicas=3))
     await lab.secrets.remove(lab.context(DEPLOYER), "before")
     await lab.secret("more", b"x", **RED)
-    assert use(projects) == [3, 11, 1]
+    assert get_usage(projects) == [3, 11, 1]
 
 
-async def test_a_limit_below_the_use_takes_nothing_and_refuses_more(lab: ControlLab) -> None:
-    projects = await project(lab)
+async def test_quota_below_current_usage_keeps_objects_but_refuses_new_ones(lab: ControlLab):
+    projects = await create_project(lab)
     for name in ("a", "b", "c"):
         await lab.secret(name, **RED)
     await projects.update(lab.context(), "reds", ProjectLimits(max_secrets=1))
@@ -72,10 +72,10 @@ async def test_a_limit_below_the_use_takes_nothing_and_refuses_more(lab: Control
 
 
 @pytest.mark.threat("T-104")
-async def test_two_managers_together_do_not_pass_a_limit(
+async def test_concurrent_writes_on_two_managers_do_not_exceed_a_quota(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    projects = await project(lab, secrets=5)
+    projects = await create_project(lab, secrets=5)
     await second.store.barrier()
 
     async def create(number: int) -> bool:
@@ -89,7 +89,7 @@ async def test_two_managers_together_do_not_pass_a_limit(
     created = await asyncio.gather(*map(create, range(12)))
     await lab.store.barrier()
     assert sum(created) == 5
-    assert use(projects)[0] == 5
+    assert get_usage(projects)[0] == 5
 
 
 @pytest.mark.parametrize(
@@ -101,21 +101,21 @@ async def test_two_managers_together_do_not_pass_a_limit(
         ("less", {"a": "b"}, {"max_secrets": -1}, InvalidRequest),
     ],
 )
-async def test_a_label_has_one_project(
+async def test_duplicate_or_invalid_project_is_refused(
     lab: ControlLab,
     name: str,
     label: dict[str, str],
     limits: dict[str, Any],
     error: type[Exception],
 ) -> None:
-    projects = await project(lab)
+    projects = await create_project(lab)
     with pytest.raises(error):
         await projects.create(lab.context(), ProjectDraft(name=name, label=label, **limits))
 
 
 @pytest.mark.threat("T-104")
-async def test_a_project_is_shown_to_those_whom_it_limits_and_to_no_others(lab: ControlLab) -> None:
-    projects = await project(lab, secrets=1)
+async def test_deployer_sees_only_projects_that_cover_their_scope(lab: ControlLab) -> None:
+    projects = await create_project(lab, secrets=1)
     await projects.create(
         lab.context(), ProjectDraft(name="shared-cost", label={"cost": "blue"}, max_secrets=0)
     )

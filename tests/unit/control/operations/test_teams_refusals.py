@@ -1,6 +1,6 @@
-"""A refusal between teams names its real cause, and its advice works.
+"""A refusal that protects another team names its cause, and gives advice that works.
 
-Deployer dan is of team red. Team blues controls team=blue and may use env=shared.
+`DEPLOYER` (dan) belongs to team red. Team blues controls team=blue and may use env=shared.
 """
 
 import pytest
@@ -31,7 +31,7 @@ def remove_label(lab, _team):
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
-async def test_secret_is_removed_with_the_templates_that_insert_it(lab, team, withdraw):
+async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, team, withdraw):
     for name, target in (("dsn", "pw"), ("other", "blue-db")):
         text = SecretBytes(b'{{ secret "%s" }}' % target.encode())
         await lab.configs.create(lab.context(), name, BLUE, text, is_template=True)
@@ -49,7 +49,7 @@ async def test_secret_is_removed_with_the_templates_that_insert_it(lab, team, wi
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
-async def test_unfinished_update_is_named_instead_of_a_second_removal(lab, team, withdraw):
+async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab, team, withdraw):
     await lab.service("web", "shared-db", labels=BLUE)
     await lab.join("n1")
     await lab.settle(lab.duty())
@@ -71,7 +71,7 @@ async def test_refused_rollback_blames_the_previous_spec(lab, team):
 
 
 @pytest.mark.parametrize(("own", "other"), [(BLUE, RED), (RED, BLUE)], ids=["member", "deployer"])
-async def test_giving_an_object_away_is_refused_for_its_labels(lab, team, own, other):
+async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, own, other):
     who = team.who("ann") if own is BLUE else DEPLOYER
     await lab.service("web", labels=other)
     await lab.services.update(lab.context(), "web", drafted("web", labels=own))
@@ -90,8 +90,8 @@ async def test_giving_an_object_away_is_refused_for_its_labels(lab, team, own, o
     assert len(messages) == 1
 
 
-async def test_taken_name_may_be_that_of_a_removed_service(lab, team):
-    """Another team cannot tell which of the two it is."""
+async def test_used_and_reserved_service_names_get_the_same_refusal(lab, team):
+    """Another team must not learn whether the service still exists."""
     await lab.service("web", labels=RED)
     ann, mine = team.who("ann"), drafted("web", labels=BLUE)
     with pytest.raises(AlreadyExists) as in_use:

@@ -1,4 +1,4 @@
-"""Join tokens: their limits, and what spends them."""
+"""Tests how join tokens are created, limited, listed and used up."""
 
 import pytest
 
@@ -24,7 +24,7 @@ from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
 
-def _token(**fields: object) -> JoinTokenRecord:
+def build_token_record(**fields: object) -> JoinTokenRecord:
     defaults: dict[str, object] = {"uses_left": 1, "expires_at": 100.0, **fields}
     return JoinTokenRecord(
         id="t", role=TokenRole.WORKER, digest=b"", created_at=0.0, created_by="a", **defaults  # type: ignore[arg-type]  # fields of a record
@@ -48,14 +48,14 @@ def _token(**fields: object) -> JoinTokenRecord:
         ({"networks": ("192.0.2.0/24",)}, "n1", "unknown", False),
     ],
 )
-def test_token_admits_within_its_bounds_only(
+def test_token_enforces_its_uses_expiry_node_name_and_networks(
     fields: dict[str, object], name: str, address: str, admitted: bool
 ) -> None:
     if admitted:
-        assert spend(_token(**fields), 50.0, name, address).uses_left == 0
+        assert spend(build_token_record(**fields), 50.0, name, address).uses_left == 0
         return
     with pytest.raises(TokenRefused):
-        spend(_token(**fields), 50.0, name, address)
+        spend(build_token_record(**fields), 50.0, name, address)
 
 
 async def test_networks_are_checked_when_the_token_is_made(lab: ControlLab) -> None:
@@ -77,8 +77,8 @@ async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
 
 @pytest.mark.threat("T-75")
 @pytest.mark.control("T-75", without="cluster/control/operations/enrolment.py::Enrolment")
-async def test_a_drained_newcomer_is_given_nothing_until_it_is_activated(lab: ControlLab) -> None:
-    """By a plain token a machine has the secrets of services on every node as soon as it joins."""
+async def test_node_joined_as_drained_gets_no_tasks_until_activated(lab: ControlLab) -> None:
+    """With an ordinary token, a node gets the secrets of global services as soon as it joins."""
     await lab.secret("wide")
     await lab.service("everywhere", "wide", is_global=True)
     for name, drained in (("known", False), ("new", True)):
@@ -92,7 +92,7 @@ async def test_a_drained_newcomer_is_given_nothing_until_it_is_activated(lab: Co
     assert lab.placed("everywhere") == {"known", "new"}
 
 
-async def test_only_workers_can_come_drained(lab: ControlLab) -> None:
+async def test_only_worker_tokens_can_have_the_drained_option(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest, match="worker"):
         await lab.token(TokenRole.MANAGER, drained=True)
 
@@ -101,7 +101,7 @@ async def test_only_workers_can_come_drained(lab: ControlLab) -> None:
     ("role", "ttl_s", "uses"),
     [(TokenRole.WORKER, 30 * 86_400, 10_000), (TokenRole.MANAGER, 3_600, 1)],
 )
-async def test_lifetime_and_uses_end_exactly_at_their_limits(lab, role, ttl_s, uses):
+async def test_token_lifetime_and_uses_are_accepted_up_to_their_limits(lab, role, ttl_s, uses):
     await lab.token(role, ttl_s=ttl_s, uses=uses)
     for excess in ({"ttl_s": ttl_s + 1}, {"ttl_s": 0}, {"uses": uses + 1}, {"uses": 0}):
         with pytest.raises(InvalidRequest):
@@ -112,7 +112,7 @@ async def test_lifetime_and_uses_end_exactly_at_their_limits(lab, role, ttl_s, u
         await lab.token(role, name="no/name")
 
 
-async def test_engine_for_one_manager_gives_tokens_only_to_workers(lab):
+async def test_single_manager_engine_refuses_manager_tokens(lab):
     lab.tokens = Tokens(lab.requests, lab.entropy, admits_managers=False)
     await lab.token()
     with pytest.raises(Conflict):
@@ -156,7 +156,7 @@ async def test_audit_names_the_labels_that_a_token_reserves(lab):
     ("store_format", "limit"),
     [(FIRST_FORMAT, {"drained": True}), (FORMAT_2, {"reserved_for": ["zone=pci"]})],
 )
-async def test_limit_that_older_managers_would_ignore_is_refused(
+async def test_token_option_that_older_managers_would_ignore_is_refused(
     tmp_path, seed, store_format, limit
 ):
     async with sqlite_lab(tmp_path, seed, store_format) as stores:

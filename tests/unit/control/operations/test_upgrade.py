@@ -38,16 +38,16 @@ OWN = ALIVE_PREFIX + MANAGER
 async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[StoreLab]:
-    """A store as an earlier release leaves it; by default 0.1.0."""
+    """A store in the format of an earlier release, by default 0.1.0."""
     async with sqlite_lab(tmp_path, seed, getattr(request, "param", FIRST_FORMAT)) as lab:
         yield lab
 
 
-async def alive(lab: ControlLab, name: str, sign: str) -> None:
+async def announce_manager(lab: ControlLab, name: str, sign: str) -> None:
     await lab.store.engine.campaign(ALIVE_PREFIX + name, sign, 60.0)
 
 
-async def stored_format(stores: StoreLab) -> int:
+async def load_stored_format(stores: StoreLab) -> int:
     wrapped = await load_wrapped_keyring(stores.engine)
     assert wrapped is not None
     return Keyring.unwrap(stores.root_key, wrapped).format
@@ -56,7 +56,7 @@ async def stored_format(stores: StoreLab) -> int:
 async def test_every_manager_learns_that_an_upgrade_is_finished(
     lab: ControlLab, second: ControlLab, stores: StoreLab
 ) -> None:
-    await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
+    await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         require_format(second.view, FORMAT_2, "an account")
     with pytest.raises(Conflict, match="a template needs the upgrade"):
@@ -76,7 +76,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), "workload")
     assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 7, "changed": True}
     await second.store.barrier()
-    assert second.view.format == NEWEST_FORMAT == await stored_format(stores)
+    assert second.view.format == NEWEST_FORMAT == await load_stored_format(stores)
     require_format(second.view, FORMAT_2, "an account")
     await second.secret("other")
     again = await Upgrade(lab.requests).finish(lab.context())
@@ -92,8 +92,8 @@ async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
     await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         require_format(lab.view, FORMAT_3, "a feature of format 3")
-    assert await stored_format(stores) == FORMAT_2
-    await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
+    assert await load_stored_format(stores) == FORMAT_2
+    await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     assert await Upgrade(lab.requests).finish(lab.context()) == {"format": 7, "changed": True}
     require_format(lab.view, FORMAT_3, "a feature of format 3")
 
@@ -118,7 +118,7 @@ def test_no_feature_is_gated_by_the_newest_format() -> None:
 
 
 @pytest.mark.parametrize("sign", ["m2", "m2 2", ""], ids=["runs 0.1.0", "runs 0.2.0", "is down"])
-async def test_a_manager_that_may_not_read_the_format_holds_it_up(
+async def test_outdated_or_down_manager_blocks_upgrade_finish(
     lab: ControlLab, stores: StoreLab, sign: str
 ) -> None:
     await lab.write(
@@ -127,15 +127,15 @@ async def test_a_manager_that_may_not_read_the_format_holds_it_up(
             join_address="a:2", joined_at=0.0,
         )
     )  # fmt: skip
-    await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
+    await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     if sign:
-        await alive(lab, "m2", sign)
+        await announce_manager(lab, "m2", sign)
     with pytest.raises(Conflict, match="second"):
         await Upgrade(lab.requests).finish(lab.context())
-    assert await stored_format(stores) == FIRST_FORMAT
+    assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_a_removed_manager_holds_up_nothing(lab: ControlLab) -> None:
+async def test_removed_manager_does_not_block_upgrade_finish(lab: ControlLab) -> None:
     await lab.write(
         ManagerRecord(
             id="m2", name="second", state=ManagerState.REMOVED, api_address="a:1",
@@ -146,37 +146,31 @@ async def test_a_removed_manager_holds_up_nothing(lab: ControlLab) -> None:
 
 
 async def test_only_an_admin_finishes_an_upgrade(lab: ControlLab, stores: StoreLab) -> None:
-    await alive(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
+    await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     with pytest.raises(PermissionDenied):
         await Upgrade(lab.requests).finish(lab.context(DEPLOYER))
-    assert await stored_format(stores) == FIRST_FORMAT
+    assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_a_rotated_key_keeps_the_format(lab: ControlLab, stores: StoreLab) -> None:
+async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, stores: StoreLab):
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy))
-    assert await stored_format(stores) == FIRST_FORMAT
+    assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_a_token_for_drained_nodes_waits_until_an_upgrade_is_finished(
-    lab: ControlLab,
-) -> None:
-    """A manager of 0.1.0 would write the token again without it, and give its nodes secrets."""
+async def test_a_token_for_drained_nodes_waits_until_an_upgrade_is_finished(lab: ControlLab):
+    """A manager of 0.1.0 would drop the `drained` field, and give the token's nodes secrets."""
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await lab.token(drained=True)
     await lab.token()
 
 
-async def test_a_rotation_of_the_root_key_waits_until_an_upgrade_is_finished(
-    lab: ControlLab,
-) -> None:
+async def test_a_rotation_of_the_root_key_waits_until_an_upgrade_is_finished(lab: ControlLab):
     """A manager of 0.1.0 could not read a seal file with two root keys."""
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         await RootKey(lab.requests).rotate(lab.context(), again=False)
 
 
-async def test_role_backup_and_recovery_keys_wait_until_an_upgrade_is_finished(
-    lab: ControlLab,
-) -> None:
+async def test_role_backup_and_recovery_keys_wait_until_an_upgrade_is_finished(lab: ControlLab):
     """Release 0.1.0 could not read the role, and would drop the key."""
     with pytest.raises(Conflict, match="the role `backup` needs the upgrade"):
         await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))

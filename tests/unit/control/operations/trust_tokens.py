@@ -1,4 +1,4 @@
-"""Trust tokens and the certificates that they replace."""
+"""Helpers that create and use trust tokens, which give an existing node a new key."""
 
 from strongroom.cluster.control.operations.node_trust import NodeTrust
 from strongroom.cluster.pki.csr import make_csr, new_key
@@ -8,19 +8,19 @@ from strongroom.cluster.protocol.api.tokens import TrustTokenDraft
 from tests.unit.control.lab import ControlLab
 
 
-def trust_of(lab: ControlLab) -> NodeTrust:
+def build_node_trust(lab: ControlLab) -> NodeTrust:
     return NodeTrust(lab.requests, lab.entropy, lab.issuer)
 
 
 async def token_for(lab: ControlLab, name: str, *networks: str) -> JoinToken:
-    answer = await trust_of(lab).create_token(
+    response = await build_node_trust(lab).create_token(
         lab.context(), name, TrustTokenDraft(ttl_s=3600.0, networks=networks)
     )
-    return JoinToken.parse(str(answer.body["token"]))
+    return JoinToken.parse(str(response.body["token"]))
 
 
 async def spend(lab: ControlLab, token: JoinToken, node_id: str, key=None):
-    return await trust_of(lab).spend_token(
+    return await build_node_trust(lab).spend_token(
         "192.0.2.1",
         TrustRequest(token=token.format(), csr=make_csr(key or new_key()), node_id=node_id),
     )

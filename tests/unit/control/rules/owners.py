@@ -1,4 +1,4 @@
-"""Teams that own and share a secret, and what its audit says."""
+"""Helpers for tests in which team blue owns a secret and team red may use it."""
 
 import msgspec
 
@@ -14,9 +14,11 @@ from tests.unit.features.audit_reports.reading import read
 BLUE, RED = {"team": "blue"}, {"team": "red"}
 
 
-async def found_by(lab, resource, action="service"):
+async def search_audit(lab, resource, action="service"):
     entries = await read(AuditQuery(lab.requests), resource=resource, action=action)
-    return [(one["caller"], one["action"], one["resource"], one["detail"]) for one in entries]
+    return [
+        (entry["caller"], entry["action"], entry["resource"], entry["detail"]) for entry in entries
+    ]
 
 
 async def add_teams(lab):
@@ -36,7 +38,7 @@ async def let_owner_decide(lab, *, decides=True):
 
 
 async def expose(lab):
-    """Mark the primary version as an eviction does."""
+    """Mark the primary version of `db` as exposed, as a node's eviction does."""
     secret = lab.view.secret_by_name("db").record
     marked = msgspec.structs.replace(secret.primary, exposed_at=1.0, exposed_by="n9")
     await lab.write(with_version(secret, marked))

@@ -1,4 +1,4 @@
-"""A finding has its problem and its advice in fields of their own, which a terminal lays out."""
+"""A status finding keeps its problem and its advice in separate fields."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 
 
 @pytest.mark.parametrize("build", [findings.unhealthy, findings.weak])
-def test_advice_has_fields_only_if_there_is_some(build) -> None:
+def test_finding_has_advice_fields_only_if_advice_is_given(build) -> None:
     advised = build(Code.WRITES_SLOW, "it is slow", step="free the disk", see="status")
     assert advised["step"] == "free the disk"
     assert advised["see"] == "strongroom status"

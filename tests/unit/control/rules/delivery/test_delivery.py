@@ -1,4 +1,7 @@
-"""Each delivery rule on each path, for one node with one task; tests/slow has real paths."""
+"""Tests each rule that can deny a node its files, at each place where the rules are checked.
+
+The records are built by hand here. `tests/slow` covers the real code paths.
+"""
 
 from collections.abc import Callable
 
@@ -65,8 +68,8 @@ ON_WEB, ON_DB, ON_OTHER = (
 CHECKS, CANNOT_CHECK, UNKNOWN = AgentFacts(True), AgentFacts(False), AgentFacts()
 
 
-def view(*changed: Record, damaged: Record | None = None) -> View:
-    """Return the node with its task, after some records were changed or added."""
+def build_view(*changed: Record, damaged: Record | None = None) -> View:
+    """Return a view with one node, secret, service and task, plus the `changed` records."""
     records = View(str.encode, lambda _kind, record_id: record_id.encode())
     for record in (NODE, DB, WEB, TASK, *changed):
         records.put(Stored(record, 1, 1))
@@ -75,71 +78,86 @@ def view(*changed: Record, damaged: Record | None = None) -> View:
     return records
 
 
-def fates(records: View, agent: AgentFacts = UNKNOWN) -> str:
-    """Return for placement, session, issue, certificate and report whether the node is given the
-    files (G), keeps them as they are (K) or loses them (L)."""
+def get_outcomes(records: View, agent: AgentFacts = UNKNOWN) -> str:
+    """Return one letter per `Path`: the node is given (G), keeps (K) or loses (L) its files.
+
+    The order is placement, session, issue, certificate, report.
+    """
     refusals = (find_refusals(records, path, "n1", agent).get("w1") for path in Path)
-    return "".join("G" if one is None else "K" if one.keeps_files else "L" for one in refusals)
+    return "".join(
+        "G" if refusal is None else "K" if refusal.keeps_files else "L" for refusal in refusals
+    )
 
 
 CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
-    "no rule applies": (view, CANNOT_CHECK, "GGGGG"),
-    "evicted": (lambda: view(EVICTED), UNKNOWN, "LLLLG"),
-    "waits for admission": (lambda: view(WAITING), UNKNOWN, "KKKKG"),
-    "reserved for others": (lambda: view(RESERVED), UNKNOWN, "LLLLL"),
-    "reserved for it": (lambda: view(replace(NODE, reserved_for=("team=red",))), UNKNOWN, "GGGGG"),
-    "confined elsewhere": (lambda: view(CONFINED), UNKNOWN, "LLLLL"),
-    "confined here": (lambda: view(CONFINED, IN_ZONE_B), UNKNOWN, "GGGGG"),
-    "confined, in the held spec": (lambda: view(CONFINED, WITHOUT_DB, HOLDS_DB), UNKNOWN, "LLLLL"),
-    "damaged secret": (lambda: view(damaged=DB), UNKNOWN, "KKGGG"),
-    "damage elsewhere": (lambda: view(damaged=secret("other", 1)), UNKNOWN, "GGGGG"),
-    "damaged, and reserved": (lambda: view(RESERVED, damaged=DB), UNKNOWN, "LKLLL"),
-    "damaged, and confined": (lambda: view(CONFINED, damaged=ON_WEB), UNKNOWN, "LKLLL"),
-    "damaged service, reserved": (lambda: view(RESERVED, damaged=WEB), UNKNOWN, "KKGGG"),
-    "policy, no check": (lambda: view(ON_WEB), CANNOT_CHECK, "LLLLL"),
-    "policy, checked": (lambda: view(ON_WEB), CHECKS, "GGGGG"),
-    "policy, agent not known": (lambda: view(ON_WEB), UNKNOWN, "GGGGG"),
-    "policy of its secret": (lambda: view(ON_DB), CANNOT_CHECK, "LLLLL"),
-    "policy of another": (lambda: view(ON_OTHER), CANNOT_CHECK, "GGGGG"),
-    "damaged policy": (lambda: view(damaged=ON_WEB), CANNOT_CHECK, "KKLGG"),
-    "lost policy": (view, AgentFacts(False, {"web"}), "LLLLL"),
-    "lost policy, checked": (view, AgentFacts(True, {"web"}), "GGGGG"),
-    "lost policy of another": (view, AgentFacts(False, {"other"}), "GGGGG"),
-}  # fmt: skip
+    "no rule applies": (build_view, CANNOT_CHECK, "GGGGG"),
+    "evicted": (lambda: build_view(EVICTED), UNKNOWN, "LLLLG"),
+    "waits for admission": (lambda: build_view(WAITING), UNKNOWN, "KKKKG"),
+    "reserved for others": (lambda: build_view(RESERVED), UNKNOWN, "LLLLL"),
+    "reserved for it": (
+        lambda: build_view(replace(NODE, reserved_for=("team=red",))),
+        UNKNOWN,
+        "GGGGG",
+    ),
+    "confined elsewhere": (lambda: build_view(CONFINED), UNKNOWN, "LLLLL"),
+    "confined here": (lambda: build_view(CONFINED, IN_ZONE_B), UNKNOWN, "GGGGG"),
+    "confined, in the held spec": (
+        lambda: build_view(CONFINED, WITHOUT_DB, HOLDS_DB),
+        UNKNOWN,
+        "LLLLL",
+    ),
+    "damaged secret": (lambda: build_view(damaged=DB), UNKNOWN, "KKGGG"),
+    "damage elsewhere": (lambda: build_view(damaged=secret("other", 1)), UNKNOWN, "GGGGG"),
+    "damaged, and reserved": (lambda: build_view(RESERVED, damaged=DB), UNKNOWN, "LKLLL"),
+    "damaged, and confined": (lambda: build_view(CONFINED, damaged=ON_WEB), UNKNOWN, "LKLLL"),
+    "damaged service, reserved": (lambda: build_view(RESERVED, damaged=WEB), UNKNOWN, "KKGGG"),
+    "policy, no check": (lambda: build_view(ON_WEB), CANNOT_CHECK, "LLLLL"),
+    "policy, checked": (lambda: build_view(ON_WEB), CHECKS, "GGGGG"),
+    "policy, agent not known": (lambda: build_view(ON_WEB), UNKNOWN, "GGGGG"),
+    "policy of its secret": (lambda: build_view(ON_DB), CANNOT_CHECK, "LLLLL"),
+    "policy of another": (lambda: build_view(ON_OTHER), CANNOT_CHECK, "GGGGG"),
+    "damaged policy": (lambda: build_view(damaged=ON_WEB), CANNOT_CHECK, "KKLGG"),
+    "lost policy": (build_view, AgentFacts(False, {"web"}), "LLLLL"),
+    "lost policy, checked": (build_view, AgentFacts(True, {"web"}), "GGGGG"),
+    "lost policy of another": (build_view, AgentFacts(False, {"other"}), "GGGGG"),
+}
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_each_path_gives_keeps_or_takes_the_files(case: str) -> None:
+def test_each_delivery_rule_has_the_expected_outcome_on_each_path(case: str) -> None:
     records, agent, expected = CASES[case]
-    assert fates(records(), agent) == expected
+    assert get_outcomes(records(), agent) == expected
 
 
 def test_policy_of_a_secret_does_not_apply_to_a_config_of_its_name() -> None:
     config = SecretReference("c1", "db", "db", config=True)
     web = replace(WEB, spec=replace(SPEC, references=(config,)))
-    assert fates(view(ON_DB, web), CANNOT_CHECK) == "GGGGG"
+    assert get_outcomes(build_view(ON_DB, web), CANNOT_CHECK) == "GGGGG"
 
 
 @pytest.mark.parametrize(("present", "fate"), [(None, "L"), ({"w1"}, "L"), (set(), "G")])
-def test_policy_of_a_removed_secret_applies_while_the_node_may_have_it(present, fate) -> None:
-    assert fates(view(ON_DB, WITHOUT_DB, RECEIPT), AgentFacts(False, present=present)) == 5 * fate
+def test_signing_policy_of_detached_secret_applies_while_node_may_have_it(present, fate) -> None:
+    assert (
+        get_outcomes(build_view(ON_DB, WITHOUT_DB, RECEIPT), AgentFacts(False, present=present))
+        == 5 * fate
+    )
 
 
-def test_receipts_always_count_for_an_agent_that_checks_images() -> None:
+def test_agent_that_checks_images_is_always_assumed_to_hold_its_files() -> None:
     assert AgentFacts(True, present=set()).may_hold("w1")
 
 
-def test_damaged_service_is_known_by_the_name_that_the_node_was_sent() -> None:
+def test_signing_policy_applies_to_damaged_service_by_its_last_sent_name() -> None:
     sent = {"w1": ServiceAssignment("w1", "web", 1, 1, 1, ())}
-    assert fates(view(ON_WEB, damaged=WEB), AgentFacts(False, sent=sent)) == "LLLLL"
+    assert get_outcomes(build_view(ON_WEB, damaged=WEB), AgentFacts(False, sent=sent)) == "LLLLL"
 
 
 @pytest.mark.parametrize(
     ("policies", "agent"), [((ON_WEB,), CANNOT_CHECK), ((), AgentFacts(False, {"web"}))]
 )
-def test_only_a_caller_of_issue_is_sent_to_the_volume(policies, agent) -> None:
+def test_only_the_issue_paths_refusal_advises_using_a_volume(policies, agent) -> None:
     reasons = {
-        path: find_refusals(view(*policies), path, "n1", agent)["w1"].reason for path in Path
+        path: find_refusals(build_view(*policies), path, "n1", agent)["w1"].reason for path in Path
     }
     assert reasons.pop(Path.ISSUE) == delivery.ONLY_VOLUMES
     assert set(reasons.values()) == {delivery.NO_IMAGE_CHECK}
@@ -148,15 +166,15 @@ def test_only_a_caller_of_issue_is_sent_to_the_volume(policies, agent) -> None:
 def test_node_without_a_record_loses_its_files_but_is_still_reported() -> None:
     records = View(str.encode)
     records.put(Stored(TASK, 1, 1))
-    assert fates(records) == "LLLLG"
+    assert get_outcomes(records) == "LLLLG"
     assert delivery.find_node_refusal(records, Path.SESSION, "n1") is not None
     other = replace(TASK, service_id="w2")
     assert find_refusals(records, Path.SESSION, "n1", tasks=[other]).keys() == {"w2"}
 
 
-def test_task_that_has_ended_is_judged_only_on_request() -> None:
+def test_ended_task_is_checked_only_if_passed_explicitly() -> None:
     ended = replace(TASK, state=TaskState.SHUTDOWN)
-    records = view(EVICTED, ended)
+    records = build_view(EVICTED, ended)
     assert delivery.running_tasks(records, "n1") == []
     assert find_refusals(records, Path.SESSION, "n1") == {}
     assert find_refusals(records, Path.SESSION, "n1", tasks=[ended]).keys() == {"w1"}
@@ -165,10 +183,10 @@ def test_task_that_has_ended_is_judged_only_on_request() -> None:
 @pytest.mark.parametrize(
     ("node", "keeps_files"), [(NODE, None), (RESERVED, None), (EVICTED, False), (WAITING, True)]
 )
-def test_whole_node_is_refused_only_if_it_is_evicted_or_waits(node, keeps_files) -> None:
-    refusal = delivery.find_node_refusal(view(node), Path.SESSION, "n1")
+def test_whole_node_is_refused_only_if_evicted_or_awaiting_admission(node, keeps_files) -> None:
+    refusal = delivery.find_node_refusal(build_view(node), Path.SESSION, "n1")
     assert (refusal and refusal.keeps_files) is keeps_files
-    assert delivery.find_node_refusal(view(node), Path.REPORT, "n1") is None
+    assert delivery.find_node_refusal(build_view(node), Path.REPORT, "n1") is None
 
 
 @pytest.mark.parametrize(
@@ -186,8 +204,10 @@ def test_whole_node_is_refused_only_if_it_is_evicted_or_waits(node, keeps_files)
         (ON_OTHER, False, False, True),
     ],
 )
-def test_placement_takes_a_task_or_chooses_the_node(changed, checks_images, is_taken, is_chosen):
-    records, pool = view(changed), NodePool()
+def test_delivery_rules_decide_task_removal_and_node_selection(
+    changed, checks_images, is_taken, is_chosen
+):
+    records, pool = build_view(changed), NodePool()
     node, needs = records.nodes["n1"].record, delivery.needs_of(records, WEB, TASK)
     pool.add(node, checks_images)
     assert bool(delivery.explain_unplaceable(needs, node, checks_images)) is is_taken
@@ -200,20 +220,20 @@ def test_placement_chooses_only_among_the_nodes_that_it_was_given() -> None:
     assert delivery.select_nodes(Needs(confined=[DB], has_policy=True), pool, set()) == set()
 
 
-def test_placement_leaves_the_task_of_a_node_that_waits() -> None:
+def test_placement_keeps_the_task_of_a_node_that_awaits_admission() -> None:
     assert delivery.explain_unplaceable(Needs(), WAITING) == ""
 
 
-def test_placement_counts_the_held_spec_only_for_its_task() -> None:
-    records = view(CONFINED, WITHOUT_DB, HOLDS_DB)
+def test_old_specs_confinement_applies_only_to_tasks_not_yet_updated() -> None:
+    records = build_view(CONFINED, WITHOUT_DB, HOLDS_DB)
     assert delivery.needs_of(records, WITHOUT_DB, TASK).confined == [CONFINED]
     assert delivery.needs_of(records, WITHOUT_DB).confined == []
 
 
 def test_only_a_service_that_needs_a_damaged_record_is_frozen() -> None:
-    assert delivery.is_service_frozen(view(damaged=DB), "w1")
-    assert not delivery.is_service_frozen(view(damaged=secret("other", 1)), "w1")
-    assert not delivery.is_service_frozen(view(), "w1")
+    assert delivery.is_service_frozen(build_view(damaged=DB), "w1")
+    assert not delivery.is_service_frozen(build_view(damaged=secret("other", 1)), "w1")
+    assert not delivery.is_service_frozen(build_view(), "w1")
 
 
 def test_service_without_labels_is_not_placed_on_a_reserved_node() -> None:

@@ -1,4 +1,4 @@
-"""A response with `max_bytes` is complete if it fits, and keeps what an eviction needs if not."""
+"""Exposure reports are truncated to `max_bytes`, but keep the rows that an eviction needs."""
 
 import msgspec
 import pytest
@@ -55,8 +55,8 @@ async def test_response_is_shortened_only_if_it_does_not_fit(lab: DispatchLab) -
             assert limit - 1_000 < json_size(short) <= limit
 
 
-async def test_exposure_keeps_every_secret_and_what_may_work(lab: DispatchLab) -> None:
-    whole, short = (lab.exposure.of_node(AUDITOR, "n1", max_bytes=one) for one in (None, 0))
+async def test_truncated_exposure_keeps_every_secret_and_possibly_valid_version(lab: DispatchLab):
+    whole, short = (lab.exposure.of_node(AUDITOR, "n1", max_bytes=limit) for limit in (None, 0))
     assert [(row["secret"], row["version"]) for row in short["receipts"]] == [
         *(("db", number) for number in (WIPED, OWED, HELD, 1)),
         ("replaced", 9),
@@ -66,7 +66,7 @@ async def test_exposure_keeps_every_secret_and_what_may_work(lab: DispatchLab) -
     assert {**short, "receipts": []} == {**whole, "receipts": []}
 
 
-async def test_where_keeps_a_held_file_before_newer_ones(
+async def test_truncated_secret_where_prefers_held_versions_to_newer_ones(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exposure, "ROWS", 3)

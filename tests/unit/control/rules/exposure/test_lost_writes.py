@@ -1,4 +1,4 @@
-"""What is evidence of lost writes, and what only looks so."""
+"""Tests when a node's files or certificate prove that the store has lost writes."""
 
 import msgspec
 import pytest
@@ -21,7 +21,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 UNKNOWN = VersionKey("c" * 26, 1)
 
 
-def highest(lab):
+def get_latest_revision(lab):
     return RevisionPair(*lab.store.incarnation, lab.view.revision)
 
 
@@ -32,18 +32,18 @@ class Node:
         self.lab = lab
         self.id = await lab.running("db")
         await lab.mounted("red", self.id, {"db": 1})
-        self.seen, self.key = highest(lab), lab.key_of("db")
+        self.seen, self.key = get_latest_revision(lab), lab.key_of("db")
         return self
 
     @property
     def record(self):
         return self.lab.view.nodes[self.id].record
 
-    def shows(self, *held):
+    def find_loss_by_files(self, *held):
         loss = find_in_holdings(self.seen, held, self.lab.view, self.record, self.lab.clock.now_s())
         return loss and loss.evidence
 
-    def presents(self, issued_at_s):
+    def find_loss_by_certificate(self, issued_at_s):
         ttl_s = self.lab.store.cluster.node_ttl_s
         certificate = NodeCertificate("f", "key", issued_at_s + ttl_s)
         loss = find_in_certificate(certificate, self.lab.view, self.record, self.lab.clock.now_s())
@@ -58,7 +58,7 @@ class Node:
         await self.lab.secrets.remove(self.lab.context(), "db")
         await self.sweep()
 
-    async def beat(self):
+    async def record_heartbeat(self):
         cluster = self.lab.view.cluster[CLUSTER_ID].record
         await self.lab.write(msgspec.structs.replace(cluster, alive_at=self.lab.clock.now_s()))
 
@@ -70,30 +70,30 @@ async def node(stores):
     return await Node().start(lab)
 
 
-async def test_version_without_a_receipt_is_evidence_however_quiet_the_cluster_was(node):
+async def test_version_without_a_receipt_proves_lost_writes_even_after_idle_time(node):
     node.lab.clock.advance(2 * RECEIPT_RETENTION_S)
-    await node.beat()
+    await node.record_heartbeat()
     await node.lab.state(node.id, NodeState.READY)
-    assert node.shows(node.key) is None
-    assert node.shows(node.key, UNKNOWN) == "version"
-    assert node.shows(VersionKey(node.key.secret_id, 2)) == "version"
+    assert node.find_loss_by_files(node.key) is None
+    assert node.find_loss_by_files(node.key, UNKNOWN) == "version"
+    assert node.find_loss_by_files(VersionKey(node.key.secret_id, 2)) == "version"
 
 
 @pytest.mark.parametrize("was_off", [False, True])
-async def test_receipt_that_was_swept_while_the_node_was_away_is_not_missed(node, was_off):
-    await node.beat()
+async def test_receipt_swept_while_node_was_offline_is_not_a_lost_write(node, was_off):
+    await node.record_heartbeat()
     await node.remove_its_secret()
-    assert node.shows(node.key) is None
+    assert node.find_loss_by_files(node.key) is None
     if not was_off:
         await node.lab.state(node.id, NodeState.DOWN)
     node.lab.clock.advance(RECEIPT_RETENTION_S)
-    await (node.lab.state(node.id, NodeState.DOWN) if was_off else node.beat())
+    await (node.lab.state(node.id, NodeState.DOWN) if was_off else node.record_heartbeat())
     await node.sweep()
     assert not node.lab.view.receipts_of_node(node.id)
-    assert node.shows(node.key) is None
+    assert node.find_loss_by_files(node.key) is None
 
 
-async def test_version_that_its_secret_has_forgotten_is_not_missed(node):
+async def test_version_dropped_from_secrets_history_is_not_a_lost_write(node):
     await node.lab.remove_service("red")
     secret = node.lab.view.secret_by_name("db").record
     newer = (
@@ -103,44 +103,44 @@ async def test_version_that_its_secret_has_forgotten_is_not_missed(node):
     for _ in range(2):
         await node.sweep()
         node.lab.clock.advance(RECEIPT_RETENTION_S)
-    await node.beat()
+    await node.record_heartbeat()
     await node.lab.state(node.id, NodeState.READY)
     assert not node.lab.view.receipts_of_node(node.id)
-    assert node.shows(node.key) is None
+    assert node.find_loss_by_files(node.key) is None
 
 
-async def test_files_of_the_machines_earlier_identity_are_no_evidence(node):
+async def test_files_from_before_a_node_rejoined_do_not_prove_lost_writes(node):
     node.lab.clock.advance(1)
     node.id = await node.lab.join("again")
-    assert node.shows(node.key) is None
+    assert node.find_loss_by_files(node.key) is None
     node.seen = None
-    assert node.shows(UNKNOWN) is None
+    assert node.find_loss_by_files(UNKNOWN) is None
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_new_incarnation_raises_no_alarm_but_a_later_revert_does(node, is_migration):
+async def test_restore_or_migration_is_not_a_lost_write_but_a_later_revert_is(node, is_migration):
     await begin_incarnation(node.lab, is_restore=not is_migration, is_complete=is_migration)
     await admit(node.lab, node.id)
-    assert node.shows(node.key, UNKNOWN) is None
-    node.seen = highest(node.lab)
+    assert node.find_loss_by_files(node.key, UNKNOWN) is None
+    node.seen = get_latest_revision(node.lab)
     await node.lab.state(
         node.id, NodeState.READY, lost=(LostVersion(*msgspec.structs.astuple(UNKNOWN), ""),)
     )
-    assert node.shows(node.key, UNKNOWN) is None, "it retains that file"
+    assert node.find_loss_by_files(node.key, UNKNOWN) is None, "it retains that file"
     next_one = max(2, node.lab.store.cluster.first_version)
-    assert node.shows(VersionKey(node.key.secret_id, next_one)) == "version"
+    assert node.find_loss_by_files(VersionKey(node.key.secret_id, next_one)) == "version"
 
 
-async def test_node_that_obeys_a_later_incarnation_is_no_evidence(node):
+async def test_node_that_saw_a_later_incarnation_does_not_prove_lost_writes(node):
     node.seen = RevisionPair(node.seen.counter + 1, "d" * 26, 1)
-    assert node.shows(UNKNOWN) is None
+    assert node.find_loss_by_files(UNKNOWN) is None
 
 
-async def test_only_a_later_certificate_of_this_incarnation_is_evidence(node):
+async def test_unknown_certificate_proves_lost_writes_only_if_newer_than_the_store(node):
     now_s = node.lab.clock.now_s()
-    assert node.presents(now_s - 1) is None
-    assert node.presents(now_s + 2) == "certificate"
+    assert node.find_loss_by_certificate(now_s - 1) is None
+    assert node.find_loss_by_certificate(now_s + 2) == "certificate"
     await begin_incarnation(node.lab)
     await admit(node.lab, node.id)
-    assert node.presents(now_s + 2) is None, "the admin has admitted another one"
-    assert node.presents(node.lab.clock.now_s()) == "certificate"
+    assert node.find_loss_by_certificate(now_s + 2) is None, "the admin has admitted another one"
+    assert node.find_loss_by_certificate(node.lab.clock.now_s()) == "certificate"

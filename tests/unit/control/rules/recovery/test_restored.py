@@ -39,9 +39,7 @@ async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: Cont
     assert not restored.has_awaited_nodes(lab.view)
 
 
-async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(
-    lab: ControlLab,
-) -> None:
+async def test_restored_rollout_keeps_running_while_its_nodes_await_admission(lab: ControlLab):
     fleet = Fleet(lab)
     await fleet.set_up()
     rollout = await fleet.rotate()
@@ -56,7 +54,7 @@ async def test_rollout_of_the_backup_neither_fails_nor_ends_without_its_nodes(
     assert fleet.held() == [1, 1, 2]
 
 
-async def drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
+async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
     """Restore during an overlap, replace the node, migrate, request a rotation, and wait."""
     rotating = RotationLab(lab)
     await rotating.initialise()
@@ -76,8 +74,8 @@ async def drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
 
 
 @pytest.mark.threat("T-135")
-async def test_drill_changes_no_credential(lab: ControlLab) -> None:
-    rotating, accepted = await drill(lab)
+async def test_restore_drill_changes_no_password_at_the_third_party(lab: ControlLab) -> None:
+    rotating, accepted = await run_restore_drill(lab)
     assert rotating.party.accepted == accepted
     assert not restored.may_resume(lab.view)
     await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))
@@ -86,10 +84,10 @@ async def test_drill_changes_no_credential(lab: ControlLab) -> None:
 
 
 @pytest.mark.control("T-135", without="cluster/control/rules/recovery/restored.py::is_paused")
-async def test_without_the_pause_a_drill_revokes(
+async def test_without_the_rotation_pause_a_restore_drill_revokes_passwords(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rotating, accepted = await drill(lab)
+    rotating, accepted = await run_restore_drill(lab)
     assert rotating.party.accepted == accepted
     monkeypatch.setattr(restored, "is_paused", lambda _view: False)
     await rotating.carry_out()
@@ -97,7 +95,9 @@ async def test_without_the_pause_a_drill_revokes(
 
 
 @pytest.mark.parametrize("is_restore", [True, False], ids=["restore", "recovery"])
-async def test_overlap_and_schedule_wait_for_the_node(lab: ControlLab, is_restore: bool) -> None:
+async def test_overlap_and_schedule_wait_for_nodes_after_restore_or_recovery(
+    lab: ControlLab, is_restore: bool
+) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
     await in_overlap(rotating)
@@ -128,7 +128,7 @@ async def test_status_says_that_an_overdue_rotation_waits_for_the_restore(lab: C
     assert "paused after a restore" in finding["why"]
 
 
-async def test_migration_pauses_nothing(lab: ControlLab) -> None:
+async def test_store_migration_does_not_pause_scheduled_rotations(lab: ControlLab) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
     await begin_incarnation(lab, is_restore=False, is_complete=True)

@@ -43,7 +43,7 @@ async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> No
         )
         for entry in link.entries
     ]
-    assert {(one.action, one.detail) for one in entries if one.detail} == {
+    assert {(entry.action, entry.detail) for entry in entries if entry.detail} == {
         (
             "team.create",
             f"member dan: none -> control, {group}, grant env=prod: none -> control",

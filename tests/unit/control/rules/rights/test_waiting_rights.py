@@ -1,4 +1,4 @@
-"""Operators and nodes that a quorum recovery suspends, in every store format."""
+"""After a quorum recovery, operators are suspended until they are admitted again."""
 
 import pytest
 
@@ -24,14 +24,14 @@ async def stores(tmp_path, seed, request):
 
 @pytest.fixture
 async def lab(lab):
-    await add(lab, "dave")
+    await add_admin(lab, "dave")
     dave = OperatorRecord(id="dave", role=OperatorRole.ADMIN, created_at=0.0, serials=("aa",))
     await lab.write(dave)
     await suspend(lab)
     return lab
 
 
-async def add(lab, name):
+async def add_admin(lab, name):
     await lab.operators.add(lab.context(LOCAL_ROOT), OperatorDraft(name=name, role="admin"))
 
 
@@ -49,7 +49,7 @@ def authenticate(lab, serial="aa"):
 
 
 @pytest.mark.threat("T-136")
-async def test_certificate_is_valid_only_after_admission_also_after_a_second_recovery(lab):
+async def test_operator_needs_admission_after_each_quorum_recovery(lab):
     for _ in range(2):
         await suspend(lab)
         with pytest.raises(Unauthenticated, match="you wait for admission"):
@@ -59,27 +59,29 @@ async def test_certificate_is_valid_only_after_admission_also_after_a_second_rec
         await decide(lab, admits=True)
         assert authenticate(lab).role is Role.ADMIN
         with pytest.raises(AlreadyExists):
-            await add(lab, "dave")
+            await add_admin(lab, "dave")
 
 
 @pytest.mark.parametrize("is_discarded", [True, False])
-async def test_new_operator_of_that_name_does_not_revive_the_certificate(lab, is_discarded):
+async def test_reusing_a_suspended_operators_name_does_not_revive_their_certificate(
+    lab, is_discarded
+):
     if is_discarded:
         await decide(lab, admits=False)
-    await add(lab, "dave")
+    await add_admin(lab, "dave")
     with pytest.raises(Unauthenticated, match="not accepted"):
         authenticate(lab)
 
 
-async def test_restore_ends_the_certificates_of_those_who_waited_in_the_backup(lab):
+async def test_operator_suspended_in_a_backup_cannot_be_admitted_after_restore(lab):
     await commit_in_batches(lab.store, removals(lab.view))
     with pytest.raises(Conflict, match="operator add"):
         await decide(lab, admits=True)
 
 
 async def test_operator_who_had_not_enrolled_needs_a_new_token(lab):
-    await add(lab, "erin")
+    await add_admin(lab, "erin")
     await suspend(lab)
     commands = {right["id"]: right["command"] for right in waiting_rights.list_all(lab.view)}
     assert commands["operator/erin"][:3] == ["operator", "add", "erin"]
-    await add(lab, "erin")
+    await add_admin(lab, "erin")

@@ -1,4 +1,4 @@
-"""Rights that were suspended in a store of format 2 wait and are decided like those of format 3."""
+"""Suspended memberships and keys are admitted or discarded alike in store formats 2 and 3."""
 
 import dataclasses
 
@@ -46,7 +46,7 @@ only_parked = pytest.mark.parametrize("formats", [(FORMAT_2, FORMAT_2)], ids=str
 
 @pytest.fixture(params=[(FORMAT_2, FORMAT_2), (FORMAT_2, FORMAT_3), (FORMAT_3, FORMAT_3)], ids=str)
 def formats(request):
-    """The store's format at the suspension, and afterwards."""
+    """The store's format when the rights are suspended, and its format afterwards."""
     return request.param
 
 
@@ -69,10 +69,10 @@ async def lab(lab, formats):
     await lab.write(SAFE)
     keys = (new_key(lab, "first"), new_key(lab, "bob"))
     await lab.write(replace(lab.store.cluster, unlock_keys=keys))
-    lab.before = in_force(lab)
+    lab.before = get_active_rights(lab)
     await suspend_and_list_rights(lab.store, 1.0, keys[0])
     await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=formats[1]))
-    assert waiting(lab) == ALL
+    assert list_waiting_rights(lab) == ALL
     return lab
 
 
@@ -80,11 +80,11 @@ def new_key(lab, name):
     return unlock_key_entry(name, UnlockKey.generate(lab.entropy).half, 0.0, "ada")
 
 
-def waiting(lab):
+def list_waiting_rights(lab):
     return [right["id"] for right in waiting_rights.list_all(lab.view)]
 
 
-def in_force(lab):
+def get_active_rights(lab):
     team = lab.view.teams["Red"].record
     recovery = [key.record for key in lab.view.recovery_keys.values() if not key.record.waiting]
     return team.members, team.groups, recovery, lab.store.cluster.unlock_keys[1:]
@@ -93,41 +93,43 @@ def in_force(lab):
 @pytest.mark.threat("T-136")
 @pytest.mark.parametrize("admits", [True, False])
 @pytest.mark.parametrize("is_suspended_again", [True, False])
-async def test_each_right_waits_until_it_is_decided(lab, admits, is_suspended_again):
+async def test_suspended_right_is_inactive_until_admitted_or_discarded(
+    lab, admits, is_suspended_again
+):
     if is_suspended_again:
         await WaitingRights(lab.requests).decide(lab.context(), GROUP, admits=True)
         await suspend_and_list_rights(lab.store, 2.0, None)
     for number, right in enumerate(ALL):
-        assert waiting(lab) == ALL[number:]
-        assert not any(in_force(lab)[number:])
+        assert list_waiting_rights(lab) == ALL[number:]
+        assert not any(get_active_rights(lab)[number:])
         await WaitingRights(lab.requests).decide(lab.context(), right, admits=admits)
-    assert in_force(lab) == (lab.before if admits else ({}, {}, [], ()))
-    assert waiting(lab) == []
+    assert get_active_rights(lab) == (lab.before if admits else ({}, {}, [], ()))
+    assert list_waiting_rights(lab) == []
     assert list(lab.view.names) == []
 
 
-async def test_ordinary_commands_decide_the_rights_that_they_name(lab):
+async def test_removing_a_member_group_or_key_discards_its_suspended_right(lab):
     await lab.operators.remove(lab.context(), "bob")
     await lab.operators.add(lab.context(), OperatorDraft(name="bob", role="member"))
-    assert waiting(lab) == ALL[1:]
+    assert list_waiting_rights(lab) == ALL[1:]
     await Teams(lab.requests).update(lab.context(), "Red", TeamUpdate(groups={"dev/ops": "none"}))
-    assert waiting(lab) == ALL[2:]
+    assert list_waiting_rights(lab) == ALL[2:]
     await RecoveryKeys(lab.requests).remove(lab.context(), "safe")
-    assert waiting(lab) == ALL[3:]
+    assert list_waiting_rights(lab) == ALL[3:]
     await UnlockKeys(lab.requests).add(
         lab.context(), "bob", UnlockKey.generate(lab.entropy).for_cluster()
     )
     await UnlockKeys(lab.requests).remove(lab.context(), "bob")
-    assert waiting(lab) == []
+    assert list_waiting_rights(lab) == []
 
 
-async def test_a_new_team_inherits_nothing_by_its_name(lab):
+async def test_recreated_team_inherits_no_suspended_rights(lab):
     await Teams(lab.requests).remove(lab.context(), "Red")
     await Teams(lab.requests).create(lab.context(), TeamDraft(name="Red"))
-    assert waiting(lab) == KEYS
+    assert list_waiting_rights(lab) == KEYS
 
 
-async def test_access_to_a_secret_lists_them_as_waiting(lab):
+async def test_secret_access_lists_suspended_members_as_awaiting_admission(lab):
     await lab.secret("db", team="red")
     assert "bob" in {
         way["name"]
@@ -136,7 +138,7 @@ async def test_access_to_a_secret_lists_them_as_waiting(lab):
     }
 
 
-async def test_waiting_keys_retain_their_name_and_their_room(lab):
+async def test_suspended_keys_keep_their_names_and_count_toward_the_limit(lab):
     assert choose_unlock_key_name(lab.view, "bob") == "restored-1"
     for number in range(MOST_RECOVERY_KEYS - 1):
         await lab.write(replace(SAFE, id=str(number)))
@@ -148,17 +150,17 @@ async def test_waiting_keys_retain_their_name_and_their_room(lab):
 
 
 @only_parked
-async def test_what_an_earlier_release_has_superseded_is_not_listed(lab):
-    """Such a release writes these records, and leaves the parked ones as they are."""
+async def test_suspended_right_overwritten_by_an_older_release_is_not_listed(lab):
+    """An older release changes teams and keys without updating the suspended rights."""
     team, cluster = lab.view.teams["Red"].record, lab.store.cluster
     await lab.write(replace(team, created_at=team.created_at + 1))
-    assert waiting(lab) == KEYS
+    assert list_waiting_rights(lab) == KEYS
     await lab.write(replace(team, members={"bob": Level.VIEW}, groups={"dev/ops": Level.VIEW}))
-    assert waiting(lab) == KEYS
+    assert list_waiting_rights(lab) == KEYS
     await lab.write(team)
     await lab.write(replace(lab.view.operators["bob"].record, removed_at=5.0))
     await lab.write(replace(cluster, unlock_keys=(*cluster.unlock_keys, new_key(lab, "bob"))))
-    assert waiting(lab) == [GROUP, "recovery-key/safe"]
+    assert list_waiting_rights(lab) == [GROUP, "recovery-key/safe"]
     for number in range(MOST_RECOVERY_KEYS):
         await lab.write(replace(SAFE, id=str(number)))
     with pytest.raises(Conflict, match="at most"):
@@ -166,7 +168,7 @@ async def test_what_an_earlier_release_has_superseded_is_not_listed(lab):
 
 
 @only_parked
-async def test_the_record_does_not_show_its_keys(lab):
+async def test_repr_of_the_suspended_keys_record_hides_the_keys(lab):
     record = lab.view.names[PARKED_KEYS_ID].record
     assert "proof_key" in record.owner
     assert "proof_key" not in repr(record)

@@ -1,4 +1,4 @@
-"""Whose crash a finished rollout reports, and to whom."""
+"""Tests which crashed services a finished rollout reports, and who may see their names."""
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_deci
 
 
 async def list_doubts(lab, principal, *, owner_decides=False):
-    """Roll blue's secret back, which crashes red's service."""
+    """Roll back team blue's secret, crash team red's service, and return the rollout's warnings."""
     await add_teams(lab)
     await lab.secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
@@ -43,5 +43,5 @@ async def test_crashed_service_is_named_only_to_those_who_see_it(lab, principal,
 
 
 @pytest.mark.threat("T-150")
-async def test_other_teams_crash_does_not_count_while_the_owner_decides(lab):
+async def test_other_teams_crash_is_not_reported_with_owner_decides(lab):
     assert await list_doubts(lab, ADMIN, owner_decides=True) == []

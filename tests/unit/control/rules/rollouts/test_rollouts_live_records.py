@@ -1,11 +1,11 @@
-"""Records looked up as they are asked for."""
+"""`LiveRecords` is a mapping that looks up each record on demand."""
 
 import pytest
 
 from strongroom.cluster.control.rules.rollouts.rollouts import LiveRecords
 
 
-def test_it_shows_what_is_there_when_it_is_asked() -> None:
+def test_live_records_reflect_later_changes_of_their_source() -> None:
     rows = {"a": 1}
     live = LiveRecords(rows.get, lambda: iter(rows))
     assert live["a"] == 1
@@ -20,21 +20,21 @@ def test_it_shows_what_is_there_when_it_is_asked() -> None:
         live["a"]
 
 
-def test_what_is_not_shown_is_not_there() -> None:
+def test_live_records_omit_keys_whose_lookup_returns_none() -> None:
     rows = {"a": 1, "b": 2}
     even = LiveRecords(lambda key: n if (n := rows.get(key, 1)) % 2 == 0 else None, rows.__iter__)
     assert dict(even) == {"b": 2}
     assert "a" not in even
 
 
-def test_looking_one_up_looks_at_no_other() -> None:
-    asked: list[str] = []
+def test_live_records_look_up_only_the_requested_key() -> None:
+    lookups: list[str] = []
 
     def find(key: str) -> int:
-        asked.append(key)
+        lookups.append(key)
         return 1
 
     live = LiveRecords(find, lambda: iter(str(n) for n in range(1_000)))
     assert live["7"] == 1
     assert "8" in live
-    assert asked == ["7", "8"]
+    assert lookups == ["7", "8"]

@@ -1,4 +1,4 @@
-"""Which policy a rollout goes by."""
+"""Tests how a rollout's policy is combined from the update policies of its services."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records.services import FailureAction, ServiceSpec, UpdatePolicy
 
 
-def test_the_strictest_policy_of_the_services_holds() -> None:
+def test_rollout_uses_the_strictest_policy_of_its_services() -> None:
     specs = [
         ServiceSpec(update=UpdatePolicy(parallelism=5, on_failure=FailureAction.CONTINUE)),
         ServiceSpec(update=UpdatePolicy(canary=2, monitor_s=3.0, patience_s=90.0)),
@@ -16,10 +16,10 @@ def test_the_strictest_policy_of_the_services_holds() -> None:
     assert policy_for(specs) == UpdatePolicy(
         parallelism=2, delay_s=1.0, canary=2, monitor_s=3.0, patience_s=90.0
     )
-    said = policy_for(specs, PolicyChange(canary=0, on_failure=FailureAction.ROLLBACK))
-    assert said is not None
-    assert said.canary == 0
-    assert said.on_failure == FailureAction.ROLLBACK
+    overridden = policy_for(specs, PolicyChange(canary=0, on_failure=FailureAction.ROLLBACK))
+    assert overridden is not None
+    assert overridden.canary == 0
+    assert overridden.on_failure == FailureAction.ROLLBACK
     assert policy_for([ServiceSpec()]) is None
     assert policy_for(specs, PolicyChange(at_once=True)) is None
 

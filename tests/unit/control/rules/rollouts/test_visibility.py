@@ -62,7 +62,7 @@ def read_rollouts(lab, principal, rollout_id):
     return str([progress, status.list(principal)])
 
 
-async def read_the_rest(lab, principal):
+async def read_other_reports(lab, principal):
     finders = (
         object_findings.failing_services,
         object_findings.paused_rollouts,
@@ -80,14 +80,14 @@ async def read_the_rest(lab, principal):
 
 @pytest.mark.threat("T-207")
 @pytest.mark.parametrize("case", CASES)
-async def test_only_those_who_see_the_service_read_its_agents_text(lab, case):
+async def test_agents_error_text_is_shown_only_to_operators_who_see_the_service(lab, case):
     rollout_id = await fail_rotation(lab, *CASES[case])
     blue = lab.principal(Kind.OPERATOR, "ann", "1")
-    assert CANARY not in read_rollouts(lab, blue, rollout_id) + await read_the_rest(lab, blue)
+    assert CANARY not in read_rollouts(lab, blue, rollout_id) + await read_other_reports(lab, blue)
     red = dataclasses.replace(blue, grants={**blue.grants, ("team", "red"): Level.VIEW})
     for principal in (red, ADMIN, AUDITOR):
         assert TEXT in read_rollouts(lab, principal, rollout_id)
-        assert CANARY in await read_the_rest(lab, principal)
+        assert CANARY in await read_other_reports(lab, principal)
 
 
 @pytest.mark.control("T-207", without="cluster/control/rules/rollouts/visibility.py::hide_error")
@@ -123,5 +123,5 @@ OVERRULE = describe_overruling("db")
         (f"trial on n1: a; {CANARY} on {CANARY}: b", f"trial on n1: {HIDDEN}"),
     ],
 )
-def test_the_managers_own_words_stay_in_a_reason(stored, shown):
+def test_hiding_agent_errors_keeps_the_managers_text_in_a_rollouts_reason(stored, shown):
     assert visibility.hide_errors_in(stored, {"pay"}, "n1|n2") == shown

@@ -1,4 +1,4 @@
-"""A rollout that waits says what for."""
+"""An unfinished rollout reports what it is waiting for."""
 
 from strongroom.cluster.client.rollout_report import is_rollback
 from strongroom.cluster.control.operations.rollouts import RolloutStatus
@@ -9,30 +9,32 @@ from tests.unit.control.lab import ADMIN, ControlLab, drafted
 from tests.unit.control.rollout_lab import Fleet
 
 
-def inspect(lab: ControlLab, rollout: str):
+def inspect_rollout(lab: ControlLab, rollout: str):
     status = RolloutStatus(lab.requests)
     progress = status.inspect(ADMIN, rollout)
     status.add_wait(ADMIN, progress)
     return progress
 
 
-async def test_a_replica_without_a_node_is_the_reason(lab: ControlLab) -> None:
+async def test_rollout_reports_waiting_for_a_replica_without_a_node(lab: ControlLab) -> None:
     node = await lab.join("n1")
     created = await lab.services.create(lab.context(), drafted("web", replicas=2))
     rollout, duty = str(created.body["rollout"]), lab.duty()
     await lab.settle(duty)
     shortage = "1 of 2 replicas wait for a node: every ready node has a task of it already"
-    assert inspect(lab, rollout)["waiting"] == f"files are not confirmed yet on n1; {shortage}"
+    assert (
+        inspect_rollout(lab, rollout)["waiting"] == f"files are not confirmed yet on n1; {shortage}"
+    )
     await lab.mounted("web", node, {})
     await lab.settle(duty)
-    progress = inspect(lab, rollout)
+    progress = inspect_rollout(lab, rollout)
     assert progress["waiting"] == shortage
     assert progress["reason"] == ""
     other = await lab.join("n2")
     await lab.settle(duty)
     await lab.mounted("web", other, {})
     await lab.settle(duty)
-    assert "waiting" not in inspect(lab, rollout)
+    assert "waiting" not in inspect_rollout(lab, rollout)
 
 
 async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -> None:
@@ -43,30 +45,40 @@ async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -
     for node in (second, third):
         await fleet.lab.state(node, NodeState.DOWN)
     name = fleet.lab.view.nodes[third].record.name
-    progress = inspect(fleet.lab, rollout)
+    progress = inspect_rollout(fleet.lab, rollout)
     assert progress["waiting"] == f"node {name} is down"
     assert progress["nodes_down"] == [name]
 
 
-async def test_a_rollout_in_steps_names_its_monitoring_and_its_delay(fleet: Fleet) -> None:
+async def test_staged_rollout_reports_waiting_for_monitoring_and_delay(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft(parallelism=1, monitor_s=10.0, delay_s=60.0))
     rollout = await fleet.rotate()
-    assert inspect(fleet.lab, rollout)["waiting"].startswith("files or health are not confirmed")
+    assert inspect_rollout(fleet.lab, rollout)["waiting"].startswith(
+        "files or health are not confirmed"
+    )
     await fleet.report()
-    assert inspect(fleet.lab, rollout)["waiting"].startswith("tasks are being monitored on ")
+    assert inspect_rollout(fleet.lab, rollout)["waiting"].startswith(
+        "tasks are being monitored on "
+    )
     fleet.lab.clock.advance(11)
     await fleet.settle()
-    assert inspect(fleet.lab, rollout)["waiting"] == "the delay before the next tasks has not ended"
+    assert (
+        inspect_rollout(fleet.lab, rollout)["waiting"]
+        == "the delay before the next tasks has not ended"
+    )
 
 
-async def test_a_rollback_is_told_from_a_rotation(fleet: Fleet) -> None:
-    """Also while the rotation that it undoes is unfinished."""
+async def test_rollout_progress_distinguishes_rollback_from_rotation(fleet: Fleet) -> None:
+    """The rollback undoes an unfinished rotation first, and then a finished one."""
     await fleet.set_up()
     for finishes in (False, True):
         rotation = await fleet.rotate()
-        while finishes and not inspect(fleet.lab, rotation)["done"]:
+        while finishes and not inspect_rollout(fleet.lab, rotation)["done"]:
             await fleet.report()
         back = await fleet.lab.versions.rollback(fleet.lab.context(), "db", Rollback(version=1))
         await fleet.report()
         rollouts = rotation, str(back.body["rollout"])
-        assert [is_rollback(inspect(fleet.lab, one)) for one in rollouts] == [False, True]
+        assert [is_rollback(inspect_rollout(fleet.lab, rollout)) for rollout in rollouts] == [
+            False,
+            True,
+        ]

@@ -1,4 +1,4 @@
-"""A step over a window of the targets is the step over all of them, whatever happens meanwhile."""
+"""Advancing a rollout incrementally gives the same result as evaluating all of its targets."""
 
 import random
 from collections import Counter
@@ -35,7 +35,7 @@ NOTICES = [""] * 4 + [RESTARTING, COMMAND_RUNS]
 RUNS, ROUNDS = 60, 40
 
 
-class World:
+class RandomRollout:
     """A view with one rollout, in which records change at random."""
 
     def __init__(self, draw):
@@ -108,7 +108,7 @@ class World:
         ))  # fmt: skip
 
     def change(self):
-        """Let most released tasks report, and perhaps something else happen."""
+        """Let most updated tasks report their status, then apply at most one random event."""
         draw, rollout = self.draw, self.rollout
         self.now_s += draw.choice([0, 0.5, 1])
         for target in rollout.targets:
@@ -139,10 +139,10 @@ class World:
         draw.choice(rare if draw.random() < 0.06 else [*events, lambda: None])()
 
 
-def test_a_step_over_a_window_is_the_step_over_all_targets(seed):
+def test_incremental_rollout_step_equals_a_step_over_all_targets(seed):
     ways = Counter()
     for run in range(RUNS):
-        world, window = World(random.Random(seed + run)), None
+        world, window = RandomRollout(random.Random(seed + run)), None
         for _ in range(ROUNDS):
             rollout, now_s = world.rollout, world.now_s
             facts = facts_of(world.view, SERVICES)

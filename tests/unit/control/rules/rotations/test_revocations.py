@@ -1,4 +1,4 @@
-"""A revocation stays owed until its hook has made it, or another version will."""
+"""A revocation stays pending until its hook runs, or a version with the same value takes over."""
 
 import msgspec
 import pytest
@@ -14,8 +14,8 @@ OWED = (OwedRevocation(1, "present", "a"), OwedRevocation(1, "former", "b"))
     ("hook", "remaining"),
     [("present", {("former", "b")}), ("former", {("present", "a"), ("former", "b")})],
 )
-def test_value_that_is_in_use_again_stays_owed_only_to_a_former_hook(hook, remaining) -> None:
-    """The present hook revokes it later, as the version that has the value now."""
+def test_reused_value_keeps_a_pending_revocation_only_for_a_former_hook(hook, remaining) -> None:
+    """The current hook revokes the value later, together with the version that has it now."""
     schedule = RotationSchedule(0.0, "password", hook="present")
     before = msgspec.structs.replace(secret("db", 1, 2), schedule=schedule, revocations=OWED)
     after = with_revoked(before, 1, hook, None, ())

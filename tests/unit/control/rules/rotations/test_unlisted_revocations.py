@@ -1,4 +1,4 @@
-"""What a store of format 2 owed is revoked after its upgrade."""
+"""Store format 2 cannot list pending revocations, so they are found after the upgrade."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -35,7 +35,7 @@ async def rotate(old: RotationLab) -> None:
 
 
 async def upgrade(old: RotationLab) -> None:
-    """Change the format alone, as `upgrade finish` of any release does."""
+    """Change only the store's format number, as `upgrade finish` does in every release."""
     store, placement = old.control.store, old.control.duty()
     await old.control.settle(placement)
     await store.replace_keyring(replace(store.keyring, format=FORMAT_3))
@@ -48,11 +48,13 @@ async def unpin(old: RotationLab) -> None:
 
 
 @pytest.mark.parametrize("rotations", [1, 2])
-async def test_pinned_password_is_revoked_with_its_pin(old: RotationLab, rotations: int) -> None:
+async def test_pinned_password_is_revoked_when_unpinned_after_the_upgrade(
+    old: RotationLab, rotations: int
+) -> None:
     for _ in range(rotations):
         await rotate(old)
     await upgrade(old)
-    assert [(one["version"], one["state"]) for one in old.shown()["revocations"]] == [(1, "pinned")]
+    assert [(row["version"], row["state"]) for row in old.shown()["revocations"]] == [(1, "pinned")]
     await old.carry_out(2)
     assert b"first" in old.party.accepted
     await unpin(old)
@@ -61,7 +63,7 @@ async def test_pinned_password_is_revoked_with_its_pin(old: RotationLab, rotatio
     assert old.rotation.error == ""
 
 
-async def test_password_whose_pin_is_gone_already_is_revoked(old: RotationLab) -> None:
+async def test_password_unpinned_before_the_upgrade_is_revoked_after_it(old: RotationLab) -> None:
     await rotate(old)
     await unpin(old)
     assert b"first" in old.party.accepted
@@ -70,7 +72,7 @@ async def test_password_whose_pin_is_gone_already_is_revoked(old: RotationLab) -
     assert old.party.accepted == {old.value()}
 
 
-async def test_password_replaced_by_hand_waits_for_a_confirmed_successor(old: RotationLab) -> None:
+async def test_manually_replaced_password_is_revoked_by_the_next_hook_rotation(old: RotationLab):
     await old.control.secrets.rotate(old.control.context(), "db", SecretBytes(b"by hand"))
     await upgrade(old)
     await unpin(old)
@@ -87,7 +89,7 @@ async def test_abandoned_revocation_is_not_listed_again(old: RotationLab) -> Non
     assert old.shown()["revocations"] == []
 
 
-async def test_first_hook_owes_no_version_from_before_it(old: RotationLab) -> None:
+async def test_newly_added_hook_need_not_revoke_earlier_versions(old: RotationLab) -> None:
     await old.scheduled.set_schedule(old.control.context(), "db", ScheduleDraft(hook=""))
     await rotate(old)
     await upgrade(old)

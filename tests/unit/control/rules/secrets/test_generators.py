@@ -38,7 +38,7 @@ def test_password_is_of_letters_that_need_no_quoting(seed: int) -> None:
 
 
 @pytest.mark.parametrize("kind", ["password", "hex"])
-def test_draws_differ(seed: int, kind: str) -> None:
+def test_generated_values_are_distinct(seed: int, kind: str) -> None:
     entropy = SeededEntropy(seed)
     assert len({recipe(kind).make(entropy).reveal() for _ in range(100)}) == 100
 
@@ -87,7 +87,7 @@ def test_length_has_a_default(kind: str, length: int) -> None:
         ("PASSWORD", 0),
     ],
 )
-def test_what_is_too_weak_or_too_long_is_refused(kind: str, length: int) -> None:
+def test_unknown_generator_or_invalid_length_is_refused(kind: str, length: int) -> None:
     with pytest.raises(InvalidRequest):
         recipe(kind, length)
 
@@ -96,8 +96,8 @@ def test_what_is_too_weak_or_too_long_is_refused(kind: str, length: int) -> None
 
 
 @dataclass(frozen=True)
-class Slow(Recipe):
-    """A value that is made once the test lets it; `begun` has whose."""
+class BlockingRecipe(Recipe):
+    """A recipe that blocks until `may_end` is set. `begun` counts the calls of each caller."""
 
     begun: Counter[str] = field(default_factory=Counter)
     may_end: threading.Event = field(default_factory=threading.Event)
@@ -110,36 +110,36 @@ class Slow(Recipe):
 
 
 @pytest.mark.threat("T-71")
-async def test_few_values_are_made_at_once_and_one_of_each_caller(seed: int) -> None:
-    """Who asks for ten, and goes away, leaves room for others and takes no more threads."""
+async def test_generator_pool_limits_concurrency_in_total_and_per_caller(seed: int) -> None:
+    """A caller who requests ten values and cancels one neither blocks others nor adds threads."""
     maker, begun, may_end = GeneratorPool(SeededEntropy(seed)), Counter[str](), threading.Event()
-    asked = []
+    tasks = []
     for caller in ("red",) * 10 + ("blue", "green"):
-        slow = Slow(Generator.PASSWORD, 32, begun, may_end, caller)
-        asked.append(asyncio.create_task(maker.make(slow, caller)))
+        slow = BlockingRecipe(Generator.PASSWORD, 32, begun, may_end, caller)
+        tasks.append(asyncio.create_task(maker.make(slow, caller)))
         await asyncio.sleep(0)
     try:
         await asyncio.to_thread(
             wait_until, lambda: begun.total() == MAX_CONCURRENT, "two are begun"
         )
         assert begun == {"red": 1, "blue": 1}
-        asked[0].cancel()
-        await asyncio.wait(asked[:1])
+        tasks[0].cancel()
+        await asyncio.wait(tasks[:1])
         await asyncio.sleep(0.05)
         assert begun.total() == MAX_CONCURRENT
     finally:
         may_end.set()
-    await asyncio.gather(*asked[1:])
+    await asyncio.gather(*tasks[1:])
     assert begun == {"red": 10, "blue": 1, "green": 1}
 
 
-def made(text: str, seed: int) -> str:
+def generate_text(text: str, seed: int) -> str:
     return recipe(text).make(SeededEntropy(seed)).reveal().decode()
 
 
-def test_text_is_copied_and_each_part_is_drawn_anew(seed: int) -> None:
+def test_format_keeps_literal_text_and_fills_each_random_part_separately(seed: int) -> None:
     text = '{"user": "wäb_{a:8}", "in": {"password": "{b:32}"}, "again": "{b:32}", "k": "{h:64}"}'
-    found = json.loads(made(text, seed))
+    found = json.loads(generate_text(text, seed))
     assert re.fullmatch(r"wäb_[a-z2-7]{8}", found["user"])
     assert re.fullmatch(r"[A-Za-z0-9_-]{32}", found["in"]["password"])
     assert re.fullmatch(r"[0-9a-f]{64}", found["k"])
@@ -148,11 +148,11 @@ def test_text_is_copied_and_each_part_is_drawn_anew(seed: int) -> None:
 
 @pytest.mark.parametrize(("letter", "size"), [("a", 32), ("b", 64), ("h", 16)])
 def test_every_character_of_an_alphabet_is_drawn(letter: str, size: int, seed: int) -> None:
-    assert len(set(made(f"{{{letter}:4096}}", seed))) == size
+    assert len(set(generate_text(f"{{{letter}:4096}}", seed))) == size
 
 
 @pytest.mark.parametrize("text", ["{b:16}", "{a:20}", "{h:24}", "pw-{b:16}{b:1}", "{a: 1} {b:16}"])
-def test_96_random_bits_in_one_part_suffice(text: str) -> None:
+def test_format_with_96_random_bits_in_one_part_is_accepted(text: str) -> None:
     assert recipe(text).generator.value == text
 
 
@@ -173,7 +173,7 @@ def test_96_random_bits_in_one_part_suffice(text: str) -> None:
         ("{b:16}" + "x" * MAX_FORMAT, "a format is text"),
     ],
 )
-def test_other_formats_are_refused_with_the_reason(text: str, reason: str) -> None:
+def test_weak_or_malformed_formats_are_refused_with_the_reason(text: str, reason: str) -> None:
     with pytest.raises(InvalidRequest, match=reason):
         recipe(text)
 
@@ -184,7 +184,7 @@ def test_a_format_takes_no_length() -> None:
 
 
 @pytest.mark.parametrize("generator", ["password", "{b:16}"])
-def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> None:
+def test_generated_password_never_starts_with_a_hyphen(seed: int, generator: str) -> None:
     entropy = SeededEntropy(seed)
     first = {recipe(generator).make(entropy).reveal()[:1] for _ in range(3_000)}
     assert len(first) == 63
@@ -192,8 +192,9 @@ def test_password_is_never_taken_for_an_option(seed: int, generator: str) -> Non
 
 
 @pytest.mark.parametrize(("generator", "length"), [("ssh-ed25519", 0), ("rsa", 2048)])
-def test_openssh_loads_the_key(tmp_path: Path, generator: str, length: int) -> None:
-    """And finds the public half that the manager shows."""
+def test_openssh_loads_generated_key_and_derives_the_same_public_key(
+    tmp_path: Path, generator: str, length: int
+) -> None:
     made = recipe(generator, length)
     value = made.make(Entropy())
     (tmp_path / "key").touch(0o600)

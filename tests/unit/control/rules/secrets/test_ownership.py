@@ -1,6 +1,6 @@
-"""Who decides the rotation of a shared secret, over a real store.
+"""Tests whether another team's failing service can stop the rotation of a shared secret.
 
-Blue owns `db` and the service `pay`. Red may use `db`, and its service `trial` is never healthy.
+Team blue owns `db` and the service `pay`. Team red's service `trial` fails with each new version.
 """
 
 import msgspec
@@ -36,7 +36,7 @@ CHECK = HealthDraft(command=["/bin/check"])
 ROLLS_BACK = UpdateDraft(on_failure=FailureAction.ROLLBACK)
 
 
-class Shared:
+class SharedSecret:
     def __init__(self, lab):
         self.lab = lab
         self.duty = lab.duty()
@@ -56,17 +56,17 @@ class Shared:
         service = self.lab.view.service_by_name(name).record
         return self.lab.view.tasks[task_id(service.id, self.node)].record
 
-    def has(self):
+    def get_versions(self):
         """Return the versions that `pay` and `trial` are assigned."""
         secret = self.lab.view.secret_by_name("db").record
         held = (self.lab.view.holds.version(self.task(n), SecretId(secret.id)) for n in NAMES)
-        return tuple(one or secret.primary.number for one in held)
+        return tuple(number or secret.primary.number for number in held)
 
     async def run(self, rounds=5):
-        """Let the agent carry out what it is assigned, and report it."""
+        """Run placement, and report each service's assigned version and health, `rounds` times."""
         for _ in range(rounds):
             await self.lab.settle(self.duty)
-            for name, number in zip(NAMES, self.has(), strict=True):
+            for name, number in zip(NAMES, self.get_versions(), strict=True):
                 await self.lab.mounted(name, self.node, {"db": number}, self.errors.get(name, ""))
                 status = self.lab.view.task_statuses[self.task(name).id].record
                 is_healthy = name not in self.failing or number == 1
@@ -79,7 +79,7 @@ class Shared:
         self.rollout = response.body["rollout"]
         await self.run(rounds)
 
-    def shown(self):
+    def inspect_rollout(self):
         return RolloutStatus(self.lab.requests).inspect(self.ann, self.rollout)
 
 
@@ -88,25 +88,25 @@ NAMES = ("pay", "trial")
 
 @pytest.fixture
 def shared(lab):
-    return Shared(lab)
+    return SharedSecret(lab)
 
 
-async def test_owner_is_told_that_another_team_undid_the_rotation(shared):
+async def test_owner_sees_that_another_teams_service_rolled_back_the_rotation(shared):
     await shared.set_up()
     await shared.rotate()
-    shown = shared.shown()
-    assert shared.has() == (1, 1)
+    shown = shared.inspect_rollout()
+    assert shared.get_versions() == (1, 1)
     assert shown["state"] == "rolled_back"
     assert "another team's service on n1: unhealthy" in shown["reason"]
     assert "`strongroom secret update db --owner-decides`" in shown["reason"]
     assert "trial" not in str(shown)
     await let_owner_decide(shared.lab)
     await shared.rotate()
-    assert shared.has() == (3, 3)
-    assert shared.shown()["state"] == "finished"
+    assert shared.get_versions() == (3, 3)
+    assert shared.inspect_rollout()["state"] == "finished"
 
 
-async def test_other_team_is_not_told_to_overrule_itself(shared):
+async def test_owner_decides_advice_is_not_shown_to_the_other_team(shared):
     await shared.set_up()
     await shared.rotate()
     grants = {("team", "red"): Level.CONTROL, ("team", "blue"): Level.USE}
@@ -115,79 +115,85 @@ async def test_other_team_is_not_told_to_overrule_itself(shared):
     assert shown["reason"] == "trial on n1: unhealthy"
 
 
-async def test_owner_overrules_a_pause(shared):
+async def test_owner_decides_lets_a_rollout_paused_by_another_team_finish(shared):
     await shared.set_up(UpdateDraft())
     await shared.rotate()
-    assert shared.shown()["state"] == "paused"
-    assert "--owner-decides" in shared.shown()["reason"]
+    assert shared.inspect_rollout()["state"] == "paused"
+    assert "--owner-decides" in shared.inspect_rollout()["reason"]
     await let_owner_decide(shared.lab)
     await RolloutActions(shared.lab.requests).resume(shared.lab.context(shared.ann), shared.rollout)
     await shared.run()
-    assert shared.has() == (2, 2)
-    assert shared.shown()["state"] == "finished"
+    assert shared.get_versions() == (2, 2)
+    assert shared.inspect_rollout()["state"] == "finished"
 
 
 @pytest.mark.threat("T-150")
 @pytest.mark.parametrize("protect", [let_owner_decide, expose])
 @pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
-async def test_foreign_service_neither_pauses_nor_undoes(shared, protect, blue):
+async def test_other_teams_service_cannot_stop_owner_decided_or_exposed_rotation(
+    shared, protect, blue
+):
     slow = UpdateDraft(on_failure=FailureAction.ROLLBACK, parallelism=1, delay_s=3600)
     await shared.set_up(slow, **blue)
     await protect(shared.lab)
     await shared.rotate()
-    assert shared.has() == (2, 2)
-    assert shared.shown()["state"] == "finished"
+    assert shared.get_versions() == (2, 2)
+    assert shared.inspect_rollout()["state"] == "finished"
 
 
 @pytest.mark.control("T-150", without="cluster/control/rules/secrets/ownership.py::Ownership")
-async def test_setting_is_what_keeps_the_rotation(shared, monkeypatch):
+async def test_without_the_ownership_check_another_team_rolls_back_the_rotation(
+    shared, monkeypatch
+):
     await shared.set_up()
     await let_owner_decide(shared.lab)
     await shared.rotate()
-    assert shared.has() == (2, 2)
+    assert shared.get_versions() == (2, 2)
     monkeypatch.setattr(Ownership, "is_foreign", lambda *_: False)
     await shared.rotate()
-    assert shared.has() == (2, 2)
-    assert shared.shown()["version"] == 3
+    assert shared.get_versions() == (2, 2)
+    assert shared.inspect_rollout()["version"] == 3
 
 
-async def test_setting_can_be_turned_off(shared):
+async def test_owner_decides_can_be_turned_off(shared):
     await shared.set_up()
     await let_owner_decide(shared.lab)
     await let_owner_decide(shared.lab, decides=False)
     await shared.rotate()
-    assert shared.has() == (1, 1)
+    assert shared.get_versions() == (1, 1)
 
 
 @pytest.mark.parametrize("blue", [{}, {"health": CHECK, "update": ROLLS_BACK}])
-async def test_foreign_service_without_its_files_is_reported_and_stops_nothing(shared, blue):
+async def test_other_teams_delivery_error_is_reported_but_causes_no_rollback(shared, blue):
     await shared.set_up(**blue)
     await let_owner_decide(shared.lab)
     shared.errors["trial"] = "no space"
     await shared.rotate()
-    shown = shared.shown()
-    assert shared.has() == (2, 2)
+    shown = shared.inspect_rollout()
+    assert shared.get_versions() == (2, 2)
     assert shown["state"] == "failed"
     assert shown["reason"] == "another team's service on n1: its agent reports an error"
 
 
-async def test_owners_own_check_still_counts_and_followers_come_last(shared):
+async def test_owners_services_are_updated_first_and_can_still_cause_a_rollback(shared):
     await shared.set_up(health=CHECK, update=ROLLS_BACK)
     await let_owner_decide(shared.lab)
     shared.failing = {"pay"}
     await shared.rotate(rounds=0)
-    assert shared.has() == (2, 1)
+    assert shared.get_versions() == (2, 1)
     await shared.run()
-    assert shared.has() == (1, 1)
-    assert shared.shown()["state"] == "rolled_back"
-    assert "--owner-decides" not in shared.shown()["reason"]
+    assert shared.get_versions() == (1, 1)
+    assert shared.inspect_rollout()["state"] == "rolled_back"
+    assert "--owner-decides" not in shared.inspect_rollout()["reason"]
 
 
 @pytest.mark.parametrize(
     ("labels", "is_foreign"),
     [(BLUE, False), (RED, True), ({}, False), ({**RED, "env": "all"}, True), ({"ci": "x"}, True)],
 )
-async def test_no_further_label_makes_a_service_the_owners(lab, labels, is_foreign):
+async def test_extra_label_does_not_make_another_teams_service_count_as_owners(
+    lab, labels, is_foreign
+):
     await add_teams(lab)
     both = TeamDraft(name="operations", grants={"env=all": "control", "team=blue": "control"})
     await Teams(lab.requests).create(lab.context(), both)
@@ -206,14 +212,14 @@ async def test_only_an_operator_rolls_back_to_an_exposed_version(shared):
     shared.failing = {"pay"}
     await expose(shared.lab)
     await shared.rotate()
-    shown = shared.shown()
-    assert shared.has()[0] == 2
+    shown = shared.inspect_rollout()
+    assert shared.get_versions()[0] == 2
     assert shown["state"] == "paused"
     assert shown["before_exposed"] is True
     assert "a version that an evicted node had" in shown["reason"]
     actions = RolloutActions(shared.lab.requests)
     await actions.rollback(shared.lab.context(shared.ann), shared.rollout)
-    assert shared.has() == (1, 1)
+    assert shared.get_versions() == (1, 1)
 
 
 @pytest.mark.control(
@@ -224,11 +230,11 @@ async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
     shared.failing = {"pay"}
     await expose(shared.lab)
     await shared.rotate()
-    assert shared.has()[0] == 2
+    assert shared.get_versions()[0] == 2
     monkeypatch.setattr(rollbacks, "_restores_exposed", lambda *_: False)
     await RolloutActions(shared.lab.requests).resume(shared.lab.context(), shared.rollout)
     await shared.run()
-    assert shared.has()[0] == 1
+    assert shared.get_versions()[0] == 1
 
 
 async def test_failed_update_does_not_return_to_an_exposed_secret(fleet):
@@ -267,12 +273,16 @@ async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
     assert hooked.rotation.step == RotationStep.FAILED
     assert hooked.secret.primary.number == primary
     assert hooked.value() in hooked.party.accepted
-    owed = [one for one in hooked.findings() if "version 1 of secret db must still be" in one]
+    owed = [
+        finding
+        for finding in hooked.findings()
+        if "version 1 of secret db must still be" in finding
+    ]
     assert len(owed) == is_exposed
 
 
 @pytest.mark.parametrize("protect", [None, let_owner_decide, expose])
-async def test_foreign_pin_does_not_keep_the_old_credential_valid(hooked, protect):
+async def test_other_teams_pin_blocks_revocation_unless_owner_decides_or_exposed(hooked, protect):
     lab = hooked.control
     pin = [ReferenceDraft(source="db", version=1)]
     await lab.service("trial", labels=RED, uid=21_001, references=pin)
@@ -281,10 +291,10 @@ async def test_foreign_pin_does_not_keep_the_old_credential_valid(hooked, protec
     await hooked.start()
     await hooked.carry_out()
     assert (b"first" in hooked.party.accepted) is (protect is None)
-    assert bool(pin_findings(lab)) is (protect is not None)
+    assert bool(list_pin_findings(lab)) is (protect is not None)
 
 
-def pin_findings(lab, team="red"):
+def list_pin_findings(lab, team="red"):
     member = Principal(None, team, Role.MEMBER, grants={("team", team): Level.CONTROL})
     return [finding["why"] for finding in revoked_pins(lab.view, member)]
 
@@ -296,13 +306,13 @@ async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
     await let_owner_decide(lab)
     await hooked.start()
     await hooked.carry_out()
-    (named,) = pin_findings(lab)
+    (named,) = list_pin_findings(lab)
     assert named.startswith("service trial pins version 1 of secret db, which was revoked")
-    (counted,) = pin_findings(lab, "blue")
+    (counted,) = list_pin_findings(lab, "blue")
     assert counted == "pins of versions that were revoked: 1; an admin sees which"
     draft = ServiceDraft(references=[ReferenceDraft(source="db")], gid=21_001, **trial)
     await lab.services.update(lab.context(), "trial", draft)
-    assert pin_findings(lab) == []
+    assert list_pin_findings(lab) == []
 
 
 async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):

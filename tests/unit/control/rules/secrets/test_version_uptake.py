@@ -1,4 +1,4 @@
-"""What a task's notice means for a rotation, judged by what the third party accepts."""
+"""An old password is revoked only after the agent reports that the program uses the new one."""
 
 import pytest
 from msgspec.structs import replace
@@ -30,7 +30,7 @@ UNDELIVERED = [SIGNAL_WAITS, NOT_RESTARTED, f"{IN_ENVIRONMENT}; no program handl
 
 
 async def report(rotating, notice, after_s=0.0):
-    """Let the managers work, while the agent sends `notice` with every version but the first."""
+    """Run the duties while the agent reports `notice` for every version except the first."""
     lab, duty = rotating.control, rotating.duty()
     lab.clock.advance(after_s)
     for _ in range(10):
@@ -61,7 +61,7 @@ def is_revoked(rotating):
 
 @pytest.mark.parametrize("canary", [0, 1])
 @pytest.mark.parametrize("notice", [RESTARTING, UNPROVEN, COMMAND_RUNS, *UNDELIVERED])
-async def test_old_password_is_valid_until_the_new_one_is_taken_up(rotating, notice, canary):
+async def test_old_password_is_valid_until_the_program_uses_the_new_one(rotating, notice, canary):
     await update_service(rotating, update=UpdateDraft(canary=canary))
     await rotate(rotating, notice)
     assert rotating.party.actions() == [HookAction.PREPARE]
@@ -73,7 +73,9 @@ async def test_old_password_is_valid_until_the_new_one_is_taken_up(rotating, not
 @pytest.mark.parametrize(
     ("notice", "canary"), [(RESTARTING, 0), (UNPROVEN, 0), (SIGNAL_WAITS, 0), (COMMAND_RUNS, 1)]
 )
-async def test_wait_ends_with_the_patience_of_the_service(rotating, notice, canary):
+async def test_revocation_waits_for_the_program_only_until_the_services_timeout(
+    rotating, notice, canary
+):
     await update_service(rotating, update=UpdateDraft(canary=canary, patience_s=90))
     await rotate(rotating, notice)
     await report(rotating, notice, after_s=89)
@@ -83,7 +85,7 @@ async def test_wait_ends_with_the_patience_of_the_service(rotating, notice, cana
 
 
 @pytest.mark.threat("T-198")
-async def test_wait_for_the_proof_ends_also_with_a_process_check(rotating):
+async def test_wait_for_an_unproven_restart_times_out_despite_a_process_check(rotating):
     await update_service(rotating, health=HealthDraft(process=True))
     await report(rotating, "")
     await rotate(rotating, UNPROVEN)
@@ -94,7 +96,7 @@ async def test_wait_for_the_proof_ends_also_with_a_process_check(rotating):
 
 
 @pytest.mark.threat("T-198")
-async def test_crash_that_the_rollout_has_not_recorded_yet_ends_no_wait(rotating):
+async def test_crash_not_yet_recorded_in_the_rollout_still_delays_revocation(rotating):
     await update_service(rotating, health=HealthDraft(process=True))
     await report(rotating, "")
     await rotate(rotating, UNPROVEN)
@@ -105,7 +107,7 @@ async def test_crash_that_the_rollout_has_not_recorded_yet_ends_no_wait(rotating
 
 
 @pytest.mark.parametrize("patience_s", [5, 300])
-async def test_patience_of_one_rotation_overrides_that_of_the_service(rotating, patience_s):
+async def test_rotations_timeout_overrides_that_of_the_service(rotating, patience_s):
     lab, change = rotating.control, PolicyChange(patience_s=patience_s)
     started = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"next"), policy=change)
     await report(rotating, RESTARTING)
@@ -115,7 +117,7 @@ async def test_patience_of_one_rotation_overrides_that_of_the_service(rotating, 
 
 
 @pytest.mark.parametrize("notice", [IN_ENVIRONMENT, IN_ENVIRONMENT[:-9]])
-async def test_old_environment_delays_nothing(rotating, notice):
+async def test_old_value_in_a_process_environment_does_not_delay_revocation(rotating, notice):
     await rotate(rotating, notice)
     assert is_revoked(rotating)
 
@@ -126,21 +128,21 @@ async def test_failed_notification_is_not_awaited_without_a_hook(rotating):
     assert rotating.rotation.step == "done"
 
 
-async def test_revocation_is_owed_until_the_failed_program_runs(rotating):
+async def test_revocation_stays_pending_until_the_crashed_program_runs_again(rotating):
     await rotate(rotating, RESTART_FAILED, overlap_s=5.0)
     for notice in (RESTART_FAILED, RESTARTING, UNPROVEN):
         await report(rotating, notice, after_s=600)
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await report(rotating, RESTART_FAILED)
     assert b"first" in rotating.party.accepted
-    assert [one["state"] for one in rotating.shown()["revocations"]] == ["needs_program"]
+    assert [row["state"] for row in rotating.shown()["revocations"]] == ["needs_program"]
     await report(rotating, "")
     assert is_revoked(rotating) is True
     assert rotating.findings() == []
 
 
 @pytest.mark.parametrize("canary", [0, 1])
-async def test_next_rotation_takes_over_from_a_failed_program(rotating, canary):
+async def test_crashed_program_does_not_block_the_next_rotation(rotating, canary):
     await update_service(rotating, update=UpdateDraft(canary=canary))
     await rotate(rotating, RESTART_FAILED)
     await rotate(rotating, RESTART_FAILED)
@@ -159,7 +161,7 @@ async def test_rollback_after_a_failed_program_revokes_the_new_password(rotating
     assert back.body["hook_not_called"] == ""
 
 
-async def test_failed_program_is_remembered_while_its_node_lacks_the_files(rotating):
+async def test_crash_still_delays_revocation_after_the_node_loses_its_files(rotating):
     lab = rotating.control
     await rotate(rotating, RESTART_FAILED)
     (status,) = lab.view.task_statuses.values()
@@ -169,7 +171,7 @@ async def test_failed_program_is_remembered_while_its_node_lacks_the_files(rotat
     assert b"first" in rotating.party.accepted
 
 
-async def test_refused_password_is_taken_back_although_the_program_failed(rotating):
+async def test_unconfirmed_password_is_rolled_back_although_the_program_crashed(rotating):
     rotating.party.refuses.add(HookAction.CONFIRM)
     await rotating.start()
     for _ in range(rotation.ATTEMPTS):
@@ -179,7 +181,7 @@ async def test_refused_password_is_taken_back_although_the_program_failed(rotati
 
 
 @pytest.mark.parametrize(("action", "primary"), [("continue", 2), ("rollback", 1)])
-async def test_explicit_failure_action_decides(rotating, action, primary):
+async def test_on_failure_option_decides_the_outcome_of_a_failed_restart(rotating, action, primary):
     await rotate(rotating, RESTART_FAILED, on_failure=action)
     assert rotating.secret.primary.number == primary
     assert is_revoked(rotating) is True
@@ -206,7 +208,9 @@ async def test_program_that_never_runs_keeps_no_password_valid_for_ever(rotating
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("notice", [RESTARTING, RESTART_FAILED])
 @pytest.mark.parametrize("reason", ["urgent", "exposed", "owner decides"])
-async def test_notice_does_not_delay_what_must_be_revoked(rotating, notice, reason):
+async def test_restart_does_not_delay_urgent_exposed_or_owner_decided_revocation(
+    rotating, notice, reason
+):
     if reason == "exposed":
         await expose(rotating.control)
     elif reason == "owner decides":
@@ -218,7 +222,7 @@ async def test_notice_does_not_delay_what_must_be_revoked(rotating, notice, reas
 
 
 @pytest.mark.control("T-198", without="cluster/control/rules/secrets/version_uptake.py::is_routine")
-async def test_without_the_exception_a_notice_holds_an_urgent_rotation(rotating, monkeypatch):
+async def test_without_the_urgency_check_a_failed_restart_delays_revocation(rotating, monkeypatch):
     await rotate(rotating, RESTART_FAILED, overlap_s=0.0)
     assert is_revoked(rotating)
     monkeypatch.setattr(

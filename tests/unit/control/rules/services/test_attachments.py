@@ -1,17 +1,16 @@
-"""A secret's audit says who gave it to which service, and who took it away."""
+"""A secret's audit log shows who attached it to a service, and who detached it."""
 
 import pytest
 
 from strongroom.cluster.protocol.api.service_specs import OnChangeDraft, ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.control.rollout_lab import CANARY
-from tests.unit.control.rules.owners import found_by
+from tests.unit.control.rules.owners import search_audit
 
 RED = {"team": "red"}
 
 
-async def test_each_change_of_a_service_is_found_by_the_secret(lab):
+async def test_secrets_audit_lists_every_attach_and_detach(lab):
     await lab.secret("db", **RED)
     await lab.secret("db-2", **RED)
     await lab.service("web", "db", labels=RED)
@@ -23,7 +22,7 @@ async def test_each_change_of_a_service_is_found_by_the_secret(lab):
     await lab.services.remove(lab.context(), "web")
     await lab.secrets.remove(lab.context(), "db")
     admin, dan, web = ADMIN.name, DEPLOYER.name, "service/web"
-    assert await found_by(lab, "secret/db") == [
+    assert await search_audit(lab, "secret/db") == [
         (admin, "service.create", web, "attached: secret/db"),
         (dan, "service.update", web, "attached: secret/db-2; detached: secret/db"),
         (admin, "service.rollback", web, "attached: secret/db; detached: secret/db-2"),
@@ -32,32 +31,31 @@ async def test_each_change_of_a_service_is_found_by_the_secret(lab):
     ]
 
 
-async def test_templates_are_named_and_commands_are_not_quoted(lab):
+async def test_audit_names_attached_templates_but_omits_command_text(lab):
     await lab.secret("db")
     await lab.configs.create(
         lab.context(), "url", {}, SecretBytes(b'{{ secret "db" }}'), is_template=True
     )
     references = [ReferenceDraft(source="db"), ReferenceDraft(source="url", config=True)]
     await lab.service("web", references=references, on_change=OnChangeDraft(command=["/bin/x"]))
-    (entry,) = await found_by(lab, "config/url")
+    (entry,) = await search_audit(lab, "config/url")
     assert entry[-1] == "attached: config/url secret/db; new on-change command"
-    assert await found_by(lab, "secret/url") == []
+    assert await search_audit(lab, "secret/url") == []
 
 
 @pytest.mark.parametrize("by_hand", [True, False])
-async def test_rollback_of_a_rollout_is_found(fleet, by_hand):
+async def test_secrets_audit_lists_a_detach_caused_by_a_rollouts_rollback(fleet, by_hand):
     lab = fleet.lab
     await fleet.set_up()
     await lab.secret("next")
-    draft = drafted("app", "next", is_global=True, update=CANARY)
-    updated = await lab.services.update(lab.context(), "app", draft)
+    rollout = await fleet.update_service("next")
     await fleet.settle()
     if by_hand:
-        await fleet.actions.rollback(lab.context(), updated.body["rollout"])
+        await fleet.roll_back(rollout)
     else:
         (canary,) = (node for node in fleet.nodes if lab.view.holds.spec(fleet.task(node)) is None)
         await lab.mounted("app", canary, {"db": 1}, error="no space")
         await fleet.settle()
-    ((_, _, resource, detail),) = await found_by(lab, "secret/next", "rollout")
+    ((_, _, resource, detail),) = await search_audit(lab, "secret/next", "rollout")
     assert detail.endswith("attached: secret/db; detached: secret/next")
     assert "app" in resource + detail

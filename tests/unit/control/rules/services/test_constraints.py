@@ -34,7 +34,7 @@ NODE = NodeRecord(id="n" * 26, name="n1", labels={"zone": "a", "gpu": ""}, creat
         (" node.name  ==  n1 ", True),
     ],
 )
-def test_constraints_say_what_they_mean(text: str, holds: bool) -> None:
+def test_constraints_match_nodes_by_label_name_and_id(text: str, holds: bool) -> None:
     assert parse_constraint(text).holds(NODE) is holds
     (normalised,) = constraint_rules.check([text])
     assert parse_constraint(normalised).holds(NODE) is holds
@@ -45,7 +45,7 @@ def test_constraints_say_what_they_mean(text: str, holds: bool) -> None:
     ["", "node.zone==a", "node.labels.==a", "node.labels.zone=a", "node.labels.zone>a",
      "node.name==a b", "node.name==a;rm", "zone==a", "node.name==n1\nnode.name==n2", "x" * 300],
 )  # fmt: skip
-def test_anything_else_is_refused(text: str) -> None:
+def test_malformed_constraint_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match="write node"):
         parse_constraint(text)
 
@@ -74,12 +74,12 @@ def test_preferences_are_kept_in_their_order() -> None:
         f"spread=node.labels.{'x' * 65}",
     ],
 )
-def test_what_is_not_understood_is_refused(text: str) -> None:
+def test_malformed_placement_preference_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match=r"write spread=node\.labels\.KEY"):
         check_preferences([text])
 
 
-def test_one_label_twice_or_too_many_are_refused() -> None:
+def test_duplicate_or_too_many_placement_preferences_are_refused() -> None:
     many = [f"spread=node.labels.l{number}" for number in range(MAX_PREFERENCES + 1)]
     for texts in (many, [many[0], many[0]]):
         with pytest.raises(InvalidRequest, match="each once"):

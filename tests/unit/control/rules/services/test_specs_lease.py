@@ -1,4 +1,4 @@
-"""The limits of a reference's lease."""
+"""Tests the validation of the lease after which a disconnected node wipes a secret's file."""
 
 import math
 
@@ -10,7 +10,7 @@ from strongroom.cluster.store.records.services import LeaseLoss
 
 
 @pytest.mark.parametrize("lease_s", [None, MIN_LEASE_S, 300.0, MAX_LEASE_S])
-def test_lease_within_its_limits_is_taken(lease_s: float | None) -> None:
+def test_lease_within_its_limits_is_accepted(lease_s: float | None) -> None:
     assert checked_lease("db", LeaseLoss.WIPE, lease_s) == lease_s
 
 
@@ -20,7 +20,7 @@ def test_lease_outside_its_limits_is_refused(lease_s: float) -> None:
         checked_lease("db", LeaseLoss.WIPE, lease_s)
 
 
-def test_lease_of_a_file_that_is_kept_is_refused_with_the_way_out() -> None:
+def test_lease_without_on_lease_loss_wipe_is_refused_with_advice() -> None:
     assert checked_lease("db", LeaseLoss.KEEP, None) is None
     with pytest.raises(InvalidReference, match="add on-lease-loss=wipe, or omit the lease"):
         checked_lease("db", LeaseLoss.KEEP, 60.0)

@@ -1,4 +1,4 @@
-"""Health checks and update policies: what may be asked for, and that it is shown as written."""
+"""Tests the validation and serialisation of health checks and update policies."""
 
 import math
 
@@ -14,7 +14,7 @@ from strongroom.cluster.store.records.services import FailureAction, Health, Upd
 COMMAND = ("/bin/check", "--deep")
 
 
-def test_no_check_and_no_policy_are_the_defaults() -> None:
+def test_default_is_no_health_check_and_the_default_update_policy() -> None:
     assert checked_health(None) is None
     assert checked_update(UpdateDraft()) == UpdatePolicy()
 
@@ -30,13 +30,13 @@ def test_no_check_and_no_policy_are_the_defaults() -> None:
         (HealthDraft(process=True, timeout_s=0.5), Health(process=True, timeout_s=0.5)),
     ],
 )
-def test_a_check_is_shown_as_a_draft_writes_it(draft: HealthDraft, health: Health) -> None:
+def test_health_check_round_trips_through_its_draft(draft: HealthDraft, health: Health) -> None:
     made = checked_health(draft)
     assert made == health
     assert checked_health(convert_body(msgspec.to_builtins(made), HealthDraft)) == health
 
 
-def test_a_policy_is_shown_as_a_draft_writes_it() -> None:
+def test_update_policy_round_trips_through_its_draft() -> None:
     draft = UpdateDraft(
         parallelism=2,
         delay_s=10.0,
@@ -72,7 +72,7 @@ def test_a_policy_is_shown_as_a_draft_writes_it() -> None:
         (HealthDraft(process=True, retries=101), "retries .* to 100"),
     ],
 )
-def test_unusable_checks_are_refused(draft: HealthDraft, why: str) -> None:
+def test_invalid_health_checks_are_refused(draft: HealthDraft, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         checked_health(draft)
 
@@ -92,6 +92,6 @@ def test_unusable_checks_are_refused(draft: HealthDraft, why: str) -> None:
         (UpdateDraft(patience_s=math.inf), "patience"),
     ],
 )
-def test_unusable_policies_are_refused(draft: UpdateDraft, why: str) -> None:
+def test_invalid_update_policies_are_refused(draft: UpdateDraft, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         checked_update(draft)
