@@ -1,4 +1,4 @@
-"""What an older manager could not read is refused until the upgrade is finished.
+"""Data that an older manager could not read is refused until the upgrade is finished.
 
 Each call of `require_format` has a row: the format that it needs, and a request that reaches it.
 """
@@ -100,7 +100,7 @@ async def create_project(lab: ControlLab, **limits: object) -> None:
 
 
 async def record_backup_status(lab: ControlLab) -> None:
-    """The refusal is only logged, so it is noted on its way there."""
+    """Call `record_status`, and raise the refusal that it would only log."""
     refusals = []
 
     async def admit(*arguments: object) -> None:
@@ -116,13 +116,13 @@ async def record_backup_status(lab: ControlLab) -> None:
 
 
 async def check_service_with_newer_field(lab: ControlLab) -> None:
-    """No request gets here: today's newer fields are refused, or left unset, before."""
+    """Call the format check directly, because earlier checks keep requests from reaching it."""
     service = (await lab.service("web")).record
     require_service_format(lab.view, replace(service, spec=replace(service.spec, own_ids=True)))
 
 
 async def back_up_by_schedule(lab: ControlLab) -> None:
-    """`attempt` would hide this refusal behind that of the status, which it records next."""
+    """Run a scheduled backup without `attempt`, whose own refusal would hide this one."""
     schedule = Schedule(60.0, Path("unused"), 1, (), "first", Path("unused"))
     backups = ScheduledBackups(schedule, None, lab.requests, lab.holder().principal, MANAGER)
     await backups._back_up(schedule)
@@ -262,13 +262,13 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         lambda lab: set_provider(lab, scopes=("groups",)),
     ),
 }
-"""By file and function; a function's second guard has the number 2."""
+"""One test case per format check, keyed by file and function. A second check adds " 2"."""
 
 
 def list_functions(path: Path) -> Iterator[tuple[str, ast.AST]]:
     for node in ast.parse(path.read_text()).body:
         if isinstance(node, ast.ClassDef):
-            yield from ((f"{node.name}.{getattr(one, 'name', '')}", one) for one in node.body)
+            yield from ((f"{node.name}.{getattr(item, 'name', '')}", item) for item in node.body)
         else:
             yield getattr(node, "name", ""), node
 
@@ -279,7 +279,7 @@ def is_guard(node: ast.AST) -> bool:
 
 @pytest.fixture(scope="module")
 def guards() -> dict[str, tuple[str, int]]:
-    """Return the file and line of each guard, by the name of its row."""
+    """The file and line of each format check, keyed like `ROWS`."""
     found = {}
     for path in CLUSTER.rglob("*.py"):
         if b"require_format" in path.read_bytes():
@@ -293,13 +293,13 @@ def guards() -> dict[str, tuple[str, int]]:
 
 @pytest.fixture
 async def stores(tmp_path: Path, seed: int, row: str) -> AsyncIterator[StoreLab]:
-    """A store of the last format that the row's guard refuses."""
+    """A store in the newest format that is too old for the request under test."""
     async with sqlite_lab(tmp_path, seed, ROWS[row][0] - 1) as lab:
         yield lab
 
 
 @pytest.mark.parametrize("row", ROWS)
-async def test_each_guard_refuses_the_format_before_its_own(
+async def test_each_format_check_refuses_the_preceding_store_format(
     lab: ControlLab, guards: dict[str, tuple[str, int]], row: str
 ) -> None:
     needed, request = ROWS[row]
@@ -310,5 +310,5 @@ async def test_each_guard_refuses_the_format_before_its_own(
     assert guard.f_locals["needed"] == needed
 
 
-def test_each_guard_has_a_row(guards: dict[str, tuple[str, int]]) -> None:
+def test_each_format_check_has_a_test_case(guards: dict[str, tuple[str, int]]) -> None:
     assert guards.keys() == ROWS.keys()
