@@ -1,4 +1,4 @@
-"""Configuration: a file overridden by flags; errors name the setting."""
+"""Tests the manager's configuration: flags override the file, and errors name the setting."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -23,7 +23,7 @@ BACKUPS = {"backup_every": "24h", "backup_directory": "/mnt/backups"}
         ("[::1]:80", "::1", 80),
     ],
 )
-def test_address_is_a_host_and_a_port(text: str, host: str, port: int) -> None:
+def test_address_is_parsed_into_host_and_port(text: str, host: str, port: int) -> None:
     found = Address.parse(text, 7)
     assert found.host == host
     assert found.port == port
@@ -51,14 +51,14 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
     assert config.api_address == "file.example:1"
 
 
-def test_listeners_take_their_own_ports() -> None:
+def test_each_listener_has_its_own_default_port() -> None:
     config = load(None, LEAST | {"api_listen": "127.0.0.1", "join_listen": "127.0.0.1"})
     assert config.api_address == "10.0.0.1:7443"
     assert config.join_address == "10.0.0.1:7444"
     assert config.peer_address == "10.0.0.1:7445"
 
 
-def test_paths_follow_from_the_directories() -> None:
+def test_file_paths_are_derived_from_data_dir_and_run_dir() -> None:
     config = load(None, LEAST | {"data_dir": "/d", "run_dir": "/r"})
     assert config.seal_file == Path("/d/seal")
     assert config.engine_dir == Path("/d/engine")
@@ -69,18 +69,18 @@ def test_paths_follow_from_the_directories() -> None:
     ("advertise", "address"),
     [("::1", "[::1]:7443"), ("[::1]", "[::1]:7443"), ("m.example", "m.example:7443")],
 )
-def test_advertised_host_takes_every_form_of_host(advertise: str, address: str) -> None:
+def test_advertise_accepts_ipv6_address_or_host_name(advertise: str, address: str) -> None:
     assert load(None, LEAST | {"advertise": advertise}).api_address == address
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.\x001", "m\udcff"], ids=["nul", "not-utf-8"])
-def test_advertised_host_with_a_character_of_no_host_is_refused(advertise: str) -> None:
+def test_advertise_with_nul_or_invalid_utf8_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
         load(None, LEAST | {"advertise": advertise})
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.1:7443", "[::1]:1", "a b", "", "https://m"])
-def test_advertised_host_has_no_port(advertise: str) -> None:
+def test_advertise_that_is_not_a_bare_host_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
         load(None, LEAST | {"advertise": advertise})
 
@@ -112,18 +112,20 @@ def test_advertised_host_has_no_port(advertise: str) -> None:
         ({**BACKUPS, "backup_command": " "}, "backup_command takes"),
     ],
 )
-def test_refusal_names_the_setting(settings: dict[str, str | None], named: str) -> None:
+def test_invalid_setting_is_refused_with_specific_message(
+    settings: dict[str, str | None], named: str
+) -> None:
     with pytest.raises(InvalidRequest, match=named):
         load(None, LEAST | settings)
 
 
-def test_name_follows_the_rules_of_names() -> None:
+def test_invalid_manager_name_is_refused() -> None:
     with pytest.raises(InvalidName):
         load(None, LEAST | {"name": "../m1"})
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         (b"name = 1", "name takes a string"),
         (b"bogus = 1", "unknown setting bogus"),
@@ -131,14 +133,14 @@ def test_name_follows_the_rules_of_names() -> None:
         (b"\xff", "not UTF-8"),
     ],
 )
-def test_unusable_file_is_refused(tmp_path: Path, content: bytes, said: str) -> None:
+def test_malformed_config_file_is_refused(tmp_path: Path, content: bytes, message: str) -> None:
     path = tmp_path / "manager.toml"
     path.write_bytes(content)
-    with pytest.raises(InvalidRequest, match=said):
+    with pytest.raises(InvalidRequest, match=message):
         load(path, LEAST)
 
 
-def test_numbers_need_no_quotes(tmp_path: Path) -> None:
+def test_numeric_settings_need_no_quotes_in_toml(tmp_path: Path) -> None:
     path = tmp_path / "manager.toml"
     path.write_text("hook_timeout_s = 20\naudit_keep_days = 5\n")
     config = load(path, LEAST)
@@ -146,23 +148,23 @@ def test_numbers_need_no_quotes(tmp_path: Path) -> None:
     assert config.audit_keep_days == 5
 
 
-def test_absent_file_is_refused_by_its_name(tmp_path: Path) -> None:
+def test_error_for_missing_config_file_gives_its_path(tmp_path: Path) -> None:
     with pytest.raises(InvalidRequest, match=r"/none\.toml cannot be read"):
         load(tmp_path / "none.toml", LEAST)
 
 
-def test_metrics_are_served_on_loopback_where_it_is_asked_for() -> None:
+def test_metrics_listen_is_off_by_default_and_accepts_loopback() -> None:
     assert load(None, LEAST).metrics_listen is None
     for text, address in (("127.0.0.1", "127.0.0.1:7446"), ("[::1]:9000", "[::1]:9000")):
         assert str(load(None, {**LEAST, "metrics_listen": text}).metrics_listen) == address
 
 
-def test_exports_are_kept_unless_days_are_set() -> None:
+def test_audit_retention_is_unlimited_unless_audit_keep_days_is_set() -> None:
     assert load(None, LEAST).audit_keep_s is None
     assert load(None, {**LEAST, "audit_keep_days": "2"}).audit_keep_s == 172_800.0
 
 
-def test_command_for_backups_is_split_as_in_a_shell() -> None:
+def test_backup_command_is_split_like_a_shell_command() -> None:
     settings = {**LEAST, **BACKUPS, "backup_command": "sh -c 'cat > /mnt/x'"}
     config = load(None, settings)
     assert config.backup_command == ("sh", "-c", "cat > /mnt/x")
@@ -170,7 +172,7 @@ def test_command_for_backups_is_split_as_in_a_shell() -> None:
     assert config.backup_keep == 7
 
 
-def test_the_unlock_command_names_its_program_by_path() -> None:
+def test_unlock_command_needs_program_path_and_excludes_unlock_key_file() -> None:
     command = "/bin/key 'm 1'"
     assert load(None, LEAST | {"unlock_command": command}).unlock_command == ("/bin/key", "m 1")
     for wrong in ("key", "", "'/bin/key"):

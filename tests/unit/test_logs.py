@@ -1,4 +1,4 @@
-"""The log: one line of JSON for every event, without values that a type redacts."""
+"""Tests the log format: each event is one line of JSON, and secret values are redacted."""
 
 import json
 import subprocess
@@ -52,7 +52,7 @@ LOGGED = {
     "hiding": Hiding(),
     "secret": SecretBytes(b"canary-77b0"),
 }  # fmt: skip
-TOLD = {
+EXPECTED = {
     **LOGGED, "bytes": repr(b"raw"), "hiding": "Hiding(shown=1)",
     "secret": "SecretBytes(<redacted>)",
 }  # fmt: skip
@@ -63,14 +63,14 @@ def test_every_event_is_a_line_of_json_without_redacted_values() -> None:
         [sys.executable, "-c", WRITING], capture_output=True, check=True, timeout=60, cwd=ROOT
     ).stderr
     events = [json.loads(line) for line in written.splitlines()]
-    assert {event["name"]: event["value"] for event in events} == TOLD
+    assert {event["name"]: event["value"] for event in events} == EXPECTED
     assert {(event["event"], event["level"]) for event in events} == {("test.event", "info")}
     assert all(event["timestamp"].endswith("Z") for event in events)
     assert b"canary-77b0" not in written
-    assert written.isascii(), "what is no text in ASCII is escaped: it draws on no screen"
+    assert written.isascii(), "non-ASCII text must be escaped, or it could control a terminal"
 
 
-def test_a_message_of_a_library_is_a_line_of_json_too() -> None:
+def test_library_log_message_is_written_as_json() -> None:
     program = (
         f"from strongroom.cluster.logs import configure_logs\nconfigure_logs('json')\n{LIBRARY}"
     )
@@ -84,8 +84,7 @@ def test_a_message_of_a_library_is_a_line_of_json_too() -> None:
 
 
 @pytest.mark.parametrize("log_format", ["json", "text"])
-def test_without_standard_error_a_program_starts(log_format: str) -> None:
-    """As with `2>&-` in a shell."""
+def test_program_starts_with_stderr_closed(log_format: str) -> None:
     program = WRITING.replace('"json"', repr(log_format)) + LIBRARY + "print('started')"
     command = 'exec "$0" -c "$1" 2>&-'
     done = subprocess.run(
@@ -116,7 +115,7 @@ fail()
 """
 
 
-def said_of_a_failure(then: str) -> str:
+def capture_failure_log(then: str) -> str:
     command = [sys.executable, "-c", FAILING + then]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60, cwd=ROOT)
     assert "test.failed" in done.stderr
@@ -126,8 +125,8 @@ def said_of_a_failure(then: str) -> str:
 @pytest.mark.threat("T-18")
 @pytest.mark.parametrize("log_format", ["json", "text"])
 def test_exception_is_logged_without_its_text_and_local_variables(log_format: str) -> None:
-    """For our events and those of libraries. Without our configuration, both show the value."""
-    said = said_of_a_failure(AS_SHIPPED.format(log_format=log_format))
-    assert "ValueError at <string>:" in said
-    assert "canary-77b0" not in said
-    assert "canary-77b0" in said_of_a_failure(AS_STRUCTLOG_WOULD)
+    """This covers Strongroom's and libraries' logs. structlog's defaults would show the value."""
+    logged = capture_failure_log(AS_SHIPPED.format(log_format=log_format))
+    assert "ValueError at <string>:" in logged
+    assert "canary-77b0" not in logged
+    assert "canary-77b0" in capture_failure_log(AS_STRUCTLOG_WOULD)

@@ -1,4 +1,4 @@
-"""A daemon outlives its terminal."""
+"""Tests that a daemon keeps running after its terminal is closed."""
 
 import io
 import os

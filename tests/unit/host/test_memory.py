@@ -1,4 +1,4 @@
-"""Locked memory in a process that gives up root, as `strongroom-agent spiffe` does."""
+"""Tests memory locking in a process that drops root, as `strongroom-agent spiffe` does."""
 
 import subprocess
 import sys
@@ -22,6 +22,6 @@ os._exit(0)
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize(("before", "code"), [("memory.keep_without_root()", 0), ("", 7)])
-def test_a_limit_on_locked_memory_does_not_end_allocations(before: str, code: int) -> None:
+def test_allocation_beyond_memlock_limit_succeeds_after_dropping_root(before: str, code: int):
     done = subprocess.run([sys.executable, "-c", SCRIPT.format(before=before)], check=False)
     assert done.returncode == code

@@ -1,4 +1,4 @@
-"""Advice names systemd only where a unit runs the daemon that does not respond."""
+"""Tests that connection errors suggest `systemctl` only if a systemd unit runs the daemon."""
 
 import os
 import socket
@@ -19,7 +19,9 @@ import pytest
         ("strongroom-agent get db --socket dead.sock", "agent", True),
     ],
 )
-def test_advice_names_the_installed_unit(tmp_path, monkeypatch, command, daemon, uses_unit):
+def test_connection_error_suggests_systemctl_only_for_installed_unit(
+    tmp_path, monkeypatch, command, daemon, uses_unit
+):
     program, *words = command.split()
     argv = [Path(sys.executable).with_name(program), *words]
     environment = os.environ | {"STRONGROOM_DEV": str(tmp_path)}  # moves all default paths

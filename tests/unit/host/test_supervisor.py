@@ -1,4 +1,4 @@
-"""What a supervisor is told, over a real datagram socket."""
+"""Tests the notifications that a daemon sends to systemd, over a real datagram socket."""
 
 import asyncio
 import os
@@ -14,54 +14,54 @@ from tests.harness.host.notified import Notified, notify_socket
 
 
 @pytest.fixture(autouse=True)
-def short_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_poll_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "POLL_S", 0.005)
 
 
-async def hear(told: Notified, *lines: str) -> None:
+async def wait_for_notifications(notifications: Notified, *lines: str) -> None:
     async with asyncio.timeout(10):
-        while any(  # noqa: ASYNC110  # a datagram socket wakes nobody here
-            told.heard().count(line) < lines.count(line) for line in lines
+        while any(  # noqa: ASYNC110  # there is no event to wait for
+            notifications.heard().count(line) < lines.count(line) for line in lines
         ):
             await asyncio.sleep(0.005)
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-async def test_readiness_is_told_once_and_a_state_when_it_changes(
+async def test_ready_is_sent_once_and_status_on_every_change(
     tmp_path: Path, abstract: bool
 ) -> None:
     states = [""]
     address = f"@strongroom-test-{os.getpid()}" if abstract else str(tmp_path / "notify")
-    with notify_socket(address) as told:
+    with notify_socket(address) as notifications:
         running = asyncio.create_task(
             Supervisor.of({"NOTIFY_SOCKET": address}).run(lambda: states[-1])
         )
         await asyncio.sleep(0.05)
-        assert told.heard() == []
+        assert notifications.heard() == []
         states.append("locked")
-        await hear(told, "STATUS=locked")
+        await wait_for_notifications(notifications, "STATUS=locked")
         states.append("not ready:\n two\n lines")
-        await hear(told, "STATUS=not ready: two lines")
+        await wait_for_notifications(notifications, "STATUS=not ready: two lines")
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        assert told.heard() == [
+        assert notifications.heard() == [
             "READY=1", "STATUS=locked", "STATUS=not ready: two lines", "STOPPING=1",
             "STATUS=stopping",
         ]  # fmt: skip
 
 
-async def test_the_watchdog_is_fed_while_the_loop_turns(tmp_path: Path) -> None:
+async def test_watchdog_pings_are_sent_while_event_loop_runs(tmp_path: Path) -> None:
     environment = {
         "NOTIFY_SOCKET": str(tmp_path / "notify"),
         "WATCHDOG_USEC": "30000",
         "WATCHDOG_PID": str(os.getpid()),
     }
-    with notify_socket(tmp_path / "notify") as told:
+    with notify_socket(tmp_path / "notify") as notifications:
         running = asyncio.create_task(Supervisor.of(environment).run(lambda: "serving"))
-        await hear(told, *["WATCHDOG=1"] * 3)
+        await wait_for_notifications(notifications, *["WATCHDOG=1"] * 3)
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-    # A child must not speak for this process.
+    # The variables are removed, so that a child cannot send notifications for this process.
     assert environment == {}
 
 
@@ -73,26 +73,26 @@ async def test_the_watchdog_is_fed_while_the_loop_turns(tmp_path: Path) -> None:
         {},
     ],
 )
-async def test_a_watchdog_meant_for_another_is_not_fed(
+async def test_no_watchdog_ping_is_sent_unless_configured_for_this_process(
     tmp_path: Path, environment: dict[str, str]
 ) -> None:
-    with notify_socket(tmp_path / "notify") as told:
+    with notify_socket(tmp_path / "notify") as notifications:
         named = {**environment, "NOTIFY_SOCKET": str(tmp_path / "notify")}
         running = asyncio.create_task(Supervisor.of(named).run(lambda: "serving"))
-        await hear(told, "READY=1")
+        await wait_for_notifications(notifications, "READY=1")
         await asyncio.sleep(0.05)
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        assert "WATCHDOG=1" not in told.heard()
+        assert "WATCHDOG=1" not in notifications.heard()
 
 
-async def test_without_a_supervisor_or_after_its_end_nothing_fails(tmp_path: Path) -> None:
+async def test_notify_does_not_raise_without_a_notify_socket(tmp_path: Path) -> None:
     Supervisor().notify("READY=1")
     Supervisor(str(tmp_path / "gone")).notify("READY=1")
 
 
-def test_socket_of_the_supervisor_is_taken_once_and_by_the_process_it_is_for() -> None:
-    """systemd passes it as descriptor 3, and names the process."""
+def test_passed_socket_is_taken_only_by_process_in_listen_pid() -> None:
+    """systemd passes the socket as descriptor 3, and the receiver's pid in LISTEN_PID."""
     script = (
         "import os, socket, sys\n"
         "from strongroom.cluster.host.supervisor import take_passed_socket\n"

@@ -1,4 +1,4 @@
-"""The swap check, on a kernel that really refuses `noswap`: in a user namespace."""
+"""Tests the swap check in a user namespace, where the kernel refuses the `noswap` mount option."""
 
 import json
 import subprocess
@@ -23,21 +23,21 @@ print(json.dumps([swap.find_obstacle(), check.strength, check.detail]))
 """
 
 
-def probe(prefix, uid=0, release="6.12.0"):
+def run_swap_check(prefix, uid=0, release="6.12.0"):
     require_mounting()
     command = [*prefix, sys.executable, "-c", PROBE, str(uid), release]
     return json.loads(subprocess.check_output(command))
 
 
-def test_refusal_has_the_remedy_and_fits_a_nodes_stored_error(tmp_path):
-    obstacle, strength, detail = probe(without_noswap(tmp_path, has_swap=True))
+def test_swap_error_keeps_its_advice_when_cut_to_stored_length(tmp_path):
+    obstacle, strength, detail = run_swap_check(without_noswap(tmp_path, has_swap=True))
     assert strength == "insecure"
     assert REMEDY in detail
     assert REMEDY in obstacle[:ERROR_LENGTH]
 
 
-def test_nothing_is_in_the_way_while_swap_is_off(tmp_path):
-    assert probe(without_noswap(tmp_path, has_swap=False))[:2] == ["", "weak"]
+def test_missing_noswap_support_is_accepted_while_swap_is_off(tmp_path):
+    assert run_swap_check(without_noswap(tmp_path, has_swap=False))[:2] == ["", "weak"]
 
 
 @pytest.mark.parametrize(
@@ -49,9 +49,11 @@ def test_nothing_is_in_the_way_while_swap_is_off(tmp_path):
         (0, "5.14.0-backported", (False, "secure")),
     ],
 )
-def test_kernels_release_decides_only_without_root(tmp_path, uid, release, expected):
+def test_noswap_support_is_inferred_from_kernel_version_only_without_root(
+    tmp_path, uid, release, expected
+):
     swaps = tmp_path / "swaps"
     swaps.write_text("Filename Type Size Used Priority\n/swapfile file 1 0 -2\n")
     prefix = ("unshare", "--mount", "sh", "-c", 'mount --bind "$0" /proc/swaps && "$@"', swaps)
-    obstacle, strength, _ = probe(prefix, uid, release)
+    obstacle, strength, _ = run_swap_check(prefix, uid, release)
     assert (REMEDY in obstacle, strength) == expected

@@ -10,18 +10,18 @@ from tests.harness.fakes.entropy import SeededEntropy
 
 
 @pytest.mark.parametrize("clock", [Clock(), ManualClock()])
-def test_calendar_is_in_utc(clock: Clock) -> None:
+def test_now_returns_utc(clock: Clock) -> None:
     assert clock.now().tzinfo is UTC
 
 
 @pytest.mark.parametrize("clock", [Clock(), ManualClock()])
-def test_counts_never_go_back(clock: Clock) -> None:
+def test_monotonic_time_and_boottime_never_decrease(clock: Clock) -> None:
     assert clock.monotonic_s() <= clock.monotonic_s()
     assert clock.boottime_s() <= clock.boottime_s()
 
 
 @pytest.mark.parametrize("entropy", [Entropy(), SeededEntropy(1)])
-def test_draws_have_the_size_asked_for_and_differ(entropy: Entropy) -> None:
+def test_random_tokens_have_requested_size_and_differ(entropy: Entropy) -> None:
     draws = [entropy.token(32) for _ in range(4)]
     assert {len(draw) for draw in draws} == {32}
     assert len(set(draws)) == len(draws)
@@ -32,7 +32,7 @@ def test_jitter_stays_in_its_range(entropy: Entropy) -> None:
     assert all(2.0 <= entropy.uniform(2.0, 3.0) <= 3.0 for _ in range(100))
 
 
-def test_manual_clock_moves_all_three_together() -> None:
+def test_manual_clock_advances_wall_monotonic_and_boot_time_together() -> None:
     clock = ManualClock()
     before = (clock.now(), clock.monotonic_s(), clock.boottime_s())
     clock.advance(timedelta(minutes=1))
@@ -41,7 +41,7 @@ def test_manual_clock_moves_all_three_together() -> None:
     assert clock.boottime_s() - before[2] == 60
 
 
-def test_sleep_stops_the_monotonic_count_only() -> None:
+def test_simulated_suspend_advances_boottime_but_not_monotonic_time() -> None:
     clock = ManualClock()
     monotonic_s, boottime_s = clock.monotonic_s(), clock.boottime_s()
     clock.advance(3600, asleep=True)
@@ -49,7 +49,7 @@ def test_sleep_stops_the_monotonic_count_only() -> None:
     assert clock.boottime_s() == boottime_s + 3600
 
 
-def test_only_the_calendar_goes_back() -> None:
+def test_manual_clock_can_move_only_wall_time_backwards() -> None:
     clock = ManualClock()
     monotonic_s = clock.monotonic_s()
     clock.jump(datetime(2020, 1, 1, tzinfo=UTC))
@@ -59,7 +59,7 @@ def test_only_the_calendar_goes_back() -> None:
         clock.advance(-1)
 
 
-def test_seed_replays_its_draws() -> None:
+def test_same_seed_gives_same_random_values() -> None:
     first, again, other = SeededEntropy(5), SeededEntropy(5), SeededEntropy(6)
     assert first.token(16) == again.token(16) != other.token(16)
     assert first.uniform(0, 1) == again.uniform(0, 1)

@@ -1,4 +1,4 @@
-"""The three calls behave alike through Python's wrappers and, without those, through ctypes."""
+"""Tests the memfd and pidfd system calls, through Python's wrappers and the ctypes fallback."""
 
 import os
 import select
@@ -23,7 +23,7 @@ def python(request, monkeypatch):
         monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
 
 
-def test_memory_file_has_no_place_on_a_disk_and_is_not_inherited():
+def test_memory_file_is_not_on_disk_and_not_inheritable():
     with os.fdopen(create_memory_file("key"), "wb", buffering=0) as file:
         file.write(b"content")
         path = Path(f"/proc/self/fd/{file.fileno()}")
@@ -37,7 +37,7 @@ def test_refused_memory_file_raises_the_kernels_error():
         create_memory_file("n" * 300)
 
 
-def test_signal_reaches_the_process_of_a_pidfd_and_none_after_it():
+def test_pidfd_signal_reaches_process_and_fails_after_its_exit():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         pidfd = open_pidfd(child.pid)
         try:
@@ -51,6 +51,6 @@ def test_signal_reaches_the_process_of_a_pidfd_and_none_after_it():
             os.close(pidfd)
 
 
-def test_pid_that_no_process_has_is_a_lookup_error():
+def test_open_pidfd_raises_lookup_error_for_unknown_pid():
     with pytest.raises(ProcessLookupError):
         open_pidfd(2**22 + 1)  # above the kernel's PID_MAX_LIMIT

@@ -1,4 +1,4 @@
-"""Wherever an unexpected exception ends up, its place is reported and its text is not."""
+"""Tests that an unexpected exception is reported with its location but without its message."""
 
 import errno
 import re
@@ -46,7 +46,7 @@ def run(program):
     ],
     ids=["manager", "agent"],
 )
-def test_tasks_callbacks_threads_and_finalisers_are_traced(configure):
+def test_background_exceptions_are_logged_with_location_but_no_message(configure):
     assert run(configure + IN_THE_BACKGROUND).count("KeyError at <string>:2") == 5
 
 
@@ -59,11 +59,11 @@ def test_tasks_callbacks_threads_and_finalisers_are_traced(configure):
     ],
     ids=["strongroom", "strongroom-agent", "a child of exec"],
 )
-def test_a_command_names_the_place_and_its_callers_on_one_line(program):
+def test_crashing_command_prints_location_and_callers_on_one_line(program):
     assert re.fullmatch(r".*KeyError at <string>:2 < \w+/\w+\.py:\d+.*\n", run(program))
 
 
-def test_causes_and_members_of_groups_are_described_once():
+def test_chained_and_grouped_exceptions_are_each_described_once():
     full, wrong = OSError(errno.ENOSPC, CANARY, CANARY), ValueError(CANARY)
     wrong.__cause__, full.__context__ = full, wrong
     wrong.add_note(CANARY)

@@ -1,4 +1,4 @@
-"""Files as editors, shells and mail programs leave them."""
+"""Tests reading credentials and settings that an editor, shell or mail program has reformatted."""
 
 from pathlib import Path
 
@@ -30,7 +30,7 @@ SAVED = {
 
 
 @pytest.mark.parametrize("saved", SAVED)
-def test_tokens_and_keys_survive_copying(
+def test_tokens_and_keys_are_read_despite_encoding_wrapping_or_quotes(
     tmp_path: Path, entropy: SeededEntropy, saved: str
 ) -> None:
     token = JoinToken.new("ab" * 32, entropy)
@@ -42,14 +42,14 @@ def test_tokens_and_keys_survive_copying(
     assert UnlockKey.parse(read_credential_file(str(file), "key")) == key
 
 
-def test_a_zero_in_a_key_is_read_as_the_letter(entropy: SeededEntropy) -> None:
+def test_digit_zero_in_unlock_key_is_read_as_letter_o(entropy: SeededEntropy) -> None:
     keys = (UnlockKey.generate(entropy) for _ in range(100))
     key = next(key for key in keys if b"O" in key.text().reveal())
     assert UnlockKey.parse(SecretBytes(key.text().reveal().replace(b"O", b"0"))) == key
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "message"),
     [
         (b"", "contains no token"),
         (b" \r\n", "contains no token"),
@@ -57,20 +57,20 @@ def test_a_zero_in_a_key_is_read_as_the_letter(entropy: SeededEntropy) -> None:
         (bytes(CREDENTIAL_LIMIT + 1), "too long"),
     ],
 )
-def test_other_input_is_refused_without_showing_it(content: bytes, said: str) -> None:
-    with pytest.raises(InvalidRequest, match=said) as refused:
+def test_invalid_credential_is_refused_without_being_echoed(content: bytes, message: str) -> None:
+    with pytest.raises(InvalidRequest, match=message) as refused:
         credential(SecretBytes(content), "token")
     assert "SRTKN" not in refused.value.message
 
 
-def test_a_file_without_end_is_not_read_to_its_end() -> None:
+def test_endless_file_is_refused_as_too_large() -> None:
     with pytest.raises(InvalidRequest, match="too long"):
         read_credential_file("/dev/zero", "token")
     with pytest.raises(InvalidRequest, match="larger than"):
         read_settings_file(Path("/dev/zero"))
 
 
-def test_settings_are_read_as_editors_save_them(tmp_path: Path) -> None:
+def test_settings_file_is_read_in_utf8_with_bom_or_utf16(tmp_path: Path) -> None:
     file = tmp_path / "a.toml"
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         file.write_bytes('name = "\u00e9"\n'.encode(encoding))

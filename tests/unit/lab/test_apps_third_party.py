@@ -1,4 +1,4 @@
-"""The third party's console issues no credential that nobody holds, and revokes only its own."""
+"""Tests the console of the lab's mock third-party API, which issues and revokes API keys."""
 
 import json
 import os
@@ -25,57 +25,63 @@ def console(tmp_path: Path) -> Iterator[Path]:
         party.kill()
 
 
-def ask(*words: str | Path) -> "subprocess.CompletedProcess[str]":
+def run_console(*words: str | Path) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([*PROGRAM, *words], capture_output=True, text=True, check=False)
 
 
 def test_credential_is_issued_only_into_a_new_file(console: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
-    assert ask("issue", console, new).returncode == 0
+    assert run_console("issue", console, new).returncode == 0
     before = new.read_text()
-    again = ask("issue", console, new)
+    again = run_console("issue", console, new)
     assert again.returncode == 1
     assert again.stderr == (
         f"third party: {new} exists, so nothing was issued; remove it first, or name a new file\n"
     )
     assert new.read_text() == before
-    assert json.loads(ask("usage", console).stdout)["accepted"] == [0]
+    assert json.loads(run_console("usage", console).stdout)["accepted"] == [0]
 
 
-def ask_at_terminal(*words):
+def run_console_on_terminal(*words):
     screen, terminal = os.openpty()
     with os.fdopen(screen) as shown, os.fdopen(terminal, "w") as output:
         subprocess.run([*PROGRAM, *words], stdout=output, check=True)
         return shown.readline()
 
 
-def test_console_tells_a_person_what_it_did(console, tmp_path):
+def test_console_prints_sentences_on_a_terminal(console, tmp_path):
     first = tmp_path / "first"
-    assert ask_at_terminal("issue", console, first) == f"key 1 is issued, and written to {first}\n"
-    assert ask_at_terminal("revoke", console).startswith("nothing is revoked")
-    ask("issue", console, tmp_path / "second")
-    assert ask_at_terminal("revoke", console) == "all keys before key 2 are revoked\n"
-    assert ask_at_terminal("revoke", console, "2") == "key 2 is revoked\n"
+    assert (
+        run_console_on_terminal("issue", console, first)
+        == f"key 1 is issued, and written to {first}\n"
+    )
+    assert run_console_on_terminal("revoke", console).startswith("nothing is revoked")
+    run_console("issue", console, tmp_path / "second")
+    assert run_console_on_terminal("revoke", console) == "all keys before key 2 are revoked\n"
+    assert run_console_on_terminal("revoke", console, "2") == "key 2 is revoked\n"
 
 
-def test_console_gives_a_program_the_counts(console, tmp_path):
+def test_console_prints_json_counts_when_piped(console, tmp_path):
     for verb, *rest in (("issue", tmp_path / "first"), ("revoke",), ("revoke", "1")):
-        assert json.loads(ask(verb, console, *rest).stdout) == {"accepted": [0], "refused": 0}
+        assert json.loads(run_console(verb, console, *rest).stdout) == {
+            "accepted": [0],
+            "refused": 0,
+        }
 
 
 def test_no_file_is_left_when_nothing_was_issued(tmp_path: Path) -> None:
-    failed = ask("issue", tmp_path / "nobody", tmp_path / "new")
+    failed = run_console("issue", tmp_path / "nobody", tmp_path / "new")
     assert len(failed.stderr.splitlines()) == 1
     assert not (tmp_path / "new").exists()
 
 
 @pytest.mark.parametrize("number", ["2", "0", "-1", "D5ee-P"])
-def test_only_an_issued_credential_is_revoked(console: Path, tmp_path: Path, number: str) -> None:
-    ask("issue", console, tmp_path / "first")
-    refused = ask("revoke", console, number)
-    ask("issue", console, tmp_path / "second")
-    assert "revoked" not in ask("list", console).stdout
+def test_revoke_refuses_number_that_was_never_issued(console: Path, tmp_path: Path, number: str):
+    run_console("issue", console, tmp_path / "first")
+    refused = run_console("revoke", console, number)
+    run_console("issue", console, tmp_path / "second")
+    assert "revoked" not in run_console("list", console).stdout
     assert refused.returncode == 1
     assert f"no credential has the number {number}; `list` shows the numbers" in refused.stderr
-    assert ask("revoke", console, "2").returncode == 0
-    assert ask("knows", console, tmp_path / "second").returncode == 1
+    assert run_console("revoke", console, "2").returncode == 0
+    assert run_console("knows", console, tmp_path / "second").returncode == 1

@@ -1,4 +1,4 @@
-"""The lab's command line: abbreviated flags, and which lab a second terminal addresses."""
+"""Tests the lab's command line: abbreviated flags, and how it finds the running exercise."""
 
 import re
 import subprocess
@@ -22,7 +22,7 @@ def test_flags_may_be_abbreviated(words, shown, capsys):
 
 @pytest.fixture
 def running_task(tmp_path, monkeypatch):
-    """Run a task in directories of its own, and source its file `env`."""
+    """Set up a running exercise in temporary directories, and export its `env` file's variables."""
     layout = Layout(None, tmp_path / "state", tmp_path / "runtime", 24_400)
     with cleanup.only_lab(layout):
         layout.private.mkdir(parents=True)
@@ -35,16 +35,16 @@ def running_task(tmp_path, monkeypatch):
         yield layout
 
 
-def test_second_terminal_finds_the_task_whose_env_it_has_sourced(running_task, monkeypatch):
-    asked = []
-    monkeypatch.setitem(verdict.WORDS, "check", lambda layout: asked.append(layout) or 1)
+def test_task_check_finds_running_exercise_through_sourced_env_file(running_task, monkeypatch):
+    checked = []
+    monkeypatch.setitem(verdict.WORDS, "check", lambda layout: checked.append(layout) or 1)
     assert main(["lab", "task", "--check"]) == 1
     assert main(["lab", "task", "--check", "--directory", str(running_task.state)]) == 1
-    places = [(one.state, one.runtime, one.first_port) for one in asked]
+    places = [(layout.state, layout.runtime, layout.first_port) for layout in checked]
     assert places == [(running_task.state, running_task.runtime, 24_400)] * 2
 
 
 @pytest.mark.usefixtures("running_task")
-def test_another_directory_wins_over_the_sourced_env(tmp_path, capsys):
+def test_directory_flag_overrides_sourced_env_file(tmp_path, capsys):
     assert main(["lab", "task", "--hint", "--directory", str(tmp_path / "other")]) == 2
     assert "run `. DIR/env` first" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The lab names the flag that helps when it may not write into the checkout that it runs from."""
+"""Tests that the lab suggests a flag for another path when the checkout is not writable."""
 
 import pytest
 
@@ -15,7 +15,9 @@ from strongroom.lab import command_line
         ("../elsewhere", "elsewhere'"),
     ],
 )
-def test_refused_file_in_the_checkout_comes_with_its_flag(name, advice, monkeypatch, capsys):
+def test_permission_error_in_checkout_suggests_flag_for_another_path(
+    name, advice, monkeypatch, capsys
+):
     def refuse(_arguments, layout):
         raise PermissionError(13, "Permission denied", str((layout.repository / name).resolve()))
 

@@ -1,4 +1,4 @@
-"""The files that `small-cluster hook` installs. tests/systems types it against a database."""
+"""Tests the files that `small-cluster hook` installs. tests/systems runs it with a database."""
 
 import os
 import runpy
@@ -31,7 +31,7 @@ def hooks(tmp_path):
 
 @pytest.fixture
 def install(hooks, capsys):
-    """Install a description with these fields changed; return the SQL."""
+    """A function that installs a hook description with the given fields and returns its SQL."""
     main = runpy.run_path(str(SCRIPT))["main"]
 
     def run(name="db", **changes):
@@ -47,7 +47,7 @@ def read_files(directory):
     return {path.name: path.read_text() for path in directory.iterdir()}
 
 
-def test_password_is_generated_once_and_is_not_in_the_statements(install, hooks):
+def test_password_is_generated_once_and_does_not_appear_in_sql(install, hooks):
     statements, files = install(), read_files(hooks)
     assert "SCRAM-SHA-256" in statements
     assert files["db.password"] not in statements
@@ -56,7 +56,7 @@ def test_password_is_generated_once_and_is_not_in_the_statements(install, hooks)
     assert read_files(hooks) == files
 
 
-def test_own_password_file_is_copied_and_no_role_is_changed(install, hooks):
+def test_supplied_password_file_is_copied_and_no_sql_is_printed(install, hooks):
     (hooks.parent / "db.password").write_text("mine")
     assert install() == ""
     assert read_files(hooks)["db.password"] == "mine"
@@ -66,7 +66,7 @@ BLOG = {"address": "blog-db-1", "secret": "blog-password"}
 
 
 @pytest.mark.parametrize("first", [{}, {"type": "mariadb"}])
-def test_second_project_does_not_get_the_first_ones_password(install, hooks, first):
+def test_second_project_cannot_reuse_first_projects_password_file(install, hooks, first):
     if first:
         (hooks.parent / "db.password").write_text("of-the-shop")
     install(**first)
@@ -79,7 +79,7 @@ def test_second_project_does_not_get_the_first_ones_password(install, hooks, fir
     assert read_files(hooks)["blog.password"] != files["db.password"]
 
 
-def test_file_that_no_hook_uses_any_longer_is_not_inherited(install, hooks):
+def test_new_hook_does_not_inherit_unused_password_file(install, hooks):
     install()
     left = read_files(hooks)["db.password"]
     install(password_file="shop.password")
@@ -87,7 +87,7 @@ def test_file_that_no_hook_uses_any_longer_is_not_inherited(install, hooks):
     assert read_files(hooks)["db.password"] != left
 
 
-def test_second_account_of_a_server_shares_the_hooks_role(install, hooks):
+def test_hooks_for_same_database_server_share_a_password(install, hooks):
     install()
     password = read_files(hooks)["db.password"]
     install("reports", account="reports", secret="reports-password")

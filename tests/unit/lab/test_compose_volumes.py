@@ -1,4 +1,4 @@
-"""The lab's volumes are its own, also where it has the project name of a small cluster."""
+"""Tests that the lab shares no volume with a small cluster of the same Compose project name."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ def test_lab_declares_no_volume_of_the_small_cluster():
     assert lab["volumes"].keys() & small["volumes"].keys() == set()
 
 
-def test_lab_inherits_no_volume_from_a_container_that_it_replaces():
-    """docker-compose 1.29 does that for mounts in the long syntax."""
+def test_lab_compose_file_uses_only_short_volume_syntax():
+    """With the long syntax, docker-compose 1.29 reuses the volumes of a replaced container."""
     services = load("docker-compose.yml")["services"].values()
     assert {type(mount) for service in services for mount in service.get("volumes", ())} == {str}

@@ -1,5 +1,6 @@
-"""A clone on Windows has the files as they were committed. `make test-containers` builds from an
-older one, which has CRLF.
+"""Tests that a Git clone on Windows keeps the committed line endings.
+
+`make test-containers` covers building from an older clone, which has CRLF.
 """
 
 import shutil

@@ -1,4 +1,4 @@
-"""A prediction is answered from what was observed, and never blocks or fails a run."""
+"""Tests the lab's quiz: answers depend on observed checks, and a guess never fails a run."""
 
 import io
 
@@ -14,7 +14,10 @@ QUESTION = Question("Can blue read it?", ("yes", "no"), "no", ("kept out",), "It
 
 @pytest.fixture
 def play(monkeypatch):
-    """Return what plays a step. A check is observed as true or false, or with None not shown."""
+    """A function that runs one quiz step and returns its output and exit code.
+
+    `checks` maps each check to its result, or to None if the check was skipped.
+    """
 
     def play_step(typed, checks, *, waits=True, can_be_shown=True):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(typed)))
@@ -35,27 +38,27 @@ def play(monkeypatch):
 
 
 @pytest.mark.parametrize("typed", [b"b\n", b" B) \n", b"No\n", b"n\n", b"c\n\xff\nb\n"])
-def test_guess_is_a_letter_or_the_choice_and_anything_else_is_asked_again(play, typed) -> None:
-    told, _code = play(typed, {"kept out": True})
-    assert told.endswith("Answer: no. You were right.\nIt is isolated.\nRight guesses: 1 of 1.\n")
+def test_guess_accepts_letter_or_choice_and_prompts_again_otherwise(play, typed) -> None:
+    output, _code = play(typed, {"kept out": True})
+    assert output.endswith("Answer: no. You were right.\nIt is isolated.\nRight guesses: 1 of 1.\n")
 
 
 def test_wrong_guess_does_not_change_the_exit_code(play) -> None:
-    told, code = play(b"a\n", {"kept out": True})
-    assert told.endswith("You guessed: yes.\nIt is isolated.\nRight guesses: 0 of 1.\n")
+    output, code = play(b"a\n", {"kept out": True})
+    assert output.endswith("You guessed: yes.\nIt is isolated.\nRight guesses: 0 of 1.\n")
     assert code == 0
 
 
 @pytest.mark.parametrize("typed", [b"\nb\n", b"", b"what"])
 def test_enter_and_the_end_of_input_skip_the_guess(play, typed) -> None:
-    told, _code = play(typed, {"kept out": True})
-    assert told.endswith("Answer: no.\nIt is isolated.\n")
+    output, _code = play(typed, {"kept out": True})
+    assert output.endswith("Answer: no.\nIt is isolated.\n")
 
 
 @pytest.mark.parametrize("option", ["waits", "can_be_shown"])
-def test_no_guess_is_asked_of_a_script_or_where_no_answer_can_follow(play, option) -> None:
-    told, _code = play(b"b\n", {"kept out": True}, **{option: False})
-    assert "guess" not in told
+def test_no_guess_is_requested_if_unattended_or_step_cannot_be_shown(play, option) -> None:
+    output, _code = play(b"b\n", {"kept out": True}, **{option: False})
+    assert "guess" not in output
 
 
 @pytest.mark.parametrize(
@@ -67,13 +70,13 @@ def test_no_guess_is_asked_of_a_script_or_where_no_answer_can_follow(play, optio
         {"other": True},
     ],
 )
-def test_what_was_not_observed_is_neither_answered_nor_scored(play, checks) -> None:
-    told, _code = play(b"b\n", checks)
-    assert told.splitlines()[-1].startswith("No answer: ")
-    assert "Answer" not in told
+def test_question_gets_no_answer_or_score_unless_its_checks_passed(play, checks) -> None:
+    output, _code = play(b"b\n", checks)
+    assert output.splitlines()[-1].startswith("No answer: ")
+    assert "Answer" not in output
 
 
-def test_each_step_of_the_tour_has_a_question_that_rests_on_evidence() -> None:
+def test_every_tour_question_has_valid_answer_and_evidence() -> None:
     for step in TOUR.steps:
         assert step.question.answer in step.question.choices
         assert step.question.evidence

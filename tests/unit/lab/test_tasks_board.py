@@ -1,4 +1,4 @@
-"""The board of a class: who may join, report and look, and who is called stuck."""
+"""Tests the class progress board: access control, and how it detects stuck students."""
 
 import io
 import json
@@ -32,14 +32,14 @@ def post(file: Path, path: str, request: Joining | Report) -> dict:
     return json.loads(open_board(file).send("POST", path, msgspec.json.encode(request)).text)
 
 
-def report(student: Student, progress: Progress, *solved: str) -> Report:
+def build_report(student: Student, progress: Progress, *solved: str) -> Report:
     flags = {task: student.flag(task) for task in solved}
     return Report(student.name, student.proof, progress, flags)
 
 
 @pytest.mark.threat("T-169")
 @pytest.mark.control("T-169", without="lab/tasks/results.py::is_code")
-def test_nobody_joins_without_the_code(file: Path, monkeypatch) -> None:
+def test_joining_requires_the_class_code(file: Path, monkeypatch) -> None:
     for code in ("", "-", Class().code, "é"):
         assert "not the code of the class" in post(file, "/join", Joining(code, "eve"))["error"]
     assert Class.load(file).students == ["alice"]
@@ -51,7 +51,7 @@ def test_nobody_joins_without_the_code(file: Path, monkeypatch) -> None:
 
 @pytest.mark.threat("T-169")
 @pytest.mark.control("T-169", without="lab/tasks/results.py::is_student")
-def test_classmate_gets_no_key_and_sends_no_report_of_another(file: Path, monkeypatch) -> None:
+def test_student_cannot_get_classmates_key_or_report_as_them(file: Path, monkeypatch) -> None:
     group = Class.load(file)
     alice, eve = group.student("alice"), group.student("eve")
     taking, speaking = Joining(group.code, "alice", eve.proof), Report("alice", eve.proof, WORKING)
@@ -68,10 +68,10 @@ def test_classmate_gets_no_key_and_sends_no_report_of_another(file: Path, monkey
 
 @pytest.mark.threat("T-170")
 @pytest.mark.control("T-170", without="lab/tasks/board.py::is_trainer")
-def test_only_the_trainer_sees_code_and_progress_and_switches(file: Path, monkeypatch) -> None:
+def test_only_trainer_sees_class_code_and_can_toggle_solutions(file: Path, monkeypatch) -> None:
     group, browser = Class.load(file), open_board(file)
     hostile = Progress("rotate", "working", missing="<script>`<b>`", wants_help=True)
-    post(file, "/report", report(group.student("alice"), hostile))
+    post(file, "/report", build_report(group.student("alice"), hostile))
     own, guessed = f"/trainer/{group.trainer_token}", f"/trainer/{group.code}"
     public = browser.get("/").text
     assert [word for word in (group.code, group.trainer_token, "help") if word in public] == []
@@ -99,14 +99,14 @@ def test_malformed_request_is_refused(file: Path, path: str, body: bytes) -> Non
     assert file.read_bytes() == before
 
 
-def test_full_class_admits_nobody_new(file: Path) -> None:
+def test_full_class_refuses_new_student(file: Path) -> None:
     with Class.changing(file) as group:
         for number in range(1, results.JOIN_LIMIT):
             group.add(f"student {number}")
     assert "ask the trainer" in post(file, "/join", Joining(group.code, "late"))["error"]
 
 
-def test_who_is_stuck_comes_first_with_the_reason() -> None:
+def test_stuck_students_are_listed_first_with_the_reason() -> None:
     group, now_s = Class(), time.time()
     reports = {
         "busy": (Progress("rotate", "working", 60, hints=2, failed_checks=2), 0),
@@ -118,8 +118,8 @@ def test_who_is_stuck_comes_first_with_the_reason() -> None:
     }
     group.add("absent")
     for name, (progress, ago_s) in reports.items():
-        group.record(report(group.add(name), progress), now_s - ago_s)
-    assert [(one.name, one.stuck) for one in group.list_standings(now_s)] == [
+        group.record(build_report(group.add(name), progress), now_s - ago_s)
+    assert [(standing.name, standing.stuck) for standing in group.list_standings(now_s)] == [
         ("waving", "asks for help"),
         ("silent", "over the planned 10 minutes"),
         ("failing", "3 failed checks"),
@@ -140,23 +140,25 @@ def test_board_shows_the_started_exercises_and_how_many_have_solved_each(file: P
     with Class.changing(file) as group:
         alice, bob, carol = map(group.add, ("alice", "bob", "carol"))
         group.accept(carol.result("restore"))  # handed in without a report
-    post(file, "/report", report(alice, Progress("too-much", "left")))
+    post(file, "/report", build_report(alice, Progress("too-much", "left")))
     for student in (alice, bob):
-        post(file, "/report", report(student, Progress("move-it", "solved"), "move-it"))
+        post(file, "/report", build_report(student, Progress("move-it", "solved"), "move-it"))
     assert read_columns() == ["move-it 2 of 3", "too-much 0 of 3", "restore 1 of 3"]
 
 
 def test_solution_that_was_read_is_remembered_when_the_task_starts_again() -> None:
     group = Class()
     before, after = group.add("before"), group.add("after")
-    group.record(report(before, Progress("rotate", "left", has_read_solution=True)), 0)
+    group.record(build_report(before, Progress("rotate", "left", has_read_solution=True)), 0)
     for student in (before, after):
-        group.record(report(student, Progress("rotate", "solved"), "rotate"), 1)
-    group.record(report(after, Progress("rotate", "solved", has_read_solution=True), "rotate"), 2)
+        group.record(build_report(student, Progress("rotate", "solved"), "rotate"), 1)
+    group.record(
+        build_report(after, Progress("rotate", "solved", has_read_solution=True), "rotate"), 2
+    )
     assert group.read_solution == {"before": ["rotate"], "after": []}
 
 
-def test_file_of_release_0_2_0_is_read(tmp_path: Path) -> None:
+def test_class_file_from_release_0_2_0_still_loads(tmp_path: Path) -> None:
     solved = {"alice": {"rotate": "2026-01-01T00:00:00+00:00"}}
     file = tmp_path / "class.key"
     file.write_text(json.dumps({"key": "00" * 32, "students": ["alice"], "solved": solved}))

@@ -1,4 +1,4 @@
-"""Each task has a debrief."""
+"""Tests that every lab exercise has a complete debrief."""
 
 import re
 
@@ -9,7 +9,7 @@ from strongroom.lab.tasks.registry import TASKS
 
 
 @pytest.mark.parametrize("name", [task.name for task in TASKS])
-def test_debrief_has_every_part(name):
+def test_debrief_has_text_in_every_section_and_valid_reference_ids(name):
     debrief = load_debrief(name)
     assert all(text.strip() for text in debrief.sections.values())
     assert debrief.entries

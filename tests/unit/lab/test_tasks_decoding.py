@@ -1,4 +1,4 @@
-"""A value is found in what ordinary tools make of it, wherever it stands."""
+"""Tests that the lab finds a leaked value after common tools have encoded or compressed it."""
 
 import bz2
 import gzip
@@ -48,7 +48,7 @@ def test_encoded_value_is_found_at_each_alignment(command):
     assert not contains(data, OTHER)
 
 
-def zipped(data):
+def build_zip(data):
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w", zipfile.ZIP_DEFLATED) as files:
         files.writestr("first", "nothing")
@@ -57,7 +57,7 @@ def zipped(data):
 
 
 @pytest.mark.parametrize(
-    "pack", [gzip.compress, zlib.compress, bz2.compress, lzma.compress, zipped]
+    "pack", [gzip.compress, zlib.compress, bz2.compress, lzma.compress, build_zip]
 )
 def test_compressed_value_is_found_behind_a_damaged_stream(pack):
     packed = pack(KEY * 9)

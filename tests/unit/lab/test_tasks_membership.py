@@ -1,4 +1,4 @@
-"""A student's machine joins a board, also under a second name."""
+"""Tests joining a class board from one machine under two student names."""
 
 import socket
 import subprocess
@@ -32,12 +32,12 @@ def board(tmp_path: Path) -> Iterator[tuple[str, str]]:
             page.kill()
 
 
-def test_second_name_is_announced_and_the_first_comes_back(board, tmp_path: Path) -> None:
+def test_joining_under_new_name_warns_and_old_name_can_rejoin(board, tmp_path: Path) -> None:
     file = tmp_path / "student.key"
     membership.join(file, *board, "alice")
     alice = Student.load(file)
     joining = [*CLASS, "join", *board, "bob", "--student", file]
-    told = subprocess.run(joining, capture_output=True, text=True, check=True).stdout
+    output = subprocess.run(joining, capture_output=True, text=True, check=True).stdout
     membership.join(file, *board, "alice")
     assert Student.load(file) == alice
-    assert "had the key of alice" in told
+    assert "had the key of alice" in output

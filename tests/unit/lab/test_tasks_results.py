@@ -1,4 +1,4 @@
-"""Students' results: flags that count for one student, the board, and the file for CTFd."""
+"""Tests students' results: per-student CTF flags, the class board, and the export for CTFd."""
 
 import csv
 import io
@@ -27,7 +27,7 @@ def group() -> Class:
 
 
 def test_flag_is_the_documented_hmac() -> None:
-    """As openssl computes it, with a key of zeros: a class goes on after an update."""
+    """The expected values come from openssl. Flags must stay valid when the lab is updated."""
     alice = Class(key="00" * 32).add("alice")
     assert alice.key == "4cdbb6d2e7502ccff5ef671135e938b4ef01e286f47369cd55ec14586a2688d8"
     assert (
@@ -55,20 +55,20 @@ def test_result_counts_once_and_for_its_student_and_task_only(group: Class, tmp_
 
 
 @pytest.mark.parametrize("name", ["", " alice", "a\nb", "\x1b[2J", "\u202eecila", "a" * 65])
-def test_name_that_could_hide_or_move_something_is_refused(group: Class, name: str) -> None:
+def test_blank_overlong_or_unprintable_student_name_is_refused(group: Class, name: str) -> None:
     with pytest.raises(LabError, match="is not a valid name"):
         group.add(name)
 
 
 @pytest.mark.parametrize("line", ["", "alice", "zz alice", f"{'g' * 64} alice", "0" * 64])
-def test_line_that_is_no_students_is_refused(line: str, tmp_path: Path) -> None:
+def test_malformed_student_key_file_is_refused(line: str, tmp_path: Path) -> None:
     file = tmp_path / "student.key"
     file.write_text(line)
     with pytest.raises(LabError, match=r"student\.key does not contain a student's line"):
         Student.load(file)
 
 
-def test_file_is_for_its_owner_and_keeps_all(group: Class, tmp_path: Path) -> None:
+def test_class_file_round_trips_and_has_mode_0600(group: Class, tmp_path: Path) -> None:
     file = tmp_path / "class.key"
     with pytest.raises(LabError, match="there is no class yet"):
         Class.load(file)
@@ -79,7 +79,7 @@ def test_file_is_for_its_owner_and_keeps_all(group: Class, tmp_path: Path) -> No
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
-def test_board_in_a_terminal_counts_what_is_solved(group: Class) -> None:
+def test_terminal_board_marks_and_counts_solved_exercises(group: Class) -> None:
     group.accept(group.student("alice").result(TASKS[1].name))
     out = io.StringIO()
     board.write(group, out)
@@ -94,7 +94,7 @@ def hand_in(browser: Browser, line: str) -> Seen:
     return browser.send("POST", "/hand-in", urlencode({"line": line}).encode())
 
 
-def test_page_takes_results_and_names_stay_text(group: Class, tmp_path: Path) -> None:
+def test_board_page_records_result_and_escapes_student_name(group: Class, tmp_path: Path) -> None:
     file = tmp_path / "class.key"
     group.save(file)
     browser = Browser(board.application(file), "trainer:8000")
@@ -111,7 +111,7 @@ def test_page_takes_results_and_names_stay_text(group: Class, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("line", ["nonsense", "x" * (board.BODY_LIMIT + 1), "\udcff\x00"])
-def test_page_refuses_what_proves_nothing(group: Class, tmp_path: Path, line: str) -> None:
+def test_board_page_refuses_malformed_result_line(group: Class, tmp_path: Path, line: str) -> None:
     file = tmp_path / "class.key"
     group.save(file)
     browser = Browser(board.application(file), "trainer:8000")
@@ -125,7 +125,7 @@ def test_page_refuses_what_proves_nothing(group: Class, tmp_path: Path, line: st
 
 
 def test_ctfd_gets_every_task_with_the_flags_of_all_students(group: Class) -> None:
-    """The columns and the JSON that CTFd's import reads."""
+    """The export must have the columns and the JSON fields that CTFd's import expects."""
     out = io.StringIO()
     ctfd.write(group, out)
     rows = list(csv.DictReader(io.StringIO(out.getvalue())))

@@ -1,4 +1,4 @@
-"""A correct step is no failed check, and each step's text fits one screen."""
+"""Tests exercises with several steps: how failed checks count, and that texts fit a screen."""
 
 import math
 import os
@@ -16,10 +16,10 @@ from strongroom.lab.tasks.task import Task
 ROWS, COLUMNS = 24, 80
 PROMPT_ROWS = 1
 ADDRESS_ROWS = 3
-"""The first screen ends with a sentence about the task's page, and its long address."""
+"""The rows that the first screen needs for the sentence with the exercise page's URL."""
 
 
-def why_stuck(memory: Memory) -> str:
+def get_stuck_reason(memory: Memory) -> str:
     return judge_standing("alice", Heard(memory.describe_progress("working"), 0), 10, 0).stuck
 
 
@@ -27,12 +27,12 @@ def test_only_failed_checks_since_the_last_correct_step_make_a_student_stuck() -
     memory = Memory("stolen-node", {})
     for _ in range(3):
         memory.record_check({1: ["a member"], 2: ["accepted"], 3: ["in use"]})
-    assert why_stuck(memory) == "3 failed checks"
+    assert get_stuck_reason(memory) == "3 failed checks"
 
     memory.record_check({1: ["a member"], 2: [], 3: ["in use"]})
     assert memory.step == 1
     assert memory.failed_checks == 3
-    assert why_stuck(memory) == ""
+    assert get_stuck_reason(memory) == ""
     memory.record_check({1: [], 2: [], 3: ["in use"]})
     assert memory.step == 3
     assert memory.failed_checks == 3
@@ -41,7 +41,7 @@ def test_only_failed_checks_since_the_last_correct_step_make_a_student_stuck() -
 
     for _ in range(3):
         memory.record_check({1: [], 2: [], 3: ["in use"]})
-    assert why_stuck(memory) == "3 failed checks"
+    assert get_stuck_reason(memory) == "3 failed checks"
 
 
 def read_screen(task: Task, step: int) -> list[str]:

@@ -1,4 +1,4 @@
-"""Nothing that a task's shop has started outlives its supervisor."""
+"""Tests that the processes of an exercise's sample shop end when their supervisor ends."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ from tests.harness.host.other_systems import OLD_QEMU
 
 
 @pytest.mark.parametrize(("start", "system"), [("exec", ()), ("setsid -f", ()), ("exec", OLD_QEMU)])
-def test_shop_ends_however_often_the_supervisor_is_signalled(tmp_path, start, system):
+def test_supervisor_stops_shop_process_despite_repeated_sigterm(tmp_path, start, system):
     shop, log = tmp_path / "shop", tmp_path / supervisor.LOG
     shop.mkdir()
     (shop / "start.sh").write_text(f"{start} sh -c 'echo $$; exec sleep 600'")

@@ -1,4 +1,4 @@
-"""What each certificate carries."""
+"""Tests the names, key usages and lifetimes of the certificates that the cluster's CAs issue."""
 
 import ipaddress
 from datetime import UTC, datetime, timedelta
@@ -26,19 +26,19 @@ def cluster(clock: ManualClock, entropy: SeededEntropy) -> ClusterAuthority:
     return ClusterAuthority(clock=clock, entropy=entropy)
 
 
-def path_length(authority: Authority) -> int | None:
+def get_path_length(authority: Authority) -> int | None:
     constraints = authority.certificate.extensions.get_extension_for_class(x509.BasicConstraints)
     assert constraints.critical
     assert constraints.value.ca
     return constraints.value.path_length
 
 
-def test_only_the_root_stands_above_other_authorities(cluster: ClusterAuthority) -> None:
-    assert path_length(cluster.root) == 1
-    assert path_length(cluster.control) == path_length(cluster.workload) == 0
+def test_only_root_ca_may_sign_other_cas(cluster: ClusterAuthority) -> None:
+    assert get_path_length(cluster.root) == 1
+    assert get_path_length(cluster.control) == get_path_length(cluster.workload) == 0
 
 
-def test_authorities_of_one_role_differ_in_name(cluster: ClusterAuthority) -> None:
+def test_two_control_cas_have_different_subjects(cluster: ClusterAuthority) -> None:
     second = cluster.new_intermediate_of_control()
     assert second.certificate.subject != cluster.control.certificate.subject
 
@@ -52,7 +52,7 @@ def test_authorities_of_one_role_differ_in_name(cluster: ClusterAuthority) -> No
         (Kind.SERVICE, {CLIENT, SERVER}),
     ],
 )
-def test_uses_follow_from_the_kind(
+def test_extended_key_usage_depends_on_identity_kind(
     cluster: ClusterAuthority, kind: Kind, uses: set[x509.ObjectIdentifier]
 ) -> None:
     leaf = cluster.issue(kind).certificate
@@ -67,8 +67,8 @@ def test_leaf_carries_one_uri_and_an_empty_subject(cluster: ClusterAuthority) ->
     assert leaf.subject == x509.Name([])
 
 
-def test_service_has_its_name_as_subject(cluster: ClusterAuthority) -> None:
-    """PostgreSQL takes the common name for the user who logs in."""
+def test_service_certificate_has_service_name_as_common_name(cluster: ClusterAuthority) -> None:
+    """PostgreSQL uses a client certificate's common name as the database user."""
     leaf = cluster.issue(Kind.SERVICE, "red").certificate
     assert leaf.subject.rfc4514_string() == "CN=red"
     assert not leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).critical
@@ -105,7 +105,7 @@ def test_serials_are_long_and_differ(cluster: ClusterAuthority) -> None:
     assert {serial.bit_length() for serial in serials} == {145}
 
 
-def leaf_with_hosts(cluster: ClusterAuthority, kind: Kind) -> x509.Certificate:
+def issue_leaf_with_hosts(cluster: ClusterAuthority, kind: Kind) -> x509.Certificate:
     return issue_leaf(
         cluster.control,
         csr.new_key().public_key(),
@@ -117,32 +117,34 @@ def leaf_with_hosts(cluster: ClusterAuthority, kind: Kind) -> x509.Certificate:
     )
 
 
-def test_manager_carries_its_hosts(cluster: ClusterAuthority) -> None:
-    leaf = leaf_with_hosts(cluster, Kind.MANAGER)
+def test_manager_certificate_lists_its_dns_names_and_ip_addresses(cluster: ClusterAuthority):
+    leaf = issue_leaf_with_hosts(cluster, Kind.MANAGER)
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["manager1.lab.test"]
     assert names.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address("10.0.0.1")]
 
 
 @pytest.mark.parametrize("kind", [Kind.NODE, Kind.OPERATOR])
-def test_clients_carry_no_hosts(cluster: ClusterAuthority, kind: Kind) -> None:
+def test_host_names_are_refused_for_node_and_operator_certificates(
+    cluster: ClusterAuthority, kind: Kind
+) -> None:
     with pytest.raises(InvalidRequest):
-        leaf_with_hosts(cluster, kind)
+        issue_leaf_with_hosts(cluster, kind)
 
 
-def test_time_to_live_is_positive(cluster: ClusterAuthority) -> None:
+def test_zero_ttl_is_refused(cluster: ClusterAuthority) -> None:
     with pytest.raises(InvalidRequest):
         cluster.issue(Kind.NODE, ttl=timedelta(0))
 
 
-def test_authority_survives_storage(cluster: ClusterAuthority) -> None:
+def test_ca_restored_from_der_issues_valid_certificates(cluster: ClusterAuthority) -> None:
     certificate, key = cluster.control.to_der()
     restored = Authority.from_der(certificate, key)
     restored_leaf = cluster.issue(Kind.NODE, authority=restored).certificate
     restored_leaf.verify_directly_issued_by(cluster.control.certificate)
 
 
-def test_authority_with_anothers_key_is_refused(cluster: ClusterAuthority) -> None:
+def test_ca_with_mismatched_key_or_malformed_certificate_is_refused(cluster: ClusterAuthority):
     with pytest.raises(IntegrityError):
         Authority.from_der(cluster.control.to_der()[0], cluster.workload.to_der()[1])
     with pytest.raises(IntegrityError):
@@ -153,7 +155,7 @@ def test_repr_shows_no_key(cluster: ClusterAuthority) -> None:
     assert "key" not in repr(cluster.control)
 
 
-def test_engine_trust_is_separate_and_does_not_expire(
+def test_engine_certificates_have_separate_ca_and_never_expire(
     cluster: ClusterAuthority, clock: ManualClock, entropy: SeededEntropy
 ) -> None:
     """A cluster that was off for years must not find its engine's certificates expired."""

@@ -1,4 +1,4 @@
-"""CA files as openssl and editors write them, judged by a handshake."""
+"""Tests reading CA files in the formats that openssl and editors write, with TLS handshakes."""
 
 import codecs
 import ssl
@@ -19,8 +19,11 @@ from tests.harness.servers.hook_endpoint import system_bundle
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory) -> Path:
-    """Certificates as most guides make them: without keyUsage, which Python 3.13 would require."""
+def certificates(tmp_path_factory) -> Path:
+    """A directory of certificates without keyUsage, as most guides create them.
+
+    Python 3.13 would refuse such certificates by default.
+    """
     directory = tmp_path_factory.mktemp("ca")
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
     for name, more in {
@@ -30,21 +33,21 @@ def site(tmp_path_factory) -> Path:
         "server": "-CA issuing.pem -CAkey issuing.key -addext subjectAltName=DNS:server.test "
         "-addext basicConstraints=CA:FALSE",
     }.items():
-        output_of(f"{new} -subj /CN={name} -keyout {name}.key -out {name}.pem {more}", directory)
-    output_of("cat server.pem issuing.pem >chain.pem", directory)
+        run_script(f"{new} -subj /CN={name} -keyout {name}.key -out {name}.pem {more}", directory)
+    run_script("cat server.pem issuing.pem >chain.pem", directory)
     (directory / "system.pem").write_bytes(system_bundle())
     (directory / "bom").write_bytes(codecs.BOM_UTF8)
     return directory
 
 
-def output_of(script, directory):
+def run_script(script, directory):
     words = ["/bin/sh", "-ec", script]
     return subprocess.run(words, cwd=directory, check=True, capture_output=True).stdout
 
 
-def verifies(client, site, name="server.test"):
+def verifies_server(client, certificates, name="server.test"):
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server.load_cert_chain(site / "chain.pem", site / "server.key")
+    server.load_cert_chain(certificates / "chain.pem", certificates / "server.key")
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_end = client.wrap_bio(to_client, to_server, server_hostname=name)
     for end in (client_end, server.wrap_bio(to_server, to_client, server_side=True)):
@@ -57,7 +60,7 @@ def verifies(client, site, name="server.test"):
     return True
 
 
-def context_like_psql(authorities, directory):
+def build_context_like_psql(authorities, directory):
     (directory / "marked.pem").write_bytes(mark_trust_anchors(authorities))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(directory / "marked.pem")
@@ -90,27 +93,29 @@ WRONG = {
 
 
 @pytest.mark.parametrize("form", [*RIGHT, *WRONG])
-def test_a_file_verifies_exactly_the_servers_of_its_certificates(site, tmp_path, form):
-    authorities = read_authorities(output_of((RIGHT | WRONG)[form], site), "file")
+def test_ca_file_in_any_format_verifies_only_servers_under_its_cas(certificates, tmp_path, form):
+    authorities = read_authorities(run_script((RIGHT | WRONG)[form], certificates), "file")
     assert "PRIVATE" not in authorities
     assert read_authorities(authorities.encode(), "request") == authorities
-    for context in (tls_context(authorities), context_like_psql(authorities, tmp_path)):
-        assert verifies(context, site) == (form in RIGHT)
-        assert not verifies(context, site, "other.test")
+    for context in (tls_context(authorities), build_context_like_psql(authorities, tmp_path)):
+        assert verifies_server(context, certificates) == (form in RIGHT)
+        assert not verifies_server(context, certificates, "other.test")
 
 
-def test_a_server_is_verified_by_its_own_certificate(site):
-    assert verifies(tls_context((site / "server.pem").read_text()), site)
+def test_servers_own_certificate_works_as_ca_file(certificates):
+    assert verifies_server(tls_context((certificates / "server.pem").read_text()), certificates)
 
 
-def test_the_system_is_trusted_only_without_a_file(site, monkeypatch):
-    monkeypatch.setenv("SSL_CERT_FILE", str(site / "root.pem"))
-    assert verifies(tls_context(""), site)
-    assert not verifies(tls_context((site / "sibling.pem").read_text()), site)
+def test_system_trust_store_is_used_only_without_ca_file(certificates, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates / "root.pem"))
+    assert verifies_server(tls_context(""), certificates)
+    assert not verifies_server(
+        tls_context((certificates / "sibling.pem").read_text()), certificates
+    )
 
 
 @pytest.mark.parametrize(
-    ("script", "told"),
+    ("script", "message"),
     [
         ("true", "is empty"),
         ("echo", "is empty"),
@@ -125,12 +130,12 @@ def test_the_system_is_trusted_only_without_a_file(site, monkeypatch):
         (f"cat root.pem; head -c {CA_FILE_BYTES} /dev/zero", "larger than 4 MiB"),
     ],
 )
-def test_a_useless_file_is_refused_with_the_cause(site, script, told):
-    with pytest.raises(InvalidRequest, match=told):
-        read_authorities(output_of(script, site), "file")
+def test_invalid_ca_file_is_refused_with_the_cause(certificates, script, message):
+    with pytest.raises(InvalidRequest, match=message):
+        read_authorities(run_script(script, certificates), "file")
 
 
-def test_a_name_that_is_not_text_leaves_the_file_unmarked(site):
-    der = ssl.PEM_cert_to_DER_cert((site / "issuing.pem").read_text())
+def test_certificate_with_non_text_subject_is_not_marked_as_trust_anchor(certificates):
+    der = ssl.PEM_cert_to_DER_cert((certificates / "issuing.pem").read_text())
     odd = ssl.DER_cert_to_PEM_cert(der.replace(b"\x0c\x07issuing", b"\x09\x07issuing")).encode()
     assert mark_trust_anchors(read_authorities(odd, "the file")) == odd

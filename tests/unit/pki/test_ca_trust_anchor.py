@@ -1,4 +1,4 @@
-"""What a service trusts by its `ca.crt`, as any TLS library reads it: no partial chains."""
+"""Tests which peers a service's `ca.crt` trusts, in a TLS library that needs complete chains."""
 
 import ssl
 from contextlib import suppress
@@ -17,12 +17,12 @@ def cluster() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def ca_pem(cluster: ClusterAuthority) -> str:
+def build_ca_pem(cluster: ClusterAuthority) -> str:
     return trust_anchor(cluster.workload, cluster.entropy).public_bytes(Encoding.PEM).decode()
 
 
-def context_of(credential: Credential, ca: str, *, server: bool, strict: bool) -> ssl.SSLContext:
-    """Return a context as an application makes it."""
+def build_context(credential: Credential, ca: str, *, server: bool, strict: bool) -> ssl.SSLContext:
+    """Build a mutual TLS context the way that a typical application would."""
     purpose = ssl.Purpose.CLIENT_AUTH if server else ssl.Purpose.SERVER_AUTH
     context = ssl.create_default_context(purpose, cadata=ca)
     context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -37,10 +37,12 @@ def context_of(credential: Credential, ca: str, *, server: bool, strict: bool) -
 def shake_hands(server: Credential, client: Credential, ca: str, *, strict: bool = False) -> None:
     """Run a mutual handshake in memory; both ends trust `ca` alone."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server_end = context_of(server, ca, server=True, strict=strict).wrap_bio(
+    server_end = build_context(server, ca, server=True, strict=strict).wrap_bio(
         to_server, to_client, server_side=True
     )
-    client_end = context_of(client, ca, server=False, strict=strict).wrap_bio(to_client, to_server)
+    client_end = build_context(client, ca, server=False, strict=strict).wrap_bio(
+        to_client, to_server
+    )
     for _ in range(4):
         for end in (client_end, server_end):
             with suppress(ssl.SSLWantReadError):
@@ -50,44 +52,44 @@ def shake_hands(server: Credential, client: Credential, ca: str, *, strict: bool
 
 
 @pytest.mark.parametrize("strict", [False, True])
-def test_services_of_one_cluster_believe_each_other(
+def test_services_of_same_cluster_complete_mutual_tls(
     cluster: ClusterAuthority, strict: bool
 ) -> None:
     red, blue = cluster.issue(Kind.SERVICE, "red"), cluster.issue(Kind.SERVICE, "blue")
-    shake_hands(red, blue, ca_pem(cluster), strict=strict)
+    shake_hands(red, blue, build_ca_pem(cluster), strict=strict)
 
 
 @pytest.mark.threat("T-31")
 @pytest.mark.parametrize("kind", [Kind.MANAGER, Kind.NODE, Kind.OPERATOR])
-def test_service_does_not_believe_a_control_certificate(
+def test_service_rejects_manager_node_and_operator_certificates(
     cluster: ClusterAuthority, kind: Kind
 ) -> None:
-    """Not even one that sends the root along."""
+    """The handshake fails even though the peer includes the root CA in its chain."""
     service, other = cluster.issue(Kind.SERVICE, "red"), cluster.issue(kind)
     root = cluster.root.certificate.public_bytes(Encoding.PEM)
     with_root = Credential(other.certificate, other.chain_pem + root, other.key_pem)
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_VERIFY_FAILED"):
-        shake_hands(service, with_root, ca_pem(cluster))
+        shake_hands(service, with_root, build_ca_pem(cluster))
 
 
 @pytest.mark.threat("T-31")
-def test_service_does_not_believe_another_clusters_service(cluster: ClusterAuthority) -> None:
-    stranger = ClusterAuthority().issue(Kind.SERVICE, "red")
+def test_service_rejects_service_of_another_cluster(cluster: ClusterAuthority) -> None:
+    foreign = ClusterAuthority().issue(Kind.SERVICE, "red")
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_VERIFY_FAILED"):
-        shake_hands(cluster.issue(Kind.SERVICE, "red"), stranger, ca_pem(cluster))
+        shake_hands(cluster.issue(Kind.SERVICE, "red"), foreign, build_ca_pem(cluster))
 
 
 @pytest.mark.control("T-31", without="cluster/pki/ca.py::trust_anchor")
-def test_root_as_anchor_makes_a_service_believe_a_node(cluster: ClusterAuthority) -> None:
-    """What `ca.crt` holds is all there is between the two."""
+def test_service_would_accept_node_if_ca_file_held_root_ca(cluster: ClusterAuthority) -> None:
+    """Only the choice of CA in `ca.crt` keeps a node from authenticating to a service."""
     red, node = cluster.issue(Kind.SERVICE, "red"), cluster.issue(Kind.NODE)
 
-    def believes(ca: str) -> bool:
+    def accepts_node(ca: str) -> bool:
         try:
             shake_hands(red, node, ca)
         except ssl.SSLError:
             return False
         return True
 
-    assert not believes(ca_pem(cluster))
-    assert believes(cluster.root.certificate.public_bytes(Encoding.PEM).decode())
+    assert not accepts_node(build_ca_pem(cluster))
+    assert accepts_node(cluster.root.certificate.public_bytes(Encoding.PEM).decode())

@@ -1,4 +1,4 @@
-"""Keys, certificate requests, and the check of a certificate that arrived."""
+"""Tests private keys, certificate signing requests, and the validation of received certificates."""
 
 import pytest
 from cryptography import x509
@@ -18,12 +18,12 @@ from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 
 
-def test_request_proves_its_key() -> None:
+def test_check_csr_returns_the_requests_public_key() -> None:
     key = csr.new_key()
     assert csr.check_csr(csr.make_csr(key)) == key.public_key()
 
 
-def test_key_survives_pem() -> None:
+def test_private_key_round_trips_through_pem() -> None:
     key = csr.new_key()
     assert csr.key_from_pem(csr.key_to_pem(key)).public_key() == key.public_key()
 
@@ -35,13 +35,12 @@ def test_request_with_a_broken_signature_is_refused() -> None:
         csr.check_csr(bytes(der))
 
 
-def test_request_for_anothers_key_is_refused() -> None:
-    """The bytes of another's public key under one's own signature prove nothing."""
+def test_csr_with_substituted_public_key_is_refused() -> None:
     own, other = csr.new_key(), csr.new_key()
     mine, theirs = (
-        one.public_key().public_numbers().x.to_bytes(32)
-        + one.public_key().public_numbers().y.to_bytes(32)
-        for one in (own, other)
+        key.public_key().public_numbers().x.to_bytes(32)
+        + key.public_key().public_numbers().y.to_bytes(32)
+        for key in (own, other)
     )
     der = csr.make_csr(own)
     assert der.count(mine) == 1
@@ -54,7 +53,7 @@ def test_request_for_anothers_key_is_refused() -> None:
     [ec.generate_private_key(ec.SECP384R1()), rsa.generate_private_key(65537, 2048)],
     ids=["P-384", "RSA"],
 )
-def test_other_kinds_of_key_are_refused(
+def test_p384_and_rsa_keys_are_refused(
     key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey,
 ) -> None:
     request = x509.CertificateSigningRequestBuilder(x509.Name([])).sign(key, hashes.SHA256())
@@ -71,7 +70,7 @@ def test_large_request_is_refused_before_it_is_parsed() -> None:
 
 
 @pytest.mark.parametrize("der", [b"", b"\x30", b"\x30\x03\x02\x01\x00", b"-----BEGIN"])
-def test_what_is_no_request_is_refused(der: bytes) -> None:
+def test_malformed_csr_is_refused(der: bytes) -> None:
     with pytest.raises(InvalidRequest):
         csr.check_csr(der)
 
@@ -91,7 +90,7 @@ def test_public_key_digest_is_stable_over_requests() -> None:
     assert digests != {csr.public_key_digest(csr.new_key().public_key())}
 
 
-def test_old_key_vouches_for_one_request_only() -> None:
+def test_return_request_signature_is_bound_to_csr_and_old_key() -> None:
     old, new = csr.new_key(), csr.new_key()
     request = csr.make_csr(new)
     signature = csr.sign_return_request(old, request)
@@ -104,8 +103,8 @@ def test_old_key_vouches_for_one_request_only() -> None:
         csr.verify_return_request(old.public_key(), request, b"")
 
 
-def test_bare_signature_over_the_request_does_not_vouch() -> None:
-    """What the old key signed for another purpose must not bring a thief's request in."""
+def test_plain_signature_over_csr_is_not_a_valid_return_request() -> None:
+    """A signature that the old key made for another purpose must not authorise a new CSR."""
     old = csr.new_key()
     request = csr.make_csr(csr.new_key())
     bare = old.sign(request, ec.ECDSA(hashes.SHA256()))
@@ -119,21 +118,21 @@ def authority() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def test_ours_is_read(authority: ClusterAuthority) -> None:
+def test_valid_received_certificate_yields_identity_and_validity(authority: ClusterAuthority):
     held = authority.issue(Kind.OPERATOR, "alice")
     leaf = check_received([held.der], held.key_pem, authority.control_der)
     assert str(leaf.identity) == f"spiffe://{authority.trust_domain}/operator/alice"
     assert leaf.not_before < leaf.not_after == held.certificate.not_valid_after_utc
 
 
-def test_one_for_another_key_is_refused(authority: ClusterAuthority) -> None:
+def test_received_certificate_for_another_key_is_refused(authority: ClusterAuthority) -> None:
     held, other = authority.issue(Kind.OPERATOR), authority.issue(Kind.OPERATOR)
     with pytest.raises(PermissionDenied, match="not for the requested key"):
         check_received([held.der], other.key_pem, authority.control_der)
 
 
 @pytest.mark.parametrize("issuer", ["workload", "foreign"])
-def test_one_from_another_authority_is_refused(authority: ClusterAuthority, issuer: str) -> None:
+def test_received_certificate_from_another_ca_is_refused(authority: ClusterAuthority, issuer: str):
     held = (
         authority.issue(Kind.OPERATOR, authority=authority.workload)
         if issuer == "workload"
@@ -144,14 +143,16 @@ def test_one_from_another_authority_is_refused(authority: ClusterAuthority, issu
 
 
 @pytest.mark.parametrize("names", [[], ["https://lab.test/"], ["spiffe://a/node/x"] * 2])
-def test_one_that_names_nobody_is_refused(authority: ClusterAuthority, names: list[str]) -> None:
+def test_received_certificate_without_single_spiffe_id_is_refused(
+    authority: ClusterAuthority, names: list[str]
+) -> None:
     held = authority.forge(names)
     with pytest.raises(PermissionDenied, match="no SPIFFE id"):
         check_received([held.der], held.key_pem, authority.control_der)
 
 
 @pytest.mark.parametrize("chain", [[], [b""], [b"\x30\x03\x02\x01\x00"]])
-def test_what_is_no_certificate_is_refused(authority: ClusterAuthority, chain: list[bytes]) -> None:
+def test_malformed_received_certificate_is_refused(authority: ClusterAuthority, chain: list[bytes]):
     held = authority.issue(Kind.OPERATOR)
     with pytest.raises(MalformedMessage):
         check_received(chain, held.key_pem, authority.control_der)

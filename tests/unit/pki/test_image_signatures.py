@@ -1,5 +1,8 @@
-"""Signatures of images. ssh-keygen signs here; cosign's files are in tests/vectors, and
-tests/processes/e2e/test_image_commands.py runs cosign itself."""
+"""Tests the verification of container image signatures.
+
+ssh-keygen signs during the tests, and cosign's signatures come from tests/vectors.
+tests/processes/e2e/test_image_commands.py runs cosign itself.
+"""
 
 import base64
 import json
@@ -21,7 +24,7 @@ GOOD, EVIL = VECTORS["digest"], digest("evil")
 COSIGN = VECTORS["cosign"]
 BUNDLE = COSIGN["bundle"]
 COSIGN_KEY = parse_signing_key(COSIGN["public_key"])
-SSH_KEYS = [parse_signing_key(one["public_key"]) for one in VECTORS["ssh"].values()]
+SSH_KEYS = [parse_signing_key(vector["public_key"]) for vector in VECTORS["ssh"].values()]
 KEYS = [*SSH_KEYS, COSIGN_KEY]
 STATEMENT = json.loads(base64.b64decode(json.loads(BUNDLE)["dsseEnvelope"]["payload"]))
 
@@ -74,7 +77,7 @@ def test_a_cosign_bundle_gives_its_key_and_digest():
         verify_signature(BUNDLE, SSH_KEYS)
 
 
-def test_the_unsigned_hint_of_a_bundle_does_not_choose_the_key():
+def test_cosign_bundle_verifies_without_its_key_hint():
     without_hint = change_bundle(verificationMaterial={"publicKey": {}})
     assert verify_signature(without_hint, KEYS).key == COSIGN_KEY
 
@@ -89,7 +92,7 @@ def test_a_signature_cannot_be_moved_to_another_image(monkeypatch):
 
 
 @pytest.mark.control("T-124", without="cluster/pki/cosign_bundle.py::_check_statement_types")
-def test_an_attestation_by_the_same_key_approves_nothing(monkeypatch):
+def test_cosign_attestation_is_not_accepted_as_image_signature(monkeypatch):
     with pytest.raises(MalformedSignature, match="attestation"):
         verify_signature(COSIGN["attestation"], KEYS)
     monkeypatch.setattr(cosign_bundle, "_check_statement_types", lambda _: None)
@@ -134,7 +137,7 @@ def test_a_malformed_document_is_refused_with_its_reason(name):
     ],
     ids=["no subject", "sha1", "type", "predicate", "field twice"],
 )
-def test_a_statement_that_cosign_never_writes_is_refused_though_signed(payload, message):
+def test_malformed_cosign_statement_is_refused_despite_valid_signature(payload, message):
     private = ec.generate_private_key(ec.SECP256R1())
     public = private.public_key().public_bytes(
         serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH
@@ -151,7 +154,7 @@ def test_a_statement_that_cosign_never_writes_is_refused_though_signed(payload, 
         verify_signed(payload)
 
 
-def test_other_things_that_an_ssh_key_signed_approve_nothing(signer):
+def test_ssh_signature_with_wrong_namespace_or_content_is_refused(signer):
     whole = signer.sign(GOOD)
     for document, message in (
         (signer.sign(GOOD, namespace="git"), "another purpose"),

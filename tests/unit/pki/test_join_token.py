@@ -1,4 +1,4 @@
-"""A new join token can be typed back in one way; tests/property tries other texts."""
+"""Tests that a join token has exactly one valid encoding. tests/property tries random texts."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def test_new_token_is_read_back_from_a_file(token: JoinToken) -> None:
     assert {JoinToken.read(SecretBytes(f"{token.format()}\n".encode()))} == {token}
 
 
-def test_second_spelling_of_a_secret_is_refused(token: JoinToken) -> None:
+def test_non_canonical_encoding_of_token_is_refused(token: JoinToken) -> None:
     """The last letter has four unused bits, so its successor decodes to the same bytes."""
     text = token.format()
     with pytest.raises(MalformedJoinToken):

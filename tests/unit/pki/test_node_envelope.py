@@ -1,4 +1,4 @@
-"""The envelope: opens for the node, process, session and slot it was made for, and nothing else."""
+"""Tests envelope encryption: a value decrypts only for its node, process, session and version."""
 
 from dataclasses import replace
 
@@ -28,89 +28,88 @@ FIRST, SECOND = VersionKey("first", 1), VersionKey("second", 7)
 CANARY = b"canary-value-0451"
 OTHER = b"another-value"
 
-both = pytest.mark.parametrize("suite", list(EnvelopeSuite))
+each_suite = pytest.mark.parametrize("suite", list(EnvelopeSuite))
 
 
-def sealed(keys: NodeKeys, *, node: str = NODE, session: str = SESSION) -> Values:
+def seal_values(keys: NodeKeys, *, node: str = NODE, session: str = SESSION) -> Values:
     recipient = Recipient.choose(keys.public_keys(), node, session)
     values = [(FIRST, SecretBytes(CANARY)), (SECOND, SecretBytes(OTHER))]
     return recipient.seal(values, Entropy())
 
 
-def opened(keys: NodeKeys, value: SealedValue) -> bytes:
+def decrypt_value(keys: NodeKeys, value: SealedValue) -> bytes:
     with keys.opening() as open_value:
         return open_value(value).reveal()
 
 
-def keys_of(suite: EnvelopeSuite, node: str = NODE) -> NodeKeys:
+def generate_keys(suite: EnvelopeSuite, node: str = NODE) -> NodeKeys:
     return NodeKeys.generate(node, (suite,))
 
 
-@both
-def test_value_opens_where_it_was_sealed_to(suite: EnvelopeSuite) -> None:
-    keys = keys_of(suite)
-    values = staged(sealed(keys), suite, SESSION)
-    assert {key: opened(keys, value) for key, value in values.items()} == {
+@each_suite
+def test_recipient_node_decrypts_sealed_values(suite: EnvelopeSuite) -> None:
+    keys = generate_keys(suite)
+    values = staged(seal_values(keys), suite, SESSION)
+    assert {key: decrypt_value(keys, value) for key, value in values.items()} == {
         FIRST: CANARY,
         SECOND: OTHER,
     }
 
 
-@both
-def test_nothing_on_its_way_shows_the_value(suite: EnvelopeSuite) -> None:
-    message = sealed(keys_of(suite))
+@each_suite
+def test_plaintext_appears_in_neither_wire_message_nor_repr(suite: EnvelopeSuite) -> None:
+    message = seal_values(generate_keys(suite))
     assert b"first" in wire.encode(message)
     assert CANARY not in wire.encode(message)
     assert CANARY.decode() not in repr(staged(message, suite, SESSION)) + repr(message)
 
 
-@both
-def test_recorded_value_opens_for_no_other_node_process_or_session(suite: EnvelopeSuite) -> None:
-    keys = keys_of(suite)
-    value = staged(sealed(keys), suite, SESSION)[FIRST]
-    assert opened(keys, value) == CANARY
+@each_suite
+def test_value_does_not_decrypt_for_other_node_process_or_session(suite: EnvelopeSuite) -> None:
+    keys = generate_keys(suite)
+    value = staged(seal_values(keys), suite, SESSION)[FIRST]
+    assert decrypt_value(keys, value) == CANARY
     with pytest.raises(OpenFailed):  # the same node's next process
-        opened(keys_of(suite), value)
+        decrypt_value(generate_keys(suite), value)
     with pytest.raises(OpenFailed):
-        opened(keys, replace(value, session_id="session2"))
+        decrypt_value(keys, replace(value, session_id="session2"))
     # Sealed for the very same key, but for another node: the name is bound in as well.
-    stray = staged(sealed(keys, node="node2"), suite, SESSION)[FIRST]
+    stray = staged(seal_values(keys, node="node2"), suite, SESSION)[FIRST]
     with pytest.raises(OpenFailed):
-        opened(keys, stray)
+        decrypt_value(keys, stray)
 
 
-@both
-def test_value_opens_in_no_other_slot(suite: EnvelopeSuite) -> None:
-    keys = keys_of(suite)
-    values = staged(sealed(keys), suite, SESSION)
+@each_suite
+def test_value_does_not_decrypt_with_changed_metadata_or_ciphertext(suite: EnvelopeSuite) -> None:
+    keys = generate_keys(suite)
+    values = staged(seal_values(keys), suite, SESSION)
     first, second = values[FIRST], values[SECOND]
-    assert opened(keys, first) == CANARY
-    assert opened(keys, second) == OTHER
+    assert decrypt_value(keys, first) == CANARY
+    assert decrypt_value(keys, second) == OTHER
     for wrong in (
         replace(first, secret_id="second"),
         replace(first, version=2),
         replace(first, index=1),
         replace(first, sealed=second.sealed),
         replace(first, sealed=second.sealed, index=1),
-        replace(first, sealed_key=staged(sealed(keys), suite, SESSION)[FIRST].sealed_key),
+        replace(first, sealed_key=staged(seal_values(keys), suite, SESSION)[FIRST].sealed_key),
         replace(first, sealed=first.sealed[:-1]),
         replace(first, sealed=b""),
         replace(first, sealed_key=b""),
         replace(first, suite="unknown"),
     ):
         with pytest.raises(OpenFailed):
-            opened(keys, wrong)
+            decrypt_value(keys, wrong)
 
 
-def test_every_message_has_a_key_of_its_own() -> None:
-    """Equal values in equal slots of two messages look different."""
+def test_same_values_are_encrypted_differently_in_each_message() -> None:
     keys = NodeKeys.generate(NODE)
-    one, two = sealed(keys), sealed(keys)
-    assert one.sealed_key != two.sealed_key
-    assert one.values[0].sealed != two.values[0].sealed
+    first, second = seal_values(keys), seal_values(keys)
+    assert first.sealed_key != second.sealed_key
+    assert first.values[0].sealed != second.values[0].sealed
 
 
-def test_strongest_suite_of_both_ends_is_taken_whatever_the_order() -> None:
+def test_strongest_common_suite_is_chosen_regardless_of_order() -> None:
     offered = NodeKeys.generate(NODE).public_keys()
     assert [key.suite for key in offered] == ["mlkem768-x25519", "x25519"]
     for keys in (offered, offered[::-1]):
@@ -121,7 +120,7 @@ def test_strongest_suite_of_both_ends_is_taken_whatever_the_order() -> None:
 
 
 class NoMlkem:
-    """The library where its OpenSSL lacks ML-KEM."""
+    """A fake ML-KEM key class that fails as it does when OpenSSL lacks ML-KEM."""
 
     @staticmethod
     def generate() -> None:
@@ -135,8 +134,8 @@ def test_either_end_without_ml_kem_falls_back_to_x25519(monkeypatch: pytest.Monk
     monkeypatch.setattr(node_envelope, "MLKEM768PrivateKey", NoMlkem)
     classical = NodeKeys.generate(NODE)
     assert [key.suite for key in classical.public_keys()] == ["x25519"]
-    message = sealed(classical)
-    assert opened(classical, staged(message, "x25519", SESSION)[FIRST]) == CANARY
+    message = seal_values(classical)
+    assert decrypt_value(classical, staged(message, "x25519", SESSION)[FIRST]) == CANARY
     monkeypatch.setattr(node_envelope, "MLKEM768PublicKey", NoMlkem)
     recipient = Recipient.choose(both_suites.public_keys(), NODE, SESSION)
     assert recipient.suite is EnvelopeSuite.X25519
@@ -153,13 +152,13 @@ def test_either_end_without_ml_kem_falls_back_to_x25519(monkeypatch: pytest.Monk
         (EnvelopeKey("mlkem768-x25519", b"\xff" * (1184 + 32)),),
     ],
 )
-def test_without_a_usable_key_there_is_no_recipient(offered: tuple[EnvelopeKey, ...]) -> None:
+def test_missing_or_malformed_envelope_key_is_refused(offered: tuple[EnvelopeKey, ...]) -> None:
     with pytest.raises(InvalidRequest, match="envelope key"):
         Recipient.choose(offered, NODE, SESSION)
 
 
-def test_key_whose_secret_anybody_can_compute_is_sealed_to_by_nobody() -> None:
-    """A point of low order: the exchange gives zeros for every private key."""
+def test_sealing_to_low_order_x25519_key_is_refused() -> None:
+    """With a low-order point, the shared secret is all zeros, so anybody could decrypt."""
     recipient = Recipient.choose((EnvelopeKey("x25519", bytes(32)),), NODE, SESSION)
     with pytest.raises(InvalidRequest, match="envelope key"):
         recipient.seal([(FIRST, SecretBytes(CANARY))], Entropy())
@@ -168,8 +167,8 @@ def test_key_whose_secret_anybody_can_compute_is_sealed_to_by_nobody() -> None:
 def test_message_key_is_opened_once_and_wiped_after_the_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    keys = keys_of(EnvelopeSuite.X25519)
-    values, made = staged(sealed(keys), EnvelopeSuite.X25519, SESSION), []
+    keys = generate_keys(EnvelopeSuite.X25519)
+    values, made = staged(seal_values(keys), EnvelopeSuite.X25519, SESSION), []
 
     def note(content: bytes) -> SecretBytes:
         made.append(SecretBytes(content))
@@ -178,12 +177,12 @@ def test_message_key_is_opened_once_and_wiped_after_the_block(
     monkeypatch.setattr(node_envelope, "SecretBytes", note)
     with keys.opening() as open_value:
         assert [open_value(value).reveal() for value in values.values()] == [CANARY, OTHER]
-        (message_key,) = [one for one in made if one.reveal() not in {CANARY, OTHER}]
+        (message_key,) = [secret for secret in made if secret.reveal() not in {CANARY, OTHER}]
     assert not any(message_key.reveal())
 
 
 def test_message_has_the_released_format() -> None:
-    """Opened as an agent of another release would, without this module."""
+    """The test decrypts without `node_envelope`, as an agent of another release would."""
     private = X25519PrivateKey.generate()
     offered = EnvelopeKey("x25519", private.public_key().public_bytes_raw())
     values = [(FIRST, SecretBytes(CANARY)), (SECOND, SecretBytes(OTHER))]
@@ -195,10 +194,12 @@ def test_message_has_the_released_format() -> None:
     assert cipher.decrypt((1).to_bytes(12), message.values[1].sealed, associated) == OTHER
 
 
-def test_message_key_serves_only_its_own_message_and_session() -> None:
-    keys = keys_of(EnvelopeSuite.X25519)
-    one, other = (staged(sealed(keys), EnvelopeSuite.X25519, SESSION)[FIRST] for _ in range(2))
+def test_cached_message_key_is_not_reused_for_other_message_or_session() -> None:
+    keys = generate_keys(EnvelopeSuite.X25519)
+    first, other = (
+        staged(seal_values(keys), EnvelopeSuite.X25519, SESSION)[FIRST] for _ in range(2)
+    )
     with keys.opening() as open_value:
-        assert open_value(one).reveal() == open_value(other).reveal() == CANARY
+        assert open_value(first).reveal() == open_value(other).reveal() == CANARY
         with pytest.raises(OpenFailed):
-            open_value(replace(one, session_id="session2"))
+            open_value(replace(first, session_id="session2"))

@@ -1,4 +1,4 @@
-"""When to renew, and who may come back."""
+"""Tests when certificates are renewed, and how long a node with an expired one may reconnect."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -15,13 +15,13 @@ def test_renewal_falls_between_half_and_four_fifths_of_the_life(draw: float, hou
     assert renew_at(START, START + DAY, draw) == START + timedelta(hours=hours)
 
 
-def test_grace_counts_from_expiry() -> None:
+def test_grace_period_lasts_seven_days_from_certificate_expiry() -> None:
     assert may_return(START, [], START + 7 * DAY)
     assert not may_return(START, [], START + 7 * DAY + timedelta(seconds=1))
 
 
-def test_grace_counts_from_the_end_of_the_outage_it_expired_in() -> None:
-    """Three weeks off, then an unlock: the nodes come back by themselves."""
+def test_grace_period_starts_after_outage_in_which_certificate_expired() -> None:
+    """Nodes must reconnect without help after the cluster was off for three weeks."""
     outage = (START - DAY, START + 21 * DAY)
     assert return_deadline(START, [outage]) == START + 28 * DAY
     assert may_return(START, [outage], START + 22 * DAY)
@@ -33,11 +33,11 @@ def test_grace_counts_from_the_end_of_the_outage_it_expired_in() -> None:
     [(START - 9 * DAY, START - DAY), (START + DAY, START + 30 * DAY)],
     ids=["before", "after"],
 )
-def test_an_outage_it_did_not_expire_in_does_not_count(
+def test_outage_before_or_after_expiry_does_not_extend_grace_period(
     outage: tuple[datetime, datetime],
 ) -> None:
     assert return_deadline(START, [outage]) == START + 7 * DAY
 
 
-def test_grace_is_configurable() -> None:
+def test_grace_period_is_configurable() -> None:
     assert not may_return(START, [], START + DAY, grace=timedelta(hours=1))

@@ -16,11 +16,11 @@ PEM = VECTORS["cosign"]["public_key"]
 LINE = VECTORS["ssh"]["ed25519"]["public_key"]
 
 
-def as_line(key):
+def encode_openssh(key):
     return key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
 
 
-def as_pem(key):
+def encode_pem(key):
     return key.public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -38,7 +38,7 @@ def test_the_fingerprint_is_that_of_ssh_keygen(tmp_path, kind, bits, algorithm):
     assert key.text.split() == signer.public_key.split()[:2]
 
 
-def test_a_key_has_one_form_however_it_is_written(tmp_path):
+def test_pem_and_openssh_forms_parse_to_same_key(tmp_path):
     (tmp_path / "cosign.pub").write_text(PEM)
     convert = [need_ssh_keygen(), "-i", "-m", "PKCS8", "-f", tmp_path / "cosign.pub"]
     line = subprocess.run(convert, capture_output=True, text=True, check=True).stdout
@@ -47,7 +47,7 @@ def test_a_key_has_one_form_however_it_is_written(tmp_path):
         assert parse_signing_key(text) == key
 
 
-def test_a_private_key_is_refused_and_not_repeated(tmp_path):
+def test_private_key_is_refused_without_being_echoed(tmp_path):
     signer = SshSigner(tmp_path / "key")
     private = signer.path.read_text()
     for text in (private, signer.public_key + private, private + "x" * 20_000):
@@ -84,7 +84,7 @@ def test_an_ed25519_key_for_which_anybody_can_sign_is_refused(point):
 
     assert any(accepts_a_constant_signature(bytes([number])) for number in range(100))
     with pytest.raises(MalformedSigningKey, match="weak"):
-        parse_signing_key(as_line(key))
+        parse_signing_key(encode_openssh(key))
 
 
 @pytest.mark.parametrize(
@@ -101,12 +101,12 @@ def test_an_ed25519_key_for_which_anybody_can_sign_is_refused(point):
         (f"ssh-dss {base64.b64encode(b'x').decode()}", "cannot sign images"),
         (LINE.replace("ssh-ed25519", "sk-ssh-ed25519@openssh.com"), "cannot sign images"),
         (LINE.replace("ssh-ed25519", "ssh-ed25519-cert-v01@openssh.com"), "cannot sign images"),
-        (as_pem(ec.generate_private_key(ec.SECP256K1()).public_key()), "P-256"),
-        (as_pem(ed25519.Ed25519PrivateKey.generate().public_key()), "P-256"),
-        (as_line(rsa.RSAPublicNumbers(2**64 + 1, 2**2047 + 1).public_key()), "exponent"),
+        (encode_pem(ec.generate_private_key(ec.SECP256K1()).public_key()), "P-256"),
+        (encode_pem(ed25519.Ed25519PrivateKey.generate().public_key()), "P-256"),
+        (encode_openssh(rsa.RSAPublicNumbers(2**64 + 1, 2**2047 + 1).public_key()), "exponent"),
     ],
     ids=range(14),
 )
-def test_anything_else_is_refused_with_its_reason(text, message):
+def test_malformed_or_unsupported_key_is_refused_with_reason(text, message):
     with pytest.raises(MalformedSigningKey, match=message):
         parse_signing_key(text)

@@ -1,4 +1,4 @@
-"""TLS contexts and what is read from a certificate; the attacks are in tests/processes/attacks."""
+"""Tests TLS contexts and caller identification. The attacks are in tests/processes/attacks."""
 
 import os
 import socket
@@ -30,36 +30,38 @@ def cluster() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def server_of(cluster: ClusterAuthority, who: Credential) -> ssl.SSLContext:
+def build_server_context(cluster: ClusterAuthority, who: Credential) -> ssl.SSLContext:
     return tls.server_context(who.chain_pem, who.key_pem, cluster.control_der)
 
 
-def client_of(cluster: ClusterAuthority, who: Credential) -> ssl.SSLContext:
+def build_client_context(cluster: ClusterAuthority, who: Credential) -> ssl.SSLContext:
     return tls.client_context(cluster.control_der, who.chain_pem, who.key_pem)
 
 
-def test_manager_and_node_meet(cluster: ClusterAuthority) -> None:
+def test_handshake_between_node_and_manager_yields_manager_identity(cluster: ClusterAuthority):
     manager, node = cluster.issue(Kind.MANAGER, "m1"), cluster.issue(Kind.NODE)
-    met = tls.try_handshake(server_of(cluster, manager), client_of(cluster, node), TRUST_DOMAIN)
+    met = tls.try_handshake(
+        build_server_context(cluster, manager), build_client_context(cluster, node), TRUST_DOMAIN
+    )
     assert met == SpiffeId(TRUST_DOMAIN, Kind.MANAGER, "m1")
 
 
-def test_server_without_client_authorities_asks_for_none(cluster: ClusterAuthority) -> None:
+def test_server_without_client_cas_requires_no_client_certificate(cluster: ClusterAuthority):
     manager = cluster.issue(Kind.MANAGER)
     server = tls.server_context(manager.chain_pem, manager.key_pem, None)
     tls.try_handshake(server, tls.client_context(cluster.control_der), TRUST_DOMAIN)
 
 
 def test_both_ends_speak_tls_1_3_only_without_tickets(cluster: ClusterAuthority) -> None:
-    server = server_of(cluster, cluster.issue(Kind.MANAGER))
+    server = build_server_context(cluster, cluster.issue(Kind.MANAGER))
     assert server.minimum_version == ssl.TLSVersion.TLSv1_3
     assert server.num_tickets == 0
     assert tls.client_context(cluster.control_der).minimum_version == ssl.TLSVersion.TLSv1_3
     assert tls.unverified_context().minimum_version == ssl.TLSVersion.TLSv1_3
 
 
-def test_trusting_nobody_is_refused(cluster: ClusterAuthority) -> None:
-    """An empty list must not become a listener that demands no certificate."""
+def test_empty_ca_list_is_refused(cluster: ClusterAuthority) -> None:
+    """An empty list of CAs must not turn off the check of client certificates."""
     manager = cluster.issue(Kind.MANAGER)
     with pytest.raises(InvalidRequest):
         tls.server_context(manager.chain_pem, manager.key_pem, [])
@@ -68,30 +70,28 @@ def test_trusting_nobody_is_refused(cluster: ClusterAuthority) -> None:
 
 
 def test_key_of_another_certificate_is_refused(cluster: ClusterAuthority) -> None:
-    one, other = cluster.issue(Kind.MANAGER), cluster.issue(Kind.MANAGER)
+    manager, other = cluster.issue(Kind.MANAGER), cluster.issue(Kind.MANAGER)
     with pytest.raises(InvalidRequest) as caught:
-        tls.server_context(one.chain_pem, other.key_pem, cluster.control_der)
+        tls.server_context(manager.chain_pem, other.key_pem, cluster.control_der)
     assert "PRIVATE" not in str(caught.value)
 
 
-def open_descriptors() -> set[str]:
+def list_open_descriptors() -> set[str]:
     return {entry.name for entry in Path("/proc/self/fd").iterdir()}
 
 
 def test_loading_a_key_leaves_no_descriptor_open(cluster: ClusterAuthority) -> None:
     manager = cluster.issue(Kind.MANAGER)
-    before = open_descriptors()
-    server_of(cluster, manager)
+    before = list_open_descriptors()
+    build_server_context(cluster, manager)
     with pytest.raises(InvalidRequest):
         tls.server_context(manager.chain_pem, b"", cluster.control_der)
-    assert open_descriptors() <= before
+    assert list_open_descriptors() <= before
 
 
 @pytest.mark.needs_root
-def test_key_loads_in_a_process_that_may_not_be_dumped(
-    cluster: ClusterAuthority, tmp_path: Path
-) -> None:
-    """PR_SET_DUMPABLE 0 hands /proc/self to root: the way through it must still open."""
+def test_key_loads_in_non_dumpable_process(cluster: ClusterAuthority, tmp_path: Path) -> None:
+    """Keys load through /proc/self, which belongs to root after PR_SET_DUMPABLE 0."""
     manager = cluster.issue(Kind.MANAGER)
     script = (
         "import ctypes, os, ssl, sys\n"
@@ -112,7 +112,7 @@ def test_key_loads_in_a_process_that_may_not_be_dumped(
 
 
 def test_importing_the_module_does_not_import_cryptography() -> None:
-    """The command line pays for every import."""
+    """Every imported module slows down the start of the CLI."""
     script = (
         "import sys, strongroom.cluster.pki.tls, strongroom.cluster.protocol.https_client\n"
         "print([m for m in ('cryptography', 'msgspec', 'logging', 'http.client', 'asyncio', "
@@ -124,7 +124,7 @@ def test_importing_the_module_does_not_import_cryptography() -> None:
     assert run.stdout.strip() == "[]"
 
 
-def test_caller_is_read_from_the_leaf(cluster: ClusterAuthority) -> None:
+def test_caller_identity_is_read_from_leaf_certificate(cluster: ClusterAuthority) -> None:
     node = cluster.issue(Kind.NODE, "n1")
     caller = tls.caller_from_der(node.der)
     assert caller.identity == SpiffeId(TRUST_DOMAIN, Kind.NODE, "n1")
@@ -149,38 +149,37 @@ NODE = "spiffe://lab.test/node/n1"
     ],
     ids=str,
 )
-def test_certificate_without_exactly_one_id_of_ours_names_nobody(
+def test_certificate_without_single_valid_spiffe_id_is_unauthenticated(
     cluster: ClusterAuthority, uris: list[str]
 ) -> None:
     with pytest.raises(Unauthenticated):
         tls.caller_from_der(cluster.forge(uris).der)
 
 
-def test_certificate_not_for_clients_names_nobody(cluster: ClusterAuthority) -> None:
+def test_certificate_without_client_auth_usage_is_unauthenticated(cluster: ClusterAuthority):
     tls.caller_from_der(cluster.forge([NODE], uses=[CLIENT]).der)
     with pytest.raises(Unauthenticated):
         tls.caller_from_der(cluster.forge([NODE], uses=[SERVER]).der)
 
 
-def test_authority_names_nobody(cluster: ClusterAuthority) -> None:
+def test_ca_or_malformed_certificate_is_unauthenticated(cluster: ClusterAuthority) -> None:
     with pytest.raises(Unauthenticated):
         tls.caller_from_der(cluster.forge([NODE], is_authority=True).der)
     with pytest.raises(Unauthenticated):
         tls.caller_from_der(b"\x30\x00")
 
 
-def test_live_context_serves_the_new_certificate(cluster: ClusterAuthority) -> None:
+def test_reloaded_context_serves_the_new_certificate(cluster: ClusterAuthority) -> None:
     node, operator = cluster.issue(Kind.NODE), cluster.issue(Kind.MANAGER, "probe")
-    live = tls.LiveContext(server_of(cluster, cluster.issue(Kind.MANAGER, "old")))
-    client = client_of(cluster, node)
+    live = tls.LiveContext(build_server_context(cluster, cluster.issue(Kind.MANAGER, "old")))
+    client = build_client_context(cluster, node)
     assert tls.try_handshake(live.front, client, TRUST_DOMAIN).subject == "old"
-    renewed = server_of(cluster, cluster.issue(Kind.MANAGER, "new"))
-    live.reload(renewed, client_of(cluster, operator), TRUST_DOMAIN)
+    renewed = build_server_context(cluster, cluster.issue(Kind.MANAGER, "new"))
+    live.reload(renewed, build_client_context(cluster, operator), TRUST_DOMAIN)
     assert tls.try_handshake(live.front, client, TRUST_DOMAIN).subject == "new"
 
 
-def test_live_context_swaps_trust(cluster: ClusterAuthority) -> None:
-    """After a rotation of the control authority the old one's certificates open nothing."""
+def test_reloaded_context_trusts_new_ca_and_rejects_old_ca(cluster: ClusterAuthority) -> None:
     old_node = cluster.issue(Kind.NODE)
     later = cluster.new_intermediate_of_control()
     new_manager = cluster.issue(Kind.MANAGER, authority=later)
@@ -190,7 +189,7 @@ def test_live_context_swaps_trust(cluster: ClusterAuthority) -> None:
         who: tls.client_context([*cluster.control_der, *trusted], who.chain_pem, who.key_pem)
         for who in (old_node, new_node)
     }
-    live = tls.LiveContext(server_of(cluster, cluster.issue(Kind.MANAGER)))
+    live = tls.LiveContext(build_server_context(cluster, cluster.issue(Kind.MANAGER)))
     tls.try_handshake(live.front, clients[old_node], TRUST_DOMAIN)
     with pytest.raises(InvalidRequest):
         tls.try_handshake(live.front, clients[new_node], TRUST_DOMAIN)
@@ -202,26 +201,27 @@ def test_live_context_swaps_trust(cluster: ClusterAuthority) -> None:
 
 
 @pytest.mark.parametrize("who", ["expired", "foreign", "node", "lenient"])
-def test_live_context_keeps_what_works(cluster: ClusterAuthority, who: str) -> None:
-    """A context that could serve nobody, or demands less of clients, is never swapped in."""
+def test_reload_refuses_unusable_or_weaker_context_and_keeps_the_old(
+    cluster: ClusterAuthority, who: str
+) -> None:
     past = ManualClock(Clock().now() - timedelta(hours=2))
     manager, lenient = (cluster.issue(Kind.MANAGER, name) for name in ("works", "lenient"))
     node = cluster.issue(Kind.NODE)
     bad = {
-        "expired": server_of(cluster, cluster.issue(Kind.MANAGER, clock=past)),
-        "foreign": server_of(cluster, ClusterAuthority().issue(Kind.MANAGER)),
-        "node": server_of(cluster, node),
+        "expired": build_server_context(cluster, cluster.issue(Kind.MANAGER, clock=past)),
+        "foreign": build_server_context(cluster, ClusterAuthority().issue(Kind.MANAGER)),
+        "node": build_server_context(cluster, node),
         "lenient": tls.server_context(lenient.chain_pem, lenient.key_pem, None),
     }[who]
-    live = tls.LiveContext(server_of(cluster, manager))
+    live = tls.LiveContext(build_server_context(cluster, manager))
     with pytest.raises((InvalidRequest, PermissionDenied)):
-        live.reload(bad, client_of(cluster, manager), TRUST_DOMAIN)
-    served = tls.try_handshake(live.front, client_of(cluster, node), TRUST_DOMAIN)
+        live.reload(bad, build_client_context(cluster, manager), TRUST_DOMAIN)
+    served = tls.try_handshake(live.front, build_client_context(cluster, node), TRUST_DOMAIN)
     assert served.subject == "works"
 
 
 def test_server_refuses_a_client_without_a_certificate(cluster: ClusterAuthority) -> None:
-    server = server_of(cluster, cluster.issue(Kind.MANAGER))
+    server = build_server_context(cluster, cluster.issue(Kind.MANAGER))
     node = cluster.issue(Kind.NODE)
     for chain, key in ((None, None), (node.chain_pem, None), (None, node.key_pem)):
         client = tls.client_context(cluster.control_der, chain, key)
@@ -237,7 +237,7 @@ def test_only_the_unverified_context_accepts_any_server(cluster: ClusterAuthorit
 def test_every_context_is_strict_and_has_neither_tickets_nor_compression(
     cluster: ClusterAuthority,
 ) -> None:
-    server = server_of(cluster, cluster.issue(Kind.MANAGER))
+    server = build_server_context(cluster, cluster.issue(Kind.MANAGER))
     for context in (server, tls.client_context(cluster.control_der), tls.unverified_context()):
         assert ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION in context.options
         assert ssl.VERIFY_X509_STRICT in context.verify_flags
@@ -249,11 +249,11 @@ def test_memory_that_held_a_key_is_overwritten(
     manager, descriptor = cluster.issue(Kind.MANAGER), create_memory_file("test")
     monkeypatch.setattr(tls, "create_memory_file", lambda _name: os.dup(descriptor))
     with os.fdopen(descriptor, "rb") as memory:
-        server_of(cluster, manager)
+        build_server_context(cluster, manager)
         assert set(memory.read()) == {0}
 
 
-def test_caller_names_the_authority_that_issued_it(cluster: ClusterAuthority) -> None:
+def test_caller_issuer_is_key_id_of_issuing_ca(cluster: ClusterAuthority) -> None:
     issuer = tls.caller_from_der(cluster.issue(Kind.NODE).der).issuer
     assert issuer == tls.key_id_of(cluster.control_der[0]) != tls.key_id_of(cluster.root_der)
 
@@ -263,10 +263,14 @@ def test_client_needs_no_host_name(cluster: ClusterAuthority) -> None:
         assert connection.server_hostname is None
 
 
-def test_handshake_that_does_not_finish_proves_nothing(
+def test_try_handshake_raises_if_handshake_does_not_finish(
     cluster: ClusterAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     manager = cluster.issue(Kind.MANAGER)
     monkeypatch.setattr(tls, "_REHEARSAL_ROUNDS", 1)
     with pytest.raises(InvalidRequest):
-        tls.try_handshake(server_of(cluster, manager), client_of(cluster, manager), TRUST_DOMAIN)
+        tls.try_handshake(
+            build_server_context(cluster, manager),
+            build_client_context(cluster, manager),
+            TRUST_DOMAIN,
+        )

@@ -1,4 +1,4 @@
-"""A bundle is believed for its root's digest and the root's signatures."""
+"""Tests that a trust bundle is accepted only if the pinned root CA has signed all its CAs."""
 
 import json
 
@@ -17,44 +17,44 @@ def cluster() -> ClusterAuthority:
 
 
 @pytest.fixture(scope="module")
-def stranger() -> ClusterAuthority:
+def other_cluster() -> ClusterAuthority:
     return ClusterAuthority()
 
 
-def test_bundle_proves_itself(cluster: ClusterAuthority) -> None:
+def test_bundle_verifies_against_its_own_root_digest(cluster: ClusterAuthority) -> None:
     bundle = cluster.bundle()
     bundle.verify(bundle.root_digest())
 
 
-def test_bundle_survives_json(cluster: ClusterAuthority) -> None:
+def test_bundle_round_trips_through_json(cluster: ClusterAuthority) -> None:
     text = json.dumps(msgspec.to_builtins(cluster.bundle()))
     assert TrustBundle.from_dict(json.loads(text)) == cluster.bundle()
 
 
 def test_another_clusters_bundle_is_refused(
-    cluster: ClusterAuthority, stranger: ClusterAuthority
+    cluster: ClusterAuthority, other_cluster: ClusterAuthority
 ) -> None:
     with pytest.raises(PermissionDenied, match="do not join"):
-        stranger.bundle().verify(cluster.bundle().root_digest())
+        other_cluster.bundle().verify(cluster.bundle().root_digest())
 
 
 @pytest.mark.parametrize("field", ["control", "workload"])
-def test_smuggled_authority_is_refused(
-    cluster: ClusterAuthority, stranger: ClusterAuthority, field: str
+def test_ca_not_signed_by_pinned_root_is_refused(
+    cluster: ClusterAuthority, other_cluster: ClusterAuthority, field: str
 ) -> None:
-    """The pinned root beside the attacker's own root and authority."""
+    """The attacker adds their own root and intermediate CA to a bundle with the pinned root."""
     bundle = cluster.bundle()
-    foreign: tuple[bytes, ...] = getattr(stranger.bundle(), field)
+    foreign: tuple[bytes, ...] = getattr(other_cluster.bundle(), field)
     smuggled = msgspec.structs.replace(
         bundle,
-        roots=(*bundle.roots, stranger.root_der),
+        roots=(*bundle.roots, other_cluster.root_der),
         **{field: (*getattr(bundle, field), *foreign)},
     )
     with pytest.raises(PermissionDenied, match="not signed"):
         smuggled.verify(bundle.root_digest())
 
 
-def test_leaf_is_no_authority(cluster: ClusterAuthority) -> None:
+def test_leaf_certificate_listed_as_ca_is_refused(cluster: ClusterAuthority) -> None:
     leaf = cluster.issue(Kind.NODE, authority=cluster.root).der
     bundle = msgspec.structs.replace(cluster.bundle(), control=(leaf,))
     with pytest.raises(PermissionDenied, match="not an authority"):
@@ -83,7 +83,7 @@ def test_malformed_bundle_is_refused(cluster: ClusterAuthority, change: dict[str
         TrustBundle.from_dict({**msgspec.to_builtins(cluster.bundle()), **change})
 
 
-def test_bytes_that_are_no_certificate_are_refused(cluster: ClusterAuthority) -> None:
+def test_bundle_with_malformed_certificate_is_refused(cluster: ClusterAuthority) -> None:
     bundle = msgspec.structs.replace(cluster.bundle(), control=(b"\x30\x00",))
     with pytest.raises(MalformedMessage):
         bundle.verify(bundle.root_digest())

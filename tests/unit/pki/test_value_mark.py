@@ -1,4 +1,4 @@
-"""Marks by which the sender of a value, and nobody else, recognises it."""
+"""Tests value marks: keyed hashes that let only the sender recognise a secret value later."""
 
 import pytest
 
@@ -12,7 +12,7 @@ RANDOM = "abcdefghij234567abcdefghij"
 GUESSES = [SecretBytes(word) for word in (b"secret", b"hunter2", b"letmein")]
 
 
-def test_a_marked_id_is_an_id_and_knows_its_value_name_and_key() -> None:
+def test_marked_id_is_valid_and_depends_on_value_name_and_key() -> None:
     sent = marked(RANDOM, KEY, "db", GUESSES[1])
     assert is_id(sent)
     assert marked(sent, KEY, "db", GUESSES[1]) == sent
@@ -26,8 +26,8 @@ def test_a_mark_of_release_0_2_0_is_recognised() -> None:
     assert marked(released, KEY, "db", GUESSES[1]) == released
 
 
-def test_a_private_mark_knows_its_value_name_and_key() -> None:
-    """Line ends count: they are part of the value."""
+def test_private_mark_depends_on_value_name_and_key() -> None:
+    """A trailing newline is part of the value, so it changes the mark."""
     marks = [
         private_mark(KEY, "db", GUESSES[1]),
         private_mark(KEY, "db", SecretBytes(b"hunter2\n")),
@@ -46,12 +46,12 @@ def test_equal_values_get_different_ids() -> None:
 @pytest.mark.threat("T-79")
 @pytest.mark.control("T-79", without="cluster/pki/value_mark.py::salt_of")
 def test_a_password_cannot_be_guessed_from_a_request_id(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The attacker knows the id from a log, the name, and likely passwords."""
+    """The attacker knows the request id from a log, the secret's name, and likely passwords."""
 
-    def guessed() -> list[SecretBytes]:
+    def guess_passwords() -> list[SecretBytes]:
         sent = marked(RANDOM, KEY, "db", GUESSES[1])
-        return [one for one in GUESSES if marked(sent, OTHER, "db", one) == sent]
+        return [guess for guess in GUESSES if marked(sent, OTHER, "db", guess) == sent]
 
-    assert guessed() == []
+    assert guess_passwords() == []
     monkeypatch.setattr(value_mark, "salt_of", lambda _key, text: text.encode())
-    assert guessed() == [GUESSES[1]]
+    assert guess_passwords() == [GUESSES[1]]

@@ -1,5 +1,4 @@
-"""A health check's URL leads to this machine's loopback, by one reading, or nowhere; an address is
-told from a name."""
+"""Tests that health check URLs must be on loopback, and how IP addresses are recognised."""
 
 import socket
 
@@ -21,7 +20,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
         ("http://localhost?a", LoopbackUrl(("127.0.0.1", "::1"), 80, "localhost:80", "/?a")),
     ],
 )
-def test_loopback_urls_are_taken_apart(url: str, parts: LoopbackUrl) -> None:
+def test_loopback_url_is_parsed_into_addresses_port_and_path(url: str, parts: LoopbackUrl) -> None:
     assert parse_loopback_url(url) == parts
 
 
@@ -58,7 +57,7 @@ def test_loopback_urls_are_taken_apart(url: str, parts: LoopbackUrl) -> None:
     ],
 )
 @pytest.mark.threat("T-35")
-def test_every_other_url_is_refused(url: str) -> None:
+def test_non_loopback_or_malformed_url_is_refused(url: str) -> None:
     with pytest.raises(InvalidRequest, match="http:"):
         parse_loopback_url(url)
 
@@ -74,5 +73,7 @@ def test_every_other_url_is_refused(url: str) -> None:
         ("cafe", None),
     ],
 )
-def test_only_a_whole_address_has_a_family(host: str, family: socket.AddressFamily | None) -> None:
+def test_only_complete_ip_address_has_an_address_family(
+    host: str, family: socket.AddressFamily | None
+) -> None:
     assert family_of(host) is family

@@ -1,4 +1,4 @@
-"""The tree of errors holds together."""
+"""Tests the error classes' codes, default messages and retry flags."""
 
 import re
 
@@ -8,34 +8,34 @@ from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.errors import ClusterError, IntegrityError, Unavailable
 
 
-def every_class(root: type[ClusterError]) -> list[type[ClusterError]]:
-    return [root, *(one for child in root.__subclasses__() for one in every_class(child))]
+def list_error_classes(root: type[ClusterError]) -> list[type[ClusterError]]:
+    return [root, *(kind for child in root.__subclasses__() for kind in list_error_classes(child))]
 
 
-CLASSES = [one for one in every_class(ClusterError) if one.__module__ == errors.__name__]
+CLASSES = [kind for kind in list_error_classes(ClusterError) if kind.__module__ == errors.__name__]
 
 
-def test_codes_are_stable_names_used_once() -> None:
-    codes = [one.code for one in CLASSES]
+def test_error_codes_are_unique_and_snake_case() -> None:
+    codes = [kind.code for kind in CLASSES]
     assert len(codes) == len(set(codes)) > 20
     assert all(re.fullmatch(r"[a-z][a-z_]*", code) for code in codes)
 
 
 @pytest.mark.parametrize("kind", CLASSES, ids=lambda kind: kind.code)
-def test_messages_read_as_the_house_writes_them(kind: type[ClusterError]) -> None:
+def test_default_message_starts_lowercase_and_has_no_final_period(kind: type[ClusterError]) -> None:
     message = kind.default_message
     assert message
     assert not message.endswith(".")
     assert not message[0].isupper()
 
 
-def test_what_may_work_later_is_retryable_and_broken_data_never() -> None:
-    assert all(one.retryable for one in every_class(Unavailable))
-    assert not any(one.retryable for one in every_class(IntegrityError))
+def test_unavailable_errors_are_retryable_and_integrity_errors_are_not() -> None:
+    assert all(kind.retryable for kind in list_error_classes(Unavailable))
+    assert not any(kind.retryable for kind in list_error_classes(IntegrityError))
 
 
-def test_an_answer_names_its_error_and_an_unknown_code_none() -> None:
-    """Also an error whose constructor takes what only the manager knows."""
+def test_error_of_returns_matching_class_or_none_for_unknown_code() -> None:
+    """This includes errors whose constructors take arguments that only the manager has."""
     for kind in CLASSES[1:]:
         named = errors.error_of(kind.code, "what to do")
         assert type(named) is kind

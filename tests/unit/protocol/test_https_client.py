@@ -1,4 +1,4 @@
-"""One exchange with a manager: what goes, what comes back, what each way of failing means."""
+"""Tests the HTTPS client: requests, responses, failover, and the error for each kind of failure."""
 
 import contextlib
 import socket
@@ -31,8 +31,8 @@ CANARY = b"canary-7f3a9b"
 
 
 @contextlib.contextmanager
-def answering(path: Path, answer: Callable[[socket.socket], None]) -> Iterator[str]:
-    """Accept one connection on a unix socket, read a request's head and do as `answer` does."""
+def serve_once(path: Path, respond: Callable[[socket.socket], None]) -> Iterator[str]:
+    """Accept one connection on a Unix socket, read the request's headers, then call `respond`."""
     listening = socket.socket(socket.AF_UNIX)
     listening.settimeout(30)
     listening.bind(str(path))
@@ -46,7 +46,7 @@ def answering(path: Path, answer: Callable[[socket.socket], None]) -> Iterator[s
             while b"\r\n\r\n" not in received:
                 received += connection.recv(65_536)
             with contextlib.suppress(OSError):
-                answer(connection)
+                respond(connection)
 
     thread = threading.Thread(target=accept)
     thread.start()
@@ -57,7 +57,7 @@ def answering(path: Path, answer: Callable[[socket.socket], None]) -> Iterator[s
         listening.close()
 
 
-def says(raw: bytes) -> Callable[[socket.socket], None]:
+def respond_with(raw: bytes) -> Callable[[socket.socket], None]:
     return lambda connection: connection.sendall(raw)
 
 
@@ -88,9 +88,11 @@ def server(cluster: ClusterAuthority) -> Iterator[Serving]:
 
 
 @pytest.mark.parametrize("size", [0, 1, 700_000])
-def test_body_goes_and_comes_back(cluster: ClusterAuthority, server: Serving, size: int) -> None:
+def test_body_round_trips_through_echo_server(
+    cluster: ClusterAuthority, server: Serving, size: int
+) -> None:
     body = bytes(range(256)) * (size // 256) + bytes(size % 256)
-    answer = request(
+    response = request(
         [server.endpoint],
         "POST",
         "/v1/echo",
@@ -98,52 +100,52 @@ def test_body_goes_and_comes_back(cluster: ClusterAuthority, server: Serving, si
         context=tls.client_context(cluster.control_der),
         trust_domain=TRUST_DOMAIN,
     )
-    assert answer.status == 200
-    assert answer.headers["was"] == "POST /v1/echo"
-    assert answer.body == body
+    assert response.status == 200
+    assert response.headers["was"] == "POST /v1/echo"
+    assert response.body == body
 
 
-def test_a_manager_is_found_by_its_name(cluster: ClusterAuthority, server: Serving) -> None:
+def test_endpoint_may_be_a_host_name(cluster: ClusterAuthority, server: Serving) -> None:
     context = tls.client_context(cluster.control_der)
-    answer = request([f"localhost:{server.port}"], "GET", "/", context=context)
-    assert answer.status == 200
+    response = request([f"localhost:{server.port}"], "GET", "/", context=context)
+    assert response.status == 200
 
 
-def test_refusal_is_an_answer(cluster: ClusterAuthority, server: Serving) -> None:
-    """What a status means is for the caller to say."""
-    answer = request(
+def test_status_403_is_returned_instead_of_raised(cluster: ClusterAuthority, server: Serving):
+    """The client leaves the interpretation of HTTP status codes to its caller."""
+    response = request(
         [server.endpoint],
         "GET",
         "/",
         headers={"wanted-status": "403"},
         context=tls.client_context(cluster.control_der),
     )
-    assert answer.status == 403
+    assert response.status == 403
 
 
-def test_answer_does_not_show_its_body() -> None:
+def test_response_repr_omits_body() -> None:
     assert CANARY.decode() not in repr(https_client.Response(200, {}, CANARY))
 
 
-def closed_port() -> str:
+def find_closed_endpoint() -> str:
     with socket.create_server(("127.0.0.1", 0)) as bound:
         return f"127.0.0.1:{bound.getsockname()[1]}"
 
 
-def test_next_manager_is_asked_when_one_is_down(
+def test_request_fails_over_to_next_reachable_manager(
     cluster: ClusterAuthority, server: Serving, tmp_path: Path
 ) -> None:
-    answer = request(
-        [closed_port(), f"unix:{tmp_path / 'missing'}", server.endpoint],
+    response = request(
+        [find_closed_endpoint(), f"unix:{tmp_path / 'missing'}", server.endpoint],
         "GET",
         "/",
         context=tls.client_context(cluster.control_der),
     )
-    assert answer.status == 200
+    assert response.status == 200
 
 
-def test_nobody_answering_names_every_address(cluster: ClusterAuthority) -> None:
-    down = [closed_port(), closed_port()]
+def test_error_lists_every_address_when_all_managers_are_down(cluster: ClusterAuthority) -> None:
+    down = [find_closed_endpoint(), find_closed_endpoint()]
     with pytest.raises(Unavailable) as caught:
         request(down, "GET", "/", context=tls.client_context(cluster.control_der))
     assert all(address in caught.value.message for address in down)
@@ -159,7 +161,7 @@ def test_malformed_address_is_refused(cluster: ClusterAuthority, endpoint: str) 
         request([endpoint], "GET", "/", context=tls.client_context(cluster.control_der))
 
 
-def test_no_plain_connection_leaves_the_machine(server: Serving) -> None:
+def test_tcp_request_without_tls_is_refused(server: Serving) -> None:
     with pytest.raises(InvalidRequest, match="needs TLS"):
         request([server.endpoint], "GET", "/")
 
@@ -169,7 +171,7 @@ def test_no_plain_connection_leaves_the_machine(server: Serving) -> None:
     [("/a\r\nx: y", {}), ("/a b", {}), ("/", {"x": "a\r\ny: b"}), ("/", {"x y": "z"})],
     ids=str,
 )
-def test_nothing_can_be_slipped_into_the_head(
+def test_header_injection_through_path_or_header_is_refused(
     tmp_path: Path, path: str, headers: dict[str, str]
 ) -> None:
     with socket.socket(socket.AF_UNIX) as listening:
@@ -181,22 +183,21 @@ def test_nothing_can_be_slipped_into_the_head(
 
 def test_admin_socket_takes_plain_http(tmp_path: Path) -> None:
     raw = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
-    with answering(tmp_path / "s", says(raw)) as endpoint:
+    with serve_once(tmp_path / "s", respond_with(raw)) as endpoint:
         assert request([endpoint], "GET", "/").body == b"ok"
 
 
-def test_lines_arrive_as_they_are_sent(tmp_path: Path) -> None:
-    """The second line is sent only after the first was read."""
+def test_streamed_line_is_yielded_before_response_ends(tmp_path: Path) -> None:
     first_was_read = threading.Event()
 
-    def answer(connection: socket.socket) -> None:
+    def respond(connection: socket.socket) -> None:
         connection.sendall(b'HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n6\r\n{"a":1\r\n')
         connection.sendall(b"2\r\n}\n\r\n")
         first_was_read.wait(30)
         connection.sendall(b'7\r\n{"b":2}\r\n0\r\n\r\n')
 
     with (
-        answering(tmp_path / "s", answer) as endpoint,
+        serve_once(tmp_path / "s", respond) as endpoint,
         stream_lines([endpoint], "POST", "/") as stream,
     ):
         lines = stream.lines()
@@ -222,63 +223,74 @@ BROKEN = [
 @pytest.mark.parametrize(
     ("method", "meaning"), [("GET", (MalformedMessage, Unavailable)), ("POST", OutcomeUnknown)]
 )
-def test_broken_answer_leaves_a_change_unknown(
+def test_broken_response_fails_get_and_leaves_post_outcome_unknown(
     tmp_path: Path,
     raw: bytes,
     method: str,
     meaning: type[ClusterError] | tuple[type[ClusterError], ...],
 ) -> None:
-    with answering(tmp_path / "s", says(raw)) as endpoint, pytest.raises(meaning) as caught:
+    with (
+        serve_once(tmp_path / "s", respond_with(raw)) as endpoint,
+        pytest.raises(meaning) as caught,
+    ):
         request([endpoint], method, "/", body=CANARY)
     shown = f"{caught.value!r} {caught.value.__cause__!r} {caught.value.__context__!r}"
     assert CANARY.decode() not in shown
 
 
 @pytest.mark.parametrize("raw", CUT, ids=str)
-def test_manager_that_ends_while_it_answers_is_unavailable(tmp_path: Path, raw: bytes) -> None:
-    """So commands ask the next one, as when it had ended a moment earlier."""
-    with answering(tmp_path / "s", says(raw)) as endpoint, pytest.raises(Unavailable, match="lost"):
+def test_truncated_response_to_get_raises_unavailable(tmp_path: Path, raw: bytes) -> None:
+    """`Unavailable` makes commands try the next manager, as they do when a manager is down."""
+    with (
+        serve_once(tmp_path / "s", respond_with(raw)) as endpoint,
+        pytest.raises(Unavailable, match="lost"),
+    ):
         request([endpoint], "GET", "/")
 
 
 @pytest.mark.parametrize(("method", "meaning"), [("GET", Unavailable), ("PUT", OutcomeUnknown)])
-def test_silence_ends_in_time(tmp_path: Path, method: str, meaning: type[ClusterError]) -> None:
+def test_request_to_silent_server_times_out(
+    tmp_path: Path, method: str, meaning: type[ClusterError]
+) -> None:
     gone = threading.Event()
 
     def say_nothing(_connection: socket.socket) -> None:
         gone.wait(30)
 
-    with answering(tmp_path / "s", say_nothing) as endpoint:
+    with serve_once(tmp_path / "s", say_nothing) as endpoint:
         with pytest.raises(meaning):
             request([endpoint], method, "/", timeout_s=0.05)
         gone.set()
 
 
-def test_dripping_answer_ends_by_the_clock(tmp_path: Path) -> None:
-    """Each wait is short, their sum is not: the lent clock moves a second per look."""
+def test_timeout_limits_total_time_of_slow_response(tmp_path: Path) -> None:
+    """Each byte arrives quickly, but the fake clock advances a second whenever it is read."""
     seconds = iter(range(1000))
 
-    def answer(connection: socket.socket) -> None:
+    def respond(connection: socket.socket) -> None:
         connection.sendall(b"HTTP/1.1 200 OK\r\ncontent-length: 10000\r\n\r\n")
         pause = threading.Event()
         while True:
             connection.sendall(b".")
             pause.wait(0.001)
 
-    with answering(tmp_path / "s", answer) as endpoint, pytest.raises(Unavailable, match="in time"):
+    with (
+        serve_once(tmp_path / "s", respond) as endpoint,
+        pytest.raises(Unavailable, match="in time"),
+    ):
         request([endpoint], "GET", "/", timeout_s=30, monotonic_s=lambda: float(next(seconds)))
 
 
-def test_answer_without_end_is_cut(tmp_path: Path) -> None:
-    def answer(connection: socket.socket) -> None:
+def test_endless_response_raises_payload_too_large(tmp_path: Path) -> None:
+    def respond(connection: socket.socket) -> None:
         connection.sendall(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n")
         while True:
             connection.sendall(bytes(65_536))
 
-    with answering(tmp_path / "a", answer) as endpoint, pytest.raises(PayloadTooLarge):
+    with serve_once(tmp_path / "a", respond) as endpoint, pytest.raises(PayloadTooLarge):
         request([endpoint], "GET", "/")
     with (
-        answering(tmp_path / "b", answer) as endpoint,
+        serve_once(tmp_path / "b", respond) as endpoint,
         pytest.raises(PayloadTooLarge),
         stream_lines([endpoint], "GET", "/") as stream,
     ):
@@ -286,19 +298,19 @@ def test_answer_without_end_is_cut(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_refused_certificate_is_told_from_a_lost_answer(
+def test_rejected_client_certificate_raises_unauthenticated(
     cluster: ClusterAuthority, method: str
 ) -> None:
-    """A change that a refused caller asked for has not happened, and they are told what to mend."""
-    manager, stranger = cluster.issue(Kind.MANAGER), ClusterAuthority().issue(Kind.NODE)
+    """A rejected caller changed nothing, so the error must not report an unknown outcome."""
+    manager, foreign = cluster.issue(Kind.MANAGER), ClusterAuthority().issue(Kind.NODE)
     closed = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
-    refused = tls.client_context(cluster.control_der, stranger.chain_pem, stranger.key_pem)
+    refused = tls.client_context(cluster.control_der, foreign.chain_pem, foreign.key_pem)
     with serving(echo, closed) as running, pytest.raises(Unauthenticated, match="expired"):
         request([running.endpoint], method, "/", context=refused, trust_domain=TRUST_DOMAIN)
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_refusal_by_one_manager_leaves_the_others_to_ask(
+def test_next_manager_is_tried_after_certificate_is_rejected(
     cluster: ClusterAuthority, method: str
 ) -> None:
     """A manager whose clock is behind refuses a new certificate that the others accept."""
@@ -322,7 +334,7 @@ def test_refusal_by_one_manager_leaves_the_others_to_ask(
             )
 
 
-def test_answer_lost_by_a_manager_that_accepts_us_is_unknown(cluster: ClusterAuthority) -> None:
+def test_connection_lost_after_authenticated_post_raises_outcome_unknown(cluster: ClusterAuthority):
     manager, node = cluster.issue(Kind.MANAGER), cluster.issue(Kind.NODE)
     context = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
     client = tls.client_context(cluster.control_der, node.chain_pem, node.key_pem)
@@ -339,8 +351,8 @@ def test_answer_lost_by_a_manager_that_accepts_us_is_unknown(cluster: ClusterAut
             request([running.endpoint], "POST", "/", context=client)
 
 
-def test_early_refusal_of_a_large_body_is_heard(cluster: ClusterAuthority) -> None:
-    """The manager answers before it has read everything, and closes."""
+def test_status_413_is_received_while_large_body_is_still_being_sent(cluster: ClusterAuthority):
+    """The server responds and closes the connection before it has read the whole request."""
 
     async def too_large(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 413, "headers": []})
@@ -350,5 +362,5 @@ def test_early_refusal_of_a_large_body_is_heard(cluster: ClusterAuthority) -> No
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
     client = tls.client_context(cluster.control_der)
     with serving(too_large, context, loop_factory=uvloop.new_event_loop) as running:
-        answer = request([running.endpoint], "POST", "/", body=bytes(4_000_000), context=client)
-    assert answer.status == 413
+        response = request([running.endpoint], "POST", "/", body=bytes(4_000_000), context=client)
+    assert response.status == 413

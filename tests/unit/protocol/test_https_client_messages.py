@@ -1,4 +1,4 @@
-"""HTTP as bytes: what is sent, what is taken in, and how much is held."""
+"""Tests how the client serialises HTTP requests, parses responses and limits its buffering."""
 
 import pytest
 
@@ -14,17 +14,17 @@ OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"transfer-encoding: chunked\r\n\r\n"
 
 
-def taken(raw: bytes, step: int, method: str = "GET") -> tuple[ResponseParser, bytes]:
-    """Feed it in pieces and then the end, unless the answer is over before."""
-    answer, body = ResponseParser(method), b""
+def parse_response(raw: bytes, step: int, method: str = "GET") -> tuple[ResponseParser, bytes]:
+    """Parse `raw` in pieces of `step` bytes, then EOF if needed; return the parser and the body."""
+    parser, body = ResponseParser(method), b""
     for at in range(0, len(raw), step):
-        body += b"".join(answer.feed(raw[at : at + step]))
-    if not answer.done:
-        body += b"".join(answer.feed(b""))
-    return answer, body
+        body += b"".join(parser.feed(raw[at : at + step]))
+    if not parser.done:
+        body += b"".join(parser.feed(b""))
+    return parser, body
 
 
-ANSWERS = {
+RESPONSES = {
     "length": (OK + b"Content-Length: 5\r\nX:  a b \t\r\n\r\nhello", 200, b"hello"),
     "chunks": (CHUNKED + b"3\r\nhel\r\n2;ext=1\r\nlo\r\n0\r\nx: trailer\r\n\r\n", 200, b"hello"),
     "to the end": (OK + b"connection: close\r\n\r\nhello", 200, b"hello"),
@@ -36,29 +36,31 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize("step", [1, 7, 10_000])
-@pytest.mark.parametrize(("raw", "status", "body"), ANSWERS.values(), ids=list(ANSWERS))
-def test_an_answer_is_read_however_it_is_cut(
+@pytest.mark.parametrize(("raw", "status", "body"), RESPONSES.values(), ids=list(RESPONSES))
+def test_response_is_parsed_in_pieces_of_any_size(
     raw: bytes, status: int, body: bytes, step: int
 ) -> None:
-    answer, found = taken(raw, step)
-    assert answer.status == status
+    parser, found = parse_response(raw, step)
+    assert parser.status == status
     assert found == body
-    assert answer.done is True
+    assert parser.done is True
 
 
-def test_headers_are_by_lower_case_name_without_the_space_around_them() -> None:
-    answer, _ = taken(OK + b"X-One:  a b \t\r\nContent-Length: 0\r\nx-one: second\r\n\r\n", 10_000)
-    assert answer.headers == {"x-one": "second", "content-length": "0"}
-    answer, _ = taken(ANSWERS["announced"][0], 10_000)
-    assert answer.headers == {}
-    answer, _ = taken(ANSWERS["chunks"][0], 10_000)
-    assert answer.headers == {"transfer-encoding": "chunked"}
+def test_header_names_are_lowercased_and_values_stripped() -> None:
+    parser, _ = parse_response(
+        OK + b"X-One:  a b \t\r\nContent-Length: 0\r\nx-one: second\r\n\r\n", 10_000
+    )
+    assert parser.headers == {"x-one": "second", "content-length": "0"}
+    parser, _ = parse_response(RESPONSES["announced"][0], 10_000)
+    assert parser.headers == {}
+    parser, _ = parse_response(RESPONSES["chunks"][0], 10_000)
+    assert parser.headers == {"transfer-encoding": "chunked"}
 
 
-def test_the_answer_to_head_has_no_body() -> None:
-    answer, body = taken(OK + b"content-length: 5\r\n\r\n", 10_000, "HEAD")
-    assert answer.status == 200
-    assert answer.done is True
+def test_response_to_head_request_has_no_body() -> None:
+    parser, body = parse_response(OK + b"content-length: 5\r\n\r\n", 10_000, "HEAD")
+    assert parser.status == 200
+    assert parser.done is True
     assert body == b""
 
 
@@ -78,9 +80,9 @@ BROKEN = {
 
 @pytest.mark.parametrize("step", [1, 10_000])
 @pytest.mark.parametrize("raw", BROKEN.values(), ids=list(BROKEN))
-def test_what_is_no_whole_answer_is_refused(raw: bytes, step: int) -> None:
+def test_truncated_or_malformed_response_is_refused(raw: bytes, step: int) -> None:
     with pytest.raises(BrokenResponse):
-        taken(raw, step)
+        parse_response(raw, step)
 
 
 ENDLESS = {
@@ -93,31 +95,31 @@ ENDLESS = {
 
 
 @pytest.mark.parametrize(("start", "more"), ENDLESS.values(), ids=list(ENDLESS))
-def test_what_brings_the_answer_no_further_has_an_end(start: bytes, more: bytes) -> None:
-    """Whoever answers, even one whose certificate nobody checked: our memory is not theirs."""
-    answer, fed = ResponseParser("GET"), 0
+def test_endless_headers_trailers_or_chunk_extensions_are_refused(start: bytes, more: bytes):
+    """A server, which may be unauthenticated, must not be able to exhaust the client's memory."""
+    parser, fed = ResponseParser("GET"), 0
 
-    def go_on() -> None:
+    def feed_past_limit() -> None:
         nonlocal fed
         while fed <= 2 * IDLE_LIMIT:
             fed += len(more * 1000)
-            answer.feed(more * 1000)
+            parser.feed(more * 1000)
 
-    answer.feed(start)
+    parser.feed(start)
     with pytest.raises(BrokenResponse):
-        go_on()
+        feed_past_limit()
     assert fed <= IDLE_LIMIT + len(more * 1000)
 
 
-def test_a_long_body_is_no_idling() -> None:
-    answer, size = ResponseParser("GET"), 0
-    answer.feed(CHUNKED)
+def test_body_may_be_larger_than_limit_on_non_body_bytes() -> None:
+    parser, size = ResponseParser("GET"), 0
+    parser.feed(CHUNKED)
     for _ in range(3 * IDLE_LIMIT // 10):
-        size += len(b"".join(answer.feed(b"4\r\nabcd\r\n")))
+        size += len(b"".join(parser.feed(b"4\r\nabcd\r\n")))
     assert size == 3 * IDLE_LIMIT // 10 * 4
 
 
-def test_a_request_says_what_was_meant_and_closes() -> None:
+def test_request_is_serialised_with_content_length_and_connection_close() -> None:
     assert request_bytes("PUT", "/v1/a?b=c", [("host", "m:1"), ("x", "a b")], b"\x00body") == (
         b"PUT /v1/a?b=c HTTP/1.1\r\nhost: m:1\r\nx: a b\r\nconnection: close\r\n"
         b"content-length: 5\r\n\r\n\x00body"
@@ -135,6 +137,8 @@ HOSTILE = [("/\r\nx: y", ()), ("/a b", ()), ("", ()), ("/é", ())] + [
 
 
 @pytest.mark.parametrize(("target", "headers"), HOSTILE, ids=str)
-def test_nothing_is_slipped_into_a_head(target: str, headers: tuple[tuple[str, str], ...]) -> None:
+def test_illegal_characters_in_target_or_header_are_refused(
+    target: str, headers: tuple[tuple[str, str], ...]
+) -> None:
     with pytest.raises(InvalidRequest):
         request_bytes("GET", target, headers, None)

@@ -1,4 +1,4 @@
-"""SPIFFE ids, and what proves that a server is a manager."""
+"""Tests parsing SPIFFE ids, and checking that a server's certificate belongs to a manager."""
 
 import pytest
 
@@ -9,7 +9,7 @@ MANAGER = "spiffe://lab.test/manager/m1"
 
 
 @pytest.mark.parametrize("kind", list(Kind))
-def test_identity_survives_its_text(kind: Kind) -> None:
+def test_spiffe_id_round_trips_through_string(kind: Kind) -> None:
     identity = SpiffeId("lab.test", kind, "Subject-1.x_y")
     assert SpiffeId.parse(str(identity)) == identity
 
@@ -43,23 +43,23 @@ def test_identity_survives_its_text(kind: Kind) -> None:
         "spiffe://lab.test/node/" + "a" * 65,
     ],
 )
-def test_anything_else_is_refused(uri: str) -> None:
+def test_malformed_spiffe_id_is_refused(uri: str) -> None:
     with pytest.raises(InvalidRequest):
         SpiffeId.parse(uri)
 
 
 @pytest.mark.parametrize(("domain", "subject"), [("", "a"), ("-x", "a"), ("x/y", "a"), ("x", "")])
-def test_identity_cannot_be_made_of_bad_parts(domain: str, subject: str) -> None:
+def test_spiffe_id_with_invalid_domain_or_subject_is_refused(domain: str, subject: str) -> None:
     with pytest.raises(InvalidRequest):
         SpiffeId(domain, Kind.NODE, subject)
 
 
-def certificate(*uris: str) -> dict[str, object]:
+def build_certificate(*uris: str) -> dict[str, object]:
     return {"subjectAltName": (("DNS", "m1"), *(("URI", uri) for uri in uris))}
 
 
-def test_manager_is_named() -> None:
-    named = manager_identity(certificate(MANAGER), "lab.test")
+def test_manager_identity_is_read_from_certificate_uri() -> None:
+    named = manager_identity(build_certificate(MANAGER), "lab.test")
     assert named == SpiffeId("lab.test", Kind.MANAGER, "m1")
 
 
@@ -70,16 +70,18 @@ def test_manager_is_named() -> None:
         {},
         {"subjectAltName": ()},
         {"subjectAltName": "spiffe://lab.test/manager/m1"},
-        certificate(),
-        certificate(MANAGER, MANAGER),
-        certificate("spiffe://lab.test/node/m1"),
-        certificate("spiffe://lab.test.evil.test/manager/m1"),
-        certificate("spiffe://evil.test/manager/m1"),
-        certificate("https://lab.test/manager/m1"),
-        certificate("spiffe://lab.test/manager/m1/.."),
+        build_certificate(),
+        build_certificate(MANAGER, MANAGER),
+        build_certificate("spiffe://lab.test/node/m1"),
+        build_certificate("spiffe://lab.test.evil.test/manager/m1"),
+        build_certificate("spiffe://evil.test/manager/m1"),
+        build_certificate("https://lab.test/manager/m1"),
+        build_certificate("spiffe://lab.test/manager/m1/.."),
     ],
     ids=str,
 )
-def test_nobody_else_is_believed(shown: dict[str, object] | None) -> None:
+def test_certificate_without_single_manager_id_of_trust_domain_is_refused(
+    shown: dict[str, object] | None,
+) -> None:
     with pytest.raises(PermissionDenied):
         manager_identity(shown, "lab.test")

@@ -1,4 +1,4 @@
-"""Ids, names, targets and revisions: what is taken, what is refused."""
+"""Tests the validation of ids, names, target file names and revisions."""
 
 import base64
 
@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.ids import (
 
 
 @given(raw=st.binary(min_size=16, max_size=16))
-def test_id_has_its_shape(raw: bytes) -> None:
+def test_id_is_lowercase_base32_without_padding(raw: bytes) -> None:
     assert is_id(format_id(raw))
     assert format_id(raw) == base64.b32encode(raw).decode().rstrip("=").lower()
 
@@ -27,22 +27,22 @@ def test_id_has_its_shape(raw: bytes) -> None:
 @pytest.mark.parametrize(
     "text", ["", "a" * 25, "a" * 27, "A" * 26, "a" * 25 + "1", "a" * 26 + "\n"]
 )
-def test_other_shapes_are_no_id(text: str) -> None:
+def test_is_id_rejects_wrong_length_or_alphabet(text: str) -> None:
     assert not is_id(text)
 
 
-def test_id_takes_sixteen_bytes() -> None:
+def test_format_id_requires_sixteen_bytes() -> None:
     with pytest.raises(InvalidRequest):
         format_id(bytes(15))
 
 
 @pytest.mark.parametrize("name", ["a", "A1", "db.password_v-2", "a" * 64])
-def test_names_as_swarm_takes_them(name: str) -> None:
+def test_names_valid_in_docker_swarm_are_accepted(name: str) -> None:
     assert check_name(name) == name
 
 
 @pytest.mark.parametrize("name", ["", "-a", "a-", ".a", "a/b", "a b", "a\n", "é", "a" * 65])
-def test_other_names_are_refused(name: str) -> None:
+def test_malformed_name_is_refused(name: str) -> None:
     with pytest.raises(InvalidName):
         check_name(name)
 
@@ -75,18 +75,18 @@ revisions = st.builds(
 
 
 @given(revision=revisions)
-def test_revision_survives_its_text(revision: Revision) -> None:
+def test_revision_round_trips_through_string(revision: Revision) -> None:
     assert Revision.parse(str(revision)) == revision
 
 
 @pytest.mark.parametrize("text", ["", "1", "1.a", "1..2", "x.a.2", "1.a.-2", "1.a.2.3", "1.a.٣"])
-def test_other_texts_are_no_revision(text: str) -> None:
+def test_malformed_revision_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest):
         Revision.parse(text)
 
 
-def test_only_a_higher_counter_supersedes() -> None:
-    """Equal counters with different ids are two lives that must not be mixed."""
+def test_different_incarnation_supersedes_only_with_higher_counter() -> None:
+    """Equal counters with different ids mean two diverged histories of the store."""
     seen = Incarnation(5, "a")
     assert Incarnation(5, "a").supersedes(seen)
     assert Incarnation(6, "b").supersedes(seen)

@@ -1,4 +1,4 @@
-"""What people type: durations, times of day, paths and addresses."""
+"""Tests parsing user input: durations, times, paths and addresses."""
 
 import time
 from collections.abc import Iterator
@@ -32,7 +32,7 @@ def test_duration_is_a_number_or_a_sum_of_units(text: str, seconds: float) -> No
 
 
 @pytest.mark.parametrize("text", ["", "s", "1m1h", "1h 30m", "PT1H", "-1s", "1s1s", "\u0661s"])
-def test_other_durations_are_refused(text: str) -> None:
+def test_malformed_duration_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match="1h30m"):
         duration_s(text)
 
@@ -44,7 +44,7 @@ def test_time_without_a_zone_is_local() -> None:
     assert moment("2026-12-18T10:00+01:00") == moment("2026-12-18T09:00Z")
 
 
-def test_path_is_absolute_and_knows_the_home_directory(
+def test_path_is_made_absolute_and_tilde_is_expanded(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("HOME", "/srv/alice")
@@ -54,24 +54,24 @@ def test_path_is_absolute_and_knows_the_home_directory(
 
 
 @pytest.mark.parametrize("text", ["", " ", "$HOME/srv", "/a\0b"])
-def test_text_that_is_no_path_is_refused(text: str) -> None:
+def test_blank_path_or_path_with_variable_or_nul_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match="path"):
         path(text)
 
 
-def test_address_has_the_port_of_its_purpose() -> None:
+def test_api_and_join_addresses_get_their_default_ports() -> None:
     assert api_address("10.0.0.1") == "10.0.0.1:7443"
     assert join_address(" m1 ") == "m1:7444"
     assert join_address("[::1]:1") == "[::1]:1"
 
 
 @pytest.mark.parametrize("text", ["0", "0:7444", "0.0", "[::]", "[::ffff:0.0.0.0]:1"])
-def test_nobody_connects_to_an_unspecified_address(text: str) -> None:
+def test_wildcard_join_address_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest, match="one machine"):
         join_address(text)
 
 
-@pytest.mark.parametrize(("text", "said"), [("https://m1", "https://"), ("m1,m2", "HOST:PORT")])
-def test_other_addresses_are_refused_at_once(text: str, said: str) -> None:
-    with pytest.raises(InvalidRequest, match=said):
+@pytest.mark.parametrize(("text", "message"), [("https://m1", "https://"), ("m1,m2", "HOST:PORT")])
+def test_url_or_list_is_refused_as_api_address(text: str, message: str) -> None:
+    with pytest.raises(InvalidRequest, match=message):
         api_address(text)

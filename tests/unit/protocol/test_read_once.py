@@ -1,4 +1,4 @@
-"""Which rotations warn of the label `read-once`."""
+"""Tests the warning that is shown when a secret with the label `read-once` is rotated."""
 
 import pytest
 

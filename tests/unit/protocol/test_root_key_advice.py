@@ -1,4 +1,7 @@
-"""A running manager that cannot save the new root key is not to be started or removed."""
+"""Tests the advice for managers that have not saved the new root key.
+
+The advice must not suggest starting or removing a manager that is running.
+"""
 
 from strongroom.cluster.protocol.root_key_advice import advise_on_root_key
 

@@ -1,4 +1,4 @@
-"""A secret does not show itself by accident."""
+"""Tests that `SecretBytes` does not leak its value through formatting, copying or serialisation."""
 
 import copy
 import json
@@ -32,7 +32,7 @@ class Holder:
         lambda secret: repr(Holder(secret)),
     ],
 )
-def test_text_is_redacted(show: Callable[[SecretBytes], str]) -> None:
+def test_repr_str_and_format_are_redacted(show: Callable[[SecretBytes], str]) -> None:
     text = show(SecretBytes(CANARY))
     assert "redacted" in text
     assert CANARY.decode() not in text
@@ -53,12 +53,14 @@ def test_text_is_redacted(show: Callable[[SecretBytes], str]) -> None:
         list,
     ],
 )
-def test_every_other_way_out_is_closed(leak: Callable[[SecretBytes], object]) -> None:
+def test_copying_serialising_or_hashing_secret_raises_type_error(
+    leak: Callable[[SecretBytes], object],
+) -> None:
     with pytest.raises(TypeError):
         leak(SecretBytes(CANARY))
 
 
-def test_reveal_is_the_way_out() -> None:
+def test_reveal_returns_the_value() -> None:
     assert SecretBytes(CANARY).reveal() == CANARY
     assert len(SecretBytes(CANARY)) == len(CANARY)
     assert not SecretBytes(b"")
@@ -70,14 +72,14 @@ def test_wipe_leaves_zeros_of_the_same_length() -> None:
     assert secret.reveal() == bytes(len(CANARY))
 
 
-def test_buffer_is_its_own() -> None:
+def test_secret_copies_its_source_buffer() -> None:
     source = bytearray(CANARY)
     secret = SecretBytes(source)
     source[:] = bytes(len(source))
     assert secret.reveal() == CANARY
 
 
-def test_equality_is_between_secrets_only() -> None:
+def test_secret_equals_same_secret_but_never_plain_bytes() -> None:
     assert SecretBytes(CANARY) == SecretBytes(CANARY)
     assert SecretBytes(CANARY) != SecretBytes(CANARY + b"x")
     assert SecretBytes(CANARY) != CANARY

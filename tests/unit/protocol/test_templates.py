@@ -1,4 +1,4 @@
-"""The language of templates: what it takes, what it refuses, and where."""
+"""Tests the template parser: valid syntax, and where each escape format may be used."""
 
 import pytest
 
@@ -16,15 +16,15 @@ from strongroom.cluster.protocol.templates import (
 SHELL, JSON, YAML = (b'{{ secret "pw" | %s }}' % name for name in (b"shell", b"json", b"yaml"))
 
 
-def inserts(text: bytes) -> list[Insert]:
+def list_inserts(text: bytes) -> list[Insert]:
     return [part for part in parse(text) if isinstance(part, Insert)]
 
 
-def test_text_is_literal_but_for_references_and_braces() -> None:
+def test_template_is_parsed_into_literal_text_and_secret_references() -> None:
     text = b'a } \xff{{secret "pw"}}{{  secret\t"db.key"|url}}}}{{ "{{" }}.Node{{"{{"}}'
     found = (b"a } \xff", Insert("pw", Escape.NONE), Insert("db.key", Escape.URL), b"}}{{.Node{{")
-    assert inserts(text) == [one for one in found if isinstance(one, Insert)]
-    literal = b"".join(one for one in parse(text) if isinstance(one, bytes))
+    assert list_inserts(text) == [part for part in found if isinstance(part, Insert)]
+    literal = b"".join(part for part in parse(text) if isinstance(part, bytes))
     assert literal == b"a } \xff}}{{.Node{{"
     assert names_in(parse(text + text)) == ("pw", "db.key")
 
@@ -67,7 +67,7 @@ def test_configs_are_inserted_in_the_same_formats_as_secrets() -> None:
         b'{{ "{{ secret" }}',
     ],
 )
-def test_everything_else_is_refused_with_its_line_and_the_way_on(action: bytes) -> None:
+def test_unsupported_action_is_refused_with_line_number_and_syntax_help(action: bytes) -> None:
     with pytest.raises(InvalidRequest) as refused:
         parse(b'{{ secret "pw" }}\n\n' + action + b"\n")
     assert refused.value.message.startswith("line 3: ")
@@ -86,8 +86,8 @@ def test_everything_else_is_refused_with_its_line_and_the_way_on(action: bytes) 
         b"- " + YAML + b"\n- {a: " + YAML + b", b: [" + YAML + b"]}",
     ],
 )
-def test_formats_with_quotes_stand_where_these_hold_the_value(text: bytes) -> None:
-    assert len(inserts(text)) == text.count(b"{{")
+def test_shell_json_and_yaml_formats_are_accepted_in_value_positions(text: bytes) -> None:
+    assert len(list_inserts(text)) == text.count(b"{{")
 
 
 @pytest.mark.threat("T-82")
@@ -108,18 +108,18 @@ def test_formats_with_quotes_stand_where_these_hold_the_value(text: bytes) -> No
         b"\na: " + YAML + YAML,
     ],
 )
-def test_formats_with_quotes_are_refused_where_the_value_would_be_code(text: bytes) -> None:
+def test_shell_json_and_yaml_formats_are_refused_where_injection_is_possible(text: bytes) -> None:
     with pytest.raises(InvalidRequest, match=r"line 2: .*writes the value with quotes"):
         parse(text)
 
 
-def test_a_template_has_a_limit() -> None:
+def test_oversized_template_is_refused() -> None:
     parse(bytes(MAX_TEMPLATE_BYTES))
     with pytest.raises(InvalidRequest, match="at most"):
         parse(bytes(MAX_TEMPLATE_BYTES + 1))
 
 
-def with_insert(escape: str, text: str) -> bytes:
+def build_template(escape: str, text: str) -> bytes:
     return text.replace("@", f'{{{{ secret "pw" | {escape} }}}}').encode()
 
 
@@ -133,8 +133,8 @@ def with_insert(escape: str, text: str) -> bytes:
         ("toml", "# it's\na = '''it's\n'''\nb = @ # c\nc = [\n  @,\n  {d=@}]"),
     ],
 )
-def test_each_format_is_accepted_where_its_reader_expects_a_value(escape: str, text: str) -> None:
-    assert len(inserts(with_insert(escape, text))) == text.count("@")
+def test_escape_format_is_accepted_in_value_position(escape: str, text: str) -> None:
+    assert len(list_inserts(build_template(escape, text))) == text.count("@")
 
 
 MISPLACED_VARIABLES = ['\nA="@"', "\nA=x@", "\nA=@x", "\nA=@@", "\n# A=@", "A='\nB=@\n'", "\n@=1"]
@@ -151,18 +151,16 @@ MISPLACED = {
 @pytest.mark.parametrize(
     ("escape", "text"), [(escape, text) for escape, texts in MISPLACED.items() for text in texts]
 )
-def test_each_format_is_refused_where_its_reader_would_get_another_value(
-    escape: str, text: str
-) -> None:
+def test_escape_format_is_refused_where_value_would_be_misparsed(escape: str, text: str) -> None:
     with pytest.raises(InvalidRequest, match=f"line 2: `{escape}` "):
-        parse(with_insert(escape, text))
+        parse(build_template(escape, text))
 
 
 def test_formats_that_release_0_2_0_lacks_need_a_capability() -> None:
     released = {"shell", "json", "yaml", "url", "ini", "pgpass"}
     words = [*filter(None, Escape), 'postgresql-user "web"', "postgresql-password"]
     words += ['field "a"', "base64", "base64-decode"]
-    texts = {word: with_insert(word, "a: @" if word == "yaml" else "a = @") for word in words}
+    texts = {word: build_template(word, "a: @" if word == "yaml" else "a = @") for word in words}
     needs = {word: required_capabilities(parse(text)) for word, text in texts.items()}
     assert {word for word, needed in needs.items() if not needed} == released
     assert frozenset().union(*needs.values()) == CAPABILITIES

@@ -1,4 +1,4 @@
-"""The API stays usable for clients of the last release, and each kind of break is found."""
+"""Tests that the API stays compatible with the last release, and the tool that checks this."""
 
 import json
 from pathlib import Path
@@ -18,8 +18,11 @@ BODY = ("components", "schemas", "TokenDraft")
 RESPONSE = ("components", "schemas", "Token")
 
 
-def changed(place: tuple[str | int, ...], change: Any) -> dict[str, Any]:
-    """Return today's description with another value, or a function of the old one, at `place`."""
+def change_document(place: tuple[str | int, ...], change: Any) -> dict[str, Any]:
+    """Return the OpenAPI document with the value at `place` changed.
+
+    `change` is the new value, a function of the old value, or GONE to delete the value.
+    """
     document = parent = json.loads(json.dumps(openapi_document()))
     for key in place[:-1]:
         parent = parent[key]
@@ -68,8 +71,8 @@ def test_no_client_of_the_last_release_breaks() -> None:
         (("components", "schemas", "Step", "properties", "done"), GONE, "done was removed"),
     ],
 )
-def test_break_is_found(place: tuple[str | int, ...], change: Any, expected: str) -> None:
-    found = breaking_changes(openapi_document(), changed(place, change))
+def test_breaking_api_change_is_reported(place: tuple[str | int, ...], change: Any, expected: str):
+    found = breaking_changes(openapi_document(), change_document(place, change))
     assert any(expected in line for line in found), found
 
 
@@ -87,5 +90,5 @@ def test_break_is_found(place: tuple[str | int, ...], change: Any, expected: str
         ((*RESPONSE, "required"), lambda old: [*old, "revision"]),
     ],
 )
-def test_addition_is_no_break(place: tuple[str | int, ...], change: Any) -> None:
-    assert breaking_changes(openapi_document(), changed(place, change)) == []
+def test_additive_api_change_is_not_reported_as_breaking(place: tuple[str | int, ...], change: Any):
+    assert breaking_changes(openapi_document(), change_document(place, change)) == []

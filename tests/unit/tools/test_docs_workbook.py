@@ -1,4 +1,4 @@
-"""The workbook has every text of every exercise, and folds what gives an answer away."""
+"""Tests the generated workbook: every exercise is complete, with hints and solutions collapsed."""
 
 import re
 from dataclasses import replace
@@ -20,7 +20,7 @@ each_exercise = pytest.mark.parametrize("task", TASKS, ids=lambda task: task.nam
 
 
 @each_exercise
-def test_page_shows_the_task_and_folds_the_help(task) -> None:
+def test_page_shows_exercise_and_collapses_hints_and_solution(task) -> None:
     page = exercise_page(task)
     shown, _, folded = map(extract_words, page.partition("<details"))
     debrief = load_debrief(task.name)
@@ -54,13 +54,13 @@ def test_page_names_the_software_that_its_exercise_needs(name, needs) -> None:
     assert set(re.findall(r"\b(?:etcd|git|extra)\b", line)) == needs
 
 
-def test_workbook_has_nothing_that_looks_like_a_flag() -> None:
+def test_workbook_contains_no_ctf_flag() -> None:
     flag = Student("alice", "00" * 32).flag("move-it")
     assert re.fullmatch(pattern := rf"[0-9a-f]{{{len(flag)}}}", flag)
     assert [name for name, render in pages().items() if re.search(pattern, render())] == []
 
 
-def test_text_of_an_exercise_stays_text() -> None:
+def test_markup_in_exercise_text_is_escaped() -> None:
     text = "<b>a_b_</b> *x* [y](z) `<*>` " + "word - 1. # " * 60
     page = exercise_page(replace(task_named("move-it"), text=text))
     situation = page.partition("## Situation")[2].partition("## Goal")[0]
@@ -69,7 +69,7 @@ def test_text_of_an_exercise_stays_text() -> None:
     assert "&lt;b&gt;a_b_&lt;/b&gt; *x* [y](z) <code>&lt;*&gt;</code>" in rendered
 
 
-def test_no_page_is_left_of_an_exercise_that_is_gone() -> None:
+def test_workbook_directory_contains_exactly_the_generated_pages() -> None:
     found = {page.relative_to(ROOT).as_posix() for page in (ROOT / "docs/workbook").iterdir()}
     assert found == set(pages())
 

@@ -130,7 +130,7 @@ class System:
         )
 
     def make_tools(self):
-        """Return the exit code, the messages, and the version of the etcd that is used then."""
+        """Run `unpack_tools.sh`; return its exit code, its stderr and the selected etcd version."""
         done = self.run("unpack_tools.sh", "--etcd-only")
         chosen = self.run("find_etcd.sh").stdout.strip()
         version = subprocess.check_output([chosen], text=True).split()[-1] if chosen else None
@@ -138,7 +138,7 @@ class System:
 
 
 @pytest.mark.parametrize("name", ["debian", "ubuntu", "mint", "fedora", "opensuse", "arch"])
-def test_own_package_is_unpacked_once(tmp_path, name):
+def test_distributions_etcd_package_is_unpacked_only_once(tmp_path, name):
     system = System(tmp_path, name)
     system.offer_etcd()
     code, messages, version = system.make_tools()
@@ -148,7 +148,7 @@ def test_own_package_is_unpacked_once(tmp_path, name):
 
 
 @pytest.mark.parametrize("name", ["debian", "ubuntu", "fedora"])
-def test_etcd_on_path_comes_before_any_package(tmp_path, name):
+def test_etcd_on_path_is_preferred_to_any_package(tmp_path, name):
     system = System(tmp_path, name)
     system.offer_etcd()
     write_etcd(system.bin / "etcd", "3.6.5")
@@ -158,7 +158,7 @@ def test_etcd_on_path_comes_before_any_package(tmp_path, name):
     assert system.make_tools() == (0, "", "3.6.5")
 
 
-def test_refused_etcd_on_path_is_named_and_passed_over(tmp_path):
+def test_unsupported_etcd_on_path_is_reported_and_skipped(tmp_path):
     system = System(tmp_path, "fedora")
     system.offer_etcd()
     write_etcd(system.bin / "etcd", "3.4.16")
@@ -168,7 +168,7 @@ def test_refused_etcd_on_path_is_named_and_passed_over(tmp_path):
     assert "managers refuse etcd 3.4.16" in messages
 
 
-def test_newer_package_serves_the_lab_until_there_is_a_tested_etcd(tmp_path):
+def test_untested_newer_etcd_is_used_until_tested_version_is_available(tmp_path):
     system = System(tmp_path, "arch")
     system.offer_etcd("3.99.2")
     assert "SQLite" not in system.make_tools()[1]
@@ -178,7 +178,7 @@ def test_newer_package_serves_the_lab_until_there_is_a_tested_etcd(tmp_path):
     assert system.make_tools() == (0, "", "3.6.5")
 
 
-def test_refused_package_is_not_advised(tmp_path):
+def test_installing_unsupported_etcd_package_is_not_suggested(tmp_path):
     system = System(tmp_path, "ubuntu")
     system.offer_etcd("3.3.25")
     code, messages, version = system.make_tools()
@@ -207,7 +207,7 @@ def test_package_without_a_valid_signature_is_not_unpacked(tmp_path, name):
         ("unknown", "this system's package manager"),
     ],
 )
-def test_without_etcd_a_person_gets_the_command_and_ci_fails(tmp_path, name, advice):
+def test_missing_etcd_prints_install_command_and_fails_only_in_ci(tmp_path, name, advice):
     system = System(tmp_path, name)
     code, messages, version = system.make_tools()
     assert code == 0
@@ -219,7 +219,7 @@ def test_without_etcd_a_person_gets_the_command_and_ci_fails(tmp_path, name, adv
     assert system.make_tools()[0] == 1
 
 
-def test_debians_mirror_is_known_before_any_update_and_is_no_vendors(tmp_path):
+def test_debian_mirror_is_found_without_apt_update_and_ignores_vendor_sources(tmp_path):
     system = System(tmp_path, "debian")
     system.link_programs("apt-get", "dpkg")
     vendor = "deb http://vendor.invalid/linux/debian trixie stable"
@@ -248,8 +248,8 @@ def test_script_chooses_exactly_the_versions_that_managers_accept(tmp_path, vers
 
 @pytest.mark.parametrize("target", ["lab", "test", "tools", "test-install"])
 @pytest.mark.parametrize(("kernel", "name"), [("Darwin", "macOS"), ("MINGW64_NT-10.0", "Windows")])
-def test_make_without_linux_names_the_readmes_command_for_the_image(tmp_path, target, kernel, name):
-    """The message needs none of GNU's tools: they are not on this PATH."""
+def test_make_on_macos_or_windows_suggests_readmes_docker_command(tmp_path, target, kernel, name):
+    """GNU tools are left off PATH, because the message must appear without them."""
     programs = tmp_path / "bin"
     write_program(programs / "uname", f"echo {kernel}")
     for program in ("bash", "cat", "dirname", "id", "make"):

@@ -1,4 +1,4 @@
-"""The hosted CI runs the gate for a change and every part at night, and may only read."""
+"""Tests the GitHub Actions workflows: their jobs, make targets and read-only permissions."""
 
 import re
 from pathlib import Path
@@ -42,12 +42,12 @@ def test_pull_request_runs_the_gate_in_few_jobs_with_a_fixed_seed():
     assert PULL_REQUEST["env"]["SEED"]
 
 
-def test_night_runs_every_part():
+def test_nightly_workflow_runs_every_part_of_the_long_tests():
     parts = re.findall(r"^part-([a-z0-9-]+):", (ROOT / "tests/long.mk").read_text(), re.MULTILINE)
     assert MATRIX["part"] == parts
 
 
-def test_container_engine_gets_a_file_system_that_is_no_overlay():
+def test_container_engine_works_on_a_volume_instead_of_overlayfs():
     (place,) = re.findall(
         r"work=\S*mktemp -d (/\S+)/", (ROOT / "tools/container_engine.sh").read_text()
     )
@@ -60,7 +60,7 @@ def test_workflow_tests_every_python_of_the_classifiers():
     assert tested == set(re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text()))
 
 
-def test_workflow_can_only_read_and_leaves_no_token_for_the_tests():
+def test_workflows_are_read_only_and_do_not_persist_credentials():
     assert PULL_REQUEST["permissions"] == NIGHTLY["permissions"] == {"contents": "read"}
     assert [name for name, job in JOBS.items() if "permissions" in job] == []
     checkouts = [step for step in STEPS if step.get("uses", "").startswith("actions/checkout@")]

@@ -1,4 +1,4 @@
-"""`strongroom dev` says so if its page is not on the port that a container publishes."""
+"""Tests that `strongroom dev` warns if its web UI is not on the port that a container publishes."""
 
 import pytest
 
@@ -13,5 +13,5 @@ def test_expected_port_needs_no_warning(port: str) -> None:
 
 
 @pytest.mark.parametrize("port", ["800", "8001", "http"])
-def test_other_port_is_reported(port: str) -> None:
+def test_ui_port_other_than_the_published_port_causes_warning(port: str) -> None:
     assert "cannot reach" in describe_other_port(ADDRESS, {"STRONGROOM_UI_PORT": port})

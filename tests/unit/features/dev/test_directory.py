@@ -1,4 +1,4 @@
-"""Where a dev cluster may lie, and which directories a new one removes."""
+"""Tests where `strongroom dev` stores a cluster, and how it removes abandoned clusters."""
 
 import fcntl
 import os
@@ -38,14 +38,14 @@ def test_runtime_directory_on_a_disk_is_not_used(monkeypatch):
     assert find_memory_directories()[0] == on_disk
 
 
-def test_agent_writes_no_file_to_a_disk_either():
+def test_unisolated_mount_refuses_directory_that_is_not_tmpfs():
     path = Path(f"/var/tmp/sr-{os.getpid()}")
     with pytest.raises(MountRefused, match="not a tmpfs"):
         ServiceMount.create_unisolated(path, "web")
     path.rmdir()
 
 
-def test_runtime_directory_in_which_others_can_replace_entries_is_not_used(place, monkeypatch):
+def test_world_writable_runtime_directory_is_not_used(place, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(place))
     assert find_memory_directories()[0] == place
     place.chmod(0o777)
@@ -68,14 +68,14 @@ def test_only_abandoned_clusters_of_this_user_are_removed(place, tmp_path, monke
     directory.remove_abandoned(place)
     os.close(lock)
     assert not abandoned.exists()
-    assert all((one / "var/key").exists() for one in spared)
+    assert all((cluster / "var/key").exists() for cluster in spared)
     monkeypatch.setattr(directory, "_is_own", lambda _descriptor: True)
     directory.remove_abandoned(place)
     assert not unmarked.exists()
 
 
 @pytest.mark.needs_root
-def test_mount_is_detached_and_not_emptied(place, tmp_path):
+def test_cleanup_unmounts_bind_mount_without_deleting_its_files(place, tmp_path):
     abandoned = make_cluster(place, "with space")
     (tmp_path / "precious").touch()
     subprocess.run(["mount", "--bind", tmp_path, abandoned / "var"], check=True)

@@ -1,4 +1,4 @@
-"""Inside `strongroom dev`, nothing of the user's own setup leads to another cluster."""
+"""Tests that commands in a `strongroom dev` shell cannot reach the user's other clusters."""
 
 import os
 import shutil
@@ -69,7 +69,7 @@ def test_shell_reads_the_users_start_files_and_still_uses_the_dev_cluster(shell,
 
 
 @pytest.mark.control("T-128", without="cluster/client/context_files.py::_read_dev_settings")
-def test_contexts_of_the_user_are_out_of_reach(tmp_path, monkeypatch):
+def test_users_own_contexts_are_not_read_inside_dev(tmp_path, monkeypatch):
     own = {"XDG_CONFIG_HOME": str(tmp_path / "own"), "STRONGROOM_CONTEXT": "production"}
     inside = own | {dev_paths.VARIABLE: str(tmp_path / "dev")}
     with pytest.raises(NotFound, match="has ended"):
@@ -81,7 +81,7 @@ def test_contexts_of_the_user_are_out_of_reach(tmp_path, monkeypatch):
     assert read_settings(inside).directory.is_relative_to(tmp_path / "own")
 
 
-def test_commands_on_the_path_of_dev_stay_inside_without_its_variables(tmp_path):
+def test_commands_on_dev_path_use_dev_cluster_without_its_variables(tmp_path):
     """Tools such as tox pass on PATH, and remove the variables that they do not know."""
     directory = tmp_path / "dev"
     (directory / dev_paths.CONTEXTS).mkdir(parents=True)
@@ -103,7 +103,7 @@ def test_commands_on_the_path_of_dev_stay_inside_without_its_variables(tmp_path)
     assert not own.exists()
 
 
-def test_no_default_socket_or_directory_is_the_machines():
+def test_all_default_paths_are_inside_the_dev_directory():
     source = """
 from strongroom.agent import config as agent
 from strongroom.agent.cli import exec, join, workload
@@ -129,7 +129,7 @@ def test_docker_variables_are_removed_only_if_they_lead_to_a_cluster(tmp_path, m
 
 
 @pytest.mark.parametrize("isolation", ["full", "paths", "none"])
-def test_swap_is_named_in_the_one_line(isolation):
+def test_isolation_warning_is_single_line_and_mentions_active_swap(isolation):
     line = describe_missing_isolation(isolation, is_swapped=True)
     assert "swap" in line.lower()
     assert "\n" not in line
@@ -141,7 +141,7 @@ def test_swap_is_named_in_the_one_line(isolation):
     [["dev", "-q", "--"], ["dev", "--quiet"], ["-q", "dev", "--"], ["-q", "dev"]],
     ids=" ".join,
 )
-def test_flags_of_dev_and_of_the_command_stay_apart(words):
+def test_dev_does_not_parse_flags_of_the_wrapped_command(words):
     command = ["grep", "-v", "--", "--context"]
     parser = Parser()
     add_commands(parser)
@@ -151,7 +151,7 @@ def test_flags_of_dev_and_of_the_command_stay_apart(words):
 
 
 @pytest.mark.needs_root
-def test_directory_of_an_ended_cluster_that_another_user_has_created_is_refused(tmp_path):
+def test_dev_directory_owned_by_another_user_is_refused(tmp_path):
     (tmp_path / dev_paths.CONTEXTS).mkdir(parents=True)
     os.chown(tmp_path, 1000, 1000)
     with pytest.raises(NotFound, match="another user's"):
@@ -159,6 +159,6 @@ def test_directory_of_an_ended_cluster_that_another_user_has_created_is_refused(
 
 
 @pytest.mark.parametrize("words", [["dev", "--", ""], ["--context", "production", "dev"]])
-def test_wrong_usage_starts_nothing(words, capsys):
+def test_dev_with_empty_command_or_context_flag_is_usage_error(words, capsys):
     assert main(words) == 2
     assert "leave" in capsys.readouterr().err

@@ -31,7 +31,7 @@ LIMITS = (
 )
 
 
-def test_swap_is_weak_and_named() -> None:
+def test_active_swap_is_rated_weak_and_device_is_listed() -> None:
     assert swap_check(()).strength is Strength.SECURE
     found = swap_check(("/dev/sda2",))
     assert found.strength is Strength.WEAK
@@ -48,11 +48,13 @@ def test_swap_is_weak_and_named() -> None:
         ("|/usr/lib/systemd/systemd-coredump", "1", Strength.SECURE),
     ],
 )
-def test_dumps_of_other_programs(pattern: str, limit: str, strength: Strength) -> None:
+def test_core_dump_rating_depends_on_core_pattern_and_limit(
+    pattern: str, limit: str, strength: Strength
+) -> None:
     assert core_dump_check(pattern, LIMITS.format(limit)).strength is strength
 
 
-def test_every_check_answers_here() -> None:
+def test_every_machine_check_returns_a_detail_on_this_host() -> None:
     found = machine_checks()
     assert [check.name for check in found] == ["swap", "memory lock", "core dumps", "clock"]
     assert all(check.detail for check in found)
@@ -70,43 +72,43 @@ def place(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def found(place: Path, provider: Path | None = None) -> dict[str, Strength]:
+def rate_directories(place: Path, provider: Path | None = None) -> dict[str, Strength]:
     checks = directory_checks(place / "data", place / "run", provider, ROOT, Clock())
     return {check.name: check.strength for check in checks}
 
 
 @pytest.mark.needs_root
 def test_private_directories_on_a_disk_are_secure(place: Path) -> None:
-    assert found(place)["data directory"] is Strength.SECURE
-    assert found(place)["run directory"] is Strength.SECURE
-    assert found(place)["disk flush"] in {Strength.SECURE, Strength.WEAK}
+    assert rate_directories(place)["data directory"] is Strength.SECURE
+    assert rate_directories(place)["run directory"] is Strength.SECURE
+    assert rate_directories(place)["disk flush"] in {Strength.SECURE, Strength.WEAK}
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o710, 0o701])
-def test_a_directory_that_others_enter_is_insecure(place: Path, mode: int) -> None:
+def test_data_directory_accessible_to_others_is_insecure(place: Path, mode: int) -> None:
     (place / "data").chmod(mode)
-    assert found(place)["data directory"] is Strength.INSECURE
+    assert rate_directories(place)["data directory"] is Strength.INSECURE
 
 
 @pytest.mark.needs_root
-def test_a_file_of_somebody_else_is_insecure(place: Path) -> None:
+def test_data_file_owned_by_another_user_is_insecure(place: Path) -> None:
     os.chown(place / "data" / "engine" / "store.db", 12_345, 12_345)
-    assert found(place)["data directory"] is Strength.INSECURE
+    assert rate_directories(place)["data directory"] is Strength.INSECURE
 
 
 @pytest.mark.needs_root
-def test_a_link_is_as_secure_as_its_owner_and_the_directory_behind_it(place: Path) -> None:
+def test_symlinked_data_directory_is_rated_by_link_owner_and_target_mode(place: Path) -> None:
     (place / "data").rename(place / "elsewhere")
     (place / "data").symlink_to(place / "elsewhere")
-    assert found(place)["data directory"] is Strength.SECURE
+    assert rate_directories(place)["data directory"] is Strength.SECURE
     (place / "elsewhere").chmod(0o755)
-    assert found(place)["data directory"] is Strength.INSECURE
+    assert rate_directories(place)["data directory"] is Strength.INSECURE
     (place / "elsewhere").chmod(0o700)
     os.chown(place / "data", 12_345, 12_345, follow_symlinks=False)
-    assert found(place)["data directory"] is Strength.INSECURE
+    assert rate_directories(place)["data directory"] is Strength.INSECURE
 
 
-def test_data_in_memory_are_insecure() -> None:
+def test_data_directory_on_tmpfs_is_insecure() -> None:
     here = Path("/dev/shm")
     checks = directory_checks(here, here, None, ROOT, Clock())
     assert {c.name: c.strength for c in checks}["data on disk"] is Strength.INSECURE
@@ -114,17 +116,17 @@ def test_data_in_memory_are_insecure() -> None:
 
 def test_checks_leave_no_files(place: Path) -> None:
     before = sorted(place.rglob("*"))
-    found(place)
+    rate_directories(place)
     assert sorted(place.rglob("*")) == before
 
 
 def test_missing_directories_are_reported(place: Path) -> None:
     (place / "run").rmdir()
-    assert found(place)["run directory"] is Strength.WEAK
+    assert rate_directories(place)["run directory"] is Strength.WEAK
 
 
 @pytest.mark.needs_root
-def test_a_provider_file_is_weak_at_best(place: Path) -> None:
+def test_unlock_key_file_is_never_rated_secure(place: Path) -> None:
     beside, shared = place / "key", Path("/dev/shm") / f"strongroom-test-{os.getpid()}"
     beside.touch(mode=0o400)
     assert provider_check(beside, place / "data", ROOT).strength is Strength.INSECURE
@@ -135,7 +137,7 @@ def test_a_provider_file_is_weak_at_best(place: Path) -> None:
         assert provider_check(shared, place / "data", ROOT).strength is Strength.INSECURE
     finally:
         shared.unlink()
-    assert found(place, beside)["unlock key file"] is Strength.INSECURE
+    assert rate_directories(place, beside)["unlock key file"] is Strength.INSECURE
 
 
 @pytest.mark.parametrize(
@@ -148,13 +150,13 @@ def test_a_provider_file_is_weak_at_best(place: Path) -> None:
         (LITTLE_BYTES, 0, Strength.INSECURE),
     ],
 )
-def test_space_is_judged_in_bytes_and_files(
+def test_disk_space_rating_considers_free_bytes_and_inodes(
     free_bytes: int, free_files: int, strength: Strength
 ) -> None:
     assert space_check(free_bytes, free_files).strength is strength
 
 
-def test_a_slow_disk_is_weak_by_its_median() -> None:
+def test_disk_is_rated_weak_if_median_flush_is_slow() -> None:
     assert flush_check([SLOW_FLUSH_S / 2] * 3 + [1.0]).strength is Strength.SECURE
     assert flush_check([SLOW_FLUSH_S * 2] * 3).strength is Strength.WEAK
 
@@ -162,13 +164,15 @@ def test_a_slow_disk_is_weak_by_its_median() -> None:
 NOW_S = 1_000.0
 
 
-def left_behind(home: Path, data_dir: Path | None = None) -> list[tuple[Strength, str]]:
+def find_leftover_credentials(
+    home: Path, data_dir: Path | None = None
+) -> list[tuple[Strength, str]]:
     checks = left_behind_checks([home], home / "none", data_dir or home, NOW_S)
     assert "canary" not in repr(checks)
     return [(check.strength, check.detail.partition(" ")[0]) for check in checks]
 
 
-def context(home: Path, name: str, role: str, not_after: object = NOW_S + 1) -> Path:
+def write_context(home: Path, name: str, role: str, not_after: object = NOW_S + 1) -> Path:
     path = home / ".config/strongroom/contexts" / f"{name}.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     fields = {"role": role, "operator": "ada", "not_after": not_after, "key": "canary"}
@@ -176,25 +180,27 @@ def context(home: Path, name: str, role: str, not_after: object = NOW_S + 1) -> 
     return path
 
 
-def test_keys_tokens_and_admins_are_found(tmp_path: Path) -> None:
+def test_leftover_unlock_keys_tokens_and_admin_contexts_are_reported(tmp_path: Path) -> None:
     (tmp_path / "unlock.key").write_text("SRUNLK-1-canary")
     (tmp_path / "m2.token").write_text("SRTKN-1-canary")
-    admin = context(tmp_path, "default", "admin")
-    assert left_behind(tmp_path) == [
+    admin = write_context(tmp_path, "default", "admin")
+    assert find_leftover_credentials(tmp_path) == [
         (Strength.WEAK, str(tmp_path / "m2.token")),
         (Strength.INSECURE, str(tmp_path / "unlock.key")),
         (Strength.WEAK, str(admin)),
     ]
-    assert left_behind(tmp_path, Path("/proc"))[1][0] is Strength.WEAK, "on another disk"
+    assert find_leftover_credentials(tmp_path, Path("/proc"))[1][0] is Strength.WEAK, (
+        "on another disk"
+    )
 
 
 @pytest.mark.needs_root
-def test_homes_of_other_users_are_named_and_the_rest_is_searched() -> None:
+def test_unreadable_home_is_reported_and_other_homes_are_searched() -> None:
     with tempfile.TemporaryDirectory() as name:
         top = Path(name)
         closed, own = top / "closed", top / "own"
-        context(closed, "default", "admin")
-        admin = context(own, "default", "admin")
+        write_context(closed, "default", "admin")
+        admin = write_context(own, "default", "admin")
         for path in (top, *top.rglob("*")):
             path.chmod(0o700 if path == closed else 0o755)
         os.seteuid(12_345)
@@ -208,15 +214,15 @@ def test_homes_of_other_users_are_named_and_the_rest_is_searched() -> None:
 
 
 def test_harmless_files_are_not_reported(tmp_path: Path) -> None:
-    context(tmp_path, "reader", "auditor")
-    context(tmp_path, "old", "admin", NOW_S - 1)
+    write_context(tmp_path, "reader", "auditor")
+    write_context(tmp_path, "old", "admin", NOW_S - 1)
     (tmp_path / "tls.key").write_bytes(key_to_pem(new_key()))
     (tmp_path / "away.token").symlink_to("/no/such")
     (tmp_path / "dir.token").mkdir()
-    assert left_behind(tmp_path) == [(Strength.SECURE, "no")]
+    assert find_leftover_credentials(tmp_path) == [(Strength.SECURE, "no")]
 
 
 @pytest.mark.parametrize("content", ["", "[]", "{}", '{"role": "admin"}', "[" * 100_000, "\x00"])
 def test_invalid_contexts_are_ignored(tmp_path: Path, content: str) -> None:
-    context(tmp_path, "broken", "admin").write_text(content)
-    assert left_behind(tmp_path) == [(Strength.SECURE, "no")]
+    write_context(tmp_path, "broken", "admin").write_text(content)
+    assert find_leftover_credentials(tmp_path) == [(Strength.SECURE, "no")]

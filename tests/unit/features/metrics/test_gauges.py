@@ -1,4 +1,4 @@
-"""A manager's metrics: counters and gauges, and that they contain no names."""
+"""Tests a manager's counters and gauges, and that they reveal no names of secrets or nodes."""
 
 import asyncio
 import re
@@ -36,8 +36,8 @@ from tests.unit.control.lab import MANAGER, ControlLab
 DAY_S = 86_400.0
 
 
-class MetricsLab:
-    """A manager's store with a measured engine, and its metrics."""
+class MeasuredManager:
+    """A manager's store and metrics, connected so that tests can change state and read samples."""
 
     def __init__(self, control: ControlLab, metrics: Metrics, clock: Clock) -> None:
         self.control = control
@@ -72,7 +72,7 @@ class MetricsLab:
             for sample in family.samples
         }
 
-    async def receipt(
+    async def write_receipt(
         self, node: str, *, acked: float | None = None, by: str = MANAGER, service: str = "v"
     ) -> None:
         """Record a delivery, or its acknowledgement."""
@@ -88,7 +88,7 @@ class MetricsLab:
 
 
 class Presence:
-    """Replaces the dispatcher's presence, which has tests of its own."""
+    """A stub of the dispatcher's session tracking that always reports three connected nodes."""
 
     manager_id = ManagerId(MANAGER)
 
@@ -103,15 +103,15 @@ async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> MetricsLab:
+async def lab(stores: StoreLab) -> MeasuredManager:
     metrics = Metrics()
     engine = measured(stores.engine, metrics, stores.clock)
     control = ControlLab(stores, await stores.open("m1", engine=engine))
     await control.initialise()
-    return MetricsLab(control, metrics, stores.clock)
+    return MeasuredManager(control, metrics, stores.clock)
 
 
-async def test_gauges_follow_the_state(lab: MetricsLab) -> None:
+async def test_gauges_reflect_secrets_sessions_nodes_and_engine(lab: MeasuredManager) -> None:
     await lab.control.secret("db")
     node_id = await lab.control.join("n1")
     gone = await lab.control.join("n2", ready=False)
@@ -130,7 +130,7 @@ async def test_gauges_follow_the_state(lab: MetricsLab) -> None:
     assert "strongroom_certificate_seconds_left{node}" not in found
 
 
-async def test_people_who_sign_on_daily_cause_no_alert(lab: MetricsLab) -> None:
+async def test_single_sign_on_certificates_are_left_out_of_expiry_gauge(lab: MeasuredManager):
     ends = lab.control.clock.now_s() + 8 * 3_600
     ann = OperatorRecord(
         id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",), not_after=ends
@@ -141,34 +141,34 @@ async def test_people_who_sign_on_daily_cause_no_alert(lab: MetricsLab) -> None:
     assert (await lab.read())["strongroom_certificate_seconds_left{operator}"] == 8 * 3_600
 
 
-async def test_first_authority_to_expire_is_reported(lab: MetricsLab) -> None:
-    """The root is valid twice as long as the other two; inactive authorities do not count."""
+async def test_expiry_gauge_reports_active_ca_that_expires_first(lab: MeasuredManager) -> None:
+    """The root CA is valid twice as long as the two intermediate CAs."""
     before = await lab.read()
     life_s = INTERMEDIATE_LIFE.total_seconds()
     left_s = before["strongroom_certificate_seconds_left{authority}"]
     assert life_s - DAY_S < left_s <= life_s
     for role in ("control", "workload"):
         held = lab.control.view.authorities.values()
-        (record,) = [one.record for one in held if one.record.role == role]
+        (record,) = [stored.record for stored in held if stored.record.role == role]
         await lab.control.write(replace(record, active=False))
     left_s = (await lab.read())["strongroom_certificate_seconds_left{authority}"]
     assert left_s > ROOT_LIFE.total_seconds() - DAY_S
 
 
 async def test_receipts_count_until_acknowledged_or_the_node_is_evicted(
-    lab: MetricsLab,
+    lab: MeasuredManager,
 ) -> None:
     node_id = await lab.control.join("n1")
     other = await lab.control.join("n2")
-    await lab.receipt(node_id)
-    await lab.receipt(other, by="m2")
+    await lab.write_receipt(node_id)
+    await lab.write_receipt(other, by="m2")
     lab.control.clock.advance(5.0)
     found = await lab.read()
     assert found["strongroom_receipts_unacknowledged"] == 2
     assert found["strongroom_nodes_behind"] == 2
     assert found["strongroom_receipt_oldest_seconds"] == 5.0
     assert found["strongroom_deliveries_total"] == 1
-    await lab.receipt(node_id, acked=lab.control.clock.now_s())
+    await lab.write_receipt(node_id, acked=lab.control.clock.now_s())
     await lab.control.nodes.remove(lab.control.context(), "n2")
     found = await lab.read()
     assert found["strongroom_receipts_unacknowledged"] == 0
@@ -176,56 +176,56 @@ async def test_receipts_count_until_acknowledged_or_the_node_is_evicted(
     assert found["strongroom_delivery_seconds_count"] == 1
 
 
-async def test_nodes_behind_are_listed_by_id_with_their_oldest_receipt(lab: MetricsLab) -> None:
+async def test_lagging_nodes_are_listed_by_id_with_age_of_oldest_receipt(lab: MeasuredManager):
     first, second = await lab.control.join("n1"), await lab.control.join("n2")
     done = await lab.control.join("n3")
-    await lab.receipt(first)
+    await lab.write_receipt(first)
     lab.control.clock.advance(5.0)
-    await lab.receipt(first, service="w")
-    await lab.receipt(second)
-    await lab.receipt(done, acked=lab.control.clock.now_s())
+    await lab.write_receipt(first, service="w")
+    await lab.write_receipt(second)
+    await lab.write_receipt(done, acked=lab.control.clock.now_s())
     lab.control.clock.advance(2.0)
-    assert of_nodes(await lab.read()) == {
+    assert select_node_samples(await lab.read()) == {
         f"strongroom_node_receipts_unacknowledged{{{first}}}": 2,
         f"strongroom_node_receipts_unacknowledged{{{second}}}": 1,
         f"strongroom_node_receipt_oldest_seconds{{{first}}}": 7.0,
         f"strongroom_node_receipt_oldest_seconds{{{second}}}": 2.0,
     }
-    await lab.receipt(second, acked=lab.control.clock.now_s())
+    await lab.write_receipt(second, acked=lab.control.clock.now_s())
     await lab.control.nodes.remove(lab.control.context(), "n1")
-    assert of_nodes(await lab.read()) == {}
+    assert select_node_samples(await lab.read()) == {}
 
 
-async def test_only_the_hundred_nodes_behind_for_longest_are_listed(lab: MetricsLab) -> None:
+async def test_per_node_gauges_cover_only_the_hundred_longest_lagging_nodes(lab: MeasuredManager):
     behind = [await lab.control.join(f"n{i}") for i in range(NODES + 3)]
     # The order by age differs from the order by id and by number of receipts.
     behind.sort(reverse=True)
     for i, node_id in enumerate(behind):
         lab.control.clock.advance(1.0)
         for service in ("v", "w") if i >= NODES else ("v",):
-            await lab.receipt(node_id, service=service)
+            await lab.write_receipt(node_id, service=service)
     found = await lab.read()
     assert found["strongroom_nodes_behind"] == len(behind)
     assert found["strongroom_receipts_unacknowledged"] == len(behind) + 3
-    assert set(of_nodes(found)) == {
+    assert set(select_node_samples(found)) == {
         f"strongroom_node_{what}{{{node_id}}}"
         for what in ("receipts_unacknowledged", "receipt_oldest_seconds")
         for node_id in behind[:NODES]
     }
 
 
-def of_nodes(found: dict[str, float]) -> dict[str, float]:
+def select_node_samples(found: dict[str, float]) -> dict[str, float]:
     """Return the samples with a node as label."""
     return {name: value for name, value in found.items() if name.startswith("strongroom_node_")}
 
 
-async def test_receipts_from_before_the_start_count(lab: MetricsLab) -> None:
-    await lab.receipt(await lab.control.join("n1"))
-    fresh = MetricsLab(lab.control, Metrics(), lab.control.clock)
+async def test_receipts_written_before_manager_start_are_counted(lab: MeasuredManager) -> None:
+    await lab.write_receipt(await lab.control.join("n1"))
+    fresh = MeasuredManager(lab.control, Metrics(), lab.control.clock)
     assert (await fresh.read())["strongroom_receipts_unacknowledged"] == 1
 
 
-async def test_engine_is_counted_by_outcome(lab: MetricsLab) -> None:
+async def test_engine_operations_are_counted_by_outcome(lab: MeasuredManager) -> None:
     before = await lab.read()
     await lab.control.store.barrier()
     await lab.control.secret("db")
@@ -237,7 +237,7 @@ async def test_engine_is_counted_by_outcome(lab: MetricsLab) -> None:
         assert found[name] > before.get(name, 0.0), name
 
 
-async def test_holder_of_the_duties_is_reported_and_counts_audit_links(lab: MetricsLab) -> None:
+async def test_manager_reports_audit_links_gauge_only_while_duty_holder(lab: MeasuredManager):
     engine = lab.control.store.engine
     found = await lab.read()
     assert found["strongroom_duty_holder"] == 0
@@ -253,14 +253,14 @@ async def test_holder_of_the_duties_is_reported_and_counts_audit_links(lab: Metr
     assert found["strongroom_managers{down}"] == 0
 
 
-async def test_other_gauges_work_without_the_engine(lab: MetricsLab) -> None:
-    class Silent:
+async def test_other_gauges_work_without_the_engine(lab: MeasuredManager) -> None:
+    class EngineWithoutQuorum:
         """An engine without a quorum."""
 
         async def status(self) -> Any:
             raise NoQuorum
 
-    lab.gauges.engine = Silent()  # type: ignore[assignment]  # a port
+    lab.gauges.engine = EngineWithoutQuorum()  # type: ignore[assignment]  # a port
     found = await lab.read()
     assert found["strongroom_engine_up"] == 0
     assert found["strongroom_sessions"] == 3
@@ -268,12 +268,12 @@ async def test_other_gauges_work_without_the_engine(lab: MetricsLab) -> None:
 
 
 @pytest.mark.threat("T-45")
-async def test_no_name_and_no_value_is_in_the_metrics(lab: MetricsLab) -> None:
-    """The store has one object of each kind with a name; the counts prove that they exist."""
+async def test_metrics_contain_no_object_names_or_secret_values(lab: MeasuredManager) -> None:
+    """The store holds a named secret, service and node, so there are names that could leak."""
     await lab.control.secret("canary-7f3a-secret", b"canary-7f3a-value")
     await lab.control.service("canary-7f3a-service", "canary-7f3a-secret")
     node_id = await lab.control.join("canary-7f3a-node")
-    await lab.receipt(node_id)
+    await lab.write_receipt(node_id)
     lab.metrics.request("api", "GET", "/v1/secrets/{name}", 200, 0.1)
     lab.metrics.request("api", "canary-7f3a-method", "", 404, 0.1)
     text = lab.metrics.render(await lab.gauges.read()).decode()
@@ -292,30 +292,32 @@ async def test_no_name_and_no_value_is_in_the_metrics(lab: MetricsLab) -> None:
 
 
 @pytest.mark.control("T-45", without="cluster/features/metrics/gauges.py::Gauges")
-async def test_node_label_is_not_a_name(lab: MetricsLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the name instead of the random id, a scrape would reveal sealed data."""
+async def test_node_label_is_the_random_id_instead_of_the_name(
+    lab: MeasuredManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node names are encrypted in the store, so a metrics scrape must not reveal them."""
     node_id = await lab.control.join("canary-7f3a-node")
-    await lab.receipt(node_id)
+    await lab.write_receipt(node_id)
 
-    async def scraped() -> str:
+    async def scrape_metrics() -> str:
         return lab.metrics.render(await lab.gauges.read()).decode()
 
-    told = await scraped()
-    assert f'node="{node_id}"' in told
-    assert "canary" not in told
+    text = await scrape_metrics()
+    assert f'node="{node_id}"' in text
+    assert "canary" not in text
     behind = Receipts.unacknowledged
 
     def by_name(self: Receipts) -> dict[str, OpenReceipts]:
         nodes = {stored.record.id: stored.record.name for stored in self.store.view.nodes.values()}
-        return {nodes[node]: one for node, one in behind(self).items()}
+        return {nodes[node]: receipts for node, receipts in behind(self).items()}
 
     monkeypatch.setattr(Receipts, "unacknowledged", by_name)
-    assert 'node="canary-7f3a-node"' in await scraped()
+    assert 'node="canary-7f3a-node"' in await scrape_metrics()
 
 
-def test_every_state_has_a_value() -> None:
+def test_state_gauge_lists_every_state_and_sets_only_the_current() -> None:
     state, ready = state_gauges(State.LOCKED, ready=False)
-    assert set(state.values) == {one.value for one in State}
+    assert set(state.values) == {member.value for member in State}
     assert {name for name, value in state.values.items() if value} == {"locked"}
     assert ready == Gauge("strongroom_ready", ready.help, {"": 0.0})
 

@@ -1,4 +1,4 @@
-"""Root writes a user's context with that user's rights."""
+"""Tests that setup, run as root, writes a user's context file with that user's permissions."""
 
 import os
 import pwd
@@ -19,7 +19,7 @@ CONTEXT = Context("default", "admin", "admin", "example", (), "", (), 0, 0, Secr
 @pytest.mark.needs_root
 @pytest.mark.threat("T-190")
 @pytest.mark.control("T-190", without="cluster/client/caller.py::acting_as")
-def test_a_link_in_the_home_directory_leads_to_none_of_roots_files(monkeypatch):
+def test_saving_context_cannot_write_to_roots_directory_through_symlink(monkeypatch):
     user = pwd.getpwnam("nobody")
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         os.chown(directory, user.pw_uid, user.pw_gid)

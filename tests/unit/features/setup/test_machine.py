@@ -1,4 +1,4 @@
-"""What root's units may run."""
+"""Tests that setup refuses to let root's systemd units run code that other users can modify."""
 
 import os
 import tempfile

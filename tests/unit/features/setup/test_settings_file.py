@@ -1,4 +1,4 @@
-"""Setup changes one setting of manager.toml, and no other byte."""
+"""Tests that setup edits a setting in manager.toml without changing the rest of the file."""
 
 import pytest
 
@@ -14,11 +14,11 @@ from strongroom.cluster.protocol.errors import Conflict
         ('# advertise = "old"\n', 'advertise = "::1"\n# advertise = "old"\n'),
     ],
 )
-def test_only_the_value_changes(before, after):
+def test_edit_changes_value_and_preserves_comments_and_layout(before, after):
     assert edit(before, {"advertise": "::1"}) == after
 
 
-def test_a_temporary_setting_leaves_no_trace():
+def test_adding_then_removing_setting_restores_original_text():
     text = '# mine\nname = "m1"'
     assert edit(edit(text, {"peers": "a,b"}), {"peers": ""}) == text
 
@@ -26,6 +26,6 @@ def test_a_temporary_setting_leaves_no_trace():
 @pytest.mark.parametrize(
     "text", ['advertise = """old"""', "unlock_command = '''\nadvertise = \"text\"\n'''"]
 )
-def test_a_file_that_would_change_otherwise_is_refused(text):
+def test_edit_refuses_setting_in_triple_quoted_string(text):
     with pytest.raises(Conflict, match="write each as one line"):
         edit(text, {"advertise": "new"})

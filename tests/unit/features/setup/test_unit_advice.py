@@ -1,4 +1,4 @@
-"""Setup names the lines to change in a user's own units, until they are changed."""
+"""Tests setup's advice on which lines to change in systemd units that the user has edited."""
 
 import re
 
@@ -15,7 +15,7 @@ def write_drop_in(directory, line):
     (directory / f"{MANAGER}.d/override.conf").write_text(f"[Service]\n{line}\n")
 
 
-def test_an_edited_unit_is_told_what_it_lacks(tmp_path):
+def test_advice_lists_line_missing_from_edited_unit(tmp_path):
     line, edited = "RuntimeDirectoryPreserve=yes", {tmp_path / MANAGER: SHIPPED.encode()}
     (tmp_path / MANAGER).write_text(SHIPPED.replace(line, f"Nice = 3\n#{line}") + line)
     differs, lacks, consequence = list_advice(edited, tmp_path)
@@ -25,7 +25,7 @@ def test_an_edited_unit_is_told_what_it_lacks(tmp_path):
     assert list(list_advice(edited, tmp_path)) == [differs]
 
 
-def test_a_directory_that_may_be_absent_is_made_optional(tmp_path):
+def test_advice_suggests_making_read_write_paths_optional(tmp_path):
     write_drop_in(tmp_path, 'ReadWritePaths=/mnt/backups -/srv "/mnt/a b"')
     (advice,) = list_advice({}, tmp_path)
     line = re.search("write (.*), then", advice)[1]
@@ -34,7 +34,7 @@ def test_a_directory_that_may_be_absent_is_made_optional(tmp_path):
     assert not list(list_advice({}, tmp_path))
 
 
-def test_only_a_programs_unit_that_would_give_up_is_named(tmp_path):
+def test_advice_lists_only_exec_units_without_restart_delay(tmp_path):
     unit = re.search(r"```ini\n(.*?)```", section(PAGES, "install#a-services-unit"), re.DOTALL)[1]
     released = re.sub("RestartSec=.*", "", unit)
     (tmp_path / "manual.service").write_text(unit)

@@ -1,4 +1,4 @@
-"""What a browser sends to the page and keeps of its answers, without a network."""
+"""A fake browser that calls an ASGI application directly and keeps its session cookie."""
 
 import asyncio
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Message
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """An answer."""
+    """An HTTP response, as the fake browser received it."""
 
     status: int
     headers: Mapping[str, str]
@@ -19,14 +19,14 @@ class Seen:
 
 @dataclass
 class Browser:
-    """Sends requests to one host, and its cookie with them."""
+    """A fake browser that sends requests to an ASGI application, with the last cookie it got."""
 
     app: ASGIApp
     host: str
     cookie: str = field(default="")
 
     def get(self, target: str, **headers: str) -> Seen:
-        """Open an address or a path."""
+        """Send a GET request for a URL or a path."""
         return self.send("GET", target, **headers)
 
     def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> Seen:
@@ -49,17 +49,17 @@ class Browser:
             ],
         }
         sent: list[Message] = []
-        asked = iter([{"type": "http.request", "body": body, "more_body": False}])
+        requests = iter([{"type": "http.request", "body": body, "more_body": False}])
 
         async def receive() -> Message:
             # After the request the browser only waits, and stays connected.
-            return next(asked, None) or await asyncio.Future()
+            return next(requests, None) or await asyncio.Future()
 
         async def send(message: Message) -> None:
             sent.append(message)
 
         await self.app(scope, receive, send)
-        answered = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
-        self.cookie = answered.get("set-cookie", self.cookie).partition(";")[0]
+        response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        self.cookie = response_headers.get("set-cookie", self.cookie).partition(";")[0]
         text = b"".join(message.get("body", b"") for message in sent[1:]).decode()
-        return Seen(sent[0]["status"], answered, text)
+        return Seen(sent[0]["status"], response_headers, text)

@@ -1,4 +1,4 @@
-"""A manager's canned responses to the page."""
+"""Canned manager responses for the tests of the web UI."""
 
 from typing import Any
 

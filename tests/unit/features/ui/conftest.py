@@ -1,4 +1,4 @@
-"""The page of `strongroom ui` in front of a manager with canned answers."""
+"""Fixtures that connect the web UI of `strongroom ui` to a fake manager with canned responses."""
 
 from argparse import Namespace
 from functools import partial
@@ -23,12 +23,12 @@ def compiled_templates(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def compile_templates_once(compiled_templates, monkeypatch):
-    """Compiling them for each page would take most of a test's time."""
+    """Cache the compiled templates, because compiling would take most of each test's time."""
     cached = partial(pages._Templates, bytecode_cache=compiled_templates)
     monkeypatch.setattr(pages, "_Templates", cached)
 
 
 @pytest.fixture
 def page(context: Context) -> Browser:
-    """A browser that is past the guard."""
+    """A browser connected directly to the web UI, without the session and origin checks."""
     return Browser(application(Namespace(context=None), Clock()), "page")

@@ -1,4 +1,4 @@
-"""Who has which secret, on the pages of `strongroom ui`: from receipts, now and in the past."""
+"""Tests the web UI's pages that show which nodes hold which secrets, now and in the past."""
 
 import re
 from typing import Any
@@ -15,10 +15,10 @@ from tests.unit.features.ui.canned import HOSTILE, SECRET, VERSION, at
 LIMIT = f"max_bytes={RESPONSE_LIMIT}"
 
 
-def receipt(
+def build_receipt(
     node: str, version: int, since: int, acked: int = 0, dropped: int = 0
 ) -> dict[str, Any]:
-    """Return a receipt as a manager shows it; times are hours, 0 for what did not happen."""
+    """Build a delivery receipt in the API's form. Times are hours of the day; 0 means never."""
     return {
         "secret": "db",
         "secret_id": "s" * 26,
@@ -40,7 +40,7 @@ def receipt(
     }
 
 
-HISTORY = [receipt("n1", 1, 1, 2, 5), receipt("n1", 2, 4, 5), receipt("n2", 2, 4)]
+HISTORY = [build_receipt("n1", 1, 1, 2, 5), build_receipt("n1", 2, 4, 5), build_receipt("n2", 2, 4)]
 NODE = {
     "name": "n1",
     "state": "ready",
@@ -65,7 +65,7 @@ MATRIX: dict[str, Any] = {
 
 @pytest.fixture(autouse=True)
 def cluster(manager: Canned) -> Canned:
-    """A secret that was rotated once, on two nodes."""
+    """Make the fake manager report a secret that has two versions and was sent to two nodes."""
     where = {"name": "db", "removed": False, "receipts": HISTORY, "left_out": 0}
     exposure = {
         "id": "n" * 26, "name": "n1", "state": "ready", "evicted_at": None, "versions": 2,
@@ -84,47 +84,46 @@ def cluster(manager: Canned) -> Canned:
     return manager
 
 
-def test_each_moment_has_its_own_state() -> None:
-    """As the receipts were then: nothing that happened later shows."""
+def test_delivery_state_at_past_time_ignores_later_events() -> None:
 
-    def seen(hour: int | None) -> dict[str, list[Delivery]]:
+    def get_deliveries_at(hour: int | None) -> dict[str, list[Delivery]]:
         return by_node(known_at(HISTORY, None if hour is None else at(hour)))
 
-    assert seen(0) == {}
-    assert seen(1) == {"n1": [Delivery(1, "sent")]}
-    assert seen(3) == {"n1": [Delivery(1, "mounted")]}
-    assert seen(4) == {
+    assert get_deliveries_at(0) == {}
+    assert get_deliveries_at(1) == {"n1": [Delivery(1, "sent")]}
+    assert get_deliveries_at(3) == {"n1": [Delivery(1, "mounted")]}
+    assert get_deliveries_at(4) == {
         "n1": [Delivery(2, "sent"), Delivery(1, "mounted")],
         "n2": [Delivery(2, "sent")],
     }
-    assert seen(None) == {"n1": [Delivery(2, "mounted")], "n2": [Delivery(2, "sent")]}
+    assert get_deliveries_at(None) == {"n1": [Delivery(2, "mounted")], "n2": [Delivery(2, "sent")]}
 
 
-def test_what_a_node_keeps_is_never_understated() -> None:
+def test_version_counts_as_held_by_node_until_it_is_dropped() -> None:
     evicted = [{**row, "node_state": "evicted"} for row in HISTORY]
     assert by_node(evicted) == {"n1": [Delivery(2, "may have")], "n2": [Delivery(2, "may have")]}
-    still_there = [receipt("n1", 1, 1, 2), receipt("n1", 2, 4, 5)]
+    still_there = [build_receipt("n1", 1, 1, 2), build_receipt("n1", 2, 4, 5)]
     assert by_node(still_there) == {"n1": [Delivery(2, "mounted"), Delivery(1, "superseded")]}
-    gone = [receipt("n1", 1, 1, 2, 3), receipt("n1", 2, 4, 5, 6)]
+    gone = [build_receipt("n1", 1, 1, 2, 3), build_receipt("n1", 2, 4, 5, 6)]
     assert by_node(gone) == {"n1": [Delivery(2, "dropped")]}
 
 
 def test_a_version_is_mounted_again_after_a_rollback() -> None:
-    rolled_back = [receipt("n1", 1, 1, 6), receipt("n1", 2, 4, 5, 6)]
+    rolled_back = [build_receipt("n1", 1, 1, 6), build_receipt("n1", 2, 4, 5, 6)]
     assert by_node(rolled_back) == {"n1": [Delivery(1, "mounted")]}
 
 
-def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> None:
-    seen = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
-    assert [one.path for one in manager.asked] == [
+def test_deliveries_page_shows_current_and_past_versions_per_node(page: Browser, manager: Canned):
+    response = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
+    assert [request.path for request in manager.asked] == [
         f"/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n&{LIMIT}",
         "/v1/lost-versions",
     ]
-    assert re.search(r"v2 .*mounted", seen.text)
-    assert re.search(r"v2 .*sent", seen.text)
-    assert "2 of 14 nodes" in seen.text
-    assert "after=db" in seen.text
-    assert "nodes_after=n2" in seen.text
+    assert re.search(r"v2 .*mounted", response.text)
+    assert re.search(r"v2 .*sent", response.text)
+    assert "2 of 14 nodes" in response.text
+    assert "after=db" in response.text
+    assert "nodes_after=n2" in response.text
     past = page.get("/deliveries?at=2026-01-01T03:00").text
     assert re.search(r"v1 .*mounted", past)
     assert not re.search(r"v2 ", past)
@@ -132,12 +131,16 @@ def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> No
     assert page.get("/deliveries?at=yesterday").status == 400
 
 
-def test_older_managers_are_named(page: Browser, manager: Canned) -> None:
+def test_deliveries_page_suggests_secret_where_if_manager_is_too_old(
+    page: Browser, manager: Canned
+) -> None:
     manager.on("GET /v1/deliveries", (404, {"code": "not_found", "message": "no"}))
     assert "<code data-copy>strongroom secret where NAME</code>" in page.get("/deliveries").text
 
 
-def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Canned) -> None:
+def test_deliveries_page_falls_back_to_prefix_search_on_older_manager(
+    page: Browser, manager: Canned
+) -> None:
     old = {key: value for key, value in MATRIX.items() if key != "searched"}
     manager.on("GET /v1/deliveries", (200, old))
     assert "only by the start of the name" not in page.get("/deliveries").text
@@ -145,12 +148,14 @@ def test_matrix_of_a_manager_without_search_says_so(page: Browser, manager: Cann
     assert manager.asked[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
 
 
-def test_moments_are_in_the_form_of_the_managers() -> None:
+def test_entered_time_is_converted_to_api_timestamp() -> None:
     assert moment("") is None
     assert moment("2026-01-01T03:00") == at(3)
 
 
-def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Canned) -> None:
+def test_secret_page_shows_services_schedule_signers_and_rotate_command(
+    page: Browser, manager: Canned
+) -> None:
     text = page.get("/secrets/db").text
     assert '<a href="/services/web">web</a>' in text
     assert "2 of others" in text
@@ -166,7 +171,7 @@ def test_secret_has_its_versions_services_and_nodes(page: Browser, manager: Cann
     assert "strongroom secret rotate db --generate" in text
 
 
-def test_the_time_line_says_what_is_not_known(page: Browser, manager: Canned) -> None:
+def test_timeline_marks_unknown_period_after_restore(page: Browser, manager: Canned) -> None:
     periods = [{"since": at(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
     manager.on("GET /v1/timeline/db", (200, {"periods": periods, "restored_at": at(3)}))
     text = page.get("/secrets/db").text
@@ -177,23 +182,25 @@ def test_the_time_line_says_what_is_not_known(page: Browser, manager: Canned) ->
 
 def test_removed_secret_shows_its_receipts(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/secrets/db", (404, {"code": "secret_not_found", "message": "no db"}))
-    seen = page.get("/secrets/db")
-    assert seen.status == 200
-    assert "was removed" in seen.text
-    assert "/nodes/n1" in seen.text
+    response = page.get("/secrets/db")
+    assert response.status == 200
+    assert "was removed" in response.text
+    assert "/nodes/n1" in response.text
 
 
-def test_node_shows_what_an_eviction_would_rotate(page: Browser, manager: Canned) -> None:
+def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manager: Canned) -> None:
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text
     assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
-    paths = [one.path for one in manager.asked]
+    paths = [request.path for request in manager.asked]
     assert paths == [f"/v1/nodes/n1/exposure?{LIMIT}", "/v1/nodes/n1", "/v1/lost-versions"]
     assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
 
 
-def test_managers_of_0_1_0_do_not_say_what_has_a_schedule(page: Browser, manager: Canned) -> None:
+def test_node_page_says_rotation_depends_on_schedule_with_0_1_0_manager(
+    page: Browser, manager: Canned
+) -> None:
     old = {"name": "n1", "state": "ready", "receipts": HISTORY[:2]}
     manager.on("GET /v1/nodes/n1/exposure", (200, old))
     assert "rotates at once if it has a schedule" in page.get("/nodes/n1").text
@@ -208,15 +215,15 @@ def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Cann
     assert 'href="?node=n&amp;nodes_after=n2"' in text
 
 
-def test_what_the_role_may_not_see_is_said(page: Browser, manager: Canned) -> None:
+def test_node_page_explains_section_that_role_may_not_see(page: Browser, manager: Canned) -> None:
     denied = (403, {"code": "permission_denied", "message": "no"})
     manager.on("GET /v1/nodes/n1/exposure", denied)
     assert "the role admin may not see this" in page.get("/nodes/n1").text
 
 
 @pytest.mark.threat("T-88")
-def test_hostile_text_in_every_field_stays_text(page: Browser, manager: Canned) -> None:
-    """As a manager would send it that was taken over: the names' own rules do not help."""
+def test_hostile_text_is_escaped_on_delivery_secret_and_node_pages(page: Browser, manager: Canned):
+    """A compromised manager can send any text, so the UI cannot rely on name validation."""
     manager.follows_declarations = False  # also in place of numbers
     rows = [{**row, **dict.fromkeys(("secret", "node", "service"), HOSTILE)} for row in HISTORY]
     versions = [{**VERSION, **dict.fromkeys(("state", "created_by", "value"), HOSTILE)}]

@@ -1,4 +1,4 @@
-"""The live picture of `strongroom ui`: true in each state of the cluster."""
+"""Tests the web UI's live diagram of the cluster's managers, nodes and deliveries."""
 
 import re
 from typing import Any
@@ -15,26 +15,30 @@ from tests.unit.features.ui.canned import HOSTILE, at
 LONG = "a-name-that-is-much-too-long-for-a-box"
 
 
-def manager(name: str, state: str = "ready", *, leader: bool = False) -> dict[str, Any]:
+def build_manager(name: str, state: str = "ready", *, leader: bool = False) -> dict[str, Any]:
     return {"name": name, "state": state, "leader": leader, "api_address": "127.0.0.1:1"}
 
 
-def secret(name: str, version: int = 1, *, confirmed: bool = True) -> dict[str, Any]:
+def build_secret(name: str, version: int = 1, *, confirmed: bool = True) -> dict[str, Any]:
     return {
         "name": name, "config": False, "version": version, "sent_at": at(version),
         "sent_by": "m1", "confirmed": confirmed,
     }  # fmt: skip
 
 
-def node(name: str, state: str = "ready", services: int = 1, more: int = 0) -> dict[str, Any]:
-    used = {"name": LONG, "secrets": [secret("db", 2, confirmed=False), secret(LONG)], "more": more}
+def build_node(name: str, state: str = "ready", services: int = 1, more: int = 0) -> dict[str, Any]:
+    used = {
+        "name": LONG,
+        "secrets": [build_secret("db", 2, confirmed=False), build_secret(LONG)],
+        "more": more,
+    }
     return {
         "name": name, "state": state, "since": at(3), "manager": "m1" if state == "ready" else None,
         "services": [used] * services, "more": more,
     }  # fmt: skip
 
 
-def groups(*sizes: int, away: int = 0) -> dict[str, Any]:
+def build_grouped_topology(*sizes: int, away: int = 0) -> dict[str, Any]:
     return {
         "found": sum(sizes) + away,
         "nodes": [],
@@ -48,8 +52,12 @@ def groups(*sizes: int, away: int = 0) -> dict[str, Any]:
     }
 
 
-MANAGERS = [manager("m0", leader=True), manager("m1"), manager("m2", "down or locked")]
-NODES = [node("n1"), node("n2", "down")]
+MANAGERS = [
+    build_manager("m0", leader=True),
+    build_manager("m1"),
+    build_manager("m2", "down or locked"),
+]
+NODES = [build_node("n1"), build_node("n2", "down")]
 
 
 @pytest.fixture(autouse=True)
@@ -59,25 +67,25 @@ def cluster(manager: Canned) -> Canned:
     return manager
 
 
-def text_of(html: str) -> str:
+def strip_tags(html: str) -> str:
     return " ".join(re.sub(r"<[^>]*>", " ", html).split())
 
 
-def test_a_restored_node_is_not_said_to_have_never_connected() -> None:
-    """Its state is unknown, as that of a node that has only joined."""
-    (drawn,) = picture([], {"nodes": [node("n1", "unknown")]}).below
+def test_node_in_unknown_state_is_labelled_not_connected_yet() -> None:
+    """Nodes are also in this state after a restore, so "never connected" would be wrong."""
+    (drawn,) = picture([], {"nodes": [build_node("n1", "unknown")]}).below
     assert drawn.away == "not connected yet"
 
 
 @pytest.mark.parametrize("count", range(13))
-def test_every_node_is_drawn_once_and_what_fails_comes_first(count: int) -> None:
-    nodes = [node(f"n{n:02}", services=n % 5) for n in range(count)]
+def test_every_node_is_drawn_once_with_failing_nodes_first(count: int) -> None:
+    nodes = [build_node(f"n{n:02}", services=n % 5) for n in range(count)]
     if count > 2:
-        nodes[-1] = node("cut", "down")
-        nodes[-2]["services"] = [{**node("")["services"][0], "error": "no space"}]
+        nodes[-1] = build_node("cut", "down")
+        nodes[-2]["services"] = [{**build_node("")["services"][0], "error": "no space"}]
     drawn = picture([], {"nodes": nodes})
-    names = [one.name for one in (*drawn.above, *drawn.below)]
-    assert sorted(names) == sorted(one["name"] for one in nodes)
+    names = [box.name for box in (*drawn.above, *drawn.below)]
+    assert sorted(names) == sorted(row["name"] for row in nodes)
     assert count <= 2 or names[:2] == ["cut", nodes[-2]["name"]]
 
 
@@ -85,28 +93,28 @@ def test_every_node_is_drawn_once_and_what_fails_comes_first(count: int) -> None
     ("states", "is_lost"),
     [("rrl", False), ("rll", True), ("rl", True), ("rrrll", False), ("rrlll", True), ("rj", False)],
 )
-def test_quorum_is_a_majority_of_those_that_vote(states: str, is_lost: bool) -> None:
+def test_quorum_is_a_majority_of_voting_managers(states: str, is_lost: bool) -> None:
     words = {"r": "ready", "l": "down or locked", "j": "joining"}
-    drawn = picture([Manager("m", "", words[one], True) for one in states], {"nodes": []})
+    drawn = picture([Manager("m", "", words[letter], True) for letter in states], {"nodes": []})
     assert drawn.quorum.is_lost is is_lost
-    assert any(one.state == "ready" or one.is_leader for one in drawn.managers) is not is_lost
+    assert any(box.state == "ready" or box.is_leader for box in drawn.managers) is not is_lost
 
 
 @pytest.mark.parametrize("size", [1, 13, 333, 5_000])
-def test_a_square_for_each_node_fits_its_group(size: int) -> None:
+def test_group_has_a_square_per_node_within_its_bounds(size: int) -> None:
     managers = [Manager(f"m{number}", "", "ready") for number in range(3)]
-    drawn = picture(managers, groups(size, 0, size, away=3))
-    assert [one.group["nodes"] for one in drawn.groups] == [size, 0, size]
+    drawn = picture(managers, build_grouped_topology(size, 0, size, away=3))
+    assert [box.group["nodes"] for box in drawn.groups] == [size, 0, size]
     group = drawn.groups[0]
     corners = re.findall(r"M(\d+) (\d+)", "".join(group.squares.values()))
     assert len(set(corners)) == size
     assert all(int(x) < group.width and int(y) < group.height for x, y in corners)
 
 
-def test_the_picture_names_each_state(page: Browser) -> None:
+def test_diagram_labels_states_of_managers_nodes_and_deliveries(page: Browser) -> None:
     html = page.get("/picture").text
     for words in ("n2 cut off since 03:00", "m2 down or locked", "m0 leader", "db sending v2"):
-        assert words in text_of(html)
+        assert words in strip_tags(html)
     assert "Majority lost" not in html
     assert "<code data-copy>strongroom unlock</code>" in html
     assert f'data-at="{at(2)}" data-label="db v2" data-from="m1"' in html
@@ -115,20 +123,20 @@ def test_the_picture_names_each_state(page: Browser) -> None:
 def test_a_manager_without_a_majority_is_not_shown_as_ready(page: Browser, manager: Canned) -> None:
     alone = [MANAGERS[0], {**MANAGERS[1], "state": "down or locked"}, MANAGERS[2]]
     manager.on("GET /v1/managers", (200, {"managers": alone}))
-    text = text_of(page.get("/picture").text)
+    text = strip_tags(page.get("/picture").text)
     assert "Majority lost 1 of 3 managers is up, and 2 are needed." in text
     assert "m0 waits for others" in text
 
 
 def test_many_nodes_are_drawn_in_groups(page: Browser, manager: Canned) -> None:
-    manager.on("GET /v1/topology", (200, groups(400, 390, 200, away=10)))
+    manager.on("GET /v1/topology", (200, build_grouped_topology(400, 390, 200, away=10)))
     html = page.get("/picture").text
     for words in ("400 nodes", "far2 and 7 more", "has db v7: 4 of 9 nodes", "97 of 195 have v7"):
-        assert words in text_of(html)
+        assert words in strip_tags(html)
     assert 'data-label="db v7"' in html
 
 
-def test_the_last_picture_stays_while_no_manager_can_answer(
+def test_last_diagram_stays_while_no_manager_is_available(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
@@ -136,53 +144,58 @@ def test_the_last_picture_stays_while_no_manager_can_answer(
     alone = {**MANAGERS[0], "api_address": manager.endpoint}
     manager.on("GET /v1/managers", (200, {"managers": [alone, MANAGERS[1]]}), locked)
     assert "via m1" in page.get("/picture").text
-    text = text_of(page.get("/picture").text)
+    text = strip_tags(page.get("/picture").text)
     for words in ("Majority lost", "as they were at", "m0 waits for others", "m1 down or", "db"):
         assert words in text
     assert "via m1" not in text
 
 
-def test_managers_are_drawn_before_any_has_answered(
+def test_managers_are_drawn_before_first_successful_response(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0.0)
     manager.on("GET /v1/managers", (503, {"code": "locked", "message": "locked"}))
-    text = text_of(page.get("/picture").text)
+    text = strip_tags(page.get("/picture").text)
     assert "No manager is available" in text
     assert f"{manager.endpoint} waits for others" in text
 
 
-def test_older_managers_have_no_picture(page: Browser, manager: Canned) -> None:
+def test_diagram_page_suggests_node_ls_if_manager_is_too_old(page: Browser, manager: Canned):
     manager.on("GET /v1/topology", (404, {"code": "not_found", "message": "no"}))
     assert "<code data-copy>strongroom node ls</code>" in page.get("/picture").text
 
 
 @pytest.mark.threat("T-88")
-def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+def test_hostile_text_is_escaped_in_diagram(page: Browser, manager: Canned) -> None:
     manager.follows_declarations = False  # also in place of numbers
-    bad = {**node(HOSTILE, HOSTILE), "since": HOSTILE, "manager": HOSTILE}
-    used = {**secret(HOSTILE), "sent_at": HOSTILE, "version": HOSTILE}
+    bad = {**build_node(HOSTILE, HOSTILE), "since": HOSTILE, "manager": HOSTILE}
+    used = {**build_secret(HOSTILE), "sent_at": HOSTILE, "version": HOSTILE}
     bad["services"] = [{"name": HOSTILE, "secrets": [used], "more": 0, "error": HOSTILE}]
     managers = [{**MANAGERS[0], "name": HOSTILE, "state": HOSTILE}]
     manager.on("GET /v1/managers", (200, {"managers": managers}))
-    many = groups(3, away=1)
+    many = build_grouped_topology(3, away=1)
     many["groups"][0]["manager"] = many["change"]["secret"] = HOSTILE
     many["away"] = [HOSTILE]
-    for answer in ({"found": 1, "nodes": [bad]}, many):
-        manager.on("GET /v1/topology", (200, answer))
+    for topology in ({"found": 1, "nodes": [bad]}, many):
+        manager.on("GET /v1/topology", (200, topology))
         text = page.get(f"/picture?secret={quote(HOSTILE)}").text
         assert "&lt;script&gt;" in text
         assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", text)
 
 
 @pytest.mark.parametrize(
-    ("incomplete", "said"), [(False, "Not given"), (True, "No delivery recorded")]
+    ("incomplete", "label"), [(False, "Not given"), (True, "No delivery recorded")]
 )
-def test_what_a_node_was_not_given_is_shown_only_if_known(page, manager, incomplete, said) -> None:
+def test_undelivered_secrets_are_shown_only_if_manager_reports_them(
+    page, manager, incomplete, label
+) -> None:
     assert "What was not given is not known" in page.get("/picture?not_given=1").text
     not_given = {"names": ["key"], "found": 900, "incomplete": incomplete}
-    nodes = [{**node("n1"), "not_given": not_given}]
+    nodes = [{**build_node("n1"), "not_given": not_given}]
     manager.on("GET /v1/topology", (200, {"found": 1, "nodes": nodes}))
-    assert f"{said}: key and&nbsp;899" in text_of(page.get("/picture?not_given=1").text)
-    manager.on("GET /v1/topology", (200, {**groups(9, 9, 9, away=0), "not_given": not_given}))
-    assert ": key and&nbsp;899" in text_of(page.get("/picture?not_given=1").text)
+    assert f"{label}: key and&nbsp;899" in strip_tags(page.get("/picture?not_given=1").text)
+    manager.on(
+        "GET /v1/topology",
+        (200, {**build_grouped_topology(9, 9, 9, away=0), "not_given": not_given}),
+    )
+    assert ": key and&nbsp;899" in strip_tags(page.get("/picture?not_given=1").text)

@@ -1,4 +1,4 @@
-"""Who gets to see the page of `strongroom ui`: one browser, at one address."""
+"""Tests the web UI's access control: a one-time login URL, a session cookie and origin checks."""
 
 import pytest
 from starlette.responses import PlainTextResponse
@@ -16,35 +16,35 @@ def guarded(entropy: SeededEntropy) -> Guard:
     return Guard(PlainTextResponse("the page"), HOST, entropy)
 
 
-def browser(guarded: Guard) -> Browser:
+def open_browser(guarded: Guard) -> Browser:
     return Browser(guarded, HOST)
 
 
 @pytest.fixture
 def client(guarded: Guard) -> Browser:
-    """A browser that opened the address."""
-    client = browser(guarded)
+    """A browser that has opened the one-time login URL and holds the session cookie."""
+    client = open_browser(guarded)
     entered = client.get(guarded.address)
     assert entered.status == 200
     assert 'content="0; url=/"' in entered.text
     return client
 
 
-def test_the_address_leads_to_the_page_and_stays_usable_there(
+def test_login_url_grants_access_and_can_be_reopened_in_same_browser(
     guarded: Guard, client: Browser
 ) -> None:
     assert client.get("/").text == "the page"
     assert client.get(guarded.address).status == 200
 
 
-def test_the_address_may_lead_to_another_page_first(entropy: SeededEntropy) -> None:
+def test_login_url_redirects_to_configured_first_page(entropy: SeededEntropy) -> None:
     presented = Guard(PlainTextResponse("the page"), HOST, entropy, first="/picture")
-    assert 'content="0; url=/picture"' in browser(presented).get(presented.address).text
+    assert 'content="0; url=/picture"' in open_browser(presented).get(presented.address).text
 
 
 @pytest.mark.threat("T-86")
-def test_the_address_works_once(guarded: Guard, client: Browser) -> None:
-    second = browser(guarded)
+def test_used_login_url_is_refused_in_second_browser(guarded: Guard, client: Browser) -> None:
+    second = open_browser(guarded)
     refused = second.get(guarded.address)
     assert refused.status == 403
     assert "set-cookie" not in refused.headers
@@ -53,21 +53,21 @@ def test_the_address_works_once(guarded: Guard, client: Browser) -> None:
     assert client.get("/").status == 200
 
 
-def test_a_look_at_the_headers_does_not_use_the_address_up(guarded: Guard) -> None:
-    client = browser(guarded)
+def test_head_request_does_not_consume_login_url(guarded: Guard) -> None:
+    client = open_browser(guarded)
     assert client.send("HEAD", guarded.address).status == 403
     assert client.get(guarded.address).status == 200
 
 
 @pytest.mark.threat("T-86")
 @pytest.mark.parametrize("cookie", ["", f"{COOKIE}=", f"{COOKIE}=0", "other=1", f"{COOKIE}=\u00e9"])
-def test_without_the_cookie_there_is_no_page(guarded: Guard, cookie: str) -> None:
+def test_request_without_valid_session_cookie_gets_403(guarded: Guard, cookie: str) -> None:
     for path in ("/", "/static/style.css", "/enter/", "/enter/0"):
-        assert browser(guarded).get(path, cookie=cookie).status == 403
+        assert open_browser(guarded).get(path, cookie=cookie).status == 403
 
 
-def test_the_cookie_is_for_this_page_alone(guarded: Guard) -> None:
-    given = browser(guarded).get(guarded.address).headers["set-cookie"].lower()
+def test_session_cookie_is_httponly_samesite_strict_and_host_only(guarded: Guard) -> None:
+    given = open_browser(guarded).get(guarded.address).headers["set-cookie"].lower()
     assert "httponly" in given
     assert "samesite=strict" in given
     assert "domain=" not in given
@@ -91,18 +91,18 @@ def test_the_cookie_is_for_this_page_alone(guarded: Guard) -> None:
         {"sec_fetch_site": "same-site"},
     ],
 )
-def test_requests_of_other_sites_are_refused(client: Browser, headers: dict[str, str]) -> None:
-    """With the cookie: that a browser would send it is what the check does not rely on."""
+def test_cross_site_requests_are_refused(client: Browser, headers: dict[str, str]) -> None:
+    """The requests carry the session cookie, so the check does not depend on SameSite."""
     assert client.get("/", **headers).status in {403, 421}
     own = {"host": HOST, "origin": f"http://{HOST}", "sec_fetch_site": "same-origin"}
     assert client.get("/", **own).text == "the page"
 
 
 @pytest.mark.control("T-87", without="cluster/features/ui/guard.py::Guard")
-def test_without_the_check_of_the_host_rebinding_succeeds(
+def test_dns_rebinding_would_succeed_without_host_check(
     client: Browser, guarded: Guard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A name of the attacker that resolves to 127.0.0.1 makes the page its own site's."""
+    """If an attacker's domain resolves to 127.0.0.1, browsers treat the UI as part of that site."""
     rebound = {"host": "evil.example"}
     assert client.get("/", **rebound).status == 421
     monkeypatch.setattr(guarded, "_host", "evil.example")
@@ -110,39 +110,39 @@ def test_without_the_check_of_the_host_rebinding_succeeds(
 
 
 @pytest.mark.control("T-86", without="cluster/features/ui/guard.py::Guard")
-def test_without_the_cookie_any_user_of_the_machine_sees_the_page(
+def test_any_local_user_would_see_ui_without_cookie_check(
     guarded: Guard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert browser(guarded).get("/").status == 403
+    assert open_browser(guarded).get("/").status == 403
     monkeypatch.setattr(Guard, "_has_session", lambda _guard, _request: True)
-    assert browser(guarded).get("/").text == "the page"
+    assert open_browser(guarded).get("/").text == "the page"
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"])
-def test_there_is_nothing_to_change(client: Browser, method: str) -> None:
+def test_methods_other_than_get_and_head_get_405(client: Browser, method: str) -> None:
     refused = client.send(method, "/edit/rotate", origin=f"http://{HOST}")
     assert refused.status == 405
     assert refused.headers["allow"] == "GET, HEAD"
 
 
-def test_every_answer_has_the_headers(guarded: Guard, client: Browser) -> None:
-    stranger = browser(guarded)
-    answers = [
+def test_every_response_has_the_security_headers(guarded: Guard, client: Browser) -> None:
+    anonymous = open_browser(guarded)
+    responses = [
         client.get("/"),
         client.send("POST", "/"),
         client.get(guarded.address),
         client.get("/", host="evil.example"),
-        stranger.get("/"),
-        stranger.get(guarded.address),
+        anonymous.get("/"),
+        anonymous.get(guarded.address),
     ]
-    for answer in answers:
-        assert {name: answer.headers.get(name) for name in HEADERS} == dict(HEADERS)
+    for response in responses:
+        assert {name: response.headers.get(name) for name in HEADERS} == dict(HEADERS)
     policy = HEADERS["content-security-policy"]
     assert "unsafe" not in policy
     assert policy.startswith("default-src 'none'")
 
 
-def test_each_run_has_its_own_address(entropy: SeededEntropy) -> None:
+def test_each_run_has_a_different_login_url(entropy: SeededEntropy) -> None:
     runs = [Guard(PlainTextResponse(""), HOST, entropy).address for _ in range(2)]
     assert runs[0] != runs[1]
     assert len(runs[0].rpartition("/")[2]) == 2 * guard.TOKEN_BYTES

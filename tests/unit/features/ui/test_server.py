@@ -1,4 +1,4 @@
-"""The port of `strongroom ui` is its own on every address that the host name leads to."""
+"""Tests that `strongroom ui` binds its port on every loopback address."""
 
 import socket
 from collections.abc import Iterator
@@ -12,45 +12,49 @@ from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.fakes.entropy import SeededEntropy
 
 FIRST, SECOND = (socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "127.0.0.2")
-"""Two addresses as ::1 and 127.0.0.1 are, on machines without IPv6 too."""
+"""Two loopback addresses that stand in for ::1 and 127.0.0.1, so that the tests need no IPv6."""
 
 
 @contextmanager
-def listening(port: int = 0) -> Iterator[list[tuple[str, int]]]:
-    """Listen as the command does; give the addresses."""
+def open_listeners(port: int = 0) -> Iterator[list[tuple[str, int]]]:
+    """Open the listening sockets of `strongroom ui`, and yield their (host, port) pairs."""
     with ExitStack() as stack:
-        yield [stack.enter_context(one).getsockname()[:2] for one in listen(port)]
+        yield [stack.enter_context(listener).getsockname()[:2] for listener in listen(port)]
 
 
 def has_ipv6() -> bool:
     try:
-        with socket.socket(socket.AF_INET6) as one:
-            one.bind(("::1", 0))
+        with socket.socket(socket.AF_INET6) as listener:
+            listener.bind(("::1", 0))
     except OSError:
         return False
     return True
 
 
-def test_one_port_of_all_loopback_addresses_is_taken() -> None:
-    with listening() as places:
+def test_same_port_is_bound_on_all_loopback_addresses() -> None:
+    with open_listeners() as places:
         expected = {"127.0.0.1", "::1"} if has_ipv6() else {"127.0.0.1"}
         assert {address for address, _ in places} == expected
         (port,) = {number for _, number in places}
         with pytest.raises(Conflict, match=f"port {port} is in use"):
             listen(port)
-    with listening(port) as again:
+    with open_listeners(port) as again:
         assert {number for _, number in again} == {port}
 
 
 @pytest.mark.threat("T-89")
 @pytest.mark.control("T-89", without="cluster/features/ui/server.py::listen")
-def test_nobody_else_receives_the_one_time_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another user listens at an address that browsers try first, once our port is known."""
+def test_other_user_cannot_bind_ui_port_on_second_loopback_address(monkeypatch: pytest.MonkeyPatch):
+    """An attacker on the loopback address that browsers try first would receive the login URL."""
     monkeypatch.setattr(server, "_FAMILIES", (FIRST, SECOND))
-    with listening() as places, socket.socket() as thief, pytest.raises(OSError, match="in use"):
+    with (
+        open_listeners() as places,
+        socket.socket() as thief,
+        pytest.raises(OSError, match="in use"),
+    ):
         thief.bind((SECOND[1], places[0][1]))
     monkeypatch.setattr(server, "_FAMILIES", (FIRST,))
-    with listening() as places, socket.socket() as thief:
+    with open_listeners() as places, socket.socket() as thief:
         thief.bind((SECOND[1], places[0][1]))
         thief.listen()
         assert thief.getsockname() == (SECOND[1], places[0][1])
@@ -65,20 +69,20 @@ def test_a_port_that_is_taken_on_one_address_is_not_used(monkeypatch: pytest.Mon
             listen(other.getsockname()[1])
 
 
-def test_another_address_may_be_the_only_one() -> None:
-    """As in a container, whose loopback the machine cannot reach."""
-    (one,) = listen(0, SECOND[1])
-    with one:
-        assert one.getsockname()[0] == SECOND[1]
+def test_explicit_listen_address_is_the_only_address_bound() -> None:
+    """A container needs an explicit address, because the host cannot reach its loopback."""
+    (listener,) = listen(0, SECOND[1])
+    with listener:
+        assert listener.getsockname()[0] == SECOND[1]
 
 
 @pytest.mark.parametrize("name", ["192.0.2.1", "..", "a" * 300])
-def test_an_address_of_others_is_refused(name: str) -> None:
+def test_non_local_listen_address_is_refused(name: str) -> None:
     with pytest.raises(Conflict, match="is no address of this machine"):
         listen(0, name)
 
 
-def test_a_host_name_is_a_random_one_below_localhost(entropy: SeededEntropy) -> None:
+def test_host_name_is_random_subdomain_of_localhost(entropy: SeededEntropy) -> None:
     names = {new_host_name(entropy) for _ in range(3)}
     assert len(names) == 3
     assert all(name.endswith(".localhost") for name in names)

@@ -1,4 +1,4 @@
-"""The bars and the axis of a secret's time line."""
+"""Tests the bars and the axis of the chart that shows a secret's versions over time."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -25,7 +25,7 @@ def test_each_period_has_a_bar_above_an_axis() -> None:
 
 
 @pytest.mark.parametrize("age_s", [-600, 0, 200, 4_000, 90_000, 3e6, 9e7, 9e8])
-def test_the_axis_has_few_different_marks_at_any_age(age_s: float) -> None:
+def test_axis_ticks_are_distinct_and_limited_for_any_time_span(age_s: float) -> None:
     ticks = timeline([PERIOD], START + timedelta(seconds=age_s)).ticks
     assert 1 <= len({tick.text for tick in ticks}) == len(ticks) <= MOST_TICKS
     assert all(0 <= tick.x <= 100 for tick in ticks)

@@ -21,28 +21,28 @@ TASK: dict[str, Any] = {
 SCHEDULE = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
 
 
-def suggested(page: Browser, manager: Canned, **secret: object) -> list[str]:
+def list_suggestions(page: Browser, manager: Canned, **secret: object) -> list[str]:
     manager.on("GET /v1/secrets/db/where", (200, {"receipts": []}))
     manager.on("GET /v1/secrets/db", (200, {**SECRET, **secret}))
     return re.findall("<code data-copy>strongroom secret (.*?)<", page.get("/secrets/db").text)
 
 
-def test_a_value_that_was_set_by_hand_is_never_generated(page: Browser, manager: Canned) -> None:
-    """A database would not know the new password."""
-    assert suggested(page, manager) == ["where db", "rotate db FILE", "rollback db --to 1"]
+def test_generate_flag_is_not_suggested_for_manually_set_secret(page: Browser, manager: Canned):
+    """A generated password would not match the password that the database expects."""
+    assert list_suggestions(page, manager) == ["where db", "rotate db FILE", "rollback db --to 1"]
 
 
 @pytest.mark.parametrize(
     "old",
     [{"exposed_at": at(2)}, {"value": "destroyed"}, {"taken_back": True}, {"expires_at": at(2)}],
 )
-def test_no_rollback_to_an_unfit_value_is_suggested(page: Browser, manager: Canned, old) -> None:
+def test_rollback_to_unusable_version_is_not_suggested(page: Browser, manager: Canned, old) -> None:
     versions = [{**VERSION, **old}, SECRET["versions"][1]]
-    assert suggested(page, manager, versions=versions) == ["where db", "rotate db FILE"]
+    assert list_suggestions(page, manager, versions=versions) == ["where db", "rotate db FILE"]
 
 
-def test_no_rollback_to_what_a_hook_replaced_is_suggested(page: Browser, manager: Canned) -> None:
-    found = suggested(page, manager, schedule={**SCHEDULE, "hook": "postgres"})
+def test_rollback_is_not_suggested_for_secret_rotated_by_hook(page: Browser, manager: Canned):
+    found = list_suggestions(page, manager, schedule={**SCHEDULE, "hook": "postgres"})
     assert found == ["where db", "rotation db", "rotate db --generate"]
 
 
@@ -60,24 +60,24 @@ def test_a_member_gets_only_commands_that_their_teams_allow(
     team = {"members": {context.operator: "control"}, "groups": {}, "grants": {"team=red": level}}
     manager.on("GET /v1/teams", (200, {"teams": [team]}))
     manager.on("GET /v1/search", (200, {"found": 0, "attention": {}, "secrets": []}))
-    assert suggested(page, manager) == ["where db", *changes]
+    assert list_suggestions(page, manager) == ["where db", *changes]
     assert re.findall("strongroom secret create (.*?)<", page.get("/secrets").text) == creates
 
 
 @pytest.mark.parametrize("other", [{}, {"what": "service"}, {"name": "key"}, {"state": "finished"}])
-def test_a_secret_warns_of_its_own_paused_rollout(page: Browser, manager: Canned, other) -> None:
+def test_secret_page_warns_only_of_its_own_paused_rollout(page: Browser, manager: Canned, other):
     paused = {"id": "r1", "what": "rotate", "name": "db", "version": 2, "state": "paused"}
     rollout = {**paused, "reason": "web on n1: unhealthy", **other}
     manager.on("GET /v1/rollouts", (200, {"rollouts": [rollout]}))
-    assert suggested(page, manager)
+    assert list_suggestions(page, manager)
     assert ("is paused: web on n1: unhealthy" in page.get("/secrets/db").text) == (not other)
 
 
 def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned) -> None:
-    """Each refusal is an entry of the audit log, and the page updates itself."""
+    """Every denied request is audited, so a page that refreshes itself would flood the log."""
     manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))
-    assert suggested(page, manager) == suggested(page, manager) != []
-    assert [one.path for one in manager.asked].count("/v1/secrets/db/access") == 1
+    assert list_suggestions(page, manager) == list_suggestions(page, manager) != []
+    assert [request.path for request in manager.asked].count("/v1/secrets/db/access") == 1
 
 
 @pytest.mark.parametrize(
@@ -91,9 +91,7 @@ def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned
         ({"references": [{**FILE, "version_mounted": 1}]}, ("waits for files", "warn")),
     ],
 )
-def test_a_task_of_an_older_manager_has_its_files_only_if_its_node_reported_it(
-    reported, expected
-) -> None:
+def test_task_state_is_derived_from_node_report_with_older_manager(reported, expected) -> None:
     assert describe_state({**TASK, **reported}) == expected
 
 
@@ -106,35 +104,38 @@ def test_a_task_of_an_older_manager_has_its_files_only_if_its_node_reported_it(
         ("backup", None),
     ],
 )
-def test_a_role_has_only_its_tabs(
+def test_navigation_hides_tabs_that_role_may_not_use(
     page: Browser, manager: Canned, files: ContextFiles, context: Context, role, missing
 ) -> None:
-    def tabs() -> set[str]:
+    def list_tabs() -> set[str]:
         return set(re.findall(r'<li\b.*?href="(.*?)"', page.get("/").text.partition("</nav>")[0]))
 
     manager.on("GET /v1/status", (200, STATUS))
-    everything = tabs()
+    everything = list_tabs()
     files.save(context._replace(role=role))
-    assert everything - tabs() == (everything if missing is None else missing)
+    assert everything - list_tabs() == (everything if missing is None else missing)
 
 
 @pytest.mark.threat("T-88")
-def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
-    def hostile(*fields: str) -> dict[str, Any]:
+def test_hostile_text_is_escaped_on_list_and_detail_pages(page: Browser, manager: Canned) -> None:
+    def build_hostile(*fields: str) -> dict[str, Any]:
         return dict.fromkeys(fields, HOSTILE)
 
     pairs = {HOSTILE: HOSTILE}
-    common = hostile("name", "created_at", "updated_at") | {"labels": pairs, "used_by": [HOSTILE]}
-    config = common | hostile("created_by") | {"size": 1, "inserts": [HOSTILE]}
+    common = build_hostile("name", "created_at", "updated_at") | {
+        "labels": pairs,
+        "used_by": [HOSTILE],
+    }
+    config = common | build_hostile("created_by") | {"size": 1, "inserts": [HOSTILE]}
     spec = {
         "labels": pairs, "constraints": [HOSTILE], "account": HOSTILE,
-        "references": [hostile("source", "target", "version", "mode")],
+        "references": [build_hostile("source", "target", "version", "mode")],
     }  # fmt: skip
     service = common | {"spec": spec, "tasks_running": 1, "tasks_desired": 1}
-    task = TASK | hostile("node", "node_state", "error", "reason")
+    task = TASK | build_hostile("node", "node_state", "error", "reason")
     tasks = {"tasks": [task], "ended": [task], "waiting": HOSTILE.replace("`", "")}
     team = common | dict.fromkeys(("members", "groups", "grants"), pairs) | {"people": [HOSTILE]}
-    operator = common | hostile("role", "provider", "created_by") | {"name": "x"}
+    operator = common | build_hostile("role", "provider", "created_by") | {"name": "x"}
     found = {"found": 1, "attention": {}, "configs": [config], "services": [service]}
     responses = {
         "search": found | {"secrets": [SECRET | common]}, "configs/x": config,
@@ -145,17 +146,17 @@ def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
     for path, response in responses.items():
         manager.on(f"GET /v1/{path}", (200, response))
     lists = ["/configs", "/services", "/teams", "/operators"]
-    for path in ("/secrets", *lists, *(f"{one}/x" for one in lists)):
-        seen = page.get(path)
-        assert seen.status == 200, path
-        assert "&lt;script" in seen.text, path
-        assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", seen.text), path
+    for path in ("/secrets", *lists, *(f"{prefix}/x" for prefix in lists)):
+        shown = page.get(path)
+        assert shown.status == 200, path
+        assert "&lt;script" in shown.text, path
+        assert not re.search(r"<(script>|img|b>)|[\x1b\u202e]|\b49\b", shown.text), path
 
 
 @pytest.mark.parametrize("others", [0, 1])
 def test_a_secret_that_only_a_rollback_needs_is_not_in_use(page, manager, others):
     usage = {"used_by": ["web"], "rollback_only": ["web"], "used_by_others": others}
-    assert ("rm db --drop-rollback" in suggested(page, manager, **usage)) == (not others)
+    assert ("rm db --drop-rollback" in list_suggestions(page, manager, **usage)) == (not others)
     manager.on("GET /v1/search", (200, {"found": 1, "attention": {}, "secrets": [SECRET | usage]}))
     for path in ("/secrets", "/secrets/db"):
         text = " ".join(re.sub("<.*?>", " ", page.get(path).text).split())

@@ -74,7 +74,7 @@ def test_rollouts_are_listed_with_their_progress(page: Browser, manager: Canned)
 @pytest.mark.parametrize(
     ("state", "verbs"), [("paused", {"resume", "rollback"}), ("running", {"pause", "rollback"})]
 )
-def test_rollout_has_the_commands_of_its_state(
+def test_rollout_page_suggests_commands_that_fit_its_state(
     page: Browser, manager: Canned, state: str, verbs: set[str]
 ) -> None:
     late = {**TARGET, "node": "n2", "error": "disk full"}
@@ -85,7 +85,7 @@ def test_rollout_has_the_commands_of_its_state(
     assert text.index("disk full") < text.index("/nodes/n1")
 
 
-def test_a_waiting_rollout_says_why_and_has_no_full_bar(page: Browser, manager: Canned) -> None:
+def test_waiting_rollout_shows_reason_and_no_full_progress_bar(page: Browser, manager: Canned):
     def get(**fields: object) -> str:
         shown = {**ROLLOUT, "what": "service", "state": "running", "reason": "", **fields}
         manager.on("GET /v1/rollouts/r", (200, shown))
@@ -104,7 +104,7 @@ def test_a_waiting_rollout_says_why_and_has_no_full_bar(page: Browser, manager: 
     assert ">running<" not in text
 
 
-def test_a_rollback_is_listed_as_one(page: Browser, manager: Canned) -> None:
+def test_rollback_is_listed_as_back_to_version(page: Browser, manager: Canned) -> None:
     rollouts = [{**ROLLOUT, "before": 1}, {**ROLLOUT, "version": 1, "before": 2}]
     manager.on("GET /v1/rollouts", (200, {"rollouts": rollouts}))
     listed = re.findall("db, (.*?)<", page.get("/rollouts").text)
@@ -121,34 +121,36 @@ def test_a_rollback_is_listed_as_one(page: Browser, manager: Canned) -> None:
     ],
     ids=["none", "one", "hidden", "0.1.0"],
 )
-def test_managers_and_keys(page: Browser, manager: Canned, keys: Any, shown: str) -> None:
+def test_cluster_page_shows_managers_and_recovery_keys(
+    page: Browser, manager: Canned, keys: Any, shown: str
+) -> None:
     manager.on("GET /v1/status", (200, STATUS))
     manager.on("GET /v1/recovery-keys", keys)
-    seen = page.get("/cluster")
-    assert seen.status == 200
-    assert shown in seen.text
-    assert "m1:7443" in seen.text
-    assert "provider-file" in seen.text
+    response = page.get("/cluster")
+    assert response.status == 200
+    assert shown in response.text
+    assert "m1:7443" in response.text
+    assert "provider-file" in response.text
 
 
 def test_scheduled_backups_are_shown(page: Browser, manager: Canned) -> None:
     backups = [{"good_at": TIME, "error": ""}, {"good_at": None, "error": "disk full"}, None]
-    managers = [{**MANAGER, "name": f"m{n}", "backup": one} for n, one in enumerate(backups)]
+    managers = [{**MANAGER, "name": f"m{n}", "backup": backup} for n, backup in enumerate(backups)]
     manager.on("GET /v1/status", (200, {**STATUS, "managers": managers}))
     text = page.get("/cluster").text
     assert "m0 creates scheduled backups. The last successful backup is from <time" in text
     assert "m1 creates scheduled backups. None has succeeded yet." in text
     assert "The last one failed: disk full" in text
-    assert "m2 creates them" not in text
+    assert "m2 creates scheduled backups" not in text
 
 
-def test_audit_is_searched_by_the_manager(page: Browser, manager: Canned) -> None:
+def test_audit_page_passes_filters_to_manager_and_shows_entries(page: Browser, manager: Canned):
     manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": 7}))
     text = page.get(f"/audit?request_id={'q' * 26}&refused=true&cursor=12&limit=9").text
-    asked = f"order=newest&limit=50&request_id={'q' * 26}&refused=true&cursor=12"
-    assert manager.only().path == f"/v1/audit?{asked}"
+    query = f"order=newest&limit=50&request_id={'q' * 26}&refused=true&cursor=12"
+    assert manager.only().path == f"/v1/audit?{query}"
     assert "operator/ada" in text
-    assert "refused" in text
+    assert ">refused<" in text
     assert "x3" in text
     assert "cursor=7" in text
     assert f"strongroom audit query --request-id {'q' * 26} --refused" in text
@@ -166,7 +168,7 @@ def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manag
     assert f"secret/db version 2, {'b' * 26} version 1" in text
 
 
-def test_rare_entries_are_searched_for_with_a_limit(page: Browser, manager: Canned) -> None:
+def test_audit_search_without_matches_stops_after_five_requests(page: Browser, manager: Canned):
     manager.on("GET /v1/audit", (200, {"entries": [], "next": 7}))
     text = page.get("/audit?caller=ada").text
     assert len(manager.asked) == 5
@@ -174,36 +176,36 @@ def test_rare_entries_are_searched_for_with_a_limit(page: Browser, manager: Cann
     assert "Older entries" in text
 
 
-def test_audit_is_not_for_every_role(page: Browser, manager: Canned) -> None:
+def test_audit_page_explains_denied_permission(page: Browser, manager: Canned) -> None:
     manager.on("GET /v1/audit", (403, {"code": "permission_denied", "message": "no"}))
-    seen = page.get("/audit")
-    assert seen.status == 200
-    assert "may not see it: the audit" in seen.text
+    response = page.get("/audit")
+    assert response.status == 200
+    assert "may not see it: the audit" in response.text
 
 
-def test_the_audit_is_not_read_again_and_again(page: Browser, manager: Canned) -> None:
-    """Each reading is an entry in it."""
+def test_audit_page_does_not_refresh_itself(page: Browser, manager: Canned) -> None:
+    """Every read of the audit log adds an entry to the log."""
     manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": None}))
     assert "data-still" in page.get("/audit").text
     assert 'document.querySelector("[data-still]")' in page.get("/static/live.js").text
 
 
 @pytest.mark.threat("T-88")
-def test_hostile_text_stays_text(page: Browser, manager: Canned) -> None:
+def test_hostile_text_is_escaped_on_rollout_cluster_and_audit_pages(page: Browser, manager: Canned):
     manager.follows_declarations = False  # also in place of numbers
 
-    def hostile(row: dict[str, Any], *but: str) -> dict[str, Any]:
+    def make_hostile(row: dict[str, Any], *but: str) -> dict[str, Any]:
         return {
             key: HOSTILE if value is None or (isinstance(value, str) and key not in but) else value
             for key, value in row.items()
         }
 
-    bad = hostile(ROLLOUT, "id")
+    bad = make_hostile(ROLLOUT, "id")
     manager.on("GET /v1/rollouts", (200, {"rollouts": [bad]}))
-    manager.on("GET /v1/rollouts/r", (200, {**bad, "targets": [hostile(TARGET)]}))
-    manager.on("GET /v1/audit", (200, {"entries": [hostile(ENTRY)], "next": 7}))
+    manager.on("GET /v1/rollouts/r", (200, {**bad, "targets": [make_hostile(TARGET)]}))
+    manager.on("GET /v1/audit", (200, {"entries": [make_hostile(ENTRY)], "next": 7}))
     engine = {"kind": HOSTILE, "version": HOSTILE, "size_bytes": 1, "quota_bytes": 1}
-    status = {"managers": [hostile(MANAGER)], "key_epoch": HOSTILE, "engine": engine}
+    status = {"managers": [make_hostile(MANAGER)], "key_epoch": HOSTILE, "engine": engine}
     manager.on("GET /v1/status", (200, status))
     manager.on(
         "GET /v1/recovery-keys", (200, {"recovery_keys": [{"id": HOSTILE, "created_at": HOSTILE}]})
