@@ -1,8 +1,7 @@
-"""A manager that dies at a chosen step and starts again on the same file, and what it delivered.
+"""Crashes a manager at a chosen step, restarts it, and records the values that it sent.
 
-Its engine and its connections are ports to real ones behind one fuse: each transaction can die
-before it is sent and after it was applied, each barrier and each message before it is sent. What
-left the manager by then counts as delivered, whether or not anybody answered.
+A crash can happen before or after a transaction, before a read barrier, and before a message. A
+value that left the manager counts as delivered, even without an acknowledgement.
 """
 
 import asyncio
@@ -30,24 +29,24 @@ NODES = ("n1", "n2")
 SECRETS = ("db", "key")
 PATIENCE_S = 30.0
 Delivery = tuple[str, str, int]
-"""(node id, secret id, version)."""
+"""A value that was sent to a node: (node id, secret id, version)."""
 
 
 class Died(Exception):  # noqa: N818  # what happened to the manager
-    """The manager is dead; nothing it does has any effect."""
+    """Raised by every step of a manager after its simulated crash."""
 
 
 class Fuse:
-    """Counts the steps of one life, and ends it at one of them."""
+    """Counts a manager's steps, and crashes the manager at a chosen step."""
 
     def __init__(self, blow_at: int | None = None) -> None:
-        """`blow_at`: the number, from 0, of the step that is not taken any more; None: never."""
+        """Crash instead of taking step number `blow_at` (from 0), or never if it is None."""
         self.blow_at = blow_at
         self.steps: list[str] = []
         self.gone = asyncio.Event()
 
     def step(self, name: str) -> None:
-        """Take a step, or die."""
+        """Record a step, or raise `Died` if the crash is due or has happened."""
         if self.gone.is_set() or len(self.steps) == self.blow_at:
             self.gone.set()
             raise Died(name)
@@ -55,7 +54,7 @@ class Fuse:
 
 
 class MortalEngine:
-    """A port to a real engine, behind a fuse."""
+    """Wraps a real storage engine, and makes each call a possible crash point."""
 
     def __init__(self, engine: Engine, fuse: Fuse) -> None:
         self._engine = engine
@@ -67,19 +66,19 @@ class MortalEngine:
     async def transact(
         self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Die before it is sent, or after it was applied and before its answer."""
+        """Run the transaction, with one crash point before it and one after it."""
         self._fuse.step("transact")
         outcome = await self._engine.transact(request_id, compares, operations)
         self._fuse.step("answer")
         return outcome
 
     async def barrier(self) -> int:
-        """Die before it."""
+        """Run the read barrier, with a crash point before it."""
         self._fuse.step("barrier")
         return await self._engine.barrier()
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Show nothing more to the dead."""
+        """Yield the engine's changes until the manager has crashed."""
         async for batch in self._engine.watch(prefix, from_revision):
             if self._fuse.gone.is_set():
                 raise Died("watch")
@@ -87,7 +86,7 @@ class MortalEngine:
 
 
 class World:
-    """One file, the manager that lives on it, and everything that ever left a manager."""
+    """A SQLite store, its current manager, and all values that any of its managers has sent."""
 
     def __init__(self, path: Path, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
         self.path = path
@@ -101,7 +100,7 @@ class World:
 
     @classmethod
     async def found(cls, path: Path, seed: int) -> Self:
-        """Return a world with two nodes and a service on both that refers to two secrets."""
+        """Create a cluster with two nodes, and a global service that uses two secrets."""
         stores = await initialised(await SqliteEngine.open(path, ManualClock()), seed)
         lab = DispatchLab(stores, await stores.open("m1", "founder"))
         await lab.initialise()
@@ -115,24 +114,24 @@ class World:
         return cls(path, stores.keyring, stores.root_key, seed)
 
     def copied(self, path: Path) -> "World":
-        """Return another world that goes on from here, while nobody lives in this one."""
+        """Return a cluster on a copy of the store. The manager must be stopped."""
         shutil.copy(self.path, path)
         return World(path, *self._keys, self._seed)
 
     @property
     def lab(self) -> DispatchLab:
-        """The living manager."""
+        """The running manager."""
         assert self._lab is not None
         return self._lab
 
     async def live(self, fuse: Fuse | None = None) -> None:
-        """Start a manager, with a fuse from the moment that it serves."""
+        """Start a new manager. The steps of `fuse` are counted from the end of the startup."""
         await self.die()
         self.lives += 1
         self.fuse = Fuse()
         engine = await SqliteEngine.open(self.path, ManualClock())
         keyring, root_key = self._keys
-        # Not the seed of the founder, whose request ids would come again.
+        # A new seed avoids repeating the request ids of an earlier manager.
         self._stores = StoreLab(engine, keyring, root_key, self._seed + 1 + self.lives)
         mortal = cast("Engine", MortalEngine(engine, self.fuse))
         store = await self._stores.open("m1", f"life-{self.lives}", engine=mortal)
@@ -142,14 +141,14 @@ class World:
             self.fuse.blow_at = fuse.blow_at
 
     async def die(self) -> None:
-        """End the manager where it is."""
+        """Stop the running manager at once, as a crash would."""
         if self._stores is not None:
             self.fuse.gone.set()
             await self._stores.close()
         self._stores = self._lab = None
 
     async def attempt(self, act: Awaitable[object]) -> bool:
-        """Do something unless the manager dies meanwhile; return whether it lived."""
+        """Await `act` until it ends or the manager crashes; return whether the manager survived."""
         acting = asyncio.ensure_future(act)
         dying = asyncio.create_task(self.fuse.gone.wait())
         try:
@@ -174,20 +173,20 @@ class World:
         )
 
     async def deliver(self, name: str) -> None:
-        """Open a session of a node and let its agent carry out the first manifest."""
+        """Open a session as the named node, and acknowledge the first snapshot."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id)
-        link = FakeLink(lambda message: self._leave(node_id, message), keys)
-        session = AgentSession(self.lab.parts, node_id, link, "127.0.0.1")
-        link.say(hello_of(envelope_keys=keys.public_keys()))
+        connection = FakeLink(lambda message: self._record_sent(node_id, message), keys)
+        session = AgentSession(self.lab.parts, node_id, connection, "127.0.0.1")
+        connection.say(hello_of(envelope_keys=keys.public_keys()))
         running = asyncio.create_task(session.run())
         try:
-            manifest = asyncio.create_task(link.next(wire.Snapshot))
+            manifest = asyncio.create_task(connection.next(wire.Snapshot))
             await asyncio.wait((running, manifest), return_when=asyncio.FIRST_COMPLETED)
             manifest.cancel()
             if manifest.done() and not manifest.cancelled():
-                link.say(_ack(manifest.result()))
-            link.say(SessionExpired())
+                connection.say(_build_ack(manifest.result()))
+            connection.say(SessionExpired())
             await asyncio.wait([running])
         finally:
             running.cancel()
@@ -195,7 +194,7 @@ class World:
                 await running
 
     async def issue(self, name: str) -> None:
-        """Ask for one secret by the node's certificate."""
+        """Request the first secret of each of the node's services, and record the deliveries."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id).public_keys()
         recipient = Recipient.choose(keys, node_id, ISSUE)
@@ -207,20 +206,22 @@ class World:
                     )
                     self.delivered.add((node_id, file.secret_id, issued.version))
 
-    async def _leave(self, node_id: NodeId, message: wire.FromManager) -> None:
-        """Take a message that leaves the manager."""
+    async def _record_sent(self, node_id: NodeId, message: wire.FromManager) -> None:
+        """Record the values in a message from the manager, with a crash point before it."""
         self.fuse.step(type(message).__name__)
         if isinstance(message, wire.Values):
-            self.delivered |= {(node_id, one.secret_id, one.version) for one in message.values}
+            self.delivered |= {
+                (node_id, value.secret_id, value.version) for value in message.values
+            }
 
 
-def _ack(manifest: wire.Snapshot) -> wire.Ack:
+def _build_ack(manifest: wire.Snapshot) -> wire.Ack:
     results = tuple(
         wire.ServiceResult(
-            one.service_id,
-            tuple(wire.VersionKey(file.secret_id, file.version) for file in one.files),
-            spec_number=one.spec_number,
+            service.service_id,
+            tuple(wire.VersionKey(file.secret_id, file.version) for file in service.files),
+            spec_number=service.spec_number,
         )
-        for one in manifest.services
+        for service in manifest.services
     )
     return wire.Ack(manifest.revision, results)

@@ -1,4 +1,4 @@
-"""Values that are hard to write into a template, and what is rendered of them."""
+"""Provides secret values that are hard to escape, and helpers that render templates with them."""
 
 from strongroom.agent.mounts.rendering import rendered
 from strongroom.cluster.protocol.errors import MountRefused
@@ -11,7 +11,7 @@ AWKWARD = [
     "50%h", "a&amp;<b>]]>", "two\nlines\n", "a\r\nb", "a\\\nb", "\nOTHER=1", "pässwörd",
     "\U0001f511", "a\x85\u2028b", "\x7f",
 ]  # fmt: skip
-"""Values that systemd, dotenv, properties, xml and toml all hold."""
+"""Values that need escaping, but that systemd, dotenv, properties, XML and TOML can represent."""
 
 
 def render(text: str, value: bytes) -> bytes:

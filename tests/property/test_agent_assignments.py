@@ -1,4 +1,4 @@
-"""The planner against a naive model of a node that carries its actions out."""
+"""Applies the agent's mount plans to a simple model of a node, and checks the result."""
 
 import msgspec
 from hypothesis import given
@@ -27,8 +27,8 @@ services = st.builds(
 sets = st.lists(services, max_size=4, unique_by=lambda s: s.service_id)
 
 
-def carry_out(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, ServiceAssignment]:
-    """A node that refuses what the kernel or the file system would refuse."""
+def apply_plan(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, ServiceAssignment]:
+    """Return the node's services after the plan; fail on any action that a kernel would refuse."""
     node = dict(node)
     for action in made.actions:
         service = action.service
@@ -48,13 +48,13 @@ def carry_out(node: dict[str, ServiceAssignment], made: Plan) -> dict[str, Servi
 
 
 @given(st.lists(sets, min_size=1, max_size=5), st.booleans())
-def test_assignments_match_naive_model(
+def test_applying_plan_mounts_exactly_the_accepted_services(
     history: list[list[ServiceAssignment]], share_uid: bool
 ) -> None:
     node: dict[str, ServiceAssignment] = {}
     for desired in history:
         before, made = node, plan(desired, node, share_uid=share_uid)
-        node = carry_out(node, made)
+        node = apply_plan(node, made)
 
         wanted = {s.service_id: s for s in desired}
         for service_id, service in wanted.items():
@@ -72,7 +72,7 @@ def test_assignments_match_naive_model(
 
 
 @given(services)
-def test_only_files_tell_a_service(service: ServiceAssignment) -> None:
+def test_new_spec_with_same_files_is_not_published_as_change(service: ServiceAssignment) -> None:
     clean = msgspec.structs.replace(service, name="red", uid=1000, files=())
     later = msgspec.structs.replace(clean, spec_number=9)
     assert plan([later], {clean.service_id: clean}, share_uid=False).actions == (

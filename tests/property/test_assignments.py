@@ -1,4 +1,4 @@
-"""Assignments against a naive model: what a running task's service refers to, and nothing else."""
+"""A node is assigned exactly the secrets that the services of its running tasks refer to."""
 
 from dataclasses import dataclass
 
@@ -25,8 +25,8 @@ HERE = NodeId("n1")
 
 
 @dataclass(frozen=True)
-class World:
-    """A handful of records."""
+class ClusterState:
+    """The task, service and secret records of a small random cluster."""
 
     tasks: tuple[TaskRecord, ...]
     services: dict[str, ServiceRecord]
@@ -65,8 +65,8 @@ def secrets(draw: st.DrawFn, name: str) -> SecretRecord:
 
 @st.composite
 def services(draw: st.DrawFn, name: str) -> ServiceRecord:
-    one = st.tuples(st.sampled_from(SECRETS), st.integers(0, 5), st.booleans())
-    wanted = draw(st.lists(one, max_size=4))
+    reference = st.tuples(st.sampled_from(SECRETS), st.integers(0, 5), st.booleans())
+    wanted = draw(st.lists(reference, max_size=4))
     references = tuple(
         SecretReference(
             secret_id=SecretId(secret),
@@ -90,7 +90,7 @@ def services(draw: st.DrawFn, name: str) -> ServiceRecord:
 
 
 @st.composite
-def worlds(draw: st.DrawFn) -> World:
+def worlds(draw: st.DrawFn) -> ClusterState:
     pairs = draw(st.sets(st.tuples(st.sampled_from(SERVICES), st.sampled_from(NODES))))
     tasks = tuple(
         TaskRecord(
@@ -104,14 +104,14 @@ def worlds(draw: st.DrawFn) -> World:
     )
     there = draw(st.sets(st.sampled_from(SERVICES)))
     kept = draw(st.sets(st.sampled_from(SECRETS)))
-    return World(
+    return ClusterState(
         tasks,
         {name: draw(services(name)) for name in sorted(there)},
         {name: draw(secrets(name)) for name in sorted(kept)},
     )
 
 
-def naive(world: World, node: str) -> set[tuple[str, str, str, int]]:
+def list_expected_files(world: ClusterState, node: str) -> set[tuple[str, str, str, int]]:
     """Return (service, target, secret, version) for every file a node should have."""
     files: set[tuple[str, str, str, int]] = set()
     for task in world.tasks:
@@ -139,37 +139,39 @@ def naive(world: World, node: str) -> set[tuple[str, str, str, int]]:
 
 @pytest.mark.threat("T-05")
 @given(worlds())
-def test_assignments_match_naive_model(world: World) -> None:
+def test_assignments_match_naive_model(world: ClusterState) -> None:
     assigned = assignments_of(world.view, HERE)
     files = {
         (key, file.target, file.secret_id, file.version)
         for key, assignment in assigned.items()
         for file in assignment.files
     }
-    assert files == naive(world, HERE)
+    assert files == list_expected_files(world, HERE)
     running = {t.service_id for t in world.tasks if t.node_id == HERE and t.state == "running"}
     assert set(assigned) == running & set(world.services)
 
 
 @given(worlds())
-def test_assignment_says_whom_it_is_for(world: World) -> None:
+def test_assignment_has_name_uid_and_spec_number_of_its_service(world: ClusterState) -> None:
     for key, assignment in assignments_of(world.view, HERE).items():
         service = world.services[key]
         assert assignment.name == service.name
         assert assignment.uid == service.spec.uid
         assert assignment.spec_number == service.spec_number
-        assert {(one.secret_id, one.version) for one in versions_of(assignment)} == {
+        assert {(version.secret_id, version.version) for version in versions_of(assignment)} == {
             (file.secret_id, file.version) for file in assignment.files
         }
 
 
 @given(worlds(), worlds())
-def test_difference_leads_from_what_was_sent_to_what_is_desired(before: World, now: World) -> None:
+def test_applying_delta_to_sent_assignments_gives_desired_assignments(
+    before: ClusterState, now: ClusterState
+) -> None:
     sent, desired = assignments_of(before.view, HERE), assignments_of(now.view, HERE)
     change = difference(sent, desired)
     applied = {key: value for key, value in sent.items() if key not in change.removed}
     applied |= {assignment.service_id: assignment for assignment in change.changed}
     assert applied == desired
     assert bool(change) == (sent != desired)
-    assert not any(sent.get(one.service_id) == one for one in change.changed)
+    assert not any(sent.get(assignment.service_id) == assignment for assignment in change.changed)
     assert set(change.removed) <= set(sent)

@@ -1,4 +1,4 @@
-"""The record envelope, for all records."""
+"""Property tests of sealing and opening store records."""
 
 import pytest
 from hypothesis import assume, given
@@ -36,7 +36,7 @@ def seal(  # one record of a keyring that has seen `epochs` rotations
 
 
 @given(SEEDS, KINDS, IDS, GENERATIONS, PLAINTEXTS, st.integers(min_value=0, max_value=5))
-def test_a_record_opens_to_what_went_in(
+def test_sealed_record_opens_to_original_plaintext(
     seed: int, kind: str, record_id: str, generation: int, plaintext: bytes, epochs: int
 ) -> None:
     keyring, engine_key, sealed = seal(seed, kind, record_id, generation, plaintext, epochs=epochs)
@@ -48,7 +48,9 @@ def test_a_record_opens_to_what_went_in(
 
 
 @given(SEEDS, PLAINTEXTS, st.data())
-def test_no_change_goes_unnoticed(seed: int, plaintext: bytes, data: st.DataObject) -> None:
+def test_any_change_to_sealed_record_is_detected(
+    seed: int, plaintext: bytes, data: st.DataObject
+) -> None:
     keyring, engine_key, sealed = seal(seed, "secret", "one", 1, plaintext)
     at = data.draw(st.integers(min_value=0, max_value=len(sealed) - 1))
     removed = data.draw(st.integers(min_value=0, max_value=min(40, len(sealed) - at)))
@@ -59,7 +61,7 @@ def test_no_change_goes_unnoticed(seed: int, plaintext: bytes, data: st.DataObje
 
 
 @given(SEEDS, KINDS, IDS, KINDS, IDS)
-def test_a_record_opens_in_its_own_place_only(
+def test_sealed_record_does_not_open_under_another_kind_or_id(
     seed: int, kind: str, record_id: str, other_kind: str, other_id: str
 ) -> None:
     assume((kind, record_id) != (other_kind, other_id))
@@ -73,7 +75,7 @@ def test_a_record_opens_in_its_own_place_only(
 
 
 @given(SEEDS, st.binary(max_size=600))
-def test_no_other_bytes_are_a_record(seed: int, candidate: bytes) -> None:
+def test_random_bytes_do_not_open_as_record(seed: int, candidate: bytes) -> None:
     keyring, engine_key, _ = seal(seed, "secret", "one", 1, b"")
     with pytest.raises(OpenFailed):
         open_record(keyring, kind="secret", engine_key=engine_key, sealed=candidate)

@@ -1,4 +1,4 @@
-"""Health checks in any order of changes, answers and links: no verdict without its evidence."""
+"""Health reports match the check results, in any order of changes, results and reconnects."""
 
 from collections import Counter
 
@@ -17,12 +17,12 @@ CHECK = HealthCheck("exec", ("/bin/check",), interval_s=1.0, retries=RETRIES)
 names = st.sampled_from(NAMES)
 
 
-def checked(name: str, version: int) -> ServiceAssignment:
+def build_checked_service(name: str, version: int) -> ServiceAssignment:
     return msgspec.structs.replace(service(name, ("a", version)), health=CHECK)
 
 
 class Node(RuleBasedStateMachine):
-    """A node beside what a reader of its whole history would conclude."""
+    """Drives `HealthWatch`, and compares its reports with a model that keeps all check results."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -31,18 +31,18 @@ class Node(RuleBasedStateMachine):
         self.link = 1
         self.services: dict[str, ServiceAssignment] = {}
         self.changed_at: dict[str, float] = {}
-        self.answers: dict[str, list[bool]] = {}
-        """Of each service since it changed last."""
+        self.results: dict[str, list[bool]] = {}
+        """Each service's check results since the service last changed."""
         self.in_flight: list[tuple[Basis, int]] = []
-        """With the service's number of changes when it began."""
+        """The running checks, each with its service's change count at the start of the check."""
         self.changes: Counter[str] = Counter()
-        self.told: dict[str, tuple[int, bool]] = {}
+        self.reported: dict[str, tuple[int, bool]] = {}
 
     @rule(name=names, version=st.integers(1, 2))
     def place(self, name: str, version: int) -> None:
-        if self.services.get(name) != checked(name, version):
+        if self.services.get(name) != build_checked_service(name, version):
             self._changed(name)
-        self.services[name] = checked(name, version)
+        self.services[name] = build_checked_service(name, version)
         self._follow()
 
     @rule(name=names)
@@ -61,19 +61,19 @@ class Node(RuleBasedStateMachine):
             self.in_flight.append((basis, self.changes[name]))
 
     @rule(place=st.integers(0, 1), healthy=st.sampled_from([True, False, None]))
-    def answer(self, place: int, healthy: bool | None) -> None:
+    def finish_check(self, place: int, healthy: bool | None) -> None:
         if place < len(self.in_flight):
             basis, change = self.in_flight.pop(place)
             finding = None if healthy is None else Finding(healthy, "" if healthy else "no")
             self.watch.finish(basis, finding, self.now_s)
             if healthy is not None and change == self.changes[basis.name]:
-                self.answers.setdefault(basis.name, []).append(healthy)
+                self.results.setdefault(basis.name, []).append(healthy)
 
     @rule(healthy=st.booleans())
-    def ask_all(self, healthy: bool) -> None:
+    def run_all_checks(self, healthy: bool) -> None:
         self.wait(30.0)
         while self.in_flight:
-            self.answer(0, healthy)
+            self.finish_check(0, healthy)
 
     @rule()
     def reconnect(self) -> None:
@@ -81,39 +81,39 @@ class Node(RuleBasedStateMachine):
 
     @rule()
     def report(self) -> None:
-        for told in self.watch.reports(self.link):
-            name = told.service_id.removeprefix("id-")
-            assert told.mounted[0].version == self.services[name].files[0].version
-            assert self.told.get(name) != (self.link, told.healthy), "told twice"
-            self.told[name] = (self.link, told.healthy)
+        for report in self.watch.reports(self.link):
+            name = report.service_id.removeprefix("id-")
+            assert report.mounted[0].version == self.services[name].files[0].version
+            assert self.reported.get(name) != (self.link, report.healthy), "told twice"
+            self.reported[name] = (self.link, report.healthy)
         for name in self.services:
-            verdict = _concluded(self.answers.get(name, []))
-            assert verdict is None or self.told.get(name) == (self.link, verdict)
-            assert verdict is not None or name not in self.told
+            verdict = _compute_health(self.results.get(name, []))
+            assert verdict is None or self.reported.get(name) == (self.link, verdict)
+            assert verdict is not None or name not in self.reported
 
     @invariant()
-    def one_of_each_at_once(self) -> None:
+    def each_service_runs_at_most_one_check(self) -> None:
         busy = Counter(basis.name for basis, _ in self.in_flight)
         assert set(busy.values()) <= {1}
 
     def _changed(self, name: str) -> None:
         self.changes[name] += 1
         self.changed_at[name] = self.now_s
-        self.answers.pop(name, None)
-        self.told.pop(name, None)
+        self.results.pop(name, None)
+        self.reported.pop(name, None)
 
     def _follow(self) -> None:
         given_up = self.watch.follow(self.services.values(), self.now_s)
         assert set(given_up) <= {basis.service_id for basis, _ in self.in_flight}
 
 
-def _concluded(answers: list[bool]) -> bool | None:
-    """Read a service's answers from the first to the last."""
+def _compute_health(results: list[bool]) -> bool | None:
+    """Return the health that a series of check results implies, or None if it is undecided."""
     verdict: bool | None = None
-    for count in range(1, len(answers) + 1):
-        if answers[count - 1]:
+    for count in range(1, len(results) + 1):
+        if results[count - 1]:
             verdict = True
-        elif count >= RETRIES and not any(answers[count - RETRIES : count]):
+        elif count >= RETRIES and not any(results[count - RETRIES : count]):
             verdict = False
     return verdict
 

@@ -13,9 +13,10 @@ from strongroom.cluster.protocol.errors import ForeignSignature, MalformedSignat
 from tests.harness.clients.signing import VECTORS
 
 BUNDLE = VECTORS["cosign"]["bundle"].encode()
-SSH_DOCUMENTS = [one["document"].encode() for one in VECTORS["ssh"].values()]
+SSH_DOCUMENTS = [vector["document"].encode() for vector in VECTORS["ssh"].values()]
 KEYS = [
-    parse_signing_key(one["public_key"]) for one in (VECTORS["cosign"], *VECTORS["ssh"].values())
+    parse_signing_key(vector["public_key"])
+    for vector in (VECTORS["cosign"], *VECTORS["ssh"].values())
 ]
 
 
@@ -44,7 +45,7 @@ def test_a_changed_ssh_signature_means_the_same_or_is_refused(document, data):
 
 
 @given(st.sampled_from([BUNDLE, *SSH_DOCUMENTS]), st.binary(min_size=32, max_size=32))
-def test_a_document_approves_no_other_digest(document, other):
+def test_replacing_digest_in_signed_document_approves_no_other_image(document, other):
     signed, wanted = VECTORS["digest"][7:].encode(), other.hex().encode()
     payload = json.loads(BUNDLE)["dsseEnvelope"]["payload"].encode()
     changed = base64.b64encode(base64.b64decode(payload).replace(signed, wanted))

@@ -1,4 +1,4 @@
-"""Values and names on their way from other tools' files, for all contents."""
+"""Property tests of importing values and names from .env, Kubernetes and Vault files."""
 
 import json
 import string
@@ -24,32 +24,36 @@ VARIABLES = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,40}", fullmatch=True)
 ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "$": "\\$"})
 
 
-def read(text: str, form: str) -> dict[str, bytes]:
-    """Return the values in a file."""
-    return {one.key: one.value.reveal() for one in read_content(SecretBytes(text.encode()), form)}
+def parse_values(text: str, form: str) -> dict[str, bytes]:
+    """Parse `text` in the import format `form`, and return the values by key."""
+    return {
+        entry.key: entry.value.reveal() for entry in read_content(SecretBytes(text.encode()), form)
+    }
 
 
 @given(st.dictionaries(VARIABLES, TEXTS, max_size=5))
-def test_text_in_double_quotes_comes_back(values: dict[str, str]) -> None:
+def test_double_quoted_env_value_is_imported_unchanged(values: dict[str, str]) -> None:
     text = "".join(f'{name}="{value.translate(ESCAPES)}" # c\n' for name, value in values.items())
-    assert read(text, "env") == {name: value.encode() for name, value in values.items()}
+    assert parse_values(text, "env") == {name: value.encode() for name, value in values.items()}
 
 
 @given(st.dictionaries(VARIABLES, BYTES, max_size=5))
-def test_any_bytes_come_back_from_a_kubernetes_secret(values: dict[str, bytes]) -> None:
+def test_kubernetes_secret_bytes_are_imported_unchanged(values: dict[str, bytes]) -> None:
     data = {key: b64encode(value).decode() for key, value in values.items()}
     text = yaml.safe_dump({"kind": "Secret", "metadata": {"name": "web"}, "data": data})
-    assert read(text, "kubernetes") == {f"web-{key}": value for key, value in values.items()}
+    assert parse_values(text, "kubernetes") == {
+        f"web-{key}": value for key, value in values.items()
+    }
 
 
 @given(st.dictionaries(TEXTS, TEXTS, max_size=5), st.booleans())
-def test_any_text_comes_back_from_vault(values: dict[str, str], ascii_only: bool) -> None:
+def test_vault_text_is_imported_unchanged(values: dict[str, str], ascii_only: bool) -> None:
     text = json.dumps({"data": {"data": values, "metadata": {}}}, ensure_ascii=ascii_only)
-    assert read(text, "vault") == {key: value.encode() for key, value in values.items()}
+    assert parse_values(text, "vault") == {key: value.encode() for key, value in values.items()}
 
 
 @given(st.text(string.printable, max_size=80) | VARIABLES, st.sampled_from(["", "app-"]))
-def test_a_mapped_name_is_valid_and_stays_when_mapped_again(key: str, prefix: str) -> None:
+def test_mapping_key_to_secret_name_is_valid_and_idempotent(key: str, prefix: str) -> None:
     try:
         name = secret_name(key, prefix)
     except InvalidName:
@@ -59,5 +63,5 @@ def test_a_mapped_name_is_valid_and_stays_when_mapped_again(key: str, prefix: st
 
 
 @given(VARIABLES.filter(lambda name: name.strip("_")))
-def test_every_variable_has_a_name(variable: str) -> None:
+def test_every_environment_variable_maps_to_a_secret_name(variable: str) -> None:
     assert secret_name(variable).replace("-", "_") == variable.lower().strip("_")

@@ -24,14 +24,14 @@ PLACES = st.integers(min_value=0, max_value=len("SRTKN-1-") + 52 + 1 + 26 + 1 + 
 
 
 @given(token=tokens, before=st.sampled_from(["", " ", "\n"]), after=st.sampled_from(["", "\r\n"]))
-def test_token_survives_its_text(token: JoinToken, before: str, after: str) -> None:
+def test_formatted_token_parses_to_same_token(token: JoinToken, before: str, after: str) -> None:
     parsed = JoinToken.parse(before + token.format() + after)
     assert parsed == token
     assert parsed.secret == token.secret
 
 
 @given(token=tokens, place=PLACES, letter=st.sampled_from(string.printable))
-def test_changed_letter_is_refused_or_another_token(
+def test_token_with_changed_letter_never_parses_as_original(
     token: JoinToken, place: int, letter: str
 ) -> None:
     text = token.format()
@@ -46,7 +46,7 @@ def test_changed_letter_is_refused_or_another_token(
 
 
 @given(text=st.text(max_size=200))
-def test_what_is_no_token_is_refused(text: str) -> None:
+def test_random_text_is_refused_as_token(text: str) -> None:
     with pytest.raises(MalformedJoinToken):
         JoinToken.parse(text)
 
@@ -63,10 +63,11 @@ def test_token_does_not_show_its_secret(token: JoinToken) -> None:
     assume(token.secret.reveal().hex() != token.root_digest)
     assert secret not in repr(token) + str(token) + f"{token}"
     assert token.secret.reveal().hex() not in repr(token)
+    assert repr(token.secret.reveal()) not in repr(token)
 
 
 @given(token=tokens, other=tokens)
-def test_stored_digest_matches_one_secret(token: JoinToken, other: JoinToken) -> None:
+def test_token_digest_matches_only_the_same_secret(token: JoinToken, other: JoinToken) -> None:
     assert token.matches(token.secret_digest())
     assert other.matches(token.secret_digest()) == (other.secret == token.secret)
     assert not token.matches(token.secret.reveal())

@@ -1,4 +1,4 @@
-"""Padding, for all contents."""
+"""Property tests of the padding that hides a plaintext's exact length."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,17 +10,17 @@ SIZES = st.integers(min_value=0, max_value=2_000_000)
 
 
 @given(st.binary(max_size=4_096))
-def test_padded_content_comes_back(content: bytes) -> None:
+def test_unpad_reverses_pad(content: bytes) -> None:
     assert aead.unpad(aead.pad(content)) == content
 
 
 @given(st.binary(max_size=600), st.binary(max_size=600))
-def test_different_contents_stay_different(one: bytes, two: bytes) -> None:
-    assert (aead.pad(one) == aead.pad(two)) == (one == two)
+def test_different_contents_stay_different_after_padding(first: bytes, second: bytes) -> None:
+    assert (aead.pad(first) == aead.pad(second)) == (first == second)
 
 
 @given(st.binary(max_size=600))
-def test_only_what_pad_makes_is_unpadded(candidate: bytes) -> None:
+def test_unpad_accepts_only_output_of_pad(candidate: bytes) -> None:
     try:
         content = aead.unpad(candidate)
     except OpenFailed:
@@ -29,21 +29,21 @@ def test_only_what_pad_makes_is_unpadded(candidate: bytes) -> None:
 
 
 @given(SIZES)
-def test_a_size_grows_by_little(size: int) -> None:
+def test_padding_adds_at_most_12_percent_above_minimum_size(size: int) -> None:
     padded = aead.padded_size(size)
     assert padded > size
     assert padded <= max(aead.MINIMUM_SIZE, (size + 1) * 1.12)
 
 
 @given(SIZES, SIZES)
-def test_a_longer_content_is_never_padded_shorter(one: int, two: int) -> None:
-    shorter, longer = sorted((one, two))
+def test_a_longer_content_is_never_padded_shorter(first: int, second: int) -> None:
+    shorter, longer = sorted((first, second))
     assert aead.padded_size(shorter) <= aead.padded_size(longer)
 
 
 @given(SIZES)
-def test_few_size_classes_exist(size: int) -> None:
-    """Padmé leaves as many significant bits as the length of the exponent: log log leakage."""
+def test_padded_size_has_few_significant_bits(size: int) -> None:
+    """Padmé padding reveals only O(log log n) bits of a length n."""
     padded = aead.padded_size(size)
     significant = padded >> ((padded & -padded).bit_length() - 1)
     assert significant.bit_length() <= (padded.bit_length() - 1).bit_length() + 1

@@ -1,4 +1,4 @@
-"""Pages of a list: put together they are the whole list, whatever is asked for and whoever asks."""
+"""Paginated lists return every visible entry once, for any filter and any caller."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -30,34 +30,34 @@ READERS = st.builds(
 SECRETS = st.dictionaries(NAMES, LABELS, max_size=30)
 
 
-def secret(name: str, labels: dict[str, str]) -> SecretRecord:
+def build_secret(name: str, labels: dict[str, str]) -> SecretRecord:
     return SecretRecord(
         id=f"id of {name}", name=name, labels=labels, versions=(first_version(1, 0.0, "test"),),
         next_number=2, created_at=0.0, updated_at=0.0,
     )  # fmt: skip
 
 
-def view_of(secrets: dict[str, dict[str, str]]) -> View:
+def build_view(secrets: dict[str, dict[str, str]]) -> View:
     view = View(str.encode)
     for name, labels in secrets.items():
-        view.put(Stored(secret(name, labels), 1, 1))
+        view.put(Stored(build_secret(name, labels), 1, 1))
     return view
 
 
-def shown(stored: Stored[SecretRecord]) -> dict[str, object]:
+def build_entry(stored: Stored[SecretRecord]) -> dict[str, object]:
     return {"name": stored.record.name}
 
 
-def asked(
+def list_page(
     view: View, reader: Principal, filters: Sequence[str], prefix: str, paging: Paging
 ) -> Page:
-    def seen(one: SecretRecord) -> bool:
-        return in_reach(reader, one.labels) and carries(one.labels, filters)
+    def is_visible(record: SecretRecord) -> bool:
+        return in_reach(reader, record.labels) and carries(record.labels, filters)
 
-    return page_of(view.secrets, paging, prefix, seen, shown, scopes_of(reader))
+    return page_of(view.secrets, paging, prefix, is_visible, build_entry, scopes_of(reader))
 
 
-def names(page: Page) -> list[str]:
+def get_names(page: Page) -> list[str]:
     return [str(entry["name"]) for entry in page.entries]
 
 
@@ -69,8 +69,8 @@ def test_pages_put_together_are_the_whole_list(
     prefix: str,
     limit: int,
 ) -> None:
-    ask = partial(asked, view_of(secrets), reader, filters, prefix)
-    whole = names(ask(WHOLE))
+    fetch_page = partial(list_page, build_view(secrets), reader, filters, prefix)
+    whole = get_names(fetch_page(WHOLE))
     expected = [
         name for name, labels in sorted(secrets.items())
         if in_reach(reader, labels) and carries(labels, filters) and name.startswith(prefix)
@@ -79,49 +79,48 @@ def test_pages_put_together_are_the_whole_list(
     found: list[str] = []
     after: str | None = ""
     while after is not None:
-        page = ask(Paging(limit, after))
+        page = fetch_page(Paging(limit, after))
         assert len(page.entries) == limit or page.next is None
-        found += names(page)
+        found += get_names(page)
         assert page.next in {None, found[-1] if found else None}
         after = page.next
     assert found == whole
-    assert names(ask(Paging(MAX_LIMIT))) == whole
+    assert get_names(fetch_page(Paging(MAX_LIMIT))) == whole
 
 
 @given(SECRETS, READERS, NAMES, st.integers(1, 8))
-def test_a_name_to_go_on_after_tells_nothing_of_whether_it_is_there(
+def test_page_cursor_does_not_reveal_whether_hidden_secret_exists(
     secrets: dict[str, dict[str, str]], reader: Principal, after: str, limit: int
 ) -> None:
-    """Whether something out of reach has that name, or nothing: the answer is the same."""
     without = {name: labels for name, labels in secrets.items() if name != after}
     hidden = {**without, after: {"hidden": "yes"}}
     pages = [
-        asked(view_of(known), reader, ["team"], "", Paging(limit, after))
+        list_page(build_view(known), reader, ["team"], "", Paging(limit, after))
         for known in (without, hidden)
     ]
     assert pages[0] == pages[1]
-    assert all(name > after for name in names(pages[0]))
+    assert all(name > after for name in get_names(pages[0]))
 
 
 CHANGES = st.lists(st.tuples(NAMES, st.booleans()), max_size=20)
 
 
 @given(SECRETS, CHANGES, st.integers(1, 5))
-def test_what_stays_is_told_once_while_others_come_and_go(
+def test_paging_lists_unchanged_secrets_once_despite_other_changes(
     secrets: dict[str, dict[str, str]], changes: list[tuple[str, bool]], limit: int
 ) -> None:
-    view = view_of(secrets)
-    ask = partial(asked, view, Principal(None, "reader", Role.ADMIN), (), "")
+    view = build_view(secrets)
+    fetch_page = partial(list_page, view, Principal(None, "reader", Role.ADMIN), (), "")
     stays = set(secrets) - {name for name, _ in changes}
     found: list[str] = []
     after: str | None = ""
     while after is not None:
-        page = ask(Paging(limit, after))
-        found += names(page)
+        page = fetch_page(Paging(limit, after))
+        found += get_names(page)
         after = page.next
         for name, comes in (changes.pop() for _ in range(min(len(changes), 2))):
             if comes:
-                view.put(Stored(secret(name, {}), 1, 1))
+                view.put(Stored(build_secret(name, {}), 1, 1))
             else:
                 view.drop(Kind.SECRET, f"id of {name}")
     assert found == sorted(set(found))

@@ -1,4 +1,4 @@
-"""Placement, for all clusters: against the rules, not against itself."""
+"""Checks the rules of task placement on random clusters."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -28,8 +28,8 @@ from strongroom.cluster.store.view import Stored, View
 
 
 @dataclass(frozen=True)
-class World:
-    """What placement sees."""
+class ClusterState:
+    """The inputs of `place`: services, nodes, node states and existing tasks."""
 
     services: list[ServiceRecord]
     nodes: list[NodeRecord]
@@ -40,10 +40,10 @@ class World:
     def place(self) -> Changes:
         return place(self.services, self.nodes, self.states, self.tasks, 9.0, self.shared_uids)
 
-    def after(self, changes: Changes) -> "World":
+    def after(self, changes: Changes) -> "ClusterState":
         gone = {task.id for task in changes.remove}
         tasks = [task for task in self.tasks if task.id not in gone] + list(changes.create)
-        return World(self.services, self.nodes, self.states, tasks, self.shared_uids)
+        return ClusterState(self.services, self.nodes, self.states, tasks, self.shared_uids)
 
     def node(self, node_id: str) -> NodeRecord | None:
         return next((node for node in self.nodes if node.id == node_id), None)
@@ -56,7 +56,7 @@ class World:
         )
 
 
-def _node(draw: Any, number: int) -> NodeRecord:
+def _draw_node(draw: Any, number: int) -> NodeRecord:
     return NodeRecord(
         id=f"n{number}",
         name=f"node{number}",
@@ -67,7 +67,7 @@ def _node(draw: Any, number: int) -> NodeRecord:
     )
 
 
-def _service(draw: Any, number: int) -> ServiceRecord:
+def _draw_service(draw: Any, number: int) -> ServiceRecord:
     spec = ServiceSpec(
         replicas=draw(st.one_of(st.none(), st.integers(0, 4))),
         constraints=draw(st.sampled_from([(), ("node.labels.zone==a",), ("node.labels.zone!=a",)])),
@@ -81,9 +81,9 @@ def _service(draw: Any, number: int) -> ServiceRecord:
 
 
 @st.composite
-def worlds(draw: Any) -> World:
-    nodes = [_node(draw, number) for number in range(draw(st.integers(0, 5)))]
-    services = [_service(draw, number) for number in range(draw(st.integers(0, 4)))]
+def worlds(draw: Any) -> ClusterState:
+    nodes = [_draw_node(draw, number) for number in range(draw(st.integers(0, 5)))]
+    services = [_draw_service(draw, number) for number in range(draw(st.integers(0, 4)))]
     states = {
         node.id: draw(st.sampled_from([NodeState.READY] * 3 + [NodeState.UNKNOWN, NodeState.DOWN]))
         for node in nodes
@@ -93,12 +93,12 @@ def worlds(draw: Any) -> World:
     pairs = draw(
         st.sets(st.tuples(st.sampled_from(service_ids), st.sampled_from(node_ids)), max_size=10)
     )
-    tasks = [_task(*pair) for pair in sorted(pairs)]
+    tasks = [_build_task(*pair) for pair in sorted(pairs)]
     shared = frozenset(draw(st.sets(st.sampled_from(node_ids), max_size=2)))
-    return World(services, nodes, states, tasks, shared)
+    return ClusterState(services, nodes, states, tasks, shared)
 
 
-def _task(service_id: str, node_id: str) -> TaskRecord:
+def _build_task(service_id: str, node_id: str) -> TaskRecord:
     return TaskRecord(
         id=task_id(ServiceId(service_id), NodeId(node_id)),
         service_id=ServiceId(service_id),
@@ -109,7 +109,7 @@ def _task(service_id: str, node_id: str) -> TaskRecord:
 
 
 @given(worlds())
-def test_every_task_has_a_service_and_a_node_that_fits(world: World) -> None:
+def test_every_task_has_a_service_and_a_node_that_fits(world: ClusterState) -> None:
     after = world.after(world.place())
     services = {service.id: service for service in world.services}
     for task in after.tasks:
@@ -119,13 +119,13 @@ def test_every_task_has_a_service_and_a_node_that_fits(world: World) -> None:
 
 
 @given(worlds())
-def test_new_tasks_go_to_nodes_with_a_session(world: World) -> None:
+def test_new_tasks_go_to_nodes_with_a_session(world: ClusterState) -> None:
     for task in world.place().create:
         assert world.states[task.node_id] is NodeState.READY
 
 
 @given(worlds())
-def test_two_services_of_one_uid_never_share_a_node(world: World) -> None:
+def test_services_with_same_uid_never_share_a_node(world: ClusterState) -> None:
     after = world.after(world.place())
     uids = {service.id: service.spec.uid for service in world.services}
     used = Counter(
@@ -137,7 +137,7 @@ def test_two_services_of_one_uid_never_share_a_node(world: World) -> None:
 
 
 @given(worlds())
-def test_replicas_are_never_exceeded_and_shortages_are_told(world: World) -> None:
+def test_replicas_are_never_exceeded_and_shortages_are_reported(world: ClusterState) -> None:
     changes = world.place()
     after = world.after(changes)
     for service in world.services:
@@ -147,12 +147,12 @@ def test_replicas_are_never_exceeded_and_shortages_are_told(world: World) -> Non
             continue
         assert len(here) <= replicas
         up = [task for task in here if world.states[task.node_id] is not NodeState.DOWN]
-        told = {skipped.service_id for skipped in changes.skipped}
-        assert (len(up) < replicas) is (service.id in told)
+        shortages = {skipped.service_id for skipped in changes.skipped}
+        assert (len(up) < replicas) is (service.id in shortages)
 
 
 @given(worlds())
-def test_a_shortage_means_that_no_node_was_free(world: World) -> None:
+def test_a_shortage_means_that_no_node_was_free(world: ClusterState) -> None:
     changes = world.place()
     after = world.after(changes)
     uids = {service.id: service.spec.uid for service in world.services}
@@ -172,18 +172,18 @@ def test_a_shortage_means_that_no_node_was_free(world: World) -> None:
 
 
 @given(worlds())
-def test_placement_settles_at_once_and_moves_nothing_afterwards(world: World) -> None:
+def test_placement_changes_nothing_after_two_rounds(world: ClusterState) -> None:
     after = world.after(world.place())
     again = after.place()
-    settled = after.after(again)
-    once_more = settled.place()
+    converged = after.after(again)
+    once_more = converged.place()
     assert once_more.create == ()
     assert once_more.remove == ()
 
 
 @given(worlds())
-def test_a_task_that_may_stay_stays(world: World) -> None:
-    """Unless its service has too many, its node is down, or another service has its uid."""
+def test_task_on_eligible_node_is_not_removed(world: ClusterState) -> None:
+    """The exceptions are surplus replicas, nodes that are down, and uid conflicts."""
     removed = {task.id for task in world.place().remove}
     services = {service.id: service for service in world.services}
     for task in world.tasks:
@@ -200,8 +200,7 @@ def test_a_task_that_may_stay_stays(world: World) -> None:
 
 
 @given(worlds())
-def test_who_had_the_uid_last_makes_way(world: World) -> None:
-    """However old the service is that took it."""
+def test_uid_conflict_removes_task_of_most_recently_updated_service(world: ClusterState) -> None:
     services = {service.id: service for service in world.services}
     for ending in world.place().endings:
         if "uid" not in ending.reason:
@@ -217,8 +216,7 @@ def test_who_had_the_uid_last_makes_way(world: World) -> None:
 
 
 @given(worlds())
-def test_one_service_alone_is_judged_as_among_all(world: World) -> None:
-    """`service inspect` says what placement finds once nothing is left to place."""
+def test_shortage_in_service_inspect_agrees_with_full_placement(world: ClusterState) -> None:
     for _ in range(3):
         world = world.after(world.place())
     view = View(str.encode)
@@ -231,7 +229,9 @@ def test_one_service_alone_is_judged_as_among_all(world: World) -> None:
     ]  # fmt: skip
     for record in (*world.services, *world.nodes, *world.tasks, *statuses):
         view.put(Stored(record, 1, 1))
-    told = {skipped.service_id: _missing(skipped.reason) for skipped in world.place().skipped}
+    shortages = {
+        skipped.service_id: _strip_cause(skipped.reason) for skipped in world.place().skipped
+    }
     alone = {s.id: shortage_reason(view, s) for s in world.services}
     # Placement skips no task of a global service that has no node to go to.
     changes = world.place()
@@ -241,28 +241,28 @@ def test_one_service_alone_is_judged_as_among_all(world: World) -> None:
     nowhere = {key for key, reason in alone.items() if reason.startswith("it runs on no node")}
     assert not nowhere & after
     alone = {key: reason for key, reason in alone.items() if key not in nowhere}
-    assert {key: _missing(reason) for key, reason in alone.items() if reason} == told
+    assert {key: _strip_cause(reason) for key, reason in alone.items() if reason} == shortages
 
 
-def _missing(reason: str) -> str:
-    """Return how much is missing: why, one service's answer tells more exactly."""
+def _strip_cause(reason: str) -> str:
+    """Return the part of a shortage message that says how many tasks are missing."""
     return reason.partition(":")[0]
 
 
 @given(worlds(), st.randoms())
-def test_the_order_of_the_input_does_not_matter(world: World, random: Any) -> None:
+def test_placement_does_not_depend_on_input_order(world: ClusterState, random: Any) -> None:
     shuffled = [list(items) for items in (world.services, world.nodes, world.tasks)]
     for items in shuffled:
         random.shuffle(items)
     services, nodes, tasks = cast("tuple[Any, Any, Any]", shuffled)
-    other = World(services, nodes, world.states, tasks, world.shared_uids)
-    one, two = world.place(), other.place()
-    assert one.create == two.create
-    assert {task.id for task in one.remove} == {task.id for task in two.remove}
+    other = ClusterState(services, nodes, world.states, tasks, world.shared_uids)
+    first, second = world.place(), other.place()
+    assert first.create == second.create
+    assert {task.id for task in first.remove} == {task.id for task in second.remove}
 
 
 @given(worlds())
-def test_global_services_are_on_every_node_that_is_free(world: World) -> None:
+def test_global_services_are_on_every_node_that_is_free(world: ClusterState) -> None:
     after = world.after(world.place())
     uids = {service.id: service.spec.uid for service in world.services}
     before = {task.id for task in world.tasks}
@@ -278,13 +278,13 @@ def test_global_services_are_on_every_node_that_is_free(world: World) -> None:
             assert own in {task.id for task in there} or taken or own in before
 
 
-def test_a_stranded_task_is_replaced_where_possible_and_else_kept() -> None:
+def test_task_on_down_node_moves_only_if_another_node_is_ready() -> None:
     nodes = [NodeRecord(id=i, name=i, created_at=0.0) for i in ("n1", "n2")]
     service = ServiceRecord(
         id="s", name="s", spec=ServiceSpec(replicas=1), created_at=0.0, updated_at=0.0
     )
     states = {"n1": NodeState.DOWN, "n2": NodeState.UNKNOWN}
-    world = World([service], nodes, states, [_task("s", "n1")], frozenset())
+    world = ClusterState([service], nodes, states, [_build_task("s", "n1")], frozenset())
     kept = world.place()
     assert kept.create == ()
     assert kept.remove == ()
@@ -307,6 +307,6 @@ def test_replicas_spread_over_the_least_loaded_nodes() -> None:
         for i in range(6)
     ]
     states = {node.id: NodeState.READY for node in nodes}
-    changes = World(services, nodes, states, [], frozenset()).place()
+    changes = ClusterState(services, nodes, states, [], frozenset()).place()
     assert set(Counter(task.node_id for task in changes.create).values()) == {2}
     assert msgspec.structs.asdict(changes.create[0])["reason"]

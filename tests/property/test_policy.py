@@ -1,4 +1,4 @@
-"""Policy, for all principals, actions and resources."""
+"""Property tests of authorization, with random principals, actions and resources."""
 
 from datetime import UTC, datetime
 
@@ -40,7 +40,7 @@ LISTS = frozenset(
         Action.STATUS_READ,
     }
 )
-"""What they get of these is what is in their reach."""
+"""Actions that a deployer may always call, because the results are filtered by label."""
 OWN = frozenset(
     {
         Action.OPERATOR_RENEW,
@@ -51,10 +51,10 @@ OWN = frozenset(
         Action.IMAGE_WITHDRAW,
     }
 )
-"""Their own certificate, keys and signatures, and a team that they are in."""
+"""Actions that operators may use on their own certificate, keys, signatures and teams."""
 
 
-def _allowed(principal: Principal, resource: Resource) -> set[Action]:
+def _list_allowed(principal: Principal, resource: Resource) -> set[Action]:
     return {action for action in Action if _allows(principal, action, resource)}
 
 
@@ -70,7 +70,7 @@ def test_deployers_change_only_what_carries_all_their_labels(
     labels: dict[str, str], resource: Resource
 ) -> None:
     identity = SpiffeId("lab.example", Kind.OPERATOR, "one")
-    allowed = _allowed(Principal(identity, "one", Role.DEPLOYER, labels), resource)
+    allowed = _list_allowed(Principal(identity, "one", Role.DEPLOYER, labels), resource)
     assert allowed & OWN == (OWN if resource.owner == "one" else set())
     if not labels.items() <= resource.labels.items():
         assert allowed - LISTS <= OWN
@@ -81,19 +81,23 @@ def test_more_labels_on_an_object_never_take_a_right_away(
     principal: Principal, resource: Resource, more: dict[str, str]
 ) -> None:
     labelled = Resource(resource.kind, resource.name, {**more, **resource.labels}, resource.owner)
-    assert _allowed(principal, resource) <= _allowed(principal, labelled)
+    assert _list_allowed(principal, resource) <= _list_allowed(principal, labelled)
 
 
 @given(PRINCIPALS, RESOURCES)
-def test_admins_may_what_other_operators_may(principal: Principal, resource: Resource) -> None:
+def test_admin_has_every_right_of_deployer_and_auditor(
+    principal: Principal, resource: Resource
+) -> None:
     if principal.role not in {Role.DEPLOYER, Role.AUDITOR}:
         return
     admin = Principal(principal.identity, principal.name, Role.ADMIN)
-    assert _allowed(principal, resource) <= _allowed(admin, resource)
+    assert _list_allowed(principal, resource) <= _list_allowed(admin, resource)
 
 
 @given(PRINCIPALS, LABELS)
-def test_only_operators_are_shown_objects(principal: Principal, labels: dict[str, str]) -> None:
+def test_objects_are_visible_to_admin_auditor_and_matching_deployer(
+    principal: Principal, labels: dict[str, str]
+) -> None:
     shown = in_reach(principal, labels)
     if principal.role is Role.DEPLOYER:
         assert shown is (principal.labels.items() <= labels.items())

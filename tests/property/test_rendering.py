@@ -1,4 +1,4 @@
-"""What a program reads from a rendered file is the secret, byte for byte, or nothing is written."""
+"""Each template filter escapes a secret so that parsers read it back exactly, or refuses it."""
 
 import base64
 import configparser
@@ -26,7 +26,7 @@ BYTES = st.binary(min_size=1) | TEXT.map(str.encode)
 
 @pytest.mark.threat("T-82")
 @given(value=BYTES)
-def test_json_reads_the_value(value: bytes) -> None:
+def test_json_filter_round_trips_any_utf8_value(value: bytes) -> None:
     found = written('{"a": {{ secret "pw" | json }}, "b": 1}', value)
     if found is None:
         with pytest.raises(UnicodeDecodeError):
@@ -36,7 +36,7 @@ def test_json_reads_the_value(value: bytes) -> None:
 
 
 @given(value=TEXT)
-def test_yaml_reads_the_value(value: str) -> None:
+def test_yaml_filter_round_trips_any_text(value: str) -> None:
     text = (
         'a: {{ secret "pw" | yaml }} # x\nb: [{{ secret "pw" | yaml }}, {c: {{secret "pw"|yaml}}}]'
     )
@@ -46,7 +46,7 @@ def test_yaml_reads_the_value(value: str) -> None:
 
 
 @given(value=BYTES)
-def test_a_url_reads_the_value(value: bytes) -> None:
+def test_url_filter_round_trips_any_password(value: bytes) -> None:
     found = render('db://app:{{ secret "pw" | url }}@host:1/db?x=1#f', value).decode("ascii")
     parts = urlsplit(found)
     assert parts.username == "app"
@@ -57,7 +57,7 @@ def test_a_url_reads_the_value(value: bytes) -> None:
 
 
 @given(value=TEXT.filter(lambda text: "\0" not in text))
-def test_shlex_reads_the_value(value: str) -> None:
+def test_shell_filter_round_trips_through_shlex(value: str) -> None:
     found = render('A=x{{ secret "pw" | shell }}y B=1', value.encode()).decode()
     assert shlex.split(found) == [f"A=x{value}y", "B=1"]
 
@@ -67,8 +67,8 @@ def test_shlex_reads_the_value(value: str) -> None:
 @example(value=NASTY.replace("\0", "").encode())
 @example(value=bytes(range(1, 256)))
 @given(value=BYTES)
-def test_a_shell_reads_the_value(value: bytes) -> None:
-    """By `.`, as a service reads its dotenv file; the value reaches the shell by its input."""
+def test_shell_filter_round_trips_through_real_shell(value: bytes) -> None:
+    """The shell sources the rendered text with `.`, as a service would source its dotenv file."""
     found = written('A=x{{ secret "pw" | shell }}y\nexport A\n', value)
     if found is None:
         assert b"\0" in value
@@ -80,7 +80,7 @@ def test_a_shell_reads_the_value(value: bytes) -> None:
 
 
 @given(value=BYTES)
-def test_an_ini_file_reads_the_value_or_is_refused(value: bytes) -> None:
+def test_ini_filter_round_trips_value_or_refuses_it(value: bytes) -> None:
     found = written('[a]\npw = {{ secret "pw" | ini }}\nb = 1\n', value)
     if found is not None:
         parser = configparser.ConfigParser(inline_comment_prefixes=("#", ";"))
@@ -89,22 +89,22 @@ def test_an_ini_file_reads_the_value_or_is_refused(value: bytes) -> None:
 
 
 @pytest.mark.parametrize("value", [b"a\nb", b" a", b"a\xc2\xa0", b"a;b", b"50%", b'"a"', b"\xff"])
-def test_an_ini_file_holds_no_value_that_readers_disagree_on(value: bytes) -> None:
+def test_ini_filter_refuses_values_that_parsers_disagree_on(value: bytes) -> None:
     assert written('pw = {{ secret "pw" | ini }}', value) is None
     assert written('pw = {{ secret "pw" | ini }}', b"p\xc3\xa4ss-w0rd_=:/+") is not None
 
 
 @given(value=BYTES)
-def test_libpq_reads_the_value(value: bytes) -> None:
+def test_pgpass_filter_round_trips_value_or_refuses_it(value: bytes) -> None:
     found = written('db:5432:*:app:{{ secret "pw" | pgpass }}\n', value)
     if found is None:
         assert not {0, 10, 13}.isdisjoint(value)
     else:
-        assert _password(found) == value
+        assert _parse_pgpass_password(found) == value
 
 
-def _password(line: bytes) -> bytes:
-    """Return the last field as libpq's passwordFromFile does: up to a colon, less backslashes."""
+def _parse_pgpass_password(line: bytes) -> bytes:
+    """Return the unescaped password of a .pgpass line, as libpq's passwordFromFile does."""
     rest = iter(line.rstrip(b"\r\n").removeprefix(b"db:5432:*:app:"))
     found = bytearray()
     for byte in rest:
@@ -127,7 +127,7 @@ LOGIN = (
 
 
 @given(value=st.from_regex(r"[A-Za-z0-9_-]{24,64}", fullmatch=True))
-def test_a_url_reads_the_user_and_the_password_of_a_postgresql_hook(value: str) -> None:
+def test_postgresql_filters_split_value_into_user_and_password(value: str) -> None:
     parts = urlsplit(render(LOGIN, value.encode()).decode())
     assert parts.username == f"web%2F1_{value[:8]}"
     assert parts.password == value[8:]
@@ -178,14 +178,14 @@ READERS = [read_by_python_dotenv, read_by_expat, read_by_tomllib]
 
 
 @pytest.mark.parametrize("read", READERS)
-def test_the_reader_gets_awkward_values(read) -> None:
+def test_dotenv_xml_and_toml_filters_round_trip_special_characters(read) -> None:
     assert [set(read(value)) for value in AWKWARD] == [{value} for value in AWKWARD]
 
 
 @pytest.mark.threat("T-82")
 @pytest.mark.parametrize("read", READERS)
 @given(value=TEXT | st.text("\\'\"${}A\r\n", min_size=1))
-def test_the_reader_gets_the_value_or_it_is_refused(read, value: str) -> None:
+def test_dotenv_xml_and_toml_filters_round_trip_or_refuse_any_text(read, value: str) -> None:
     found = read(value)
     assert found is None or set(found) == {value}
 
@@ -194,9 +194,9 @@ def test_the_reader_gets_the_value_or_it_is_refused(read, value: str) -> None:
     ("escape", "value"),
     [
         *((escape, b"\xff") for escape in ("systemd", "dotenv", "properties", "xml", "toml")),
-        *(("systemd", one.encode()) for one in "\0\ufeff\ufdd0\U0010ffff"),
-        *(("dotenv", one) for one in (b"\0", b"${HOME}", b"\\", b"$\\\\.", b"$\\'", b"$\r")),
-        *(("xml", one.encode()) for one in "\0\x1b\uffff"),
+        *(("systemd", value.encode()) for value in "\0\ufeff\ufdd0\U0010ffff"),
+        *(("dotenv", value) for value in (b"\0", b"${HOME}", b"\\", b"$\\\\.", b"$\\'", b"$\r")),
+        *(("xml", value.encode()) for value in "\0\x1b\uffff"),
     ],
 )
 def test_a_value_that_the_format_cannot_hold_is_refused(escape: str, value: bytes) -> None:
@@ -213,7 +213,7 @@ JSON = st.recursive(
 
 
 @given(field=JSON, other=JSON, is_ascii=st.booleans(), indent=st.sampled_from([None, 2]))
-def test_a_field_is_what_a_json_parser_reads(field, other, is_ascii, indent):
+def test_field_filter_agrees_with_json_parser(field, other, is_ascii, indent):
     value = json.dumps({"b": {"a": other}, "a": field}, ensure_ascii=is_ascii, indent=indent)
     found = written('{{ secret "pw" | field "a" }}', value.encode())
     if field is None:
@@ -223,7 +223,7 @@ def test_a_field_is_what_a_json_parser_reads(field, other, is_ascii, indent):
 
 
 @given(value=BYTES | st.binary(min_size=60))
-def test_base64_is_one_line_and_each_spelling_is_decoded(value):
+def test_base64_filters_encode_unwrapped_and_decode_all_variants(value):
     encoded = render('{{ secret "pw" | base64 }}', value)
     assert base64.b64decode(encoded, validate=True) == value
     for text in (encoded, base64.encodebytes(value), base64.urlsafe_b64encode(value).rstrip(b"=")):
@@ -231,7 +231,7 @@ def test_base64_is_one_line_and_each_spelling_is_decoded(value):
 
 
 @given(value=BYTES, escape=st.sampled_from([escape for escape in Escape if escape]))
-def test_a_format_treats_a_filtered_value_like_a_whole_one(value, escape):
+def test_escaping_is_the_same_after_other_filters(value, escape):
     text = ("a: " if escape == "yaml" else "a=") + '{{ secret "pw" | %s }}'
     packed = b'{"a": "%b"}' % base64.b64encode(value)
     found = written(text % f'field "a" | base64-decode | {escape}', packed)

@@ -1,7 +1,6 @@
-"""Rollouts under every order of reports, deaths of nodes and waiting: groups stay groups.
+"""Rollouts proceed one group at a time, in any order of reports, node failures and delays.
 
-The tasks of the model hold what `Holds` says they are to hold, as their nodes would be sent it, and
-report it when the test says so.
+Each simulated node mounts the version that `RolloutHolds` assigns, when the test lets it report.
 """
 
 from collections.abc import Callable
@@ -38,7 +37,7 @@ from strongroom.cluster.store.records.services import (
 
 SECRET, SERVICE = SecretId("secret"), ServiceId("service")
 OLD, NEW = VersionNumber(1), VersionNumber(2)
-MOST_STEPS = 400
+MAX_STEPS = 400
 
 
 def secret(primary: VersionNumber) -> SecretRecord:
@@ -63,7 +62,7 @@ def secret(primary: VersionNumber) -> SecretRecord:
 
 @dataclass
 class Fleet:
-    """Nodes with a task each, and the rollout that changes them."""
+    """Simulates nodes with one task each, and a rollout of a new secret version to them."""
 
     size: int
     policy: UpdatePolicy
@@ -114,7 +113,7 @@ class Fleet:
         return RolloutHolds([self.rollout]).version(self.task(node), SECRET) or self.primary
 
     def report(self, node: NodeId) -> None:
-        """Let a node carry out what it is assigned."""
+        """Mount the assigned version on the node, unless the node is down."""
         if node not in self.down:
             self.mounted[node] = self.assigned(node)
 
@@ -139,7 +138,7 @@ class Fleet:
         )
 
     def step(self) -> None:
-        """Take a step, and check what no step may do."""
+        """Advance the rollout, and assert that it respects pauses, group order and group size."""
         before = self.rollout
         if before.finished_at is not None:
             return
@@ -150,8 +149,8 @@ class Fleet:
         if after.state is not RolloutState.RUNNING or not new:
             return
         assert _released(after) >= _released(before)
-        open_ones = {t.node_id for t in after.targets if t.state is TargetState.RELEASED}
-        assert open_ones == new, "a group began while another was open"
+        in_progress = {t.node_id for t in after.targets if t.state is TargetState.RELEASED}
+        assert in_progress == new, "a group began while another was open"
         if not after.canary_passed:
             assert len(_released(after)) <= self.policy.canary
         elif self.policy.parallelism:
@@ -199,11 +198,9 @@ EVENTS: tuple[Event, ...] = (Fleet.report, Fleet.report, _fall_ill, _go_down, _c
 
 
 @given(fleets, st.lists(st.tuples(st.sampled_from(EVENTS), st.integers(0, 5)), max_size=60))
-def test_nobody_holds_the_change_before_its_release(
+def test_node_keeps_old_version_until_rollout_releases_its_group(
     fleet: Fleet, events: list[tuple[Event, int]]
 ) -> None:
-    """In any order of events: one group at a time, never larger than asked for, and what was not
-    released keeps the version before."""
     for event, number in events:
         fleet.step()
         event(fleet, fleet.nodes[number % fleet.size])
@@ -213,9 +210,8 @@ def test_nobody_holds_the_change_before_its_release(
 
 
 @given(fleets)
-def test_a_healthy_change_reaches_everybody(fleet: Fleet) -> None:
-    """Where every node answers and works, the rollout ends by itself, with each task done."""
-    for _ in range(MOST_STEPS):
+def test_rollout_finishes_on_all_nodes_if_all_are_healthy(fleet: Fleet) -> None:
+    for _ in range(MAX_STEPS):
         fleet.step()
         if fleet.rollout.finished_at is not None:
             break
@@ -228,10 +224,11 @@ def test_a_healthy_change_reaches_everybody(fleet: Fleet) -> None:
 
 
 @given(fleets.filter(lambda fleet: fleet.checked), st.integers(0, 5))
-def test_a_bad_change_stops_and_what_was_before_comes_back(fleet: Fleet, sick: int) -> None:
-    """One task that refuses the change ends it; taken back, every node has the version before."""
+def test_unhealthy_task_stops_rollout_and_rollback_restores_all_nodes(
+    fleet: Fleet, sick: int
+) -> None:
     victim = fleet.nodes[sick % fleet.size]
-    for _ in range(MOST_STEPS):
+    for _ in range(MAX_STEPS):
         fleet.step()
         if fleet.rollout.state is RolloutState.PAUSED:
             seen = fleet.rollout

@@ -1,7 +1,7 @@
-"""Rotations whose manager dies between any two writes: nothing in use is ever refused.
+"""Crashes the manager between any two writes of a rotation with a hook.
 
-The third party and the files disagree at no moment: whatever version a node may hold is accepted
-there. Each death leaves the record as it was; the next holder of the duty goes on from it.
+The next manager must resume from the stored record, and the external system must accept the current
+value at every moment.
 """
 
 from collections.abc import AsyncIterator
@@ -22,15 +22,15 @@ PREPARE, CONFIRM, RETIRE, ROLLBACK = (
     HookAction.RETIRE,
     HookAction.ROLLBACK,
 )
-MOST_WRITES = 40
+MAX_WRITES = 40
 
 
 class Died(Exception):  # noqa: N818  # it is no error
     """The manager was killed."""
 
 
-class Mortal:
-    """A manager that dies before its n-th write, and everything after it works."""
+class CrashingManager:
+    """Runs a rotation, crashes once before write number `dies_before`, and then resumes."""
 
     def __init__(self, rotating: RotationLab, dies_before: int) -> None:
         self.rotating = rotating
@@ -44,10 +44,10 @@ class Mortal:
             raise Died
         return write
 
-    async def go_on(self) -> None:
-        """Let everybody go on to the end, checking at every step."""
+    async def finish_rotation(self) -> None:
+        """Run the rotation to its end, and check the invariants after every step."""
         duty = self.rotating.duty(self.guarded)
-        for _ in range(MOST_WRITES):
+        for _ in range(MAX_WRITES):
             try:
                 await duty.round()
             except Died:
@@ -60,7 +60,7 @@ class Mortal:
                 return
 
     def check(self) -> None:
-        """Whatever is issued now is accepted by the third party, and there is one rotation."""
+        """Assert that the external system accepts the value, and at most one rotation runs."""
         assert self.rotating.value() in self.rotating.party.accepted
         unfinished = [
             s for s in self.rotating.control.view.rotations.values() if not s.record.finished_at
@@ -81,26 +81,28 @@ async def rotating(tmp_path: Path, seed: int) -> AsyncIterator[RotationLab]:
 
 
 @pytest.mark.parametrize("dies_before", range(1, 9))
-async def test_rotation_survives_its_manager(rotating: RotationLab, dies_before: int) -> None:
+async def test_rotation_finishes_despite_manager_crash(
+    rotating: RotationLab, dies_before: int
+) -> None:
     operation = await rotating.start()
-    mortal = Mortal(rotating, dies_before)
-    await mortal.go_on()
-    assert mortal.died
+    manager = CrashingManager(rotating, dies_before)
+    await manager.finish_rotation()
+    assert manager.died
     assert rotating.rotation.step is RotationStep.DONE
     assert rotating.secret.primary.number == 2
     assert rotating.party.accepted == {rotating.value()}
-    assert {told.operation for told in rotating.party.told} == {operation}
-    assert {told.version for told in rotating.party.told} == {2}
+    assert {call.operation for call in rotating.party.told} == {operation}
+    assert {call.version for call in rotating.party.told} == {2}
     _check_order(rotating, [PREPARE, CONFIRM, RETIRE])
 
 
 @pytest.mark.parametrize("dies_before", range(2, 22, 3))
-async def test_failed_confirmation_survives_its_manager(
+async def test_failed_confirm_hook_rolls_back_despite_manager_crash(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.refuses.add(CONFIRM)
     await rotating.start()
-    await Mortal(rotating, dies_before).go_on()
+    await CrashingManager(rotating, dies_before).finish_rotation()
     assert rotating.rotation.step is RotationStep.FAILED
     assert rotating.secret.primary.number == 1
     assert rotating.value() == b"first"
@@ -109,12 +111,12 @@ async def test_failed_confirmation_survives_its_manager(
 
 
 @pytest.mark.parametrize("dies_before", range(1, 14, 3))
-async def test_lost_answers_and_a_death_leave_the_old_version(
+async def test_lost_hook_responses_and_manager_crash_keep_old_version(
     rotating: RotationLab, dies_before: int
 ) -> None:
     rotating.party.lost.add(PREPARE)
     await rotating.start()
-    await Mortal(rotating, dies_before).go_on()
+    await CrashingManager(rotating, dies_before).finish_rotation()
     assert rotating.rotation.step is RotationStep.FAILED
     assert rotating.value(2) is None
     assert rotating.party.accepted == {b"first"}
@@ -122,7 +124,7 @@ async def test_lost_answers_and_a_death_leave_the_old_version(
 
 
 def _check_order(rotating: RotationLab, actions: list[HookAction]) -> None:
-    """A hook is told each action once or more, and never goes back."""
-    told = rotating.party.actions()
-    assert sorted(told, key=actions.index) == told
-    assert set(told) == set(actions)
+    """Assert that the hook got exactly these actions, in order; repeats are allowed."""
+    called = rotating.party.actions()
+    assert sorted(called, key=actions.index) == called
+    assert set(called) == set(actions)

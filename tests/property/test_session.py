@@ -1,4 +1,4 @@
-"""The session core under any order, loss and duplication of messages."""
+"""Tests the agent's session state machine with reordered, lost and duplicated messages."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +14,7 @@ State = dict[str, tuple[dict[str, int], dict[str, float | None] | None]]
 
 
 def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
-    """Scripts of up to `size` steps; without `leased` no file depends on the lease."""
+    """Generate lists of up to `size` session events. Files have leases only if `leased` is set."""
     files = st.dictionaries(st.sampled_from(SECRETS), st.integers(1, 4), max_size=3)
     leases = st.sampled_from([None, {}, {"a": 30.0, "b": 90.0}, {"c": 600.0}])
     services = st.tuples(files, leases if leased else st.none())
@@ -28,8 +28,8 @@ def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
     return st.lists(steps, max_size=size)
 
 
-def assignments(state: State) -> list[ServiceAssignment]:
-    """Without leases a service's files are kept; else they are wiped, some by leases of theirs."""
+def build_assignments(state: State) -> list[ServiceAssignment]:
+    """Build an assignment for each service. Its files expire unless its leases are None."""
     return [
         service(name, *files.items(), wipe=leases is not None, leases=leases)
         for name, (files, leases) in state.items()
@@ -40,15 +40,15 @@ def catch_up(peer: ScriptedPeer, first: ScriptedPeer) -> None:
     peer.revision, peer.services = first.revision, first.services
 
 
-def peer_of(counter: int, unique: str, *services: ServiceAssignment) -> ScriptedPeer:
-    """Return a peer that names this life of the store."""
+def build_manager(counter: int, unique: str, *services: ServiceAssignment) -> ScriptedPeer:
+    """Return a fake manager whose store has the incarnation (`counter`, `unique`)."""
     peer = ScriptedPeer(*services)
     peer.revision = RevisionPair(counter, unique, 1)
     return peer
 
 
 def heal(driver: SessionDriver) -> None:
-    """Have every peer send one last change, by which a message lost before shows as a gap."""
+    """Send one more change from every manager, so that the agent detects any lost message."""
     first = driver.managers[0]
     first.assign(*first.services.values(), service("last", ("last", 1), uid=2000))
     for peer in driver.managers:
@@ -61,7 +61,7 @@ def play(driver: SessionDriver, script: list[Step]) -> None:
         links = [link for link, queue in driver.wires.items() if queue]
         match verb, argument:
             case "commit", dict():
-                driver.managers[0].assign(*assignments(argument))
+                driver.managers[0].assign(*build_assignments(argument))
                 driver.publish()
             case "follow", int(n):
                 catch_up(driver.managers[n % len(driver.managers)], driver.managers[0])
@@ -83,11 +83,11 @@ def play(driver: SessionDriver, script: list[Step]) -> None:
                 driver.tick(seconds)
                 assert not driver.overdue()
             case _:
-                pass  # nothing is under way to do it to
+                pass  # there is no message or connection for this step
 
 
 @given(scripts(40))
-def test_session_converges_and_never_goes_back(script: list[Step]) -> None:
+def test_agent_converges_and_never_applies_older_revision(script: list[Step]) -> None:
     driver = SessionDriver(ScriptedPeer(), ScriptedPeer())
     driver.start()
     play(driver, script)
@@ -101,7 +101,7 @@ def test_session_converges_and_never_goes_back(script: list[Step]) -> None:
 
 
 @given(scripts(30))
-def test_files_under_a_lease_never_outlive_it(script: list[Step]) -> None:
+def test_leased_files_are_wiped_when_lease_expires(script: list[Step]) -> None:
     manager = ScriptedPeer()
     driver = SessionDriver(manager)
     driver.start()
@@ -122,15 +122,15 @@ def test_files_under_a_lease_never_outlive_it(script: list[Step]) -> None:
 
 
 @given(scripts(30, leased=False))
-def test_another_life_of_the_store_is_refused(script: list[Step]) -> None:
-    driver = SessionDriver(peer_of(5, "first"))
+def test_agent_refuses_older_or_diverged_store(script: list[Step]) -> None:
+    driver = SessionDriver(build_manager(5, "first"))
     driver.start()
     play(driver, script)
     heal(driver)
     held = {i: dict(files) for i, files in driver.mounts.items()}
 
     for counter, unique in ((4, "first"), (5, "second")):
-        driver.managers[0] = peer_of(counter, unique, service("red", ("c", 9)))
+        driver.managers[0] = build_manager(counter, unique, service("red", ("c", 9)))
         for link in list(driver.wires):
             driver.cut(link)
         driver.settle(seconds=30.0)
@@ -140,13 +140,13 @@ def test_another_life_of_the_store_is_refused(script: list[Step]) -> None:
 
 
 @given(scripts(20))
-def test_a_later_life_of_the_store_is_accepted(script: list[Step]) -> None:
+def test_agent_accepts_store_restored_from_backup(script: list[Step]) -> None:
     driver = SessionDriver(ScriptedPeer())
     driver.start()
     play(driver, script)
     driver.settle()
 
-    restored = driver.managers[0] = peer_of(2, "restored", service("red", ("a", 1)))
+    restored = driver.managers[0] = build_manager(2, "restored", service("red", ("a", 1)))
     for link in list(driver.wires):
         driver.cut(link)
     driver.settle()

@@ -26,8 +26,8 @@ IDS = ("secret/a", "secret/b", "secret/c")
 
 
 @dataclass(frozen=True)
-class Act:
-    """One step of one manager, from the present state (`fresh`) or from what it read before."""
+class PlannedWrite:
+    """A write by one manager, based on a new read if `fresh` is set, or else on its last read."""
 
     manager: int
     what: str
@@ -36,7 +36,7 @@ class Act:
 
 
 ACTS = st.builds(
-    Act,
+    PlannedWrite,
     manager=st.integers(0, 1),
     what=st.sampled_from(["create", "replace", "remove"]),
     record_id=st.sampled_from(IDS),
@@ -45,19 +45,19 @@ ACTS = st.builds(
 
 
 class Runner:
-    """Plays acts one after another, keeping the model beside the stores."""
+    """Applies writes to the real stores and to a dictionary, and compares the results."""
 
     def __init__(self, stores: list[SealedStore]) -> None:
         self.stores = stores
         self.model: dict[str, tuple[str, int]] = {}
-        """Id -> owner and the number of the write that gave it."""
+        """Maps each record id to its owner and the number of the last write."""
         self.read: dict[tuple[int, str], tuple[Stored[NameRecord], int]] = {}
         self.number = 0
 
-    async def play(self, act: Act) -> None:
+    async def play(self, act: PlannedWrite) -> None:
         store = self.stores[act.manager]
         if act.fresh:
-            await self.look(act)
+            await self.read_record(act)
         expected, step, after = self.decide(act)
         if step is None:
             return
@@ -72,7 +72,7 @@ class Runner:
         else:
             self.model[act.record_id] = (after.owner, self.number)
 
-    async def look(self, act: Act) -> None:
+    async def read_record(self, act: PlannedWrite) -> None:
         store = self.stores[act.manager]
         await store.barrier()
         stored = store.view.names.get(act.record_id)
@@ -81,8 +81,8 @@ class Runner:
         if stored is not None and model is not None:
             self.read[act.manager, act.record_id] = (stored, model[1])
 
-    def decide(self, act: Act) -> tuple[bool, Step | None, NameRecord | None]:
-        """Return whether the act will succeed, what to commit, and the state it leaves."""
+    def decide(self, act: PlannedWrite) -> tuple[bool, Step | None, NameRecord | None]:
+        """Return whether the write should succeed, the step to commit, and the resulting record."""
         self.number += 1
         record = NameRecord(id=act.record_id, owner=f"owner-{self.number}")
         model = self.model.get(act.record_id)
@@ -104,26 +104,26 @@ class Runner:
             assert store.view.faults == ()
 
 
-async def play(acts: list[Act], seed: int) -> None:
+async def play(acts: list[PlannedWrite], seed: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         async with sqlite_lab(Path(directory), seed) as lab:
             runner = Runner([await lab.open("m1"), await lab.open("m2")])
             for act in acts:
                 await runner.play(act)
             await runner.check()
-            # Who starts now sees the same.
+            # A manager that starts now must load the same state.
             runner.stores.append(await lab.open("m3"))
             await runner.check()
 
 
 @settings(max_examples=40)
 @given(acts=st.lists(ACTS, min_size=1, max_size=25), seed=st.integers(0, 2**32))
-def test_two_managers_equal_a_naive_model(acts: list[Act], seed: int) -> None:
+def test_writes_from_two_managers_match_naive_model(acts: list[PlannedWrite], seed: int) -> None:
     asyncio.run(play(acts, seed))
 
 
 async def count_up(rounds: list[int], seed: int) -> None:
-    """Raise a counter from both managers at once, `rounds[i]` times on manager i % 2."""
+    """Increment a counter from two managers, with `rounds[i]` concurrent writes in round i."""
     with tempfile.TemporaryDirectory() as directory:
         async with sqlite_lab(Path(directory), seed) as lab:
             stores = [await lab.open("m1"), await lab.open("m2")]

@@ -1,4 +1,4 @@
-"""What teams grant, against a model that is written as the docs say it."""
+"""Compares the rights that teams grant with a model that follows the documentation."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -59,8 +59,10 @@ NEEDED = {
 RANKS = ["none", "view", "use", "control"]
 
 
-def modelled(ann: OperatorRecord, teams: Sequence[TeamRecord], labels: Mapping[str, str]) -> int:
-    """Return Ann's rank on an object: the highest that any of her ways into any team gives."""
+def compute_expected_rank(
+    ann: OperatorRecord, teams: Sequence[TeamRecord], labels: Mapping[str, str]
+) -> int:
+    """Return the operator's highest access level on an object, as an index into `RANKS`."""
     ranks = [0]
     if ann.role is OperatorRole.DEPLOYER and all(
         key in labels and labels[key] == value for key, value in ann.labels.items()
@@ -87,7 +89,7 @@ def test_rights_are_the_highest_that_any_team_grants(
         )  # fmt: skip
         view.put(Stored(named, 1, 1))
     principal = Principal(None, "ann", Role(ann.role.value), ann.labels, grants_of(view, ann))
-    rank = modelled(ann, teams, labels)
+    rank = compute_expected_rank(ann, teams, labels)
     for level in (Level.VIEW, Level.USE, Level.CONTROL):
         assert in_reach(principal, labels, level) is (rank >= RANKS.index(str(level)))
     for action, needed in NEEDED.items():

@@ -1,6 +1,6 @@
-"""The life of versions against a naive model, in any order of rotations, rollbacks, pins, prunes.
+"""Compares a secret's versions with a model, under random rotations, rollbacks, pins and prunes.
 
-The model keeps the order in which versions were left and the set of numbers that have a value.
+The model tracks the order in which versions stopped being primary, and which still have a value.
 """
 
 from hypothesis import settings
@@ -27,7 +27,7 @@ OVERLAPS = st.none() | st.sampled_from([0.0, 5.0, 20.0])
 
 
 class Versions(RuleBasedStateMachine):
-    """One secret, and what is known of it by other means."""
+    """Changes a secret's record and an independent model in step, and compares them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -42,15 +42,15 @@ class Versions(RuleBasedStateMachine):
         )
         self.primary = 1
         self.left: list[int] = []
-        """Numbers in the order in which they were primary last."""
+        """The former primary versions, with the most recently replaced version last."""
         self.values = {1}
         self.promised: dict[int, float] = {}
-        """Until when a version stays active."""
+        """The time at which each version's overlap period ends."""
         self.pinned: set[int] = set()
         self.retired: set[int] = set()
         self.given = {1}
 
-    def _leave(self, overlap_s: float | None) -> None:
+    def _demote_primary(self, overlap_s: float | None) -> None:
         self.left = [number for number in self.left if number != self.primary]
         self.left.append(self.primary)
         self.promised[self.primary] = self.now_s + (overlap_s or 0.0)
@@ -63,7 +63,7 @@ class Versions(RuleBasedStateMachine):
         number = self.secret.next_number
         assert number not in self.given, "numbers are never used again"
         self.secret = rotated(self.secret, 1, self.now_s, "test", overlap_s=overlap_s)
-        self._leave(overlap_s)
+        self._demote_primary(overlap_s)
         self.primary = number
         self.given.add(number)
         self.values.add(number)
@@ -88,7 +88,7 @@ class Versions(RuleBasedStateMachine):
         assert possible
         assert target.number == wanted
         self.secret = made_primary(self.secret, wanted, self.now_s, overlap_s=0.0)
-        self._leave(0.0)
+        self._demote_primary(0.0)
         self.left.remove(wanted)
         self.retired.discard(wanted)
         self.primary = wanted
@@ -106,11 +106,11 @@ class Versions(RuleBasedStateMachine):
     @rule(by_s=st.sampled_from([0.0, 3.0, 6.0, 30.0]))
     def wait(self, by_s: float) -> None:
         self.now_s += by_s
-        self._settle(None)
+        self._retire_due_versions(None)
 
     @rule(keep=KEEPS)
     def prune(self, keep: int) -> None:
-        self._settle(keep)
+        self._retire_due_versions(keep)
 
     @rule(keep=KEEPS)
     def keep(self, keep: int) -> None:
@@ -118,9 +118,9 @@ class Versions(RuleBasedStateMachine):
             **{name: getattr(self.secret, name) for name in self.secret.__struct_fields__}
             | {"keep": keep}
         )
-        self._settle(None)
+        self._retire_due_versions(None)
 
-    def _settle(self, keep: int | None) -> None:
+    def _retire_due_versions(self, keep: int | None) -> None:
         after = retire_due(self.secret, self.now_s, self.pinned, keep)
         due = {
             number
@@ -161,7 +161,7 @@ class Versions(RuleBasedStateMachine):
         assert len(destroyed) <= MAX_DESTROYED_VERSIONS
 
     @invariant()
-    def the_last_one_left_is_known(self) -> None:
+    def previous_primary_matches_model(self) -> None:
         last = previous_primary(self.secret)
         assert (last.number if last else None) == (self.left[-1] if self.left else None)
 
@@ -176,8 +176,7 @@ TestVersions = Versions.TestCase
 TestVersions.settings = settings(max_examples=60, stateful_step_count=40)
 
 
-def test_what_was_taken_back_is_no_version_to_go_back_to_and_pushes_none_out() -> None:
-    """A bad version, and its way back, leave the version before the good one as it was."""
+def test_rolled_back_version_is_pruned_first_and_skipped_by_rollback() -> None:
     machine = Versions()
     good = rotated(machine.secret, 1, 1_001.0, "test", overlap_s=0.0)
     bad = rotated(good, 1, 1_002.0, "test", overlap_s=0.0)
@@ -193,7 +192,7 @@ def test_what_was_taken_back_is_no_version_to_go_back_to_and_pushes_none_out() -
     assert rollback_target(again).number == good.primary.number
 
 
-def test_more_destroyed_versions_than_are_remembered_do_not_disturb_the_rest() -> None:
+def test_rollback_works_after_oldest_destroyed_versions_are_dropped() -> None:
     """A record stays small however often its secret is rotated."""
     machine = Versions()
     for _ in range(3 * MAX_DESTROYED_VERSIONS):

@@ -1,4 +1,4 @@
-"""The session's messages: what was encoded comes back; anything else is MalformedMessage."""
+"""Session messages survive encoding and decoding, and invalid bytes raise `MalformedMessage`."""
 
 from typing import get_args, get_type_hints
 
@@ -21,7 +21,7 @@ CANARY = b"canary-88d1"
 
 
 def with_every_field(kind):
-    """Draw every field: Hypothesis cannot use the factory of a default."""
+    """Return a strategy that draws every field, because Hypothesis cannot use default factories."""
     return st.builds(kind, **{name: st.from_type(of) for name, of in get_type_hints(kind).items()})
 
 
@@ -33,12 +33,12 @@ def messages(union: object) -> st.SearchStrategy[msgspec.Struct]:
 
 
 @given(message=messages(FromAgent))
-def test_agents_message_survives_the_wire(message: FromAgent) -> None:
+def test_agent_message_survives_encoding_and_decoding(message: FromAgent) -> None:
     assert wire.decode_from_agent(wire.encode(message)) == message
 
 
 @given(message=messages(FromManager))
-def test_managers_message_survives_the_wire(message: FromManager) -> None:
+def test_manager_message_survives_encoding_and_decoding(message: FromManager) -> None:
     assert wire.decode_from_manager(wire.encode(message)) == message
 
 
@@ -50,7 +50,7 @@ DEEP = b"\x91" * 10_000
 @example(data=BAD_UTF8)
 @example(data=DEEP)
 @given(data=st.binary(max_size=200))
-def test_noise_is_malformed_and_nothing_else(data: bytes) -> None:
+def test_random_bytes_raise_malformed_message(data: bytes) -> None:
     with pytest.raises(MalformedMessage):
         wire.decode_from_agent(data)
     with pytest.raises(MalformedMessage):
@@ -58,7 +58,9 @@ def test_noise_is_malformed_and_nothing_else(data: bytes) -> None:
 
 
 @given(message=messages(FromAgent), place=st.integers(min_value=0), byte=st.integers(0, 255))
-def test_damaged_message_is_malformed_or_another(message: FromAgent, place: int, byte: int) -> None:
+def test_damaged_message_decodes_or_raises_malformed_message(
+    message: FromAgent, place: int, byte: int
+) -> None:
     data = bytearray(wire.encode(message))
     data[place % len(data)] = byte
     try:
@@ -68,7 +70,7 @@ def test_damaged_message_is_malformed_or_another(message: FromAgent, place: int,
 
 
 @given(message=messages(FromAgent))
-def test_one_ends_message_is_not_taken_from_the_other(message: FromAgent) -> None:
+def test_agent_message_does_not_decode_as_manager_message(message: FromAgent) -> None:
     with pytest.raises(MalformedMessage):
         wire.decode_from_manager(wire.encode(message))
 
@@ -80,7 +82,7 @@ def test_oversized_message_is_refused_unread() -> None:
         wire.decode_from_manager(bytes(wire.MAX_MESSAGE_BYTES + 1))
 
 
-def test_value_is_not_shown() -> None:
+def test_repr_of_values_message_hides_the_value() -> None:
     values = Values((Value("id", 1, CANARY),))
     assert CANARY.decode() not in repr(values)
 

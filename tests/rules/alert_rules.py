@@ -1,7 +1,6 @@
-"""Reads the reference of metrics and the expressions of alert rules, as far as they can be wrong.
+"""Checks the PromQL expressions of alert rules against the documented metrics.
 
-An expression is taken apart into words: every one of them must be a function, a keyword, a label or
-a metric that the reference has, so that nothing is passed over. It is not evaluated.
+Every word must be a known function, keyword, label or metric. Expressions are not evaluated.
 """
 
 import re
@@ -16,7 +15,7 @@ _TOKEN: Final = re.compile(
     r"|(?P<sign>=~|!~|==|!=|>=|<=|[-+*/%^<>=(){}\[\],]))"
 )
 _NAME: Final = re.compile(r"`((?:strongroom|process)_[a-z_*]+)(?:{([a-z,]+)})?`")
-"""A metric with its labels."""
+"""Matches a metric's name and labels in the reference page."""
 _SUFFIXES: Final = {
     "counter": {"": "counter"},
     "gauge": {"": "gauge"},
@@ -32,16 +31,16 @@ SCRAPED: Final = frozenset({"job", "instance"})
 
 
 @dataclass(frozen=True, slots=True)
-class Documented:
-    """A row of the reference: one metric."""
+class DocumentedMetric:
+    """A metric's type, labels and description, as the reference page gives them."""
 
     kind: str
     labels: frozenset[str]
     text: str
 
 
-def reference(page: str) -> dict[str, Documented]:
-    """Return the documented metrics by name; what no table says the type of is a gauge."""
+def parse_reference(page: str) -> dict[str, DocumentedMetric]:
+    """Return the metrics in the page's tables by name. The default type is gauge."""
     found = {}
     columns: list[str] = []
     for line in page.splitlines():
@@ -54,30 +53,30 @@ def reference(page: str) -> dict[str, Documented]:
             row = dict(zip(columns, cells, strict=True))
             for name, labels in _NAME.findall(row["metric"]):
                 named = frozenset(labels.split(",")) - {""}
-                found[name] = Documented(row.get("type") or "gauge", named, row["what"])
+                found[name] = DocumentedMetric(row.get("type") or "gauge", named, row["what"])
     return found
 
 
-def samples(documented: dict[str, Documented]) -> dict[str, Documented]:
-    """Return what a rule may name: a histogram's three series in place of itself."""
-    found = {"up": Documented("gauge", frozenset(), "")}
-    for name, one in documented.items():
-        for suffix, kind in _SUFFIXES[one.kind].items():
-            labels = one.labels | ({"le"} if suffix == "_bucket" else set())
-            found[name + suffix] = Documented(kind, labels, one.text)
+def expand_series(documented: dict[str, DocumentedMetric]) -> dict[str, DocumentedMetric]:
+    """Return the series that a rule may use; a histogram becomes _bucket, _sum and _count."""
+    found = {"up": DocumentedMetric("gauge", frozenset(), "")}
+    for name, metric in documented.items():
+        for suffix, kind in _SUFFIXES[metric.kind].items():
+            labels = metric.labels | ({"le"} if suffix == "_bucket" else set())
+            found[name + suffix] = DocumentedMetric(kind, labels, metric.text)
     return found
 
 
-def faults(expression: str, known: dict[str, Documented]) -> list[str]:
-    """Return what is wrong with an expression."""
+def find_faults(expression: str, known: dict[str, DocumentedMetric]) -> list[str]:
+    """Return a message for each mistake in a PromQL expression."""
     return list(_Reader(expression, known).read())
 
 
 class _Reader:
-    """Goes over an expression once, from left to right."""
+    """Scans a PromQL expression from left to right, and reports its mistakes."""
 
-    def __init__(self, expression: str, known: dict[str, Documented]) -> None:
-        self._tokens = _tokens(expression)
+    def __init__(self, expression: str, known: dict[str, DocumentedMetric]) -> None:
+        self._tokens = _tokenize(expression)
         self._known = known
         self._at = 0
         self._calls: list[str] = []
@@ -104,8 +103,12 @@ class _Reader:
             yield "a parenthesis is missing"
         if not used:
             yield "no metric"
-        labels = SCRAPED.union(*(self._known[one].labels for one in used if one in self._known))
-        yield from (f"no metric here has the label {one}" for one in groups if one not in labels)
+        labels = SCRAPED.union(
+            *(self._known[metric].labels for metric in used if metric in self._known)
+        )
+        yield from (
+            f"no metric here has the label {metric}" for metric in groups if metric not in labels
+        )
 
     def _call(self, name: str, groups: list[str]) -> Iterator[str]:
         if self._peek() in GROUPINGS:
@@ -117,32 +120,34 @@ class _Reader:
             yield f"{name} is a function"
 
     def _metric(self, name: str) -> Iterator[str]:
-        one = self._known.get(name)
-        if one is None:
+        metric = self._known.get(name)
+        if metric is None:
             yield f"there is no {name}"
-            one = Documented("", frozenset(), "")
+            metric = DocumentedMetric("", frozenset(), "")
         if self._peek() == "{":
-            yield from self._matchers(name, one)
+            yield from self._matchers(name, metric)
         is_rated = self._peek() == "["
         if is_rated:
             self._enclosed()
         inside = self._calls[-1] if self._calls else ""
         if (inside in RATES) != is_rated:
             yield f"{name}: a range and a rate belong together"
-        if (one.kind == "counter") != is_rated and one.kind:
-            yield f"{name} is a {one.kind}"
+        if (metric.kind == "counter") != is_rated and metric.kind:
+            yield f"{name} is a {metric.kind}"
 
-    def _matchers(self, name: str, one: Documented) -> Iterator[str]:
+    def _matchers(self, name: str, metric: DocumentedMetric) -> Iterator[str]:
         inside = self._enclosed()
         for label, sign, value in zip(inside[::3], inside[1::3], inside[2::3], strict=True):
-            if label not in one.labels | SCRAPED:
+            if label not in metric.labels | SCRAPED:
                 yield f"{name} has no label {label}"
             for wanted in value.strip('"').split("|") if "~" in sign else [value.strip('"')]:
                 values = (
-                    " ".join(Code) if (name, label) == ("strongroom_findings", "code") else one.text
+                    " ".join(Code)
+                    if (name, label) == ("strongroom_findings", "code")
+                    else metric.text
                 )
-                said = re.search(rf"\b{re.escape(wanted)}\b", values)
-                if label not in SCRAPED and not wanted.isdigit() and not said:
+                is_documented = re.search(rf"\b{re.escape(wanted)}\b", values)
+                if label not in SCRAPED and not wanted.isdigit() and not is_documented:
                     yield f"{name}: {label} is never {wanted}"
 
     def _enclosed(self) -> list[str]:
@@ -162,7 +167,7 @@ class _Reader:
         return word
 
 
-def _tokens(expression: str) -> list[str]:
+def _tokenize(expression: str) -> list[str]:
     found, at = [], 0
     while at < len(expression.rstrip()):
         match = _TOKEN.match(expression, at)

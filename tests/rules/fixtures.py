@@ -1,4 +1,4 @@
-"""What the architecture tests read: the sources of both packages, parsed."""
+"""Fixtures for the checkout's path and the parsed sources of `cluster` and `agent`."""
 
 import ast
 from collections.abc import Mapping
@@ -11,13 +11,13 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @pytest.fixture(scope="session")
 def root() -> Path:
-    """Return the checkout."""
+    """The root directory of the checkout."""
     return ROOT
 
 
 @pytest.fixture
 def git_clone() -> None:
-    """Skip the test in an unpacked archive, where nothing tells our files from the user's."""
+    """Skip the test outside a git clone, because it needs the list of tracked files."""
     if not (ROOT / ".git").exists():
         pytest.skip("the checks of tracked files need a git clone")
 

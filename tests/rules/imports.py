@@ -1,4 +1,4 @@
-"""Which modules a module names in its import statements, wherever in the file they stand."""
+"""Finds the imports of a parsed module, including those inside functions."""
 
 import ast
 import functools

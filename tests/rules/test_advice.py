@@ -1,4 +1,4 @@
-"""The advice of each finding of `status` is typed by a test, or its page says why it is not."""
+"""A test runs the advice of each `status` finding, or docs/design/advice.md says why none does."""
 
 import re
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 PAGE = "docs/design/advice.md"
 
 
-def test_each_finding_is_either_tested_or_listed(root):
+def test_advice_of_each_status_finding_is_tested_or_exempted(root):
     tested = {
         name.lower()
         for path in (root / "tests").rglob("test_*.py")

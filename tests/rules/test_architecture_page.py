@@ -16,18 +16,20 @@ PAGE = "docs/design/internals.md"
 HOW_IT_WORKS = "docs/explanation/architecture.md"
 
 
-def test_layers_on_the_page_are_those_of_the_contracts(root: Path) -> None:
+def test_documented_layers_match_import_linter_contracts(root: Path) -> None:
     text = section(root, f"{PAGE}#layers")
     blocks = re.findall(r"^```text\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
     layers = {
-        one["containers"][0]: one["layers"] for one in contracts["contracts"] if "layers" in one
+        contract["containers"][0]: contract["layers"]
+        for contract in contracts["contracts"]
+        if "layers" in contract
     }
     assert drawn == [layers["strongroom.cluster"], layers["strongroom.agent"]]
 
 
-def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
+def test_documented_features_match_source_tree(root: Path) -> None:
     row = r"^\| `(\w+)` \| (?:cluster|agent|both) \|.*\|(.*)\|$"
     rows = dict(re.findall(row, (root / PAGE).read_text(), re.MULTILINE))
     assert set(rows) == list_features(root)
@@ -35,12 +37,12 @@ def test_features_on_the_page_are_those_of_the_tree(root: Path) -> None:
     assert needs == load_needs(root)
 
 
-def test_code_that_guides_name_exists(root: Path) -> None:
+def test_files_and_symbols_cited_in_guides_exist(root: Path) -> None:
     pages = (PAGE, "docs/design/reading-path.md", HOW_IT_WORKS, "SECURITY.md", "CONTRIBUTING.md")
     text = "".join((root / page).read_text() for page in pages)
-    places = [one for one in list_places(text) if one.path.startswith(("agent/", "cluster/"))]
+    places = [place for place in list_places(text) if place.path.startswith(("agent/", "cluster/"))]
     assert places
-    assert [one for one in places if not one.exists(root)] == []
+    assert [place for place in places if not place.exists(root)] == []
 
 
 def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
@@ -51,8 +53,8 @@ def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
     assert [row for row in rows if not re.search(r"`tests/\S+::test_\w+` \|$", row)] == []
 
 
-def test_rows_of_the_trusted_base_cite_no_control_of_another_file_alone(root: Path) -> None:
-    """A control names the mechanism that it takes away, and says nothing about other files."""
+def test_trusted_base_page_cites_a_relevant_test_for_each_file(root: Path) -> None:
+    """A test that disables a protection in one file proves nothing about another file."""
     taken_away = defaultdict(set)
     for control in controls(root / "tests"):
         taken_away[control.test].add(control.without.path)
@@ -66,7 +68,7 @@ def test_rows_of_the_trusted_base_cite_no_control_of_another_file_alone(root: Pa
     assert unshown == []
 
 
-def test_tour_names_each_idea_in_the_steps_that_the_page_gives_for_it(root: Path) -> None:
+def test_architecture_page_cites_correct_tour_steps_for_each_idea(root: Path) -> None:
     ideas = re.findall(r"(?m)^### (.*)", section(root, f"{HOW_IT_WORKS}#the-five-ideas"))
     assert ideas == [idea[0].upper() + idea[1:] for idea in Idea]
     for idea in Idea:

@@ -10,8 +10,8 @@ import pytest
 from tests.rules.imports import imported_modules
 
 
-def find_circle(modules: Mapping[str, ast.Module]) -> list[str]:
-    """Return the paths of one circle, each imported by the next; empty if there is none."""
+def find_cycle(modules: Mapping[str, ast.Module]) -> list[str]:
+    """Return the paths of one import cycle, each imported by the next, or [] if there is none."""
     paths = {
         "strongroom." + path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path
         for path in modules
@@ -28,11 +28,11 @@ def find_circle(modules: Mapping[str, ast.Module]) -> list[str]:
     return []
 
 
-def test_modules_form_no_circle(modules):
-    """The layers keep lower packages from importing these."""
+def test_manager_and_cli_modules_have_no_import_cycle(modules):
+    """Lower packages cannot be part of such a cycle, because the layer contracts forbid it."""
     checked = re.compile("cluster/(cli|client|features|manager)/")
-    circle = find_circle({path: modules[path] for path in modules if checked.match(path)})
-    assert not circle, " <- ".join(circle)
+    cycle = find_cycle({path: modules[path] for path in modules if checked.match(path)})
+    assert not cycle, " <- ".join(cycle)
 
 
 @pytest.mark.parametrize(
@@ -43,9 +43,9 @@ def test_modules_form_no_circle(modules):
         "def late():\n    from strongroom.cluster import a",
     ],
 )
-def test_circle_is_seen(source):
+def test_cycle_search_detects_each_form_of_import(source):
     modules = {
         "cluster/a.py": ast.parse("from strongroom.cluster.b import B"),
         "cluster/b/__init__.py": ast.parse(source),
     }
-    assert set(find_circle(modules)) == set(modules)
+    assert set(find_cycle(modules)) == set(modules)

@@ -46,7 +46,7 @@ def test_handout_has_the_five_ideas_in_order() -> None:
     assert [heading.lower() for heading in headings] == [idea.lower() for idea in Idea]
 
 
-def test_handout_has_the_ten_commands_of_the_help_on_a_terminal(capsys, monkeypatch) -> None:
+def test_handout_lists_same_ten_commands_as_help(capsys, monkeypatch) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     main(["--help"])
     listed = re.findall(r"(?m)^  (strongroom.*?)  +(.*)", capsys.readouterr().out.replace("`", ""))
@@ -55,10 +55,10 @@ def test_handout_has_the_ten_commands_of_the_help_on_a_terminal(capsys, monkeypa
     assert re.findall(r"<td>(.*?)</td><td>(.*?)</td>", page) == listed
 
 
-def test_trainer_has_an_answer_to_each_question() -> None:
+def test_teaching_guide_has_solution_for_each_handout_question() -> None:
     questions = HANDOUT.read_text().partition('class="questions"')[2].count("<li>")
-    answers = section(HOW_TO, "teach-a-class#answers-to-the-handout")
-    assert len(re.findall(r"(?m)^\d+\. ", answers)) == questions
+    solutions = section(HOW_TO, "teach-a-class#answers-to-the-handout")
+    assert len(re.findall(r"(?m)^\d+\. ", solutions)) == questions
 
 
 def test_first_lesson_has_an_exercise_for_each_idea() -> None:

@@ -1,6 +1,6 @@
-"""The command lines start fast: `--help` loads none of the heavy modules.
+"""The commands start fast, because `--help` and `get` import no heavy modules.
 
-The workload's verbs go further: they run under any Python 3.11, with nothing installed beside it.
+The agent commands that applications run need only the standard library of Python 3.11.
 """
 
 import asyncio
@@ -90,7 +90,7 @@ NEVER_FOR_GET = {
     "socket",
     "typing",
 }
-"""Each takes longer than the call."""
+"""Modules that `get` must avoid, because importing any of them takes longer than its request."""
 
 GET = """
 import os, sys
@@ -105,10 +105,10 @@ sys.exit(code)
 @pytest.mark.parametrize(
     "words", [["get", "db"], ["get", "-n", "db"], ["get", "--newline", "db"]], ids=" ".join
 )
-async def test_a_plain_get_loads_next_to_nothing(
+async def test_plain_get_imports_no_slow_modules(
     root: Path, tmp_path: Path, words: list[str]
 ) -> None:
-    """`--newline` goes the long way, which is the control: there the probe sees argparse."""
+    """`--newline` needs argparse, which proves that the test can detect such an import."""
     path = tmp_path / "s"
     access = Access(os.getuid(), os.getgid(), 0o600, None)
     server = LocalServer(path, access, lambda _request: SecretBytes(b"value"))

@@ -1,8 +1,6 @@
-"""What proves something is compared in constant time: no `==`, `in` or `match` on a token, a digest
-or a verifier.
+"""Tokens, digests and verifiers are compared in constant time, not by `==`, `in` or `match`.
 
-Every other comparison of a thing with such a name is listed with the reason why its time tells
-nothing.
+`ALLOWED` lists each exception, with the reason why its timing reveals nothing.
 """
 
 import ast
@@ -76,45 +74,49 @@ ALLOWED = {
 }
 
 
-def proofs_compared(module: ast.Module) -> Iterator[str]:
-    """Yield comparisons by `==`, `in` and `match` in which something is named like a proof."""
+def find_unsafe_comparisons(module: ast.Module) -> Iterator[str]:
+    """Yield each `==`, `in` or `match` with an operand that is named like a token or a digest."""
     for node in nodes_of(module, ast.Compare, ast.Match):
         match node:
-            case ast.Compare() if any(isinstance(one, _BY_VALUE) for one in node.ops):
+            case ast.Compare() if any(isinstance(operator, _BY_VALUE) for operator in node.ops):
                 sides = [node.left, *node.comparators]
-                if not any(isinstance(side, ast.Constant) for side in sides) and _proves(sides):
+                if not any(
+                    isinstance(side, ast.Constant) for side in sides
+                ) and _has_sensitive_name(sides):
                     yield ast.unparse(node)
-            case ast.Match() if _proves([node.subject]):
+            case ast.Match() if _has_sensitive_name([node.subject]):
                 yield f"match {ast.unparse(node.subject)}"
 
 
-def _proves(sides: list[ast.expr]) -> bool:
-    return any(PROOF.search(name) for side in sides for name in _names(side))
+def _has_sensitive_name(sides: list[ast.expr]) -> bool:
+    return any(PROOF.search(name) for side in sides for name in _list_names(side))
 
 
-def _names(side: ast.expr) -> Iterator[str]:
-    """Yield the last word of an operand, and of each part of it."""
+def _list_names(side: ast.expr) -> Iterator[str]:
+    """Yield the variable, attribute and function names in an operand."""
     match side:
         case ast.Name(id=name) | ast.Attribute(attr=name):
             yield name
         case ast.Call(func=function, args=arguments):
-            yield from _names(function)
+            yield from _list_names(function)
             for argument in arguments:
-                yield from _names(argument)
+                yield from _list_names(argument)
         case ast.Tuple(elts=parts) | ast.Set(elts=parts) | ast.List(elts=parts):
             for part in parts:
-                yield from _names(part)
+                yield from _list_names(part)
         case ast.Subscript(value=value):
-            yield from _names(value)
+            yield from _list_names(value)
         case _:
             return
 
 
-def test_proofs_are_compared_in_constant_time(modules: Mapping[str, ast.Module]) -> None:
+def test_tokens_and_digests_are_compared_in_constant_time(
+    modules: Mapping[str, ast.Module],
+) -> None:
     found = {
         f"{path}: {comparison}"
         for path, module in modules.items()
-        for comparison in proofs_compared(module)
+        for comparison in find_unsafe_comparisons(module)
     }
     assert found - set(ALLOWED) == set(), "use hmac.compare_digest, or list it with its reason"
     assert set(ALLOWED) - found == set(), "gone: take them off the list"
@@ -129,12 +131,12 @@ def test_proofs_are_compared_in_constant_time(modules: Mapping[str, ast.Module])
         "match (a, b.digest):\n    case _: pass",
     ],
 )
-def test_comparison_of_a_proof_is_found(source: str) -> None:
-    assert list(proofs_compared(ast.parse(source)))
+def test_search_finds_variable_time_comparison_of_token_or_digest(source: str) -> None:
+    assert list(find_unsafe_comparisons(ast.parse(source)))
 
 
 @pytest.mark.parametrize(
     "source", ["a.token_id == b", "len(x) != 3", "serials == []", "a is token", "'-' in token"]
 )
-def test_other_comparison_is_not(source: str) -> None:
-    assert list(proofs_compared(ast.parse(source))) == []
+def test_search_ignores_harmless_comparison(source: str) -> None:
+    assert list(find_unsafe_comparisons(ast.parse(source))) == []

@@ -4,8 +4,8 @@ import re
 from pathlib import Path
 
 
-def services(root: Path) -> dict[str, str]:
-    """Return the text of each service, with the anchor that it merges."""
+def load_services(root: Path) -> dict[str, str]:
+    """Return the YAML text of each Compose service, followed by that of the anchors it merges."""
     text = (root / "docker-compose.yml").read_text()
     anchors = dict(re.findall(r"^x-\w+: &(\w+)\n((?:  .*\n)+)", text, re.MULTILINE))
     listed = text.partition("\nservices:\n")[2].partition("\nnetworks:\n")[0]
@@ -18,7 +18,7 @@ def test_each_image_is_built_by_one_service(root: Path) -> None:
     """`docker compose build` builds all services at once; a second image of one name fails."""
     built: list[str] = []
     used: set[str] = set()
-    for text in services(root).values():
+    for text in load_services(root).values():
         (image,) = re.findall(r"^ +image: (\S+)$", text, re.MULTILINE)
         if re.search(r"^ +build:", text, re.MULTILINE):
             built.append(image)

@@ -1,4 +1,4 @@
-"""Every threat row has a control: a test in which its attack succeeds without its mechanism."""
+"""Every threat has a control: a test whose attack succeeds once the protection is disabled."""
 
 import ast
 from pathlib import Path
@@ -19,32 +19,37 @@ def marked(root: Path) -> list[Control]:
     return controls(root / "tests")
 
 
-def test_every_row_has_a_control(threats: dict[str, Row], marked: list[Control]) -> None:
-    """A new row needs one: @pytest.mark.control("T-NN", without="path::symbol") on a test that
-    shows the attack fail, and succeed once that mechanism of the row is taken away in the test.
+def test_every_threat_has_a_control_test(threats: dict[str, Row], marked: list[Control]) -> None:
+    """For a new threat, mark a test with `@pytest.mark.control("T-NN", without="path::symbol")`.
+
+    The test must show that the attack fails, and that it succeeds once that symbol is patched away.
     """
-    having = {one.threat_id for one in marked}
+    having = {control.threat_id for control in marked}
     assert set(threats) - having == set()
     assert having - set(threats) == set(), "controls of rows that do not exist"
 
 
-def test_control_takes_away_a_mechanism_of_its_row(
+def test_each_control_disables_a_mechanism_listed_for_its_threat(
     root: Path, threats: dict[str, Row], marked: list[Control]
 ) -> None:
     stray = [
-        f"{one.test.path}::{one.test.symbol}: {one.without} is none of {one.threat_id}'s"
-        for one in marked
-        if one.without not in threats[one.threat_id].mechanisms or not one.without.exists(root)
+        f"{control.test.path}::{control.test.symbol}: "
+        f"{control.without} is none of {control.threat_id}'s"
+        for control in marked
+        if control.without not in threats[control.threat_id].mechanisms
+        or not control.without.exists(root)
     ]
     assert stray == []
 
 
-def test_control_shows_both_outcomes(marked: list[Control]) -> None:
-    """The attack with the mechanism, and without."""
-    assert [f"{one.test.path}::{one.test.symbol}" for one in marked if one.asserts < 2] == []
+def test_each_control_test_has_at_least_two_assertions(marked: list[Control]) -> None:
+    """A control must check the attack both with and without the protection."""
+    assert [
+        f"{control.test.path}::{control.test.symbol}" for control in marked if control.asserts < 2
+    ] == []
 
 
-def test_marks_are_read_from_tests_alone() -> None:
+def test_control_marks_on_helper_functions_are_ignored() -> None:
     module = ast.parse(
         "@pytest.mark.control('T-01', without='a/b.py::c')\n"
         "def test_a():\n    assert x\n    with pytest.raises(E): y\n"
@@ -57,6 +62,6 @@ def test_marks_are_read_from_tests_alone() -> None:
 @pytest.mark.parametrize(
     "mark", ["control('T-01')", "control('T-01', 'x')", "control(without='x')"]
 )
-def test_mark_without_row_or_mechanism_is_refused(mark: str) -> None:
+def test_control_mark_without_threat_or_mechanism_is_refused(mark: str) -> None:
     with pytest.raises(ValueError, match="a control reads"):
         controls_in(ast.parse(f"@pytest.mark.{mark}\ndef test_a(): ...\n"), "tests/x.py")

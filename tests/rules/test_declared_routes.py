@@ -16,24 +16,27 @@ UNDECLARED = {
     "/v1/secret/{path:path}": "Vault's form of the metadata that `/v1/secrets` declares",
     "/v1/sys/internal/ui/mounts/{path:path}": "tells Vault's command the kind of that mount",
 }
-MAX_PASSING_ON = 20
-"""Handlers of one statement. Those that remain adapt a method that has other callers, or whose
-object does not exist yet when the routes are created."""
+MAX_TRIVIAL_HANDLERS = 20
+"""The allowed number of route handlers that only forward a call.
+
+The remaining ones adapt a method that has other callers, or whose object is created after the
+routes.
+"""
 
 
-def undeclared_paths(*applications: FastAPI) -> set[str]:
+def find_undeclared_paths(*applications: FastAPI) -> set[str]:
     routes = (route for application in applications for route in application.routes)
     return {route.path for route in routes if operation_of(route) is None}
 
 
 def test_every_route_is_declared() -> None:
-    assert undeclared_paths(*unconnected_applications().values()) == set(UNDECLARED)
+    assert find_undeclared_paths(*unconnected_applications().values()) == set(UNDECLARED)
 
 
 def test_undeclared_route_is_found() -> None:
     application = unconnected_applications()["join"]
     application.add_api_route("/v1/planted", lambda: None)
-    assert "/v1/planted" in undeclared_paths(application)
+    assert "/v1/planted" in find_undeclared_paths(application)
 
 
 def test_every_operation_is_served_by_its_listener() -> None:
@@ -42,16 +45,20 @@ def test_every_operation_is_served_by_its_listener() -> None:
         for listener, application in unconnected_applications().items()
         for route in application.routes
     }
-    assert [one.name for one in declared_operations() if (one.listener, one) not in served] == []
+    assert [
+        operation.name
+        for operation in declared_operations()
+        if (operation.listener, operation) not in served
+    ] == []
 
 
-def test_operations_have_their_own_name_and_route() -> None:
+def test_operation_names_and_routes_are_unique() -> None:
     operations = declared_operations()
-    assert len({one.name for one in operations}) == len(operations)
-    assert len({(one.method, one.path) for one in operations}) == len(operations)
+    assert len({operation.name for operation in operations}) == len(operations)
+    assert len({(operation.method, operation.path) for operation in operations}) == len(operations)
 
 
-def passes_on(node: ast.AST) -> bool:
+def is_trivial_handler(node: ast.AST) -> bool:
     """Return whether a node is a route handler that consists of one expression."""
     if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
         return False
@@ -60,11 +67,11 @@ def passes_on(node: ast.AST) -> bool:
     return is_handler and len(body) == 1 and isinstance(body[0], ast.Return | ast.Expr)
 
 
-def test_few_handlers_only_pass_on(modules) -> None:
+def test_few_route_handlers_only_forward_a_call(modules) -> None:
     found = [
         f"{path}::{node.name}"
         for path, module in modules.items()
         for node in ast.walk(module)
-        if passes_on(node)
+        if is_trivial_handler(node)
     ]
-    assert len(found) <= MAX_PASSING_ON, f"bind the method itself; see router.py: {found}"
+    assert len(found) <= MAX_TRIVIAL_HANDLERS, f"bind the method itself; see router.py: {found}"

@@ -1,4 +1,4 @@
-"""What the docs point at exists: files, sections and make targets."""
+"""The files, sections, commands and make targets that the docs mention exist."""
 
 import re
 from collections.abc import Iterator
@@ -19,10 +19,10 @@ _VERSION = re.compile(r"\d+(?:\.\d+)+")
 _DECISION = re.compile(r"ADR (\d{4})")
 
 ANNOUNCED: set[str] = set()
-"""Commands that a message names as not there yet."""
+"""Planned commands that messages may mention although they do not exist yet."""
 
 
-def pages(root: Path) -> list[Path]:
+def list_pages(root: Path) -> list[Path]:
     """Return every Markdown page of the project."""
     return [
         *sorted(root.glob("*.md")),
@@ -31,12 +31,12 @@ def pages(root: Path) -> list[Path]:
     ]
 
 
-def anchors(text: str) -> set[str]:
-    """Return the names of a page's sections, as a forge derives them."""
+def list_anchors(text: str) -> set[str]:
+    """Return the link anchors of a Markdown page's headings."""
     return {title for _, title, _ in headings(text)}
 
 
-def broken_links(page: Path) -> Iterator[str]:
+def find_broken_links(page: Path) -> Iterator[str]:
     """Yield the relative links of a page that lead nowhere."""
     for target in _LINK.findall(_FENCE.sub("", page.read_text())):
         if re.match(r"[a-z]+:", target):
@@ -44,12 +44,16 @@ def broken_links(page: Path) -> Iterator[str]:
         name, _, anchor = target.partition("#")
         file = (page.parent / name) if name else page
         is_page = file.suffix == ".md" and file.exists()
-        if not file.exists() or (anchor and is_page and anchor not in anchors(file.read_text())):
+        if not file.exists() or (
+            anchor and is_page and anchor not in list_anchors(file.read_text())
+        ):
             yield target
 
 
-def test_links_lead_somewhere(root: Path) -> None:
-    broken = {page.name: found for page in pages(root) if (found := list(broken_links(page)))}
+def test_docs_have_no_broken_relative_links(root: Path) -> None:
+    broken = {
+        page.name: found for page in list_pages(root) if (found := list(find_broken_links(page)))
+    }
     assert broken == {}
 
 
@@ -58,7 +62,7 @@ def test_make_targets_in_the_docs_exist(root: Path) -> None:
     targets = set(re.findall(r"^([a-z-]+):", rules, re.MULTILINE))
     unknown = {
         f"{page.name}: make {target}"
-        for page in pages(root)
+        for page in list_pages(root)
         if page.parent.name != "workbook"  # its generated lines can begin with the verb "make"
         for target in _MAKE.findall(page.read_text())
         if target not in targets
@@ -66,8 +70,8 @@ def test_make_targets_in_the_docs_exist(root: Path) -> None:
     assert unknown == set()
 
 
-def unknown_commands(text: str, known: set[str]) -> set[str]:
-    """Return the commands of ours a text names that do not exist."""
+def find_unknown_commands(text: str, known: set[str]) -> set[str]:
+    """Return the Strongroom commands that `text` mentions but that are not in `known`."""
     named = {f"{program}{words}" for program, words in _COMMAND.findall(text)}
     first_words = {" ".join(command.split()[:2]) for command in known}
     return {
@@ -78,29 +82,31 @@ def unknown_commands(text: str, known: set[str]) -> set[str]:
     }
 
 
-def sources(root: Path) -> Iterator[Path]:
+def list_sources(root: Path) -> Iterator[Path]:
     """Yield every module of the project's own packages."""
     yield from chain((root / "cluster").rglob("*.py"), (root / "agent").rglob("*.py"))
 
 
 def test_commands_named_in_docs_and_messages_exist(root: Path) -> None:
     known = {*commands(), *ANNOUNCED, "strongroom help"}
-    files = [*pages(root), *sources(root)]
-    unknown = {str(file): unknown_commands(file.read_text(), known) for file in files}
+    files = [*list_pages(root), *list_sources(root)]
+    unknown = {str(file): find_unknown_commands(file.read_text(), known) for file in files}
     assert {name: found for name, found in unknown.items() if found} == {}
 
 
-def test_unknown_command_is_seen() -> None:
+def test_docs_check_detects_unknown_command() -> None:
     text = (
         "`strongroom secret create x`, `strongroom token`, `strongroom`, `strongroom secret shred`"
     )
     known = {"strongroom secret create", "strongroom token ls"}
-    assert unknown_commands(text, known) == {"strongroom secret shred"}
+    assert find_unknown_commands(text, known) == {"strongroom secret shred"}
 
 
 def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> None:
     places = {place for file in shipped_files(root) for place in named_places(file)}
-    decisions = {number for file in sources(root) for number in _DECISION.findall(file.read_text())}
+    decisions = {
+        number for file in list_sources(root) for number in _DECISION.findall(file.read_text())
+    }
     missing = {place for place in places if not place_exists(root, place)}
     missing |= decisions - {page.name[:4] for page in (root / "docs/design/adr").iterdir()}
     assert missing == set()
@@ -114,7 +120,9 @@ def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> Non
         ("cluster/page.html", "<code>docs/how-to/a.md#b-c</code>"),
     ],
 )
-def test_missing_section_is_seen_in_any_shipped_file(tmp_path: Path, name: str, text: str) -> None:
+def test_reference_to_missing_section_is_detected_in_shipped_files(
+    tmp_path: Path, name: str, text: str
+) -> None:
     for path, content in ((name, text), ("docs/how-to/a.md", "# A\n")):
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(content)
@@ -124,7 +132,7 @@ def test_missing_section_is_seen_in_any_shipped_file(tmp_path: Path, name: str, 
     assert place_exists(tmp_path, place)
 
 
-def manual(root: Path) -> dict[str, str]:
+def load_manual(root: Path) -> dict[str, str]:
     """Return the text of each page for users, by its path below docs/."""
     found = {str(page.relative_to(root / "docs")): page for page in (root / "docs").rglob("*.md")}
     apart = ("design/", "workbook/")
@@ -132,7 +140,7 @@ def manual(root: Path) -> dict[str, str]:
 
 
 def test_index_lists_every_page(root: Path) -> None:
-    texts = manual(root)
+    texts = load_manual(root)
     assert set(texts) - {"README.md", *_LINK.findall(texts["README.md"])} == set()
 
 
@@ -146,7 +154,7 @@ def test_each_page_of_the_guide_leads_to_the_next(root: Path) -> None:
 
 
 def test_the_glossary_explains_only_words_that_pages_use(root: Path) -> None:
-    texts = manual(root)
+    texts = load_manual(root)
     entries = re.findall(r"^- \*\*(.+?)\*\*", texts.pop("reference/glossary.md"), re.MULTILINE)
     prose = " ".join(" ".join(texts.values()).lower().split())
     assert entries
@@ -156,14 +164,16 @@ def test_the_glossary_explains_only_words_that_pages_use(root: Path) -> None:
 def test_only_the_pages_on_upgrades_and_formats_name_releases(root: Path) -> None:
     changelog = (root / "CHANGELOG.md").read_text()
     releases = set(re.findall(r"^## \[([\d.]+)\](?! - Unreleased)", changelog, re.MULTILINE))
-    naming = {name for name, text in manual(root).items() if releases & set(_VERSION.findall(text))}
+    naming = {
+        name for name, text in load_manual(root).items() if releases & set(_VERSION.findall(text))
+    }
     assert naming == {"how-to/upgrade.md", "reference/formats.md"}
 
 
 @pytest.mark.parametrize("link", ["gone.md", "page.md#gone", "#gone"])
-def test_broken_link_is_seen(tmp_path: Path, link: str) -> None:
+def test_docs_check_detects_broken_link(tmp_path: Path, link: str) -> None:
     page = tmp_path / "page.md"
     page.write_text(
         f"# A title: here\n[good](#a-title-here) [out](https://example.org) [x]({link})\n"
     )
-    assert list(broken_links(page)) == [link]
+    assert list(find_broken_links(page)) == [link]

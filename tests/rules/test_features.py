@@ -1,4 +1,4 @@
-"""A module's name in a string counts as an import of it, which import-linter does not see."""
+"""Applies the import rules of features to module names in strings, which import-linter misses."""
 
 import ast
 import re
@@ -46,5 +46,5 @@ def test_strings_name_only_features_that_may_be_imported(root, modules):
         ('note("finish the upgrade to get the new features.")', set()),
     ],
 )
-def test_name_in_a_string_is_seen(source, names):
+def test_feature_name_in_string_literal_is_detected(source, names):
     assert list_named_features(ast.parse(source)) == names

@@ -9,8 +9,8 @@ import pytest
 CHECK = Path("tools") / "check_files.py"
 
 
-def check(root: Path, where: Path, *names: str) -> subprocess.CompletedProcess[str]:
-    """Run the file check in `where` on the files named, or on all."""
+def run_file_check(root: Path, where: Path, *names: str) -> subprocess.CompletedProcess[str]:
+    """Run tools/check_files.py in the directory `where`, on the named files or else on all."""
     return subprocess.run(
         [sys.executable, root / CHECK, *names],
         cwd=where,
@@ -21,8 +21,8 @@ def check(root: Path, where: Path, *names: str) -> subprocess.CompletedProcess[s
 
 
 @pytest.mark.usefixtures("git_clone")
-def test_every_file_is_clean(root: Path) -> None:
-    result = check(root, root)
+def test_all_tracked_files_pass_file_check(root: Path) -> None:
+    result = run_file_check(root, root)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
@@ -41,17 +41,21 @@ def test_every_file_is_clean(root: Path) -> None:
         ("return\r\n", "carriage"),
     ],
 )
-def test_bad_file_is_named(root: Path, tmp_path: Path, text: str, problem: str) -> None:
+def test_file_check_reports_bad_file_and_its_problem(
+    root: Path, tmp_path: Path, text: str, problem: str
+) -> None:
     (tmp_path / "bad.txt").write_bytes(text.encode())
     (tmp_path / "good.txt").write_text("a line\n")
-    result = check(root, tmp_path, "good.txt", "bad.txt")
+    result = run_file_check(root, tmp_path, "good.txt", "bad.txt")
     assert result.returncode == 1
     assert "bad.txt" in result.stdout
     assert problem in result.stdout
     assert "good.txt" not in result.stdout
 
 
-def test_long_module_is_named(root: Path, tmp_path: Path) -> None:
+def test_file_check_reports_module_over_900_lines(root: Path, tmp_path: Path) -> None:
     (tmp_path / "cluster").mkdir()
     (tmp_path / "cluster" / "long.py").write_text("pass\n" * 901)
-    assert "split it by what it is about" in check(root, tmp_path, "cluster/long.py").stdout
+    assert (
+        "split it by what it is about" in run_file_check(root, tmp_path, "cluster/long.py").stdout
+    )

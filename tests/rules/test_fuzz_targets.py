@@ -1,5 +1,4 @@
-"""No decoder is without a target: each function that parses is reached by the seeds of one, or is
-named here with the reason why it need not be."""
+"""Every function that parses input is reached by a fuzz target, or is exempted with a reason."""
 
 import ast
 import re
@@ -21,7 +20,7 @@ PARSERS: Final = re.compile(
     r"|\w+\.unpack(_from)?|b64decode|base64\.b64decode|datetime\.fromisoformat|urlsplit"
     r"|(self\._)?(http\.next_event|parser\.feed_data))\("
 )
-"""What turns bytes or text of others into something else."""
+"""Matches calls of library functions that parse bytes or text."""
 STORE: Final = "a record that `records` took, of the sealed store"
 MANAGER: Final = "the answer of a manager whose certificate was checked"
 ENGINE: Final = "the response of the container engine, which is root on the node"
@@ -104,26 +103,26 @@ WITHOUT: Final = {
 
 
 @cache
-def decoders() -> frozenset[str]:
+def find_decoders() -> frozenset[str]:
     """Return `path::qualified name` of each function that calls a parser."""
     found = set()
     for package in ("cluster", "agent"):
         for path in (ROOT / package).rglob("*.py"):
             source, place = path.read_text(), path.relative_to(ROOT).as_posix()
             if PARSERS.search(source) and not place.endswith("_pb2.py"):
-                found |= {f"{place}::{name}" for name in _parsing(ast.parse(source))}
+                found |= {f"{place}::{name}" for name in _list_parsing_functions(ast.parse(source))}
     return frozenset(found)
 
 
-def _parsing(node: ast.AST, prefix: str = "") -> Iterator[str]:
+def _list_parsing_functions(node: ast.AST, prefix: str = "") -> Iterator[str]:
     for child in ast.iter_child_nodes(node):
         if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef):
-            if any(_parses(one) for one in ast.walk(child)):
+            if any(_parses(descendant) for descendant in ast.walk(child)):
                 yield prefix + child.name
         elif isinstance(child, ast.ClassDef):
-            yield from _parsing(child, f"{prefix}{child.name}.")
+            yield from _list_parsing_functions(child, f"{prefix}{child.name}.")
         else:
-            yield from _parsing(child, prefix)
+            yield from _list_parsing_functions(child, prefix)
 
 
 def _parses(node: ast.AST) -> bool:
@@ -142,8 +141,8 @@ def _name(node: ast.expr) -> str:
             return ""
 
 
-def reached() -> set[str]:
-    """Return `path::qualified name` of what the seeds of all targets go through."""
+def trace_fuzz_seeds() -> set[str]:
+    """Run all fuzz seeds, and return `path::qualified name` of each function that they call."""
     found = set()
 
     def note(frame: FrameType, event: str, _: object) -> None:
@@ -164,8 +163,8 @@ def reached() -> set[str]:
 
 
 def test_every_decoder_is_fuzzed() -> None:
-    found = decoders()
-    left = found - reached()
+    found = find_decoders()
+    left = found - trace_fuzz_seeds()
     assert sorted(left - set(WITHOUT)) == [], "give these a target, or the reason why not"
     assert sorted(set(WITHOUT) - left) == [], "these have a target now, or are gone"
 
@@ -178,6 +177,6 @@ def test_every_decoder_is_fuzzed() -> None:
         "cluster/api/bodies.py::decode_body",
     ],
 )
-def test_the_search_finds_decoders(known: str) -> None:
-    """The control: an empty list would be complete as well."""
-    assert known in decoders()
+def test_decoder_search_finds_known_decoders(known: str) -> None:
+    """A search that found nothing would make `test_every_decoder_is_fuzzed` meaningless."""
+    assert known in find_decoders()

@@ -1,4 +1,4 @@
-"""Imports follow the data, the cores are pure, and cryptography stays in its corner."""
+"""Checks which modules may import the manager's code, cryptography and sources of randomness."""
 
 import ast
 import importlib
@@ -33,8 +33,8 @@ SHARED_WITH_THE_AGENT = (
 )
 
 
-def unshared_imports(module: ast.Module) -> list[str]:
-    """Return what a module imports of the manager's package that the agent may not."""
+def find_unshared_imports(module: ast.Module) -> list[str]:
+    """Return a module's imports from `strongroom.cluster` that are forbidden in the agent."""
     return [
         name
         for name in imported_modules(module)
@@ -45,7 +45,7 @@ def unshared_imports(module: ast.Module) -> list[str]:
 
 def test_agent_imports_only_the_shared_modules(modules: Modules) -> None:
     agent = {path: module for path, module in modules.items() if path.startswith("agent/")}
-    strays = [f"{path}: {name}" for path in agent for name in unshared_imports(agent[path])]
+    strays = [f"{path}: {name}" for path in agent for name in find_unshared_imports(agent[path])]
     assert strays == []
     imported = {name for module in agent.values() for name in imported_modules(module)}
     for shared in SHARED_WITH_THE_AGENT:
@@ -61,8 +61,8 @@ def test_agent_imports_only_the_shared_modules(modules: Modules) -> None:
         "if TYPE_CHECKING:\n    from strongroom.cluster.store import view",
     ],
 )
-def test_unshared_import_is_seen(source: str) -> None:
-    assert unshared_imports(ast.parse(source))
+def test_import_of_manager_only_module_is_detected(source: str) -> None:
+    assert find_unshared_imports(ast.parse(source))
 
 
 def test_packages_are_imported_through_strongroom(modules: Modules) -> None:
@@ -77,17 +77,17 @@ def test_packages_are_imported_through_strongroom(modules: Modules) -> None:
 
 
 def test_cryptography_is_called_in_seal_and_pki_only(modules: Modules) -> None:
-    """Elsewhere certificates and keys may be held and encoded, as what seal and pki gave out."""
+    """Other modules may only hold and encode the certificates and keys that seal and pki return."""
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
         if not path.startswith(tuple(CRYPTOGRAPHY_USERS))
-        for name in [*cryptography_imported(module), *curve_calls(module)]
+        for name in [*list_cryptography_imports(module), *list_curve_calls(module)]
     ]
     assert strays == [], "do this in strongroom.cluster.seal or strongroom.cluster.pki"
 
 
-def cryptography_imported(module: ast.Module) -> list[str]:
+def list_cryptography_imports(module: ast.Module) -> list[str]:
     """Return what a module imports of cryptography beyond the types of certificates and keys."""
     return [
         name
@@ -97,8 +97,8 @@ def cryptography_imported(module: ast.Module) -> list[str]:
     ]
 
 
-def curve_calls(module: ast.Module) -> list[str]:
-    """Return the uses of `ec` that are more than a type."""
+def list_curve_calls(module: ast.Module) -> list[str]:
+    """Return the uses of the elliptic curve module `ec`, except its key types."""
     return [
         ast.unparse(node)
         for node in nodes_of(module, ast.Attribute)
@@ -106,17 +106,17 @@ def curve_calls(module: ast.Module) -> list[str]:
     ]
 
 
-def test_signing_is_seen() -> None:
+def test_cryptography_check_detects_signature_verification() -> None:
     module = ast.parse(
         "from cryptography import x509\nfrom cryptography.exceptions import InvalidSignature\n"
         "key: ec.EllipticCurvePublicKey\nkey.verify(signature, data, ec.ECDSA(SHA256()))\n"
     )
-    assert cryptography_imported(module) == ["cryptography.exceptions.InvalidSignature"]
-    assert curve_calls(module) == ["ec.ECDSA"]
+    assert list_cryptography_imports(module) == ["cryptography.exceptions.InvalidSignature"]
+    assert list_curve_calls(module) == ["ec.ECDSA"]
 
 
-def test_only_system_reads_time_and_randomness(modules: Modules) -> None:
-    """Ruff bars the calls; this bars the modules that serve nothing else."""
+def test_only_system_module_imports_sources_of_randomness(modules: Modules) -> None:
+    """Ruff bans single calls. This test bans the whole modules `random`, `secrets` and `uuid`."""
     strays = [
         f"{path}: {name}"
         for path, module in modules.items()
@@ -129,16 +129,15 @@ def test_only_system_reads_time_and_randomness(modules: Modules) -> None:
 
 
 @pytest.mark.parametrize("package", ["agent", "cluster"])
-def test_package_names_are_this_distributions(package: str) -> None:
-    """The tests import this installation's packages, and no other distribution shares the name."""
+def test_packages_are_imported_from_this_installation_only(package: str) -> None:
     file = importlib.import_module(f"strongroom.{package}").__file__
     assert file is not None
-    assert Path(file).parents[2] == installed_at(metadata.distribution("strongroom"))
+    assert Path(file).parents[2] == find_install_directory(metadata.distribution("strongroom"))
     others = set(metadata.packages_distributions().get("strongroom", ())) - {"strongroom"}
     assert others == set()
 
 
-def installed_at(distribution: metadata.Distribution) -> Path:
+def find_install_directory(distribution: metadata.Distribution) -> Path:
     """Return the directory the packages lie in: the checkout where the install is editable."""
     origin = json.loads(distribution.read_text("direct_url.json") or "{}")
     if origin.get("dir_info", {}).get("editable"):
@@ -147,11 +146,11 @@ def installed_at(distribution: metadata.Distribution) -> Path:
 
 
 @pytest.mark.parametrize("package", ["agent", "cluster"])
-def test_package_is_typed(root: Path, package: str) -> None:
+def test_package_has_py_typed_marker(root: Path, package: str) -> None:
     assert (root / package / "py.typed").is_file()
 
 
-def test_imports_inside_functions_are_seen() -> None:
+def test_imports_inside_functions_are_detected() -> None:
     module = ast.parse(
         "from typing import TYPE_CHECKING\n"
         "if TYPE_CHECKING:\n    import ssl\n"

@@ -49,12 +49,12 @@ def test_every_folder_of_tests_is_run_by_a_tier(root: Path) -> None:
     assert {
         folder.as_posix()
         for folder in folders
-        if named.isdisjoint(one.as_posix() for one in (folder, *folder.parents))
+        if named.isdisjoint(ancestor.as_posix() for ancestor in (folder, *folder.parents))
     } == set()
 
 
-def test_long_variants_lie_where_a_part_runs_them(root: Path) -> None:
-    """`make test` leaves them out, so in any other folder they would never run."""
+def test_tests_marked_long_are_in_folders_that_long_mk_runs(root: Path) -> None:
+    """`make test` skips tests marked `long`, so in any other folder they would never run."""
     commands = re.findall(r"-m long (.*)", (root / "tests/long.mk").read_text())
     folders = [root / name for name in " ".join(commands).split()]
     assert [

@@ -1,4 +1,4 @@
-"""Metrics, their reference, the alerts and their pages are one thing."""
+"""The metrics in the code, their reference, the alert rules and the runbooks agree."""
 
 import ast
 import re
@@ -17,14 +17,14 @@ from strongroom.cluster.features.metrics import counters as metrics
 from strongroom.cluster.features.metrics import gauges
 from strongroom.cluster.protocol.admin import State
 from tests.harness.documentation.pages import headings, section
-from tests.rules.alert_rules import Documented, faults, reference, samples
+from tests.rules.alert_rules import DocumentedMetric, expand_series, find_faults, parse_reference
 
 _NAME = re.compile(r"\bstrongroom_[a-z_]+")
 _TOTAL = {"counter": "_total"}
 
 
-def _counted() -> Iterable[Metric]:
-    """Return what a manager and an agent count, as their registries hold it."""
+def _collect_metrics() -> Iterable[Metric]:
+    """Yield the metrics in the Prometheus registries of a manager and an agent."""
     of_manager = metrics.Metrics()
     of_manager.request("api", "GET", "/", 200, 0.0)
     of_manager.refusing("api", Refused)
@@ -38,11 +38,13 @@ def _counted() -> Iterable[Metric]:
     yield from exposition.AgentCollector(Counters(), standing).collect()
 
 
-def _read() -> Iterable[tuple[str, frozenset[str]]]:
-    """Return name and label of each reading in the source of the gauges."""
+def _parse_gauges() -> Iterable[tuple[str, frozenset[str]]]:
+    """Yield the name and labels of each gauge that the source of `gauges` defines."""
     tree = ast.parse(Path(gauges.__file__).read_text())
     for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
-        texts = [one.value if isinstance(one, ast.Constant) else None for one in call.args]
+        texts = [
+            argument.value if isinstance(argument, ast.Constant) else None for argument in call.args
+        ]
         if isinstance(call.func, ast.Name) and texts and isinstance(texts[0], str):
             if call.func.id == "_make_gauge":
                 yield f"strongroom_{texts[0]}", frozenset()
@@ -51,19 +53,19 @@ def _read() -> Iterable[tuple[str, frozenset[str]]]:
                 yield texts[0], frozenset(str(label).split(",") if label else [])
 
 
-def _in_code() -> dict[str, tuple[str, frozenset[str]]]:
-    """Return type and labels of every metric by the name that a reader looks for."""
-    found = {name: ("gauge", labels) for name, labels in _read()}
-    for one in _counted():
-        if not one.name.startswith("strongroom_"):
+def _list_exported_metrics() -> dict[str, tuple[str, frozenset[str]]]:
+    """Return the type and labels of every metric, by its exported name."""
+    found = {name: ("gauge", labels) for name, labels in _parse_gauges()}
+    for metric in _collect_metrics():
+        if not metric.name.startswith("strongroom_"):
             continue
-        labels = frozenset().union(*(sample.labels for sample in one.samples)) - {"le"}
-        found[one.name + _TOTAL.get(one.type, "")] = one.type, labels
+        labels = frozenset().union(*(sample.labels for sample in metric.samples)) - {"le"}
+        found[metric.name + _TOTAL.get(metric.type, "")] = metric.type, labels
     return found
 
 
-def _rules(root: Path) -> dict[str, str]:
-    """Return each rule of the file by the alert's name, without its indent."""
+def _load_rules(root: Path) -> dict[str, str]:
+    """Return the unindented YAML text of each alert rule, by the alert's name."""
     text = (root / "docs/how-to/alerts/strongroom.rules.yml").read_text()
     rules = {}
     for part in text.split("      - alert: ")[1:]:
@@ -75,15 +77,15 @@ def _rules(root: Path) -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def page(root: Path) -> str:
-    """Return the reference."""
+    """The text of the manual's section on metrics."""
     return section(root / "docs/how-to", "alerts/README#metrics")
 
 
 def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:
-    code = _in_code()
+    code = _list_exported_metrics()
     documented = {
-        name: (one.kind, one.labels)
-        for name, one in reference(page).items()
+        name: (metric.kind, metric.labels)
+        for name, metric in parse_reference(page).items()
         if name.startswith("strongroom_")
     }
     assert len(documented) > 40
@@ -94,26 +96,25 @@ def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:
 def test_reference_has_every_reason_of_a_refusal(page: str) -> None:
     table, _, _ = page.partition("| reason |")[2].partition("\n\n")
     named = {name for line in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", line)}
-    assert named == {one.value for one in Refused}
+    assert named == {reason.value for reason in Refused}
 
 
-def test_rules_name_what_the_reference_has_and_use_it_as_its_type(root: Path, page: str) -> None:
-    """Each metric, label and value of a rule. What a rule says of samples is not tried here."""
-    known, rules = samples(reference(page)), _rules(root)
+def test_alert_rules_use_documented_metrics_labels_and_types(root: Path, page: str) -> None:
+    known, rules = expand_series(parse_reference(page)), _load_rules(root)
     assert len(rules) > 10
     wrong = {}
     for name, rule in rules.items():
         (expression,) = re.findall(r"^  expr: (.*)$", rule, re.MULTILINE)
-        if found := faults(expression, known):
+        if found := find_faults(expression, known):
             wrong[name] = found
     assert wrong == {}
 
 
 def test_each_state_of_a_manager_that_does_not_serve_has_an_alert(root: Path) -> None:
-    """None is left out: also who scrapes an empty manager expects a cluster on it."""
+    """Even an uninitialised manager alerts, because a monitored manager is expected to serve."""
     named = {
         state
-        for rule in _rules(root).values()
+        for rule in _load_rules(root).values()
         for states in re.findall(r'strongroom_manager_state{state=~?"([a-z|]+)"}', rule)
         for state in states.split("|")
         if states != State.SERVING
@@ -121,16 +122,16 @@ def test_each_state_of_a_manager_that_does_not_serve_has_an_alert(root: Path) ->
     assert named == set(State) - {State.SERVING}
 
 
-def test_alert_for_authorities_comes_when_doctor_warns(root: Path) -> None:
-    rule = _rules(root)["StrongroomAuthorityEnding"]
+def test_ca_expiry_alert_has_same_threshold_as_doctor(root: Path) -> None:
+    rule = _load_rules(root)["StrongroomAuthorityEnding"]
     (days,) = re.findall(r"< (\d+) \* 86400$", rule, re.MULTILINE)
     assert int(days) * DAY_S == AUTHORITY_SOON_S
 
 
 KNOWN = {
-    "up": Documented("gauge", frozenset(), ""),
-    "a_total": Documented("counter", frozenset({"reason"}), "rate, body"),
-    "b": Documented("gauge", frozenset({"state"}), "down, ready"),
+    "up": DocumentedMetric("gauge", frozenset(), ""),
+    "a_total": DocumentedMetric("counter", frozenset({"reason"}), "rate, body"),
+    "b": DocumentedMetric("gauge", frozenset({"state"}), "down, ready"),
 }
 
 
@@ -153,21 +154,21 @@ KNOWN = {
         ("5 > 4", "no metric"),
     ],
 )
-def test_wrong_expression_is_seen(expression: str, fault: str) -> None:
-    found = faults(expression, KNOWN)
+def test_mistake_in_alert_expression_is_detected(expression: str, fault: str) -> None:
+    found = find_faults(expression, KNOWN)
     assert fault in found if fault else found == []
 
 
-def test_each_alert_has_a_section(root: Path) -> None:
+def test_each_alert_links_to_its_runbook_section(root: Path) -> None:
     page = "docs/how-to/alerts/README.md"
-    rules = _rules(root)
+    rules = _load_rules(root)
     for name, rule in rules.items():
         assert re.findall(r"runbook: (\S+)$", rule, re.MULTILINE) == [f"{page}#{name.lower()}"]
     titles = {title for _, title, _ in headings((root / page).read_text())}
     assert {name.lower() for name in rules} <= titles
 
 
-def test_documented_command_gives_each_alert_the_address_of_its_section(root: Path) -> None:
+def test_documented_sed_command_gives_each_alert_a_runbook_url(root: Path) -> None:
     alerts = root / "docs/how-to/alerts"
     (command,) = re.findall(
         r"`sed -i ('.*') strongroom.rules.yml`", (alerts / "README.md").read_text()
@@ -176,4 +177,4 @@ def test_documented_command_gives_each_alert_the_address_of_its_section(root: Pa
     changed = subprocess.run(argv, capture_output=True, text=True, check=True).stdout
     page = "https://HOST/docs/how-to/alerts/README.md"
     linked = re.findall(rf"^ +runbook_url: {re.escape(page)}#(\w+)$", changed, re.MULTILINE)
-    assert linked == [name.lower() for name in _rules(root)]
+    assert linked == [name.lower() for name in _load_rules(root)]

@@ -1,4 +1,4 @@
-"""The lists of `make mutants` fit the code and the tests."""
+"""The files, functions and tests that the configuration of `make mutants` lists still exist."""
 
 import pytest
 
@@ -18,11 +18,13 @@ def test_every_harmless_mutant_exists_and_has_a_reason(mutants: list[Mutant]) ->
     assert all(harmless.values())
 
 
-def test_every_file_of_the_seal_is_listed_and_every_pattern_finds_tests() -> None:
+def test_mutant_targets_cover_seal_package_and_name_existing_tests() -> None:
     seal = {f"cluster/seal/{path.name}" for path in targets.ROOT.glob("cluster/seal/[a-z]*.py")}
     assert seal <= targets.TESTS.keys()
     patterns = " ".join(group for groups in targets.TESTS.values() for group in groups).split()
-    assert [one for one in patterns if not any((targets.ROOT / "tests").glob(one))] == []
+    assert [
+        pattern for pattern in patterns if not any((targets.ROOT / "tests").glob(pattern))
+    ] == []
 
 
 def test_every_listed_function_has_mutants(mutants: list[Mutant]) -> None:

@@ -1,4 +1,4 @@
-"""What goes into the wheel, the source archive and the images: all that they need, and no key."""
+"""The wheel, the source archive and the images contain all required files, and no key."""
 
 import ast
 import re
@@ -24,8 +24,8 @@ CHECKOUT_ONLY = ("lab/README.md", "lab/compose/", "lab/raftos/requirements.in")
 
 
 @pytest.mark.usefixtures("git_clone")
-def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Path) -> None:
-    """From a tree without .gitignore, as an unpacked release or a build context is."""
+def test_wheel_and_sdist_contain_project_files_and_no_stray_key(root: Path, tmp_path: Path) -> None:
+    """The test builds without .gitignore, which releases and build contexts also lack."""
     tree = tmp_path / "tree"
     ours = {path.as_posix() for path in known_files(root) if path.parts[0] in SHIPPED}
     ours = {name for name in ours if not name.startswith(CHECKOUT_ONLY)}
@@ -40,7 +40,7 @@ def test_archives_have_every_file_of_ours_and_no_other(root: Path, tmp_path: Pat
         in_wheel = {name.removeprefix("strongroom/") for name in wheel.namelist()}
     with tarfile.open(next(SdistBuilder(str(tree)).build(**options))) as archive:
         in_archive = {
-            one.name.partition("/")[2]: archive.extractfile(one).read() for one in archive
+            member.name.partition("/")[2]: archive.extractfile(member).read() for member in archive
         }
     assert [name for name, content in in_archive.items() if CANARY in content] == []
     advice = "allow it in `exclude` of [tool.hatch.build]"
@@ -55,7 +55,7 @@ def test_shipped_manual_links_to_shipped_files_only(root: Path) -> None:
         f"{page.name}: {target}"
         for page in (*(root / "docs").rglob("*.md"), root / "CHANGELOG.md")
         for target in re.findall(r"\]\((?![a-z]+:)([^)#\s]+)", page.read_text())
-        if not any((page.parent / target).resolve().is_relative_to(one) for one in shipped)
+        if not any((page.parent / target).resolve().is_relative_to(path) for path in shipped)
     ]
     assert strays == [], (
         "the package has docs/ and the changelog only; name the file without a link"

@@ -1,4 +1,4 @@
-"""The planted bugs still fit the product: one that cannot be planted proves nothing."""
+"""The bugs that are planted to validate the fault search still apply to the current source."""
 
 import subprocess
 from pathlib import Path
@@ -12,8 +12,8 @@ from tests.search.faults.nemesis import FAULTS
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_bug_can_be_planted(mutant: Mutant) -> None:
-    """Whoever changes these lines plants the bug anew (`make faults-mutants ARGS=NAME`)."""
+def test_planted_bug_still_applies_to_source(mutant: Mutant) -> None:
+    """If this fails, update the bug's edits, and run `make faults-mutants ARGS=NAME`."""
     assert stale_replacements(mutant.edits) == []
     for file in {file for file, _, _ in mutant.edits}:
         text = (ROOT / file).read_text()
@@ -24,21 +24,22 @@ def test_a_bug_can_be_planted(mutant: Mutant) -> None:
         assert any(fault.startswith(kind) for fault in FAULTS), kind
 
 
-def test_what_is_recorded_was_found_of_planted_bugs() -> None:
+def test_recorded_results_name_only_existing_planted_bugs() -> None:
     """docs/design/reliability.md says how new results are recorded."""
-    assert set(load()) <= {one.name for one in MUTANTS}
+    assert set(load()) <= {mutant.name for mutant in MUTANTS}
 
 
-def test_a_copy_without_a_bug_is_the_product(tmp_path: Path) -> None:
-    """The control differs from a mutant by the bug alone."""
+def test_planting_a_bug_changes_only_the_files_it_edits(tmp_path: Path) -> None:
     mutant = MUTANTS[0]
     plant(None, ROOT, tmp_path / "control")
     plant(mutant, tmp_path / "control", tmp_path / "mutant")
-    files = [one.relative_to(tmp_path / "control") for one in (tmp_path / "control").rglob("*.py")]
+    files = [
+        path.relative_to(tmp_path / "control") for path in (tmp_path / "control").rglob("*.py")
+    ]
     differ = {
-        str(one)
-        for one in files
-        if (tmp_path / "control" / one).read_bytes() != (tmp_path / "mutant" / one).read_bytes()
+        str(path)
+        for path in files
+        if (tmp_path / "control" / path).read_bytes() != (tmp_path / "mutant" / path).read_bytes()
     }
     assert differ == {file for file, _, _ in mutant.edits}
 
@@ -57,9 +58,11 @@ def test_a_replacement_that_no_longer_applies_is_refused(tmp_path: Path) -> None
 
 
 def test_every_kind_of_process_loads_the_planted_bug(tmp_path: Path) -> None:
-    """Both programs, and Python with -I, each without an environment and in another directory."""
+    """Each process starts with an empty environment, outside the copied source tree."""
     planted = 'raise SystemExit("planted")\ndef main('
-    edits = tuple((f"{one}/cli/main.py", "def main(", planted) for one in ("cluster", "agent"))
+    edits = tuple(
+        (f"{package}/cli/main.py", "def main(", planted) for package in ("cluster", "agent")
+    )
     python = plant(Mutant("exits", "", edits, ""), ROOT, tmp_path)
     for command in (
         [python.with_name("strongroom")],

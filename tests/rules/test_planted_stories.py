@@ -1,4 +1,4 @@
-"""The planted bugs still fit the product, and the processes of a story run them."""
+"""The bugs that are planted to validate the random searches still apply, and get imported."""
 
 import subprocess
 
@@ -16,12 +16,12 @@ PRINT_SOURCE = (
 
 
 @pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS | NODE_BUGS)
-def test_a_bug_can_be_planted(name):
-    """Whoever changes these lines plants the bug again, and searches for it with ARGS=NAME."""
+def test_planted_bug_still_applies_to_source(name):
+    """If this fails, update the bug's edits, and run its search again with ARGS=NAME."""
     assert stale_replacements((BUGS | SIMULATED_BUGS | NODE_BUGS)[name].edits) == []
 
 
-def test_the_copy_imports_every_planted_module(tmp_path):
+def test_python_of_planted_tree_imports_the_edited_modules(tmp_path):
     edits = [edit for bug in BUGS.values() for edit in bug.edits]
     python = plant_tree(edits, tmp_path)
     files = sorted({file for file, _, _ in edits})

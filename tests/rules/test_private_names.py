@@ -7,7 +7,7 @@ import pkgutil
 from tests.rules.imports import imported_modules
 
 DOCUMENTED = {"_asdict", "_exit", "_fields", "_replace"}
-"""Public despite the underscore: of `os`, and of named tuples."""
+"""Names in `os` and in named tuples that are public despite their underscore."""
 
 FALLS_BACK = {
     # place: what happens without the name. tests/unit/cli/test_main_private_names.py runs that.
@@ -106,7 +106,7 @@ def test_private_names_of_other_packages_have_a_fallback(root, modules):
     assert set(FALLS_BACK) - found == set(), "no longer used: take it off the list"
 
 
-def test_each_way_to_a_private_name_is_seen():
+def test_every_form_of_private_name_access_is_detected():
     source = """
 import argparse, _ssl
 from asyncio.base_events import _run_until_complete_cb

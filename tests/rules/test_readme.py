@@ -1,4 +1,4 @@
-"""The README's recording shows what the README promises. `make recording` renews it."""
+"""Checks the animated terminal recording in the README, which `make recording` creates."""
 
 import re
 from xml.etree import ElementTree as ET
@@ -21,23 +21,23 @@ def list_last_screen(svg):
     starts = dict(re.findall(r"@keyframes (\w+) .* ([\d.]+)% \{ visibility: visible", svg))
     picture = ET.fromstring(svg)  # noqa: S314  # our own file
     return [
-        ("".join(line.itertext()), float(starts[line.get("id")]) / 100 * duration_of(svg))
+        ("".join(line.itertext()), float(starts[line.get("id")]) / 100 * parse_duration(svg))
         for line in picture.iterfind("*[@class='line']")
     ]
 
 
-def duration_of(svg):
+def parse_duration(svg):
     (seconds,) = re.findall(r"animation: ([\d.]+)s", svg)
     return float(seconds)
 
 
-def test_recording_follows_the_two_commands(root):
+def test_readme_shows_recording_after_make_lab_and_make_test(root):
     opening = (root / "README.md").read_text().partition("\n## ")[0]
     assert re.search(rf"(?s)\nmake lab .*\nmake test .*<img src=.{RECORDING}. alt=.\w", opening)
 
 
 def test_recording_is_short_and_small(svg):
-    assert duration_of(svg) <= 30
+    assert parse_duration(svg) <= 30
     assert len(svg.encode()) < 300_000
 
 
@@ -45,13 +45,13 @@ def test_recording_needs_nothing_that_an_img_element_blocks(svg):
     assert re.findall(r"<script|<foreignObject|href=|url\(|@import", svg) == []
 
 
-def test_recording_moves_only_on_the_screen_of_a_reader_who_allows_it(svg):
+def test_recording_is_not_animated_in_print_or_with_reduced_motion(svg):
     always, _, moving = svg.partition("@media screen and (prefers-reduced-motion: no-preference)")
     assert "animation" in moving
     assert "animation" not in always
 
 
-def test_readme_asks_for_the_still_in_print(root, svg):
+def test_printed_readme_uses_still_image_of_recording(root, svg):
     source = rf'<source media="print\b[^"]*" srcset="{RECORDING}#(\w+)">'
     (name,) = re.findall(source, (root / "README.md").read_text())
     assert re.match(rf'<svg [^>]*id="{name}"', svg)
@@ -80,7 +80,7 @@ def test_recording_shows_no_path(svg):
     assert "/" not in "".join(ET.fromstring(svg).itertext())  # noqa: S314  # our own file
 
 
-def test_progress_display_is_played_and_left_out_of_the_still():
+def test_progress_lines_are_animated_but_absent_from_still_image():
     received = [(0, "$ go\r\n"), (1, "\r\x1b[Jone\r\ntwo\x1b[1A\r"), (2, "\r\x1b[Jdone <1>\r\n")]
     svg = draw("title", [Transcript("heading", received)], 4)
     assert list_last_screen(svg) == [("$ go", 0), ("done <1>", 2)]
@@ -95,7 +95,7 @@ def test_progress_display_is_played_and_left_out_of_the_still():
         ((9, "logging in with battery-staple\r\n"), "silent"),
     ],
 )
-def test_recorder_refuses_a_program_that_was_disturbed(last, fault):
+def test_recorder_fails_if_demo_program_stalls_exits_or_misses_value(last, fault):
     received = [
         (0, "$ go\r\nlogging in with hunter2\r\n"),
         (3, "logging in with correct-horse\r\n"),

@@ -264,7 +264,7 @@ def takes(module: ast.Module, names: set[str]) -> bool:
 
 
 @pytest.mark.parametrize("what", WAYS)
-def test_only_listed_modules_take_a_value_or_key(modules: Modules, what: str) -> None:
+def test_only_listed_modules_access_secret_values_or_keys(modules: Modules, what: str) -> None:
     listed = {f"cluster/{path}" for path in MAY_TAKE[what]}
     found = {path for path, module in modules.items() if takes(module, WAYS[what])}
     assert found - listed == set(), f"takes {what}: use less, or justify it in MAY_TAKE"
@@ -283,13 +283,13 @@ def test_only_listed_modules_take_a_value_or_key(modules: Modules, what: str) ->
         "match record:\n    case AuthorityRecord(private_key=key): pass",
     ],
 )
-def test_taking_is_seen(line: str) -> None:
+def test_every_form_of_key_or_value_access_is_detected(line: str) -> None:
     names = set().union(*WAYS.values())
     assert takes(ast.parse(line), names)
     assert not takes(ast.parse("store.key_epoch, record.certificate, name.encode()"), names)
 
 
-def test_only_listed_modules_reveal(modules: Modules) -> None:
+def test_only_listed_modules_call_reveal(modules: Modules) -> None:
     found = {path for path, module in modules.items() if reveals(module)}
     assert found - set(MAY_REVEAL) == set(), "a new way out for secrets: justify it in MAY_REVEAL"
     assert set(MAY_REVEAL) - found == set(), "no longer reveals: take it off the list"
@@ -305,7 +305,7 @@ def test_only_secret_bytes_touches_its_buffer(modules: Modules) -> None:
     assert strays == MAY_TOUCH_THE_BUFFER
 
 
-def test_detour_is_seen() -> None:
+def test_indirect_use_of_reveal_is_detected() -> None:
     assert reveals(ast.parse("way_out = secret.reveal"))
     assert reveals(ast.parse("getattr(secret, 'reveal')()"))
     assert not reveals(ast.parse("secret.wipe()"))

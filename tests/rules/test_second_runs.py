@@ -1,4 +1,4 @@
-"""The table of second runs has every command of both programs."""
+"""Every command is in the table that says what happens when the command is run twice."""
 
 import ast
 
@@ -9,7 +9,7 @@ from tests.harness.repetition.judge import find_command, list_commands
 from tests.harness.repetition.rows import Row
 
 
-def test_every_command_is_in_exactly_one_part_of_the_table():
+def test_repetition_table_lists_every_command_exactly_once():
     scenes = (*table.SIMULATED.values(), *table.ON_PROCESSES.values())
     rows = {find_command(step.line) for scene in scenes for step in scene if isinstance(step, Row)}
     listed = [*rows, *table.ELSEWHERE, *table.KEEP_RUNNING, *table.CHANGE_NOTHING]
@@ -17,7 +17,7 @@ def test_every_command_is_in_exactly_one_part_of_the_table():
 
 
 @pytest.mark.parametrize("command", table.ELSEWHERE)
-def test_named_test_runs_its_command_twice(root, command):
+def test_each_test_cited_in_repetition_table_runs_its_command_twice(root, command):
     path, name = table.ELSEWHERE[command]
     module = ast.parse((root / "tests" / path).read_text())
     (test,) = (node for node in module.body if getattr(node, "name", "") == name)

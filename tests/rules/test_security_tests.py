@@ -6,7 +6,7 @@ from pathlib import Path
 PLACE = re.compile(r"`(tests/[\w/]+\.py)(?:::(\w+))?`")
 
 
-def test_every_test_that_is_named_exists(root: Path) -> None:
+def test_every_test_cited_in_security_tests_page_exists(root: Path) -> None:
     named = PLACE.findall((root / "docs" / "design" / "security-tests.md").read_text())
     assert len(named) > 30
     missing = [

@@ -1,4 +1,4 @@
-"""Manual pages and completion: what is generated works in the programs that read it."""
+"""The generated man pages and completion scripts work in groff, bash, zsh and fish."""
 
 import shutil
 import subprocess
@@ -37,7 +37,7 @@ TRIED = [
 ]
 
 
-def offered(shell: str, program: str) -> set[str]:
+def run_completion(shell: str, program: str) -> set[str]:
     done = subprocess.run([shell, "-c", program], capture_output=True, text=True, check=False)
     assert done.returncode == 0
     assert done.stderr == ""
@@ -45,19 +45,23 @@ def offered(shell: str, program: str) -> set[str]:
 
 
 @pytest.mark.parametrize(("words", "some", "never"), TRIED)
-def test_bash_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
+def test_bash_completes_commands_flags_and_choices(
+    root: Path, words: str, some: set[str], never: set[str]
+) -> None:
     file = root / "packaging" / "completion" / "strongroom.bash"
-    found = offered("bash", BASH.format(file=file, words=words))
+    found = run_completion("bash", BASH.format(file=file, words=words))
     assert some <= found
     assert not never & found
 
 
 @pytest.mark.skipif(shutil.which("zsh") is None, reason="no zsh")
 @pytest.mark.parametrize(("words", "some", "never"), TRIED)
-def test_zsh_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
-    """Of what it is given the shell itself leaves out what does not begin with the word."""
+def test_zsh_completes_commands_flags_and_choices(
+    root: Path, words: str, some: set[str], never: set[str]
+) -> None:
+    """The script may offer words with another prefix, because zsh filters them itself."""
     file = root / "packaging" / "completion" / "_strongroom"
-    found = offered("zsh", ZSH.format(file=file, words=words))
+    found = run_completion("zsh", ZSH.format(file=file, words=words))
     assert some <= found
     if words.endswith("''"):
         assert not never & found
@@ -65,27 +69,29 @@ def test_zsh_completes(root: Path, words: str, some: set[str], never: set[str]) 
 
 @pytest.mark.skipif(shutil.which("fish") is None, reason="no fish")
 @pytest.mark.parametrize(("words", "some", "never"), TRIED)
-def test_fish_completes(root: Path, words: str, some: set[str], never: set[str]) -> None:
+def test_fish_completes_commands_flags_and_choices(
+    root: Path, words: str, some: set[str], never: set[str]
+) -> None:
     file = root / "packaging" / "completion" / "strongroom.fish"
     typed = words.removesuffix("''")
-    found = offered("fish", f"source '{file}'; complete -C'{typed}'")
+    found = run_completion("fish", f"source '{file}'; complete -C'{typed}'")
     assert some <= found
     assert not never & found
 
 
 def complete(root: Path, shell: str, words: str) -> set[str]:
-    """Return what a shell offers at the end of a line."""
+    """Return the completions that a shell offers at the end of the command line `words`."""
     directory = root / "packaging" / "completion"
     if shell == "fish":
         line = words.removesuffix("''")
-        return offered(shell, f"source '{directory}/strongroom.fish'; complete -C'{line}'")
+        return run_completion(shell, f"source '{directory}/strongroom.fish'; complete -C'{line}'")
     program, name = (BASH, "strongroom.bash") if shell == "bash" else (ZSH, "_strongroom")
-    return offered(shell, program.format(file=directory / name, words=words))
+    return run_completion(shell, program.format(file=directory / name, words=words))
 
 
 @pytest.fixture
 def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The place of a program `strongroom`, whose answers a test chooses."""
+    """An empty executable named `strongroom`, into which a test writes its own script."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "bin").mkdir()
     (path := tmp_path / "bin" / "strongroom").touch(0o755)
@@ -93,7 +99,7 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_names_come_from_the_typed_program_and_are_never_run(
+def test_completion_gets_names_from_program_and_never_executes_them(
     root: Path, program: Path, shell: str
 ) -> None:
     program.write_text("#!/bin/sh\ncat >asked; printf '%s\\n' db 'd$(>ran)' 'd`>ran`' 'd;>ran'")
@@ -104,7 +110,7 @@ def test_names_come_from_the_typed_program_and_are_never_run(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_context_is_completed_by_its_name_and_never_by_a_command(
+def test_context_flag_completes_context_names_and_no_commands(
     root: Path, program: Path, shell: str
 ) -> None:
     program.write_text("#!/bin/sh\necho prod")
@@ -134,14 +140,15 @@ def test_the_command_prints_the_completion_of_a_shell(root: Path, shell: str, na
     assert printed == (root / "packaging" / "completion" / name).read_bytes()
 
 
-def test_the_wheel_brings_what_pages_and_messages_name(root: Path, tmp_path: Path) -> None:
-    """Manual pages, completion, units, launchers and docs/, below the installation's prefix."""
+def test_wheel_contains_man_pages_completion_units_and_docs(root: Path, tmp_path: Path) -> None:
     wheel = next(WheelBuilder(str(root)).build(directory=str(tmp_path), versions=["standard"]))
     with zipfile.ZipFile(wheel) as archive:
         inside = {name.partition(".data/data/")[2] or name for name in archive.namelist()}
     assert {f"share/man/man1/{page.name}" for page in (root / "packaging/man").iterdir()} <= inside
     for kind in ("bin", "systemd"):
-        brought = {f"packaging/{kind}/{one.name}" for one in (root / "packaging" / kind).iterdir()}
+        brought = {
+            f"packaging/{kind}/{file.name}" for file in (root / "packaging" / kind).iterdir()
+        }
         assert {f"share/strongroom/{name}" for name in brought} <= inside
     pages = {page.relative_to(root) for page in (root / "docs").rglob("*.md")}
     assert {f"share/doc/strongroom/{page}" for page in pages} <= inside
@@ -157,7 +164,7 @@ def test_every_command_has_a_manual_page(root: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("groff") is None, reason="no groff")
-def test_roff_takes_every_page_without_a_warning(root: Path) -> None:
+def test_groff_renders_every_man_page_without_warning(root: Path) -> None:
     pages = sorted(map(str, (root / "packaging" / "man").glob("*.1")))
     for page in pages:
         done = subprocess.run(
@@ -168,7 +175,7 @@ def test_roff_takes_every_page_without_a_warning(root: Path) -> None:
         assert done.stderr == ""
 
 
-def test_no_page_is_left_of_a_command_that_is_gone(root: Path) -> None:
+def test_no_man_page_exists_for_removed_command(root: Path) -> None:
     nouns = {command.split()[1] for command in commands() if command.startswith("strongroom ")}
     expected = {"strongroom", "strongroom-agent", *(f"strongroom-{noun}" for noun in nouns)}
     assert {page.stem for page in (root / "packaging" / "man").glob("*")} == expected

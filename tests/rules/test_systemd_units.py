@@ -1,4 +1,4 @@
-"""The units for systemd: it reads them, finds them closed, and what they start exists."""
+"""The systemd units are valid and hardened, and start commands that exist."""
 
 import re
 import shutil
@@ -11,8 +11,10 @@ from tools.docs_commands import commands
 
 UNITS = ("strongroom-manager.service", "strongroom-agent.service")
 EXPOSURE = {"strongroom-manager.service": 2.0, "strongroom-agent.service": 6.5}
-"""What systemd makes of the settings, from 0 to 10. The agent mounts for the whole machine, so all
-that would give it a mount namespace of its own is missing, and counted against it."""
+"""The highest allowed score of `systemd-analyze security` for each unit, from 0 to 10.
+
+The agent scores worse: its mounts must be visible to the host, so it cannot have a mount namespace.
+"""
 NAMESPACED = re.compile(
     r"^(Protect(System|Home|Kernel\w+|ControlGroups|Clock|Proc)|Private(Tmp|Devices|Mounts|Users)"
     r"|ReadOnlyPaths|ReadWritePaths|InaccessiblePaths|TemporaryFileSystem|Bind\w*Paths|RootDirectory"
@@ -22,21 +24,23 @@ NAMESPACED = re.compile(
 systemd = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd")
 
 
-def unit(root: Path, name: str) -> str:
+def read_unit(root: Path, name: str) -> str:
     return (root / "packaging" / "systemd" / name).read_text()
 
 
-def installed(root: Path, name: str, directory: Path) -> Path:
-    """Return a copy whose programs exist: as if the package were installed where it says."""
+def install_unit(root: Path, name: str, directory: Path) -> Path:
+    """Copy a unit into `directory`, with `true` as its program so that systemd finds one."""
     copy = directory / name
-    copy.write_text(unit(root, name).replace("/opt/strongroom/bin/", f"{shutil.which('true')} "))
+    copy.write_text(
+        read_unit(root, name).replace("/opt/strongroom/bin/", f"{shutil.which('true')} ")
+    )
     return copy
 
 
 @systemd
 @pytest.mark.parametrize("name", UNITS)
-def test_systemd_reads_the_unit_without_a_word(root: Path, name: str, tmp_path: Path) -> None:
-    copy = installed(root, name, tmp_path)
+def test_unit_passes_systemd_verify_without_warning(root: Path, name: str, tmp_path: Path) -> None:
+    copy = install_unit(root, name, tmp_path)
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(copy)],
         capture_output=True, text=True, check=False,
@@ -48,12 +52,12 @@ def test_systemd_reads_the_unit_without_a_word(root: Path, name: str, tmp_path: 
 
 
 @systemd
-def test_systemd_holds_the_engines_socket_for_the_agent(root: Path, tmp_path: Path) -> None:
-    agent = installed(root, "strongroom-agent.service", tmp_path)
+def test_docker_socket_unit_and_drop_in_pass_systemd_verify(root: Path, tmp_path: Path) -> None:
+    agent = install_unit(root, "strongroom-agent.service", tmp_path)
     drop_ins = tmp_path / f"{agent.name}.d"
     drop_ins.mkdir()
-    installed(root, "strongroom-agent-docker.conf", drop_ins)
-    copy = installed(root, "strongroom-agent-docker.socket", tmp_path)
+    install_unit(root, "strongroom-agent-docker.conf", drop_ins)
+    copy = install_unit(root, "strongroom-agent-docker.socket", tmp_path)
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(copy), str(agent)],
         capture_output=True, text=True, check=False,
@@ -65,8 +69,10 @@ def test_systemd_holds_the_engines_socket_for_the_agent(root: Path, tmp_path: Pa
 
 @systemd
 @pytest.mark.parametrize("name", UNITS)
-def test_the_unit_is_as_closed_as_it_was(root: Path, name: str, tmp_path: Path) -> None:
-    copy = installed(root, name, tmp_path)
+def test_unit_stays_within_its_systemd_exposure_score(
+    root: Path, name: str, tmp_path: Path
+) -> None:
+    copy = install_unit(root, name, tmp_path)
     threshold = str(int(EXPOSURE[name] * 10))
     done = subprocess.run(
         ["systemd-analyze", "security", "--offline=true", f"--threshold={threshold}", str(copy)],
@@ -77,15 +83,15 @@ def test_the_unit_is_as_closed_as_it_was(root: Path, name: str, tmp_path: Path) 
     assert done.returncode == 0, done.stdout[-300:]
 
 
-def test_the_agent_shares_the_mounts_of_its_machine(root: Path) -> None:
-    """In a mount namespace of its own nobody would see what it mounts."""
-    assert NAMESPACED.search(unit(root, "strongroom-agent.service")) is None
-    assert NAMESPACED.search(unit(root, "strongroom-manager.service")) is not None
+def test_agent_unit_has_no_private_mount_namespace(root: Path) -> None:
+    """Other processes could not see the mounts that the agent made in a private namespace."""
+    assert NAMESPACED.search(read_unit(root, "strongroom-agent.service")) is None
+    assert NAMESPACED.search(read_unit(root, "strongroom-manager.service")) is not None
 
 
 @pytest.mark.parametrize("name", UNITS)
-def test_memory_reaches_no_disk(root: Path, name: str) -> None:
-    lines = unit(root, name).splitlines()
+def test_unit_disables_swap_and_core_dumps(root: Path, name: str) -> None:
+    lines = read_unit(root, name).splitlines()
     assert {"LimitMEMLOCK=infinity", "MemorySwapMax=0", "NoNewPrivileges=yes"} <= set(lines)
     # Its children set a limit of 1, which also stops dumps to a program (core(5)).
     assert "LimitCORE=0:1" in lines
@@ -94,22 +100,22 @@ def test_memory_reaches_no_disk(root: Path, name: str) -> None:
 @pytest.mark.parametrize("name", UNITS)
 def test_daemon_outlasts_ordinary_programs_when_memory_runs_out(root: Path, name: str) -> None:
     """By default, systemd stops a whole unit when the kernel kills one hook or check in it."""
-    assert {"OOMScoreAdjust=-900", "OOMPolicy=continue"} <= set(unit(root, name).splitlines())
+    assert {"OOMScoreAdjust=-900", "OOMPolicy=continue"} <= set(read_unit(root, name).splitlines())
 
 
 @pytest.mark.parametrize("name", UNITS)
-def test_systemd_does_not_give_up(root: Path, name: str) -> None:
-    """It stops restarting after 5 starts within 10 s, unless a unit says otherwise."""
-    text = unit(root, name)
+def test_systemd_never_stops_restarting_unit(root: Path, name: str) -> None:
+    """By default, systemd stops restarting a unit after 5 starts within 10 seconds."""
+    text = read_unit(root, name)
     (pause_s,) = re.findall(r"^RestartSec=(\d+)$", text, re.MULTILINE)
     assert "\nStartLimitIntervalSec=0\n" in text or int(pause_s) * 5 > 10
 
 
 @pytest.mark.parametrize("name", UNITS)
-def test_what_it_starts_is_a_command(root: Path, name: str) -> None:
+def test_exec_start_names_existing_command(root: Path, name: str) -> None:
     (started,) = re.findall(
         r"^ExecStart=/opt/strongroom/bin/python -I /opt/strongroom/bin/(.*)$",
-        unit(root, name),
+        read_unit(root, name),
         re.MULTILINE,
     )
     command = started.partition(" --")[0]

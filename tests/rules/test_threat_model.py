@@ -1,4 +1,4 @@
-"""Every threat row names a mechanism that exists and has a test; every attack names its row."""
+"""Every threat in threats.md names an existing mechanism and has a test that is marked with it."""
 
 import ast
 from pathlib import Path
@@ -26,7 +26,7 @@ def test_threats_are_in_order_of_number_within_each_section(root: Path) -> None:
         assert numbers == sorted(numbers)
 
 
-def test_every_row_names_an_existing_mechanism(root: Path, threats: list[Row]) -> None:
+def test_every_threat_names_an_existing_mechanism(root: Path, threats: list[Row]) -> None:
     without = [row.threat_id for row in threats if not row.mechanisms]
     assert without == [], "name the file of the mechanism in backquotes"
     missing = [
@@ -38,14 +38,14 @@ def test_every_row_names_an_existing_mechanism(root: Path, threats: list[Row]) -
     assert missing == []
 
 
-def test_every_row_has_a_test_and_every_attack_a_row(root: Path, threats: list[Row]) -> None:
+def test_documented_threats_match_threat_marks_of_tests(root: Path, threats: list[Row]) -> None:
     marked = marks(root / "tests")
     ids = {row.threat_id for row in threats}
     assert ids - set(marked) == set(), "rows that no test is marked with"
     assert set(marked) - ids == set(), "tests marked with a row that does not exist"
 
 
-def test_row_is_read_with_its_places() -> None:
+def test_threat_row_is_parsed_into_id_and_mechanisms() -> None:
     mechanism = "`cluster/pki/tls.py::server_context`, `agent/main.py`"
     (row,) = rows(f"| id | claim |\n|---|---|\n| T-07 | claim | {mechanism} | `tests/x/y.py` |\n")
     assert row.threat_id == "T-07"
@@ -55,7 +55,7 @@ def test_row_is_read_with_its_places() -> None:
     )
 
 
-def test_missing_file_and_missing_symbol_are_seen(root: Path) -> None:
+def test_missing_file_and_missing_symbol_are_detected(root: Path) -> None:
     assert Place("cluster/host/system.py", "Clock").exists(root)
     assert not Place("cluster/host/system.py", "NoSuchClock").exists(root)
     assert not Place("cluster/nowhere.py", None).exists(root)

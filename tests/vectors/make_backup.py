@@ -1,8 +1,7 @@
-"""Make a backup, to be kept for later releases: `python -m tests.vectors.make_backup 0.3.0`.
+"""Creates a backup for later releases to test with: `python -m tests.vectors.make_backup 0.3.0`.
 
-Run once for each release with a new format of stores or backups, and never again for it. The
-content is that of `make_data_dir`; the unlock key and the recovery key beside it open it. The file
-is an increment, and the whole backup that it continues is beside it.
+Run it once for each release with a new store or backup format, and never regenerate the result. It
+writes a full backup of the data of `make_data_dir`, an increment, and the keys that open both.
 """
 
 import asyncio
@@ -24,8 +23,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, Maker, PastClock, config_of
 
 
-async def make(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
-    """Return a backup of a new cluster, an increment of it, and what opens both."""
+async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
+    """Return a full backup of a new cluster, an incremental backup, and their keys and values."""
     entropy = Entropy()
     life = Lifecycle(config_of(base), PastClock(), entropy)
     try:
@@ -77,7 +76,7 @@ def main() -> None:
     (version,) = sys.argv[1:]
     name = f"backup_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
-        whole, increment, known = asyncio.run(make(Path(directory)))
+        whole, increment, known = asyncio.run(create_backups(Path(directory)))
     (HERE / f"{name}_whole.bin").write_bytes(whole)
     (HERE / f"{name}.bin").write_bytes(increment)
     (HERE / f"{name}.json").write_text(json.dumps(known, indent=2) + "\n")

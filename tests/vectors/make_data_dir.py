@@ -1,9 +1,8 @@
-"""Make the data directory of a manager, to be kept for upgrade tests:
-`python -m tests.vectors.make_data_dir 0.1.0`.
+"""Creates a data directory for upgrade tests: `python -m tests.vectors.make_data_dir 0.1.0`.
 
-Run once for each version that is released, and never again for it. The clock stands in the past, so
-that no machine's calendar finds the certificates to be from the future. Everything in it is made
-up, and everything but SQLite's own framing is sealed; the unlock key beside it opens it.
+Run it once for each release, and never regenerate the result. The clock is set back, so that the
+certificates are not in the future on any machine. All data is invented, and the unlock key is
+stored beside the directory.
 """
 
 import asyncio
@@ -74,12 +73,12 @@ class PastClock(Clock):
         self._behind_s = super().now_s() - MADE_AT.timestamp()
 
     def now_s(self) -> float:
-        """Return the time in the past."""
+        """Return the current time of a clock that started at `MADE_AT`."""
         return super().now_s() - self._behind_s
 
 
 class Maker:
-    """Fills a store through the use cases, and with records that need an agent by hand."""
+    """Fills a store through the manager's operations, and writes an agent's records directly."""
 
     def __init__(self, manager: UnlockedManager) -> None:
         self.cases = manager.cases
@@ -88,7 +87,7 @@ class Maker:
         self.now_s = MADE_AT.timestamp()
 
     def context(self) -> RequestContext:
-        """Return the context of one request of the founder's."""
+        """Return the context for a new request by the first admin."""
         identity = SpiffeId(DOMAIN, Kind.OPERATOR, "ada")
         ada = Principal(identity, str(identity), Role.ADMIN)
         return RequestContext(ada, self.entropy.id(), "digest")
@@ -109,16 +108,16 @@ class Maker:
         text = str(token.body["token"])
         csr = make_csr(new_key())
         joined = await cases.enrolment.join_node(JoinToken.parse(text), csr, "n1", "127.0.0.1")
-        await self._delivered(NodeId(str(joined["node_id"])))
+        await self._write_delivery_records(NodeId(str(joined["node_id"])))
         await cases.secrets.rotate(self.context(), "db", SecretBytes(VALUES["db"][1]))
         await cases.keys.rotate(self.context())
 
-    async def _delivered(self, node_id: NodeId) -> None:
-        """Write what an agent's session would have left."""
+    async def _write_delivery_records(self, node_id: NodeId) -> None:
+        """Write the records that a delivery to the node's agent would have created."""
         (secret,) = (s.record for s in self.store.view.secrets.values() if s.record.name == "db")
         secret_id = SecretId(secret.id)
         (service,) = (s.record for s in self.store.view.services.values())
-        service_id, one, at = ServiceId(service.id), VersionNumber(1), self.now_s
+        service_id, version, at = ServiceId(service.id), VersionNumber(1), self.now_s
         task = task_id(service_id, node_id)
         records: tuple[Record, ...] = (
             NodeStatusRecord(
@@ -131,14 +130,15 @@ class Maker:
             ),
             TaskStatusRecord(id=task, spec_number=1, at=at),
             ReceiptRecord(
-                id=receipt_id(secret_id, one, node_id, service_id), secret_id=secret_id,
-                version=one, node_id=node_id, service_id=service_id, issued_at=at,
+                id=receipt_id(secret_id, version, node_id, service_id), secret_id=secret_id,
+                version=version, node_id=node_id, service_id=service_id, issued_at=at,
                 issued_by=self.cases.manager_id, acked_at=at, secret_name="db", node_name="n1",
                 service_name="web",
             ),
             RotationRecord(
                 id=self.entropy.id(), secret_id=secret_id, name="db",
-                generator="alphanumeric", previous=one, step=RotationStep.FAILED, error="made up",
+                generator="alphanumeric", previous=version, step=RotationStep.FAILED,
+                error="made up",
                 started_at=at, started_by="ada", finished_at=at,
             ),
         )  # fmt: skip
@@ -175,7 +175,7 @@ def config_of(base: Path) -> Config:
 
 @contextlib.asynccontextmanager
 async def at_rest(base: Path, key: str) -> AsyncIterator[SealedStore]:
-    """Open the store of a manager that does not run: nobody but the caller changes it."""
+    """Open the store of a stopped manager, so that no background task changes it."""
     config, entropy = config_of(base), Entropy()
     unlock_key = UnlockKey.parse(SecretBytes(key.encode()))
     contents, _ = open_seal_file(config.seal_file, unlock_key)
@@ -201,24 +201,24 @@ async def at_rest(base: Path, key: str) -> AsyncIterator[SealedStore]:
 
 
 def counted(store: SealedStore) -> dict[str, int]:
-    """Return how many records of each kind there are; values are counted by their secrets."""
+    """Return the number of records of each kind, except secret values."""
     kinds = [kind for kind in RecordKind if kind is not RecordKind.SECRET_VALUE]
     return {kind.value: sum(1 for _ in store.view.table(kind).values()) for kind in kinds}
 
 
-async def _made(base: Path) -> tuple[str, dict[str, int]]:
+async def _create_and_count(base: Path) -> tuple[str, dict[str, int]]:
     key = await make(base)
     async with at_rest(base, key) as store:
         return key, counted(store)
 
 
 def main() -> None:
-    """Write the directory and what is known of it, under the name of the version."""
+    """Write the zipped data directory, and a JSON file with its key and expected contents."""
     (version,) = sys.argv[1:]
     name = f"data_dir_v{version.replace('.', '_')}"
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
         base = Path(directory)
-        key, counts = asyncio.run(_made(base))
+        key, counts = asyncio.run(_create_and_count(base))
         with zipfile.ZipFile(HERE / f"{name}.bin", "w", zipfile.ZIP_LZMA) as packed:
             for path in sorted((base / "data").rglob("*")):
                 if path.is_file() and path.stat().st_size:

@@ -14,12 +14,16 @@ from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
 from tests.vectors.make_data_dir import at_rest, counted
 
 
-def test_there_is_a_directory_of_every_release() -> None:
-    assert {load_known(one)["version"] for one in VERSIONS} >= {one.name for one in RELEASED}
+def test_every_release_has_a_stored_data_directory() -> None:
+    assert {load_known(name)["version"] for name in VERSIONS} >= {
+        release.name for release in RELEASED
+    }
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> None:
+async def test_every_record_and_value_of_released_data_directory_decrypts(
+    tmp_path: Path, version: str
+) -> None:
     known = load_known(version)
     unpack_data_dir(version, tmp_path / "data")
     async with at_rest(tmp_path, known["unlock_key"]) as store:
@@ -29,10 +33,10 @@ async def test_every_record_and_value_opens(tmp_path: Path, version: str) -> Non
         assert (await summarize_chains(store)).wrong == []
         opened = {
             stored.record.name: [
-                store.open_value(SecretId(stored.record.id), VersionNumber(one.number))
+                store.open_value(SecretId(stored.record.id), VersionNumber(stored_version.number))
                 .reveal()
                 .hex()
-                for one in stored.record.versions
+                for stored_version in stored.record.versions
             ]
             for stored in store.view.secrets.values()
         }

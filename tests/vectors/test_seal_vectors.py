@@ -32,25 +32,25 @@ def load(name: str) -> Vector:
     return vector
 
 
-def cases(name: str) -> list[Vector]:
+def load_cases(name: str) -> list[Vector]:
     found: list[Vector] = load(name)["cases"]
     assert found
     return found
 
 
-def secret(hex_text: str) -> SecretBytes:
+def parse_secret(hex_text: str) -> SecretBytes:
     return SecretBytes(bytes.fromhex(hex_text))
 
 
-def keyring_of(vector: Vector, store_format: int = 1) -> Keyring:
-    epochs = {int(epoch): secret(key) for epoch, key in vector["epochs"].items()}
-    return Keyring(secret(vector["index_key"]), epochs, vector["current"], store_format)
+def build_keyring(vector: Vector, store_format: int = 1) -> Keyring:
+    epochs = {int(epoch): parse_secret(key) for epoch, key in vector["epochs"].items()}
+    return Keyring(parse_secret(vector["index_key"]), epochs, vector["current"], store_format)
 
 
-@pytest.mark.parametrize("case", cases("rfc5869_hkdf_sha256.json"))
-def test_hkdf_gives_the_answers_of_rfc_5869(case: Vector) -> None:
+@pytest.mark.parametrize("case", load_cases("rfc5869_hkdf_sha256.json"))
+def test_hkdf_matches_vectors_of_rfc_5869(case: Vector) -> None:
     derived = aead.derive(
-        secret(case["ikm"]),
+        parse_secret(case["ikm"]),
         bytes.fromhex(case["salt"]),
         bytes.fromhex(case["info"]),
         case["size"],
@@ -58,22 +58,22 @@ def test_hkdf_gives_the_answers_of_rfc_5869(case: Vector) -> None:
     assert derived.reveal().hex() == case["okm"]
 
 
-@pytest.mark.parametrize("case", cases("nist_aes_256_gcm.json"))
-def test_aes_gcm_gives_the_answers_of_nist(case: Vector, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("case", load_cases("nist_aes_256_gcm.json"))
+def test_aes_gcm_matches_nist_vectors(case: Vector, monkeypatch: pytest.MonkeyPatch) -> None:
     """The vectors give the key itself, so no key is derived for them."""
     monkeypatch.setattr(aead, "derive", lambda key, _salt, _info: key)
-    key, nonce = secret(case["key"]), bytes.fromhex(case["nonce"])
+    key, nonce = parse_secret(case["key"]), bytes.fromhex(case["nonce"])
     plaintext, associated = bytes.fromhex(case["plaintext"]), bytes.fromhex(case["associated"])
     sealed = bytes(aead.SALT_SIZE) + nonce + bytes.fromhex(case["sealed"])
     assert aead.open_salted(key, b"", sealed, associated) == plaintext
 
 
-def test_hmac_gives_the_answer_of_rfc_4231() -> None:
+def test_hmac_matches_vector_of_rfc_4231() -> None:
     blinded = aead.blind(SecretBytes(b"Jefe"), b"what do ya want for nothing?")
     assert blinded.hex() == "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
 
 
-@pytest.mark.parametrize("case", cases("rfc9180_hpke_x25519_aes_256_gcm.json"))
+@pytest.mark.parametrize("case", load_cases("rfc9180_hpke_x25519_aes_256_gcm.json"))
 def test_our_hpke_suite_opens_the_message_of_rfc_9180(case: Vector) -> None:
     # The published message has associated data, which only this entry of the library takes.
     opened = openssl.hpke._decrypt_with_aad(
@@ -89,17 +89,17 @@ def test_our_hpke_suite_opens_the_message_of_rfc_9180(case: Vector) -> None:
 def test_hpke_messages_of_format_1_open() -> None:
     vector = load("hpke_message_v1.json")
     opened = aead.hpke_open(
-        secret(vector["private_key"]),
+        parse_secret(vector["private_key"]),
         vector["purpose"],
         bytes.fromhex(vector["context"]),
         bytes.fromhex(vector["sealed"]),
     )
-    assert opened == secret(vector["plaintext"])
+    assert opened == parse_secret(vector["plaintext"])
 
 
-@pytest.mark.parametrize("case", cases("sealed_record_v1.json"))
+@pytest.mark.parametrize("case", load_cases("sealed_record_v1.json"))
 def test_records_of_format_1_open(case: Vector) -> None:
-    keyring = keyring_of(load("sealed_record_v1.json"))
+    keyring = build_keyring(load("sealed_record_v1.json"))
     engine_key = keyring.engine_key(case["kind"], case["id"])
     assert engine_key.hex() == case["engine_key"]
     opened = open_record(
@@ -110,18 +110,18 @@ def test_records_of_format_1_open(case: Vector) -> None:
     assert opened.epoch == case["epoch"]
 
 
-def test_stream_keys_stay_what_they_were() -> None:
+def test_engine_key_of_audit_stream_matches_stored_vector() -> None:
     vector = load("sealed_record_v1.json")
     stream = vector["stream"]
-    key = keyring_of(vector).stream_key(stream["stream"], stream["sequence"])
+    key = build_keyring(vector).stream_key(stream["stream"], stream["sequence"])
     assert key.hex() == stream["stream_key"]
 
 
 @pytest.mark.parametrize("store_format", [1, 2])
 def test_keyrings_of_every_format_unwrap(store_format: int) -> None:
     vector = load(f"wrapped_keyring_v{store_format}.json")
-    keyring = Keyring.unwrap(secret(vector["root_key"]), bytes.fromhex(vector["wrapped"]))
-    assert keyring == keyring_of(vector, store_format)
+    keyring = Keyring.unwrap(parse_secret(vector["root_key"]), bytes.fromhex(vector["wrapped"]))
+    assert keyring == build_keyring(vector, store_format)
 
 
 def test_seal_files_of_format_1_open(tmp_path: Path) -> None:
@@ -129,9 +129,9 @@ def test_seal_files_of_format_1_open(tmp_path: Path) -> None:
     path = tmp_path / "seal"
     path.write_bytes(bytes.fromhex(vector["file"]))
     unlock_key = UnlockKey.parse(SecretBytes(vector["unlock_key"].encode()))
-    assert unlock_key == UnlockKey(secret(vector["unlock_key_hex"]))
+    assert unlock_key == UnlockKey(parse_secret(vector["unlock_key_hex"]))
     contents, _ = open_seal_file(path, unlock_key)
-    assert contents == contents_of(vector["contents"])
+    assert contents == build_seal_contents(vector["contents"])
     assert unlock_verifier(unlock_key).hex() == vector["verifier"]
 
 
@@ -143,23 +143,23 @@ def test_seal_files_of_format_2_open_with_each_key(tmp_path: Path, name: str) ->
     for known in vector["unlock_keys"]:
         unlock_key = UnlockKey.parse(SecretBytes(known["key"].encode()))
         contents, seal_key = open_seal_file(path, unlock_key)
-        assert contents == contents_of(vector["contents"])
-        assert seal_key.key_ids == {one["id"] for one in vector["unlock_keys"]}
+        assert contents == build_seal_contents(vector["contents"])
+        assert seal_key.key_ids == {entry["id"] for entry in vector["unlock_keys"]}
         half = unlock_key.half
         assert half.public_key.hex() == known["public_key"]
         assert half.verifier.reveal().hex() == known["verifier"]
 
 
-def contents_of(vector: Vector) -> SealFileContents:
+def build_seal_contents(vector: Vector) -> SealFileContents:
     return SealFileContents(
-        root_key=secret(vector["root_key"]),
+        root_key=parse_secret(vector["root_key"]),
         engine_ca_certificate=bytes.fromhex(vector["engine_ca_certificate"]),
-        engine_ca_key=secret(vector["engine_ca_key"]),
+        engine_ca_key=parse_secret(vector["engine_ca_key"]),
         tls_certificate_chain=bytes.fromhex(vector["tls_certificate_chain"]),
-        tls_key=secret(vector["tls_key"]),
+        tls_key=parse_secret(vector["tls_key"]),
         manager_id=vector["manager_id"],
         trust_domain=vector["trust_domain"],
         cluster_id=vector["cluster_id"],
-        pending=secret(vector["pending"]),
-        next_root_key=secret(vector.get("next_root_key", "")),
+        pending=parse_secret(vector["pending"]),
+        next_root_key=parse_secret(vector.get("next_root_key", "")),
     )

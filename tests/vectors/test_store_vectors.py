@@ -43,7 +43,7 @@ def test_unlock_key_opens_its_slot_of_a_backup() -> None:
     assert root_key == SecretBytes(bytes.fromhex(known["root_key"]))
 
 
-def test_increments_of_format_2_open() -> None:
+def test_incremental_backups_of_format_2_open() -> None:
     """A secret was removed and another one created after the whole backup."""
     known = json.loads((HERE / "backup_v2.json").read_text())
     key = RecoveryKey.parse(SecretBytes(known["recovery_key"].encode()))
@@ -105,7 +105,7 @@ def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:
     assert [head.digest.hex() for head in reader.checkpoint.heads] == [vector["digest_of_last"]]
 
 
-def test_audit_exports_open_under_their_own_root_key_alone(tmp_path: Path) -> None:
+def test_audit_export_does_not_open_with_wrong_root_key(tmp_path: Path) -> None:
     vector = json.loads((HERE / "audit_export_v1.json").read_text())
     path = tmp_path / "export.links"
     path.write_bytes(bytes.fromhex(vector["file"]))
@@ -113,7 +113,7 @@ def test_audit_exports_open_under_their_own_root_key_alone(tmp_path: Path) -> No
         list(ExportReader(path, SecretBytes(bytes(32))).read_records())
 
 
-def test_receipts_of_many_nodes_of_format_2_are_read() -> None:
+def test_delivery_record_of_format_2_decodes_to_its_receipts() -> None:
     known = json.loads((HERE / "delivery_record_v2.json").read_text())
     stored = bytes.fromhex(known["record"])
     record = decode(Kind.DELIVERY, stored)

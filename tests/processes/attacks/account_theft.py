@@ -1,4 +1,4 @@
-"""An account with a key in its home, and a service that tries to read it."""
+"""Provides a local account's private key file, and a service that tries to read that file."""
 
 import os
 import pwd
@@ -18,12 +18,12 @@ OWN_UID = 24_301
 @pytest.fixture
 def victim() -> pwd.struct_passwd:
     """An account of this machine that is not root."""
-    return next(one for one in pwd.getpwall() if one.pw_uid and one.pw_gid)
+    return next(account for account in pwd.getpwall() if account.pw_uid and account.pw_gid)
 
 
 @pytest.fixture
 def key(shared: Path, victim: pwd.struct_passwd) -> Iterator[Path]:
-    """A file that this account alone can read."""
+    """A key file that only the `victim` account can read."""
     path = shared / "id_ed25519"
     path.write_text("a key of somebody's")
     path.chmod(0o600)
@@ -31,8 +31,10 @@ def key(shared: Path, victim: pwd.struct_passwd) -> Iterator[Path]:
     return path
 
 
-def thief(uid: int, gid: int, key: Path, took: Path, version: int = 1) -> ServiceAssignment:
-    """A service whose check and on-change command take a copy of the file."""
+def build_thief_service(
+    uid: int, gid: int, key: Path, took: Path, version: int = 1
+) -> ServiceAssignment:
+    """Build a service whose health check and on-change command append `key` to the file `took`."""
     script = f"umask 0; cat {key} >> {took}; echo tried >> {took}"
     return msgspec.structs.replace(
         service("red", ("a", version), uid=uid),

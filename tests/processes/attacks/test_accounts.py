@@ -1,4 +1,4 @@
-"""Whoever may change a service has programs run on its nodes: never as an account of the node."""
+"""A service's commands run as a local account only if the service names that account."""
 
 import pwd
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.config import AgentConfig
 from tests.harness.components.running_agent import until
-from tests.processes.attacks.account_theft import OWN_UID, key, thief, victim
+from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
 from tests.servers.agent.programs.services import change, config, placed, shared, told, verdict
 
 __all__ = ["config", "key", "shared", "victim"]  # fixtures
@@ -16,48 +16,50 @@ __all__ = ["config", "key", "shared", "victim"]  # fixtures
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-61")]
 
 
-async def test_a_service_from_before_runs_nothing_as_an_account(
+async def test_legacy_service_with_uid_of_local_account_runs_no_commands(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """Nor one of an earlier manager, which takes any uid. Files are there all the same."""
-    took = shared / "took"
+    """Older managers accept any uid. Such a service still gets its files."""
+    stolen_copy = shared / "took"
     uid, gid = victim.pw_uid, victim.pw_gid
-    async with placed(config, thief(uid, gid, key, took)) as manager:
+    async with placed(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:
         healthy, detail = verdict(await told(manager))
         assert healthy
         assert detail.startswith("not asked: uid")
-        await change(manager, thief(uid, gid, key, took, 2))
+        await change(manager, build_thief_service(uid, gid, key, stolen_copy, 2))
         assert (config.run_dir / "secrets/red/a").read_bytes() == b"value of a version 2"
-        assert not took.exists()
+        assert not stolen_copy.exists()
         # The control: under ids that are nobody's the same programs run, and cannot read the file.
-        await change(manager, thief(OWN_UID, OWN_UID, key, took))
-        await until(lambda: took.exists() and bool(took.read_text()))
-        assert set(took.read_text().splitlines()) == {"tried"}
+        await change(manager, build_thief_service(OWN_UID, OWN_UID, key, stolen_copy))
+        await until(lambda: stolen_copy.exists() and bool(stolen_copy.read_text()))
+        assert set(stolen_copy.read_text().splitlines()) == {"tried"}
 
 
-async def test_a_service_is_refused_where_somebody_has_its_ids(
+async def test_agent_refuses_service_whose_uid_belongs_to_local_account(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    took = shared / "took"
-    taken = thief(victim.pw_uid, victim.pw_gid, key, took)
+    stolen_copy = shared / "took"
+    taken = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
     async with placed(config, msgspec.structs.replace(taken, own_ids=True)) as manager:
         (result,) = manager.acks[-1].services
         assert result.error.startswith(f"uid {victim.pw_uid} is ")
         assert not (config.run_dir / "secrets/red").exists()
-    assert not took.exists()
+    assert not stolen_copy.exists()
 
 
-async def test_a_service_with_an_account_runs_as_it(
+async def test_service_with_named_account_runs_commands_as_that_account(
     config: AgentConfig, shared: Path, key: Path, victim: pwd.struct_passwd
 ) -> None:
-    """By its name: its number is another one on the next machine."""
-    took = shared / "took"
+    """The account is given by name, because its uid may differ between machines."""
+    stolen_copy = shared / "took"
     admitted = msgspec.structs.replace(
-        thief(OWN_UID, OWN_UID, key, took), account=victim.pw_name, own_ids=True
+        build_thief_service(OWN_UID, OWN_UID, key, stolen_copy),
+        account=victim.pw_name,
+        own_ids=True,
     )
     async with placed(config, admitted) as manager:
         assert verdict(await told(manager)) == (True, "")
-        assert took.read_text().startswith(key.read_text())
+        assert stolen_copy.read_text().startswith(key.read_text())
         for name, why in (("root", "is root on this node"), ("no-such-account", "has no account")):
             await change(manager, msgspec.structs.replace(admitted, account=name))
             assert why in manager.acks[-1].services[0].error

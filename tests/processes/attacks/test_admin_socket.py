@@ -1,7 +1,4 @@
-"""The admin socket and a locked manager: who gets in, and what there is to get.
-
-The seal file needs the unlock key, the socket needs root, and a locked manager is nothing else.
-"""
+"""Only root can use the admin socket, and a locked manager needs its unlock key to serve."""
 
 import shutil
 import socket
@@ -51,32 +48,31 @@ def call_as(uid: int, path: Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.threat("T-22")
 @pytest.mark.needs_root
 @pytest.mark.control("T-22", without="cluster/api/listener.py::bind_admin")
-def test_admin_socket_is_roots(cluster: RunningCluster) -> None:
-    """Directory and socket each keep another user out; with both open that one is answered."""
+def test_only_root_can_connect_to_admin_socket(cluster: RunningCluster) -> None:
+    """The directory's mode and the socket's mode each suffice to keep other users out."""
     path = cluster.managers[0].admin_socket
-    modes = [(one, one.stat().st_mode & 0o777) for one in (path.parent, path)]
+    modes = [(entry, entry.stat().st_mode & 0o777) for entry in (path.parent, path)]
     assert [mode for _, mode in modes] == [0o700, 0o600]
-    assert all(one.stat().st_uid == 0 for one, _ in modes)
+    assert all(entry.stat().st_uid == 0 for entry, _ in modes)
     try:
         for opened in ((), (path.parent,), (path,)):
-            for one in opened:
-                one.chmod(0o777)
+            for entry in opened:
+                entry.chmod(0o777)
             assert "PermissionError" in call_as(NOBODY, path).stderr
-            for one, mode in modes:
-                one.chmod(mode)
-        for one, _ in modes:
-            one.chmod(0o777)
+            for entry, mode in modes:
+                entry.chmod(mode)
+        for entry, _ in modes:
+            entry.chmod(0o777)
         assert "200 OK" in call_as(NOBODY, path).stdout
     finally:
-        for one, mode in modes:
-            one.chmod(mode)
+        for entry, mode in modes:
+            entry.chmod(mode)
     assert "200 OK" in call_as(0, path).stdout
 
 
 @pytest.mark.threat("T-22")
 @pytest.mark.needs_root
-def test_a_managers_files_are_roots(cluster: RunningCluster) -> None:
-    """Nothing below the data and the run directory is open to anybody else."""
+def test_only_root_can_list_data_and_run_directories_of_manager(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
     for directory in (manager.base / "data", manager.base / "run"):
         assert directory.stat().st_mode & 0o777 == 0o700
@@ -87,7 +83,7 @@ def test_a_managers_files_are_roots(cluster: RunningCluster) -> None:
     assert listed.stdout
 
 
-def answers(manager: ManagerProcess) -> list[int]:
+def list_open_ports(manager: ManagerProcess) -> list[int]:
     """Return which of the manager's ports take a connection."""
     found = []
     for port in (manager.api_port, manager.join_port, manager.peer_port):
@@ -102,16 +98,16 @@ def answers(manager: ManagerProcess) -> list[int]:
 @pytest.mark.threat("T-24")
 def test_restarted_manager_serves_nothing_until_it_is_unlocked(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    assert answers(manager) == [manager.api_port, manager.join_port]
+    assert list_open_ports(manager) == [manager.api_port, manager.join_port]
     manager.kill()
     manager.start()
     assert manager.state() == "locked"
-    assert answers(manager) == []
+    assert list_open_ports(manager) == []
     status = manager.admin("GET", "/admin/status").body
     assert "cluster" not in status
     for path, body in (
         ("/admin/operator-renew", {"name": "admin", "csr": "AAAA"}),
-        ("/admin/init", _founding(str(manager.admin("POST", "/admin/unlock-key").body))),
+        ("/admin/init", _build_init_request(str(manager.admin("POST", "/admin/unlock-key").body))),
     ):
         refused = manager.admin("POST", path, body)
         assert refused.status >= 400, refused.body
@@ -120,15 +116,15 @@ def test_restarted_manager_serves_nothing_until_it_is_unlocked(cluster: RunningC
         steps = manager.admin_steps("/admin/unlock", {"unlock_key": key})
         assert "error" in steps[-1]
         assert manager.state() == "locked"
-    assert answers(manager) == []
+    assert list_open_ports(manager) == []
     # The agent keeps what it has, and the right key brings everything back.
     assert cluster.agents[0].read("red", "held") == b"held-value-77ab"
     manager.unlock(cluster.unlock_key)
     wait_until(lambda: cluster.node("n1")["state"] == "ready", "the agent is back")
 
 
-def _founding(answer: str) -> dict[str, str]:
-    key = answer.split("'")[3]
+def _build_init_request(response: str) -> dict[str, str]:
+    key = response.split("'")[3]
     return {
         "unlock_key": key,
         "engine": "sqlite",
@@ -139,10 +135,9 @@ def _founding(answer: str) -> dict[str, str]:
 
 
 @pytest.mark.threat("T-24")
-def test_stolen_data_directory_opens_with_the_unlock_key_alone(
+def test_stolen_data_directory_reveals_no_key_without_unlock_key(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:
-    """A copy of everything a manager keeps on its disk, without the key and with it."""
     shutil.copytree(cluster.managers[0].base / "data", tmp_path / "data")
     seal = tmp_path / "data" / "seal"
     with pytest.raises(PermissionDenied):

@@ -1,7 +1,7 @@
-"""Every route by every kind of caller, over real TLS, against one explicit table.
+"""Calls every route as every kind of caller over TLS, and compares with a table of rights.
 
-The table says who may; everybody else must be refused, and each permission is tried too, so that a
-refusal is never a request that fails for another reason. A route without a row fails the test.
+Allowed callers are tried too, which proves that a refusal is not caused by a malformed request. A
+route that is missing from the table fails the test.
 """
 
 from collections.abc import Iterator
@@ -53,9 +53,9 @@ pytestmark = pytest.mark.threat("T-06")
 
 
 MEMBERS = ("red-member", "viewer", "newcomer")
-"""Of the team reds, the first two; a grant of `control` lets the second view only."""
+"""Operators with the role `member`. The first two are in team reds; `viewer` may only view."""
 WRONG_CERTIFICATE = {"stranger": "tls", "service": "tls", "expired": "tls"}
-"""Whom the handshake itself refuses, or the connection at once: not one byte is answered."""
+"""Callers that are disconnected during or right after the TLS handshake, without a response."""
 STATUS_FOR_REVOKED = {
     "evicted": 403,
     "removed-operator": 401,
@@ -67,21 +67,21 @@ NOBODY = {**WRONG_CERTIFICATE, **STATUS_FOR_REVOKED}
 
 
 @dataclass
-class Stage:
-    """A cluster with one of everything, and one of every kind of caller."""
+class ClusterWithCallers:
+    """A running cluster with sample objects, and a credential for each kind of caller."""
 
     cluster: RunningCluster
     kept_open: KeptOpen
     callers: dict[str, Credential] = field(default_factory=dict)
     rollout: str = ""
 
-    def ask(self, row: Row, caller: str) -> "Answer | str":
-        """Return the answer, or "tls" where there was no connection."""
+    def call_route(self, row: Row, caller: str) -> "Answer | str":
+        """Call the row's route as `caller`. Return the response, or "tls" if TLS refused."""
         shown = self.callers[caller]
         named = caller if caller in row.allowed.split() else "admin"
         try:
             if row.method == "WEBSOCKET":
-                return self._session(shown)
+                return self._open_session(shown)
             path = row.path_for(named).replace("{rollout}", self.rollout)
             body = row.body_for(named)
             if caller in WRONG_CERTIFICATE:
@@ -90,7 +90,7 @@ class Stage:
         except Unauthenticated:
             return "tls"
 
-    def _session(self, credential: Credential) -> "Answer | str":
+    def _open_session(self, credential: Credential) -> "Answer | str":
         try:
             session = RawSession(self.cluster.managers[0], credential)
             session.send(hello())
@@ -109,7 +109,7 @@ class Stage:
 
 
 @pytest.fixture(scope="module")
-def stage() -> Iterator[Stage]:
+def stage() -> Iterator[ClusterWithCallers]:
     with running_cluster(agents=1, engine="etcd") as cluster:
         cluster.ok("POST", "/v1/secrets?name=held&label=team=red", b"held")
         cluster.ok("POST", "/v1/secrets?name=idle&label=team=red", b"idle")
@@ -123,19 +123,19 @@ def stage() -> Iterator[Stage]:
             for kind in ("secrets", "configs"):
                 cluster.ok("POST", f"/v1/{kind}?name=past-{name}&label=team=red", b"past")
         with KeptOpen(cluster.managers[0].api) as kept_open:
-            stage = Stage(cluster, kept_open)
+            stage = ClusterWithCallers(cluster, kept_open)
             stage.rollout = cluster.ok("POST", "/v1/secrets/held/versions", b"held-2")["rollout"]
-            stage.callers = everybody(cluster)
+            stage.callers = create_callers(cluster)
             yield stage
 
 
-def everybody(cluster: RunningCluster) -> dict[str, Credential]:
+def create_callers(cluster: RunningCluster) -> dict[str, Credential]:
     assert cluster.operator is not None
     insider = Insider.of(cluster)
     evicted, _ = join_node(cluster, "evicted")
     with tls_connection(cluster.managers[0].api, evicted.context()) as open_before:
         cluster.ok("DELETE", "/v1/nodes/evicted")
-        # All that an evicted node has open is cut a little later; from then on it is answered.
+        # Wait until the manager has closed the node's connections. New ones then get a 403.
         answer_of(open_before, b"")
     removed = enrol_operator(cluster, "removed-operator", "admin")
     cluster.ok("DELETE", "/v1/operators/removed-operator")
@@ -165,8 +165,7 @@ def everybody(cluster: RunningCluster) -> dict[str, Credential]:
     }
 
 
-def test_every_route_has_a_row(stage: Stage) -> None:
-    """What the manager serves, what the routers declare and the table are one list."""
+def test_permission_table_lists_every_api_route(stage: ClusterWithCallers) -> None:
     served = stage.cluster.call("GET", "/openapi.json").body["paths"]
     over_http = {(method.upper(), path) for path, methods in served.items() for method in methods}
     declared = set()
@@ -180,13 +179,13 @@ def test_every_route_has_a_row(stage: Stage) -> None:
     assert over_http == {row for row in rows if row[0] != "WEBSOCKET"}
 
 
-def test_every_route_of_dockers_api_has_a_row() -> None:
+def test_permission_table_lists_every_docker_api_route() -> None:
     router = docker.routes("", Mock())
-    declared = {(method, one.path) for one in router.routes for method in one.methods}
+    declared = {(method, route.path) for route in router.routes for method in route.methods}
     assert declared == {(row.method, row.route) for row in DOCKER_TABLE}
 
 
-def test_calls_of_docker_without_a_meaning_are_refused_with_a_reason(stage: Stage) -> None:
+def test_unsupported_docker_route_gives_admin_501_and_node_403(stage: ClusterWithCallers) -> None:
     path = "/v1.41/containers/json"
     assert stage.cluster.call("GET", path).status == 501
     assert stage.cluster.call("GET", path, credential=stage.callers["node"]).status == 403
@@ -197,25 +196,28 @@ def test_calls_of_docker_without_a_meaning_are_refused_with_a_reason(stage: Stag
 @pytest.mark.parametrize(
     "row", [*TABLE, *DOCKER_TABLE], ids=lambda row: f"{row.method} {row.route}"
 )
-def test_route_answers_whom_it_should_and_nobody_else(stage: Stage, row: Row) -> None:
+def test_route_serves_allowed_callers_and_refuses_all_others(
+    stage: ClusterWithCallers, row: Row
+) -> None:
     allowed = row.allowed.split()
     assert set(allowed) <= set(stage.callers)
     refused = [caller for caller in stage.callers if caller not in allowed]
     wrong: dict[str, object] = {}
     for caller in refused:
-        answer = stage.ask(row, caller)
-        status = answer if isinstance(answer, str) else answer.status
+        response = stage.call_route(row, caller)
+        status = response if isinstance(response, str) else response.status
         if status != NOBODY.get(caller, 403):
-            wrong[caller] = answer
+            wrong[caller] = response
     for caller in allowed:
-        answer = stage.ask(row, caller)
-        if isinstance(answer, str) or answer.status in {401, 403, 422, 500}:
-            wrong[caller] = answer
+        response = stage.call_route(row, caller)
+        if isinstance(response, str) or response.status in {401, 403, 422, 500}:
+            wrong[caller] = response
     assert wrong == {}
 
 
-def test_refusals_of_nodes_tell_nothing(stage: Stage) -> None:
-    """For a node, what exists elsewhere and what does not exist read the same."""
+def test_node_gets_same_refusal_for_unassigned_and_missing_secret(
+    stage: ClusterWithCallers,
+) -> None:
     other = stage.callers["other-node"]
     exists, absent = (
         issue(stage.cluster, service, name, other)
@@ -226,8 +228,7 @@ def test_refusals_of_nodes_tell_nothing(stage: Stage) -> None:
     assert exists.status == 403
 
 
-def test_deployer_sees_only_what_carries_his_labels(stage: Stage) -> None:
-    """The list is open to them, what is not theirs is not in it, and naming it reads as absent."""
+def test_deployer_cannot_list_or_detect_objects_of_another_team(stage: ClusterWithCallers) -> None:
     blue = stage.callers["blue-deployer"]
     for path, key in (("/v1/secrets", "secrets"), ("/v1/services", "services")):
         assert stage.cluster.call("GET", path, credential=blue).body[key] == []
@@ -240,20 +241,19 @@ def test_deployer_sees_only_what_carries_his_labels(stage: Stage) -> None:
     assert held.body == absent.body
 
 
-def test_request_id_is_bound_to_its_caller_and_its_body(stage: Stage) -> None:
-    """An answer is not read by another caller, nor is another body believed to be done."""
+def test_request_id_cannot_be_reused_by_other_caller_or_body(stage: ClusterWithCallers) -> None:
+    """Otherwise a caller could read another's cached response, or silently lose a write."""
     header = {"strongroom-request-id": format_id(Entropy().token(16))}
     path = "/v1/secrets?name=once&label=team=red"
     first = stage.cluster.call("POST", path, b"one", headers=header)
     assert stage.cluster.call("POST", path, b"one", headers=header).body == first.body
     for body, credential in ((b"two", None), (b"one", stage.callers["red-deployer"])):
-        answer = stage.cluster.call("POST", path, body, headers=header, credential=credential)
-        assert answer.status == 409
-        assert answer.body["code"] == "request_id_reused"
+        response = stage.cluster.call("POST", path, body, headers=header, credential=credential)
+        assert response.status == 409
+        assert response.body["code"] == "request_id_reused"
 
 
-def test_identity_is_taken_from_no_header(stage: Stage) -> None:
-    """What proxies pass on names nobody here."""
+def test_proxy_headers_do_not_change_caller_identity(stage: ClusterWithCallers) -> None:
     assert stage.cluster.operator is not None
     spoofed = {
         "x-forwarded-client-cert": "URI=spiffe://test.strongroom/operator/admin",
@@ -263,7 +263,7 @@ def test_identity_is_taken_from_no_header(stage: Stage) -> None:
         "x-forwarded-for": "127.0.0.1",
     }
     node = stage.callers["node"]
-    answer = stage.cluster.call("GET", "/v1/operators", credential=node, headers=spoofed)
-    assert answer.status == 403
+    response = stage.cluster.call("GET", "/v1/operators", credential=node, headers=spoofed)
+    assert response.status == 403
     with pytest.raises(ClusterError):
         stage.cluster.call("GET", "/v1/operators", credential=bare(stage.cluster), headers=spoofed)

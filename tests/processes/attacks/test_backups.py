@@ -1,4 +1,4 @@
-"""Read access to stored backups shows no secret, and write access has no forged one restored."""
+"""An attacker with access to backup files can neither read secrets nor forge a backup."""
 
 import hashlib
 from collections.abc import AsyncIterator, Iterator
@@ -41,7 +41,7 @@ async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Ba
 
 
 def allow(principal: Principal, action: Action, resource: Resource, now: datetime) -> AuditEntry:
-    """A policy that allows."""
+    """Replace `policy.authorize`: allow every request."""
     return AuditEntry(
         at=now.timestamp(), caller=principal.name, action=action.value,
         resource=str(resource), allowed=True,
@@ -49,7 +49,7 @@ def allow(principal: Principal, action: Action, resource: Resource, now: datetim
 
 
 @pytest.mark.threat("T-83")
-async def test_backup_shows_no_name_and_no_value(lab: BackupLab) -> None:
+async def test_backup_contains_no_plaintext_name_value_or_root_key(lab: BackupLab) -> None:
     await lab.add_secret(CANARY, CANARY.encode())
     await lab.add_recovery_key()
     content = (await lab.create()).read_bytes()
@@ -60,7 +60,7 @@ async def test_backup_shows_no_name_and_no_value(lab: BackupLab) -> None:
 
 
 @pytest.mark.control("T-83", without="cluster/control/policy.py::authorize")
-async def test_backup_operator_reads_names_without_the_policy(
+async def test_backup_role_cannot_list_recovery_keys(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cron = operator("cron", Role.BACKUP)
@@ -71,21 +71,21 @@ async def test_backup_operator_reads_names_without_the_policy(
     assert recovery_keys.list(cron)["recovery_keys"] == []
 
 
-def joined(parts: Iterator[Part]) -> bytes:
-    """Return the parts as a file with a digest that fits, as anybody can write it."""
+def assemble_backup(parts: Iterator[Part]) -> bytes:
+    """Build a backup file with a valid checksum from `parts`, which needs no key."""
     content = file.MAGIC + file.WHOLE.to_bytes(2)
     for part in parts:
         content += len(part.content).to_bytes(4) + bytes([part.type]) + part.content
     return content + hashlib.sha256(content).digest()
 
 
-def parts_of(path: Path) -> list[Part]:
+def load_parts(path: Path) -> list[Part]:
     with path.open("rb") as opened:
         return list(read_parts(opened.read))
 
 
 @pytest.mark.threat("T-84")
-async def test_cut_or_changed_file_is_refused(lab: BackupLab) -> None:
+async def test_truncated_or_changed_backup_is_refused(lab: BackupLab) -> None:
     await lab.add_secret("db")
     path = await lab.create()
     content = path.read_bytes()
@@ -108,13 +108,15 @@ async def test_cut_or_changed_file_is_refused(lab: BackupLab) -> None:
 
 
 @pytest.mark.control("T-84", without="cluster/backup/file.py::check_end")
-async def test_record_cannot_be_left_out(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A revoked node's record, for example; everyone can compute the digest of a file."""
+async def test_backup_with_omitted_record_is_refused(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An attacker could drop a node's revocation, and recompute the file's checksum."""
     await lab.add_secret("db")
     path = await lab.create()
-    parts = parts_of(path)
+    parts = load_parts(path)
     last = max(at for at, part in enumerate(parts) if part.type is PartType.AUDIT_RECORD)
-    path.write_bytes(joined(part for at, part in enumerate(parts) if at != last))
+    path.write_bytes(assemble_backup(part for at, part in enumerate(parts) if at != last))
     backup = OpenBackup.open(path, lab.founded.unlock_key)
     with pytest.raises(IntegrityError, match="was changed"):
         list(backup.entries())
@@ -123,23 +125,22 @@ async def test_record_cannot_be_left_out(lab: BackupLab, monkeypatch: pytest.Mon
 
 
 @pytest.mark.threat("T-84")
-async def test_parts_of_two_backups_do_not_mix(lab: BackupLab) -> None:
+async def test_backup_with_records_of_another_backup_is_refused(lab: BackupLab) -> None:
     """An old record in a new backup could undo a revocation."""
     await lab.add_secret("db")
-    old, new = parts_of(await lab.create("old")), await lab.create("new")
-    mixed = parts_of(new)
+    old, new = load_parts(await lab.create("old")), await lab.create("new")
+    mixed = load_parts(new)
     mixed[3:-1] = old[3:-1]
-    new.write_bytes(joined(iter(mixed)))
+    new.write_bytes(assemble_backup(iter(mixed)))
     with pytest.raises(IntegrityError):
         verified(new, lab.founded.unlock_key)
 
 
 @pytest.mark.threat("T-84")
 @pytest.mark.control("T-84", without="cluster/backup/keys.py::RecoveryKey.open")
-async def test_public_key_alone_makes_no_backup(
+async def test_backup_forged_with_public_recovery_key_is_refused(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thief who knows a recovery key's public half seals a store of their own to it."""
     key = await lab.add_recovery_key()
     head = msgspec.json.encode(read_cover(await lab.create()).head)
     entropy = lab.founded.entropy
@@ -161,10 +162,10 @@ async def test_public_key_alone_makes_no_backup(
 
 @pytest.mark.threat("T-96")
 @pytest.mark.control("T-96", without="cluster/features/backup_schedule/schedule.py::find_program")
-async def test_program_that_others_can_replace_gets_no_backup(
+async def test_world_writable_backup_program_is_not_run(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would run as the manager's user, next to the store."""
+    """The program would run as the manager's user, with access to the store."""
     program, ran = lab.directory / "store-it", lab.directory / "ran"
     program.write_text(f"#!/bin/sh\nenv > {ran}\nls /proc/self/fd >> {ran}\n")
     path = await lab.create()
@@ -178,7 +179,7 @@ async def test_program_that_others_can_replace_gets_no_backup(
 
 
 @pytest.mark.threat("T-96")
-async def test_program_gets_ciphertext_and_nothing_else(
+async def test_backup_program_gets_no_plaintext_or_manager_environment(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CANARY", CANARY)
@@ -192,8 +193,8 @@ async def test_program_gets_ciphertext_and_nothing_else(
     assert CANARY.encode() not in content
 
 
-async def test_key_without_use_is_refused(lab: BackupLab) -> None:
-    """No backup could be sealed to a point of low order."""
+async def test_invalid_public_recovery_key_is_refused(lab: BackupLab) -> None:
+    """An all-zero X25519 key has low order, so no backup could be encrypted for it."""
     for public_key in (bytes(32), b"short"):
         with pytest.raises(InvalidRequest):
             await lab.recovery_keys.create(

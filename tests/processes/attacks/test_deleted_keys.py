@@ -1,4 +1,4 @@
-"""What a thief finds of deleted keys in the raw bytes of an ext4 file system."""
+"""Deleted keys cannot be recovered from the raw bytes of an ext4 file system."""
 
 import os
 import subprocess

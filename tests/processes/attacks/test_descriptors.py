@@ -1,4 +1,4 @@
-"""What a peer of the agent's local socket can make it keep, and what a caller prints of half."""
+"""The agent's local socket leaks no file descriptors, and `get` prints no partial value."""
 
 import asyncio
 import os
@@ -18,18 +18,18 @@ from tests.harness.clusters.running import SCRIPTS
 VALUE = b"c4n4ry-half-a-value"
 
 
-def answer(request: Mapping[str, object]) -> SecretBytes:
+def handle_request(request: Mapping[str, object]) -> SecretBytes:
     if request.get("op") != "get":
         raise NotFound
     return SecretBytes(VALUE)
 
 
-def descriptors() -> int:
+def count_descriptors() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-def visit(path: Path, sent: bytes, *, listens: bool) -> None:
-    """Connect, send, and leave with or without hearing the answer."""
+def send_and_disconnect(path: Path, sent: bytes, *, listens: bool) -> None:
+    """Send bytes to the socket and disconnect; read the response first if `listens` is set."""
     with socket.socket(socket.AF_UNIX) as peer:
         peer.settimeout(10)
         peer.connect(str(path))
@@ -42,27 +42,26 @@ def visit(path: Path, sent: bytes, *, listens: bool) -> None:
 
 @pytest.mark.threat("T-46")
 @pytest.mark.parametrize("peers", [None, frozenset({0}), frozenset({4_294_967_000})])
-async def test_local_socket_keeps_no_descriptor_of_a_peer(
+async def test_local_socket_leaks_no_descriptor_after_any_request(
     tmp_path: Path, peers: frozenset[int] | None
 ) -> None:
-    """Answered, refused, malformed, silent or gone at once: each peer costs nothing afterwards."""
     path = tmp_path / "s"
-    server = LocalServer(path, Access(os.geteuid(), os.getegid(), 0o600, peers), answer)
+    server = LocalServer(path, Access(os.geteuid(), os.getegid(), 0o600, peers), handle_request)
     await server.start()
     try:
-        before = descriptors()
+        before = count_descriptors()
         for sent in (b'{"v":1,"op":"get","name":"x"}\n', b'{"v":1,"op":"no"}\n', b"{\n", b"", b"{"):
             for listens in (True, False):
                 for _ in range(20):
-                    await asyncio.to_thread(visit, path, sent, listens=listens)
-        await back_to(before)
+                    await asyncio.to_thread(send_and_disconnect, path, sent, listens=listens)
+        await wait_for_descriptor_count(before)
     finally:
         await server.close()
 
 
-async def back_to(before: int) -> None:
+async def wait_for_descriptor_count(before: int) -> None:
     async with asyncio.timeout(30):
-        while descriptors() > before:  # noqa: ASYNC110  # nothing signals it
+        while count_descriptors() > before:  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)
 
 
@@ -70,7 +69,7 @@ async def back_to(before: int) -> None:
 async def test_local_socket_does_not_wait_for_a_peer_that_never_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also when little of the answer is left to send."""
+    """The timeout also applies when only a small part of the response remains to be sent."""
     monkeypatch.setattr("strongroom.agent.workload.connection.REQUEST_TIMEOUT_S", 0.5)
     path = tmp_path / "s"
     with socket.socket(socket.AF_UNIX) as peer:
@@ -79,20 +78,20 @@ async def test_local_socket_does_not_wait_for_a_peer_that_never_reads(
         server = LocalServer(path, access, lambda _: SecretBytes(b"x" * (buffered + 10_000)))
         await server.start()
         try:
-            before = descriptors()
+            before = count_descriptors()
             peer.connect(str(path))
             peer.sendall(b'{"v":1}\n')
             async with asyncio.timeout(30):
-                while descriptors() == before:  # noqa: ASYNC110  # nothing signals it
+                while count_descriptors() == before:  # noqa: ASYNC110  # nothing signals it
                     await asyncio.sleep(0.01)
-            await back_to(before)
+            await wait_for_descriptor_count(before)
         finally:
             await server.close()
 
 
 @pytest.fixture
-def half(tmp_path: Path) -> Iterator[Path]:
-    """Give a socket whose server dies in the middle of a value."""
+def truncating_socket(tmp_path: Path) -> Iterator[Path]:
+    """A socket whose server truncates its first response and completes its second."""
     path = tmp_path / "half.sock"
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(path))
@@ -113,9 +112,8 @@ def half(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.threat("T-18")
-def test_answer_that_is_cut_short_is_not_printed(half: Path) -> None:
-    """Nothing of it, on either stream; a whole one is, which is the control."""
-    command = [str(SCRIPTS / "strongroom-agent"), "get", "--socket", str(half), "db"]
+def test_get_prints_nothing_of_truncated_value(truncating_socket: Path) -> None:
+    command = [str(SCRIPTS / "strongroom-agent"), "get", "--socket", str(truncating_socket), "db"]
     cut, whole = (subprocess.run(command, capture_output=True, check=False) for _ in range(2))
     assert cut.returncode != 0
     assert cut.stdout == b""

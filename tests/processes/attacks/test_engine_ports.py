@@ -1,6 +1,4 @@
-"""Three managers on etcd: the engine's ports to those who have no business there, and a manager
-that is cut off from the majority to a node that was removed.
-"""
+"""etcd's ports refuse outsiders, and a manager without quorum serves no secrets to nodes."""
 
 import contextlib
 import os
@@ -41,17 +39,17 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture
 def majority() -> Iterator[RunningCluster]:
-    """Three managers, and a node with a secret."""
+    """A cluster of three managers and one node that has a secret."""
     with running_cluster(managers=3, agents=1, engine="etcd") as cluster:
         cluster.create_secret("held", b"held-value-41cd")
         cluster.create_service("red", 20_003, "held", replicas=1)
         yield cluster
 
 
-def ask_peer_port(cluster: RunningCluster, credential: Credential | None) -> bytes:
-    """Return what the engine's peer port answers; b"" where the handshake or request fails.
+def request_peer_port(cluster: RunningCluster, credential: Credential | None) -> bytes:
+    """Return the response of etcd's peer port, or b"" if the handshake or request fails.
 
-    The server is not verified: the attacker takes whoever answers.
+    Like an attacker, the client does not verify the server.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -69,8 +67,7 @@ def ask_peer_port(cluster: RunningCluster, credential: Credential | None) -> byt
 
 
 @pytest.mark.threat("T-07")
-def test_engines_peer_port_takes_no_certificate_of_ours(cluster: RunningCluster) -> None:
-    """Not a node's, a service's, an operator's, nor a manager's own: only the engine's CA's."""
+def test_etcd_peer_port_accepts_only_certificates_of_engine_ca(cluster: RunningCluster) -> None:
     insider = Insider.of(cluster)
     assert cluster.operator is not None
     callers = {
@@ -81,18 +78,17 @@ def test_engines_peer_port_takes_no_certificate_of_ours(cluster: RunningCluster)
         "manager": insider.manager_credential(),
     }
     for name, credential in callers.items():
-        assert ask_peer_port(cluster, credential) == b"", name
+        assert request_peer_port(cluster, credential) == b"", name
     contents = insider.contents
     authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key)
     chain, key = issue_engine_certificate(authority, "m1", ["127.0.0.1"])
     proper = Credential(chain, key, ())
-    assert ask_peer_port(cluster, proper).startswith(b"HTTP/1.1 200")
+    assert request_peer_port(cluster, proper).startswith(b"HTTP/1.1 200")
 
 
 @pytest.mark.threat("T-07")
 @pytest.mark.needs_root
-def test_engines_client_socket_is_roots_and_no_port(cluster: RunningCluster) -> None:
-    """The engine serves clients on a unix socket below a closed directory, and nowhere else."""
+def test_etcd_serves_clients_only_on_root_only_unix_socket(cluster: RunningCluster) -> None:
     for manager in cluster.managers:
         directory = manager.base / "run" / "engine"
         (path,) = directory.glob("*.sock:0")
@@ -107,15 +103,17 @@ def test_engines_client_socket_is_roots_and_no_port(cluster: RunningCluster) -> 
         assert b"PermissionError" in refused.stderr
         allowed = subprocess.run(command, capture_output=True, check=False)
         assert allowed.stdout == b"connected\n"
-    assert listening_ports(cluster) == {
-        port for one in cluster.managers for port in (one.api_port, one.join_port, one.peer_port)
+    assert list_listening_ports(cluster) == {
+        port
+        for manager in cluster.managers
+        for port in (manager.api_port, manager.join_port, manager.peer_port)
     }
 
 
-def listening_ports(cluster: RunningCluster) -> set[int]:
+def list_listening_ports(cluster: RunningCluster) -> set[int]:
     """Return the TCP ports on which the managers and their engines listen."""
     inodes = set()
-    for pid in (pid for manager in cluster.managers for pid in family(manager)):
+    for pid in (pid for manager in cluster.managers for pid in list_pids(manager)):
         for link in Path(f"/proc/{pid}/fd").iterdir():
             try:
                 target = str(link.readlink())
@@ -132,7 +130,7 @@ def listening_ports(cluster: RunningCluster) -> set[int]:
     return ports
 
 
-def family(manager: ManagerProcess) -> list[int]:
+def list_pids(manager: ManagerProcess) -> list[int]:
     """Return the pids of a manager and of its children."""
     tasks = Path(f"/proc/{manager.pid}/task").iterdir()
     children = [(task / "children").read_text().split() for task in tasks]
@@ -145,70 +143,72 @@ SECRET_BEARING = (wire.Lease, wire.Values, wire.Snapshot, wire.Delta, wire.Certi
 
 
 @pytest.mark.threat("T-09")
-def test_manager_without_a_majority_issues_nothing_and_prolongs_nothing(
+def test_manager_without_quorum_issues_no_secret_lease_or_certificate(
     majority: RunningCluster,
 ) -> None:
-    """First while its own view still admits the node, then after a removal it did not hear of.
+    """The test isolates the manager twice: before the node's removal, and after it.
 
-    Between the two is the control: with the majority back, the same manager issues and prolongs to
-    the same node.
+    In between, the manager has a quorum and serves the same node, which proves that the requests
+    are valid.
     """
     cluster = majority
     minority, *others = cluster.managers
     thief = Credential.of_node(cluster.agents[0].data_dir)
     cluster.agents[0].kill()
-    with stopped(*others):
+    with keep_frozen(*others):
         assert cluster.call("GET", "/v1/nodes/n1", managers=[minority]).status == 200
         assert_nothing_is_issued(cluster, minority, thief)
     wait_until(lambda: is_issued(cluster, minority, thief), "the manager issues again")
     session = RawSession(minority, thief)
     session.hello()
-    assert has(session, wire.Snapshot)
+    assert receives_message(session, wire.Snapshot)
     session.send(wire.LeaseRequest(1))
-    assert has(session, wire.Lease)
+    assert receives_message(session, wire.Lease)
     session.close()
 
-    with stopped(minority):
-        answer = cluster.call("DELETE", "/v1/nodes/n1", managers=[others[0]])
-        assert answer.status == 200, answer.body
-        halt(others)
+    with keep_frozen(minority):
+        response = cluster.call("DELETE", "/v1/nodes/n1", managers=[others[0]])
+        assert response.status == 200, response.body
+        freeze_managers(others)
     try:
         assert_nothing_is_issued(cluster, minority, thief)
     finally:
-        go_on(others)
-    wait_until(lambda: ask(cluster, minority, thief) == (403, "evicted"), "the removal is heard of")
+        resume_managers(others)
+    wait_until(
+        lambda: request_secret(cluster, minority, thief) == (403, "evicted"),
+        "the removal is heard of",
+    )
 
 
 def assert_nothing_is_issued(
     cluster: RunningCluster, manager: ManagerProcess, thief: Credential
 ) -> None:
-    """Ask by request and by session, for the value, a lease and a certificate."""
+    """Assert that the manager gives `thief` no secret, lease or certificate, by HTTP or session."""
     session = RawSession(manager, thief)
     session.send(hello())
     session.send(wire.LeaseRequest(2))
     session.send(wire.Resync(()))
     session.send(wire.SigningRequest(make_csr(new_key())))
-    status, code = ask(cluster, manager, thief)
-    assert (status, code) != (200, "")
+    status, code = request_secret(cluster, manager, thief)
     assert status in {403, 503}, code
     while (message := session.receive(timeout_s=5.0)) is not None:
         assert not isinstance(message, SECRET_BEARING), message
     session.close()
 
 
-def ask(
+def request_secret(
     cluster: RunningCluster, manager: ManagerProcess, credential: Credential
 ) -> tuple[int, str]:
-    """Return status and code of an answer to a request for the secret."""
-    answer = issue(cluster, "red", "held", credential, [manager])
-    return answer.status, str(answer.body.get("code", ""))
+    """Request the secret from the manager, and return the HTTP status and the error code."""
+    response = issue(cluster, "red", "held", credential, [manager])
+    return response.status, str(response.body.get("code", ""))
 
 
 def is_issued(cluster: RunningCluster, manager: ManagerProcess, credential: Credential) -> bool:
-    return ask(cluster, manager, credential) == (200, "")
+    return request_secret(cluster, manager, credential) == (200, "")
 
 
-def has(session: RawSession, kind: type[wire.FromManager]) -> bool:
+def receives_message(session: RawSession, kind: type[wire.FromManager]) -> bool:
     """Return whether a message of a kind comes before the session ends."""
     while (message := session.receive()) is not None:
         if isinstance(message, kind):
@@ -216,25 +216,25 @@ def has(session: RawSession, kind: type[wire.FromManager]) -> bool:
     return False
 
 
-def halt(managers: Sequence[ManagerProcess]) -> None:
-    """Stop managers where they are, and their engines with them."""
+def freeze_managers(managers: Sequence[ManagerProcess]) -> None:
+    """Suspend the managers' processes and their etcd members."""
     for manager in managers:
-        for pid in family(manager):
+        for pid in list_pids(manager):
             freeze_process(pid)
 
 
-def go_on(managers: Sequence[ManagerProcess]) -> None:
-    """Let them run again."""
+def resume_managers(managers: Sequence[ManagerProcess]) -> None:
+    """Resume the suspended managers and their etcd members."""
     for manager in managers:
-        for pid in family(manager):
+        for pid in list_pids(manager):
             os.kill(pid, signal.SIGCONT)
 
 
 @contextlib.contextmanager
-def stopped(*managers: ManagerProcess) -> Iterator[None]:
-    """Keep managers stopped while the block lasts."""
-    halt(managers)
+def keep_frozen(*managers: ManagerProcess) -> Iterator[None]:
+    """Suspend the managers for the duration of the `with` block."""
+    freeze_managers(managers)
     try:
         yield
     finally:
-        go_on(managers)
+        resume_managers(managers)

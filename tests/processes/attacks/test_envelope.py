@@ -1,7 +1,4 @@
-"""Somebody inside the session's TLS: what they read, and what an agent takes from them.
-
-Every refusal stands beside the same exchange unchanged, which the node does open.
-"""
+"""An attacker who can read and change a session inside TLS cannot read or replay values."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -42,8 +39,9 @@ def node(cluster: RunningCluster) -> Credential:
     return Credential.of_node(cluster.agents[0].data_dir)
 
 
-def test_reader_of_the_session_sees_no_value(cluster: RunningCluster, node: Credential) -> None:
-    """The whole of what TLS protects, as its end reads it."""
+def test_session_messages_contain_no_plaintext_value(
+    cluster: RunningCluster, node: Credential
+) -> None:
     session = RawSession(cluster.managers[0], node)
     session.hello()
     messages: list[wire.FromManager] = []
@@ -72,13 +70,13 @@ def test_session_without_an_envelope_key_is_refused(
 
 # --- who replays ---------------------------------------------------------------------------------
 
-Bend = Callable[["Replaying", int, wire.Values], wire.Values]
+Tampering = Callable[["TamperingManager", int, wire.Values], wire.Values]
 
 
-class Replaying(TlsPeer):
-    """A manager whose Values somebody exchanges on their way."""
+class TamperingManager(TlsPeer):
+    """A fake manager that passes each `Values` message through a tampering function."""
 
-    def __init__(self, bend: Bend) -> None:
+    def __init__(self, bend: Tampering) -> None:
         super().__init__(service("red", ("a", 1), ("b", 1), uid=61_001))
         self.bend = bend
         self.offered: dict[int, tuple[EnvelopeKey, ...]] = {}
@@ -91,14 +89,14 @@ class Replaying(TlsPeer):
     def _values(self, link: int, services: tuple[ServiceAssignment, ...]) -> wire.Values:
         return self.bend(self, link, super()._values(link, services))
 
-    def sealed_elsewhere(self, link: int, node_id: str, session_id: str) -> wire.Values:
-        """Return both values as another node, or another session, was sent them."""
+    def seal_for(self, link: int, node_id: str, session_id: str) -> wire.Values:
+        """Return both secret values, sealed for the given node and session."""
         keys = (VersionKey("a", 1), VersionKey("b", 1))
         recipient = Recipient.choose(self.offered[link], node_id, session_id)
         return recipient.seal([(k, SecretBytes(value_of(k))) for k in keys], Entropy())
 
 
-def exchanged_slots(_manager: Replaying, _link: int, message: wire.Values) -> wire.Values:
+def swap_ciphertexts(_manager: TamperingManager, _link: int, message: wire.Values) -> wire.Values:
     first, second = message.values
     swapped = (
         msgspec.structs.replace(first, sealed=second.sealed),
@@ -107,8 +105,8 @@ def exchanged_slots(_manager: Replaying, _link: int, message: wire.Values) -> wi
     return msgspec.structs.replace(message, values=swapped)
 
 
-def renamed(_manager: Replaying, _link: int, message: wire.Values) -> wire.Values:
-    """Each value under the name of the other, in the place it was sealed for."""
+def swap_names(_manager: TamperingManager, _link: int, message: wire.Values) -> wire.Values:
+    """Swap the names of the two values, and leave each ciphertext in its position."""
     first, second = message.values
     swapped = (
         msgspec.structs.replace(second, sealed=first.sealed),
@@ -117,17 +115,21 @@ def renamed(_manager: Replaying, _link: int, message: wire.Values) -> wire.Value
     return msgspec.structs.replace(message, values=swapped)
 
 
-def of_another_node(manager: Replaying, link: int, _message: wire.Values) -> wire.Values:
-    return manager.sealed_elsewhere(link, "node2", f"s{link}")
+def seal_for_another_node(
+    manager: TamperingManager, link: int, _message: wire.Values
+) -> wire.Values:
+    return manager.seal_for(link, "node2", f"s{link}")
 
 
-def of_another_session(manager: Replaying, link: int, _message: wire.Values) -> wire.Values:
-    return manager.sealed_elsewhere(link, NODE_ID, f"s{link + 1}")
+def seal_for_another_session(
+    manager: TamperingManager, link: int, _message: wire.Values
+) -> wire.Values:
+    return manager.seal_for(link, NODE_ID, f"s{link + 1}")
 
 
-def sealed_anew(manager: Replaying, link: int, _message: wire.Values) -> wire.Values:
-    """The control: the same way of sealing, for this node and session."""
-    return manager.sealed_elsewhere(link, NODE_ID, f"s{link}")
+def seal_correctly(manager: TamperingManager, link: int, _message: wire.Values) -> wire.Values:
+    """Seal the values for the right node and session, so that the agent must accept them."""
+    return manager.seal_for(link, NODE_ID, f"s{link}")
 
 
 @pytest.fixture
@@ -137,23 +139,24 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 
 @pytest.fixture
-async def manager(bend: Bend) -> AsyncIterator[TlsPeer]:
-    async with served(Replaying(bend)) as running:
+async def manager(bend: Tampering) -> AsyncIterator[TlsPeer]:
+    async with served(TamperingManager(bend)) as running:
         yield running
 
 
 @pytest.mark.parametrize(
-    "bend", [exchanged_slots, renamed, of_another_node, of_another_session, sealed_anew]
+    "bend",
+    [swap_ciphertexts, swap_names, seal_for_another_node, seal_for_another_session, seal_correctly],
 )
-async def test_value_that_was_recorded_elsewhere_is_mounted_nowhere(
-    config: AgentConfig, manager: TlsPeer, bend: Bend
+async def test_agent_mounts_no_swapped_or_replayed_value(
+    config: AgentConfig, manager: TlsPeer, bend: Tampering
 ) -> None:
     enrol(config, manager)
     async with running(config):
         await until(lambda: bool(manager.acks))
         (result,) = manager.acks[0].services
         path = config.mount_root / "red"
-        if bend is sealed_anew:
+        if bend is seal_correctly:
             assert result.error == ""
             assert len(result.mounted) == 2
             assert (path / "a").read_bytes() == value_of(VersionKey("a", 1))

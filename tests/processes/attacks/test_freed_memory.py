@@ -1,9 +1,7 @@
-"""A page that held a value is overwritten before it is given back: kernels do not clear it by
-default.
+"""The agent overwrites a value's memory pages before freeing them, as the kernel does not.
 
-A pipe that splice(2) filled from the file refers to its very pages, so there the tests see what the
-kernel gets back. Pages that nothing refers to cannot be looked at from here: there is no
-/proc/kcore and no /dev/mem to look through, and where there is, root reads everything anyway.
+Freed pages cannot be inspected without /proc/kcore or /dev/mem. So the tests splice(2) the file
+into a pipe, which keeps a reference to the same pages, and read the pipe after the file is gone.
 """
 
 import os
@@ -22,7 +20,7 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-18")]
 
 CANARY = b"canary-7f3a"
 VALUE = (b"x" * 2_000 + CANARY) * 5
-"""Several pages."""
+"""A value that spans several memory pages."""
 AT = 0.0
 
 Drop = Callable[[ServiceMount], object]
@@ -48,8 +46,8 @@ def root() -> Iterator[Path]:
         yield directory
 
 
-def what_is_given_back(root: Path, drop: Drop) -> bytes:
-    """Return what is in the pages of a value that was dropped while a pipe referred to them."""
+def read_freed_pages(root: Path, drop: Drop) -> bytes:
+    """Publish a value, remove it with `drop`, and return what its memory pages then contain."""
     mount = ServiceMount.create_kernel(root, "red", 61_001, 61_001, 1_048_576, 64)
     mount.publish([File("db", SecretBytes(VALUE), None, None)])
     pages, into = os.pipe()
@@ -63,8 +61,8 @@ def what_is_given_back(root: Path, drop: Drop) -> bytes:
 
 
 @pytest.mark.parametrize("drop", DROPS)
-def test_pages_of_a_value_are_overwritten(root: Path, drop: Drop) -> None:
-    left = what_is_given_back(root, drop)
+def test_memory_pages_of_removed_value_are_overwritten(root: Path, drop: Drop) -> None:
+    left = read_freed_pages(root, drop)
     assert len(left) == len(VALUE)
     assert CANARY not in left
     assert b"x" * 8 not in left
@@ -72,9 +70,8 @@ def test_pages_of_a_value_are_overwritten(root: Path, drop: Drop) -> None:
 
 
 @pytest.mark.parametrize("drop", DROPS)
-def test_pages_keep_the_value_where_nothing_overwrites_it(
+def test_memory_pages_keep_value_if_overwriting_is_disabled(
     root: Path, monkeypatch: pytest.MonkeyPatch, drop: Drop
 ) -> None:
-    """The control: a file that is only emptied leaves its pages as they are."""
     monkeypatch.setattr(erasing, "_overwrite", lambda *_: None)
-    assert CANARY in what_is_given_back(root, drop)
+    assert CANARY in read_freed_pages(root, drop)

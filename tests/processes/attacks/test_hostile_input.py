@@ -1,7 +1,7 @@
-"""Hostile sizes and malformed messages on every listener of a real manager and agent.
+"""Sends oversized and malformed input to every listener of a real manager.
 
-After each attack the same listener must serve on, no request may have failed inside, and nothing
-that was sent comes back or is logged.
+Afterwards the cluster must still work, without an internal error, and without having echoed or
+logged the input.
 """
 
 import json
@@ -56,8 +56,8 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 @pytest.fixture(autouse=True)
-def serves_on(cluster: RunningCluster) -> Iterator[None]:
-    """Whatever a test does, operators, strangers and the agent are served after it."""
+def cluster_health_check(cluster: RunningCluster) -> Iterator[None]:
+    """Check after each test that the manager and the agent still work."""
     yield
     assert cluster.call("GET", "/v1/status").status == 200
     assert cluster.node("n1")["state"] == "ready"
@@ -65,11 +65,11 @@ def serves_on(cluster: RunningCluster) -> Iterator[None]:
     assert all(process.running for process in (*cluster.managers, *cluster.agents))
 
 
-def listeners(cluster: RunningCluster) -> dict[str, Callable[[], socket.socket]]:
-    """Return how to connect to each listener that speaks HTTP."""
+def build_connectors(cluster: RunningCluster) -> dict[str, Callable[[], socket.socket]]:
+    """Return a function that opens a connection for each HTTP listener, by the listener's name."""
     manager = cluster.managers[0]
     assert cluster.operator is not None
-    operator, stranger = cluster.operator.context(), bare(cluster).context()
+    operator, anonymous = cluster.operator.context(), bare(cluster).context()
 
     def admin() -> socket.socket:
         connection = socket.socket(socket.AF_UNIX)
@@ -79,7 +79,7 @@ def listeners(cluster: RunningCluster) -> dict[str, Callable[[], socket.socket]]
 
     return {
         "api": lambda: tls_connection(manager.api, operator),
-        "join": lambda: tls_connection(manager.join, stranger, source="127.0.0.9"),
+        "join": lambda: tls_connection(manager.join, anonymous, source="127.0.0.9"),
         "admin": admin,
     }
 
@@ -114,42 +114,43 @@ RAW_REQUESTS = {
 @pytest.mark.parametrize("listener", ["api", "join", "admin"])
 @pytest.mark.parametrize("name", RAW_REQUESTS)
 def test_malformed_request_is_refused(cluster: RunningCluster, listener: str, name: str) -> None:
-    with listeners(cluster)[listener]() as connection:
-        answer = answer_of(connection, RAW_REQUESTS[name])
-    # Nothing at all, or a refusal; never success, never a failure inside.
-    assert answer == b"" or answer.startswith(b"HTTP/1.1 4"), answer[:200]
+    with build_connectors(cluster)[listener]() as connection:
+        response = answer_of(connection, RAW_REQUESTS[name])
+    # The manager may close the connection without a response.
+    assert response == b"" or response.startswith(b"HTTP/1.1 4"), response[:200]
 
 
-def test_well_formed_request_is_answered(cluster: RunningCluster) -> None:
-    """The control: the tooling of these attacks reaches each listener."""
+def test_well_formed_request_succeeds_on_every_listener(cluster: RunningCluster) -> None:
+    """This proves that the malformed requests of the other tests reach the listeners."""
     paths = {"api": b"/openapi.json", "join": b"/healthz", "admin": b"/admin/status"}
     for listener, path in paths.items():
-        with listeners(cluster)[listener]() as connection:
-            answer = answer_of(connection, b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n")
-        assert answer.startswith(b"HTTP/1.1 200"), (listener, answer[:200])
+        with build_connectors(cluster)[listener]() as connection:
+            response = answer_of(connection, b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n")
+        assert response.startswith(b"HTTP/1.1 200"), (listener, response[:200])
 
 
-def test_plain_text_to_a_tls_port_ends_there(cluster: RunningCluster) -> None:
+def test_plain_http_to_tls_port_gets_no_http_response(cluster: RunningCluster) -> None:
     for address in (cluster.managers[0].api_port, cluster.managers[0].join_port):
         with socket.create_connection(("127.0.0.1", address), timeout=30) as plain:
             assert b"HTTP" not in answer_of(plain, b"GET / HTTP/1.1\r\n\r\n")
 
 
 @pytest.mark.parametrize("chunked", [False, True], ids=["declared", "chunked"])
-def test_large_bodies_are_refused_unread(cluster: RunningCluster, chunked: bool) -> None:
-    """Before a stranger's second block is read, and an operator's after their limit."""
+def test_oversized_request_body_is_refused(cluster: RunningCluster, chunked: bool) -> None:
     for listener, path in (("join", b"/v1/join"), ("api", b"/v1/services")):
         size = 3_000_000
         framing = b"transfer-encoding: chunked" if chunked else b"content-length: %d" % size
         head = b"POST " + path + b" HTTP/1.1\r\n" + framing + b"\r\n" + HOST + b"\r\n"
         body = b"a" * size if not chunked else b"%x\r\n%s\r\n0\r\n\r\n" % (size, b"a" * size)
-        with listeners(cluster)[listener]() as connection:
-            answer = answer_of(connection, head + body)
-        assert b"200" not in answer[:20]
+        with build_connectors(cluster)[listener]() as connection:
+            response = answer_of(connection, head + body)
+        # The manager may close the connection while the client is still sending.
+        assert response[:12] in {b"", b"HTTP/1.1 413"}
 
 
-def test_slow_strangers_are_thrown_out_and_do_not_block_others(cluster: RunningCluster) -> None:
-    """From one address as many unfinished requests as there is room for; another is served."""
+def test_slow_anonymous_clients_are_dropped_and_do_not_block_others(
+    cluster: RunningCluster,
+) -> None:
     unfinished = b"POST /v1/join HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{"
     context = bare(cluster).context()
     address = cluster.managers[0].join
@@ -169,16 +170,15 @@ def test_slow_strangers_are_thrown_out_and_do_not_block_others(cluster: RunningC
     wait_until(lambda: open_files(pid) <= before + 5, "the manager closed every descriptor")
 
 
-def test_strangers_have_a_rate(cluster: RunningCluster) -> None:
-    """One address is refused before any work once it asks too often; another is served."""
+def test_anonymous_requests_are_rate_limited_per_address(cluster: RunningCluster) -> None:
     context, address = bare(cluster).context(), cluster.managers[0].join
     ask = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n"
     with tls_connection(address, context, source="127.0.0.7") as connection:
         connection.sendall(ask * 80)
-        answer = b""
-        while b"429" not in answer:
-            answer += connection.recv(65_536)
-    assert b"200" in answer
+        response = b""
+        while b"429" not in response:
+            response += connection.recv(65_536)
+    assert b"200" in response
     with tls_connection(address, context) as other:
         assert (
             answer_of(other, ask.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n"))[9:12]
@@ -207,8 +207,8 @@ FRAMES: dict[str, list[wire.FromAgent | bytes | str]] = {
 
 
 @pytest.mark.parametrize("name", FRAMES)
-def test_malformed_session_ends(cluster: RunningCluster, name: str) -> None:
-    session = RawSession(cluster.managers[0], node(cluster))
+def test_malformed_frame_ends_agent_session(cluster: RunningCluster, name: str) -> None:
+    session = RawSession(cluster.managers[0], join_hostile_node(cluster))
     for frame in FRAMES[name]:
         session.send(frame)
     rest = session.rest()
@@ -216,11 +216,13 @@ def test_malformed_session_ends(cluster: RunningCluster, name: str) -> None:
     assert all(isinstance(message, allowed) for message in rest)
 
 
-def test_random_frames_end_sessions_and_nothing_else(cluster: RunningCluster, seed: int) -> None:
+def test_random_frames_end_session_without_harming_manager(
+    cluster: RunningCluster, seed: int
+) -> None:
     draw = random.Random(seed)
     whole = wire.encode(hello(held=(wire.VersionKey("a" * 26, 1),)))
     for _ in range(20):
-        session = RawSession(cluster.managers[0], node(cluster))
+        session = RawSession(cluster.managers[0], join_hostile_node(cluster))
         changed = bytearray(whole)
         for _ in range(draw.randrange(1, 6)):
             changed[draw.randrange(len(changed))] = draw.randrange(256)
@@ -229,12 +231,12 @@ def test_random_frames_end_sessions_and_nothing_else(cluster: RunningCluster, se
         session.rest()
 
 
-def test_claims_beyond_measure_change_nothing(cluster: RunningCluster) -> None:
-    """A node says that it holds 10,000 versions it never got, of services not its own."""
+def test_huge_false_ack_does_not_change_task_status(cluster: RunningCluster) -> None:
+    """A node claims to have 10,000 versions for a service that runs on another node."""
     keys = tuple(wire.VersionKey(f"{number:026}", number) for number in range(10_000))
-    session = RawSession(cluster.managers[0], node(cluster))
+    session = RawSession(cluster.managers[0], join_hostile_node(cluster))
     session.hello(held=keys)
-    result = wire.ServiceResult(service_of(cluster), keys, "e" * 100_000, 2**40)
+    result = wire.ServiceResult(fetch_service_id(cluster), keys, "e" * 100_000, 2**40)
     for _ in range(3):
         session.send(wire.Ack(wire.RevisionPair(0, "", 0), (result,), ("x",)))
     session.send(wire.LeaseRequest(7))
@@ -242,11 +244,11 @@ def test_claims_beyond_measure_change_nothing(cluster: RunningCluster) -> None:
         assert message is not None, "the session ended"
     session.close()
     (task,) = cluster.ok("GET", "/v1/services/red/tasks")["tasks"]
-    assert [one["version_mounted"] for one in task["references"]] == [1]
+    assert [reference["version_mounted"] for reference in task["references"]] == [1]
     assert task.get("error", "") == ""
 
 
-def node(cluster: RunningCluster) -> Credential:
+def join_hostile_node(cluster: RunningCluster) -> Credential:
     """Return the certificate of a node that has no agent."""
     if "hostile" not in _NODES or _NODES["hostile"][0] is not cluster:
         _NODES["hostile"] = (cluster, join_node(cluster, "hostile")[0])
@@ -256,7 +258,7 @@ def node(cluster: RunningCluster) -> Credential:
 _NODES: dict[str, tuple[RunningCluster, Credential]] = {}
 
 
-def service_of(cluster: RunningCluster) -> str:
+def fetch_service_id(cluster: RunningCluster) -> str:
     return str(cluster.ok("GET", "/v1/services/red")["id"])
 
 
@@ -306,15 +308,15 @@ BODIES: tuple[object, ...] = (
 
 @pytest.mark.threat("T-17")
 @pytest.mark.parametrize(("listener", "method", "path"), JSON_ROUTES)
-def test_body_that_does_not_fit_is_not_echoed(
+def test_invalid_body_is_not_echoed_in_error_response(
     cluster: RunningCluster, listener: str, method: str, path: str
 ) -> None:
     bodies = [json.dumps(body).encode() for body in BODIES]
     bodies += [CANARY.encode(), b'{"' + CANARY.encode(), CANARY.encode() + b"\xff", DEEP]
     for number, body in enumerate(bodies):
-        answer, headers = send(cluster, listener, method, path, body, number)
-        assert b'"code"' in answer, (body[:80], answer)
-        assert CANARY.encode() not in answer + headers, body[:80]
+        response, headers = send_request(cluster, listener, method, path, body, number)
+        assert b'"code"' in response, (body[:80], response)
+        assert CANARY.encode() not in response + headers, body[:80]
 
 
 @pytest.mark.threat("T-17")
@@ -330,30 +332,31 @@ def test_body_that_does_not_fit_is_not_echoed(
         (CANARY.upper(), "/v1/status"),
     ],
 )
-def test_request_that_does_not_fit_is_not_echoed(
+def test_invalid_url_or_method_is_not_echoed_in_error_response(
     cluster: RunningCluster, method: str, path: str
 ) -> None:
     for body in (b"", CANARY.encode()):
-        answer, headers = send(cluster, "api", method, path, body, 0)
-        assert b"4" in headers[:12]
-        assert CANARY.encode() not in (answer + headers).lower()
+        response, headers = send_request(cluster, "api", method, path, body, 0)
+        assert headers.startswith(b"HTTP/1.1 4")
+        assert CANARY.encode() not in (response + headers).lower()
 
 
 @pytest.mark.threat("T-17")
 @pytest.mark.parametrize("header", ["strongroom-revision", "strongroom-request-id"])
-def test_header_that_does_not_fit_is_not_echoed(cluster: RunningCluster, header: str) -> None:
+def test_invalid_header_is_not_echoed_in_error_response(
+    cluster: RunningCluster, header: str
+) -> None:
     assert cluster.operator is not None
-    answer = request(
+    response = request(
         [cluster.managers[0].api], "POST", "/v1/tokens", body=b'{"role":"worker"}',
         headers={header: CANARY}, context=cluster.operator.context(), trust_domain=TRUST_DOMAIN,
     )  # fmt: skip
-    assert answer.status == 400
-    assert CANARY.encode() not in answer.body
+    assert response.status == 400
+    assert CANARY.encode() not in response.body
 
 
 @pytest.mark.threat("T-17")
-def test_value_is_not_echoed_when_it_is_refused(cluster: RunningCluster) -> None:
-    """Too large, for no secret, for a name that is taken."""
+def test_refused_secret_value_is_not_echoed_in_error_response(cluster: RunningCluster) -> None:
     value = (CANARY * 40_000).encode()
     assert len(value) > 512_000
     for path, body in (
@@ -363,19 +366,19 @@ def test_value_is_not_echoed_when_it_is_refused(cluster: RunningCluster) -> None
         ("/v1/secrets/no-such/versions", CANARY.encode()),
         ("/v1/secrets?name=", CANARY.encode()),
     ):
-        answer, headers = send(cluster, "api", "POST", path, body, 0)
-        assert CANARY.encode() not in answer + headers
-        assert b'"code"' in answer
+        response, headers = send_request(cluster, "api", "POST", path, body, 0)
+        assert CANARY.encode() not in response + headers
+        assert b'"code"' in response
 
 
 @pytest.mark.threat("T-17")
 @pytest.mark.control("T-17", without="cluster/api/error_map.py::install")
-def test_framework_alone_would_echo() -> None:
-    """The control: the same misspelt field, answered by FastAPI's own handler."""
+def test_default_fastapi_error_handler_echoes_invalid_input() -> None:
+    """This is why the manager installs its own error handler."""
     app: Any = FastAPI()  # its ASGI types and ours differ in name only
 
     async def create(body: dict[str, int]) -> None:
-        """Take whatever fits."""
+        """Accept any body that passes validation."""
 
     app.add_api_route("/", create, methods=["POST"])
     content = json.dumps({"valeu": CANARY}).encode()
@@ -385,15 +388,18 @@ def test_framework_alone_would_echo() -> None:
         serving(app, None) as running,
         socket.create_connection(("127.0.0.1", running.port), timeout=30) as plain,
     ):
-        answer = answer_of(plain, sent)
-    assert answer.startswith(b"HTTP/1.1 422")
-    assert CANARY.encode() in answer
+        response = answer_of(plain, sent)
+    assert response.startswith(b"HTTP/1.1 422")
+    assert CANARY.encode() in response
 
 
-def send(
+def send_request(
     cluster: RunningCluster, listener: str, method: str, path: str, body: bytes, number: int
 ) -> tuple[bytes, bytes]:
-    """Return body and head of an answer; strangers come from many addresses, for their rate."""
+    """Send a request, and return the response's body and headers.
+
+    `number` selects the source address on the join listener, to avoid its rate limit.
+    """
     head = f"{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n"
     sent = f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
     manager = cluster.managers[0]
@@ -401,7 +407,7 @@ def send(
         source = f"127.0.1.{number + 1}"
         opened: socket.socket = tls_connection(manager.join, bare(cluster).context(), source)
     else:
-        opened = listeners(cluster)[listener]()
+        opened = build_connectors(cluster)[listener]()
     with opened as connection:
-        headers, _, answer = answer_of(connection, sent).partition(b"\r\n\r\n")
-    return answer, headers
+        headers, _, response = answer_of(connection, sent).partition(b"\r\n\r\n")
+    return response, headers

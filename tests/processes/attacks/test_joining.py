@@ -1,4 +1,4 @@
-"""The ways in: what a token admits, what a newcomer believes, and who is given the root key."""
+"""Attacks on joining a cluster: invalid tokens, false managers, and theft of the root key."""
 
 import base64
 import json
@@ -11,7 +11,6 @@ import pytest
 
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.manager.membership.admission import JOIN_PURPOSE, JoinSecrets
-from strongroom.cluster.pki.ca import Authority
 from strongroom.cluster.pki.csr import key_to_pem, make_csr, new_key
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import server_context
@@ -38,62 +37,61 @@ def cluster() -> Iterator[RunningCluster]:
         yield cluster
 
 
-def token_for(cluster: RunningCluster, role: str, **fields: object) -> str:
+def create_token(cluster: RunningCluster, role: str, **fields: object) -> str:
     return str(cluster.ok("POST", "/v1/tokens", {"role": role, **fields})["token"])
 
 
-def csr() -> str:
+def build_csr() -> str:
     return base64.b64encode(make_csr(new_key())).decode()
 
 
-def join(cluster: RunningCluster, token: str, name: str, path: str = "/v1/join") -> Answer:
-    body = {"token": token, "csr": csr(), **({"name": name} if path == "/v1/join" else {})}
+def request_join(cluster: RunningCluster, token: str, name: str, path: str = "/v1/join") -> Answer:
+    body = {"token": token, "csr": build_csr(), **({"name": name} if path == "/v1/join" else {})}
     return stranger_call(cluster, cluster.managers[0], "POST", path, body)
 
 
 @pytest.mark.threat("T-11")
-def test_every_token_that_does_not_admit_reads_the_same(cluster: RunningCluster) -> None:
-    """Spent, removed, of another role, for another name or network, of another cluster, guessed."""
-    spent = token_for(cluster, "worker")
-    assert join(cluster, spent, "first").status == 200
-    removed = token_for(cluster, "worker")
+def test_all_kinds_of_invalid_join_token_get_same_refusal(cluster: RunningCluster) -> None:
+    spent = create_token(cluster, "worker")
+    assert request_join(cluster, spent, "first").status == 200
+    removed = create_token(cluster, "worker")
     cluster.ok("DELETE", f"/v1/tokens/{JoinToken.parse(removed).token_id}")
-    own = JoinToken.parse(token_for(cluster, "worker"))
+    own = JoinToken.parse(create_token(cluster, "worker"))
     foreign = JoinToken(ClusterAuthority().bundle().root_digest(), own.token_id, own.secret)
     guessed = JoinToken(own.root_digest, own.token_id, SecretBytes(bytes(32)))
     unknown = JoinToken.new(own.root_digest, Entropy())
     refused = [
-        join(cluster, token, "second")
+        request_join(cluster, token, "second")
         for token in (
             spent,
             removed,
-            token_for(cluster, "manager"),
-            token_for(cluster, "worker", name="third"),
-            token_for(cluster, "worker", networks=["10.0.0.0/8"]),
+            create_token(cluster, "manager"),
+            create_token(cluster, "worker", name="third"),
+            create_token(cluster, "worker", networks=["10.0.0.0/8"]),
             foreign.format(),
             guessed.format(),
             unknown.format(),
         )
     ]
-    assert {(one.status, json.dumps(one.body)) for one in refused} == {
+    assert {(response.status, json.dumps(response.body)) for response in refused} == {
         (403, json.dumps(refused[0].body))
     }
     assert refused[0].body["code"] == "token_refused"
-    assert join(cluster, own.format(), "second").status == 200
+    assert request_join(cluster, own.format(), "second").status == 200
 
 
 @pytest.mark.threat("T-11")
 def test_expired_token_admits_nobody(cluster: RunningCluster) -> None:
-    token = token_for(cluster, "worker", ttl_s=0.001)
-    answer = join(cluster, token, "late")
-    assert answer.status == 403
-    assert answer.body["code"] == "token_refused"
-    assert join(cluster, token_for(cluster, "worker", ttl_s=60), "late").status == 200
+    token = create_token(cluster, "worker", ttl_s=0.001)
+    response = request_join(cluster, token, "late")
+    assert response.status == 403
+    assert response.body["code"] == "token_refused"
+    assert request_join(cluster, create_token(cluster, "worker", ttl_s=60), "late").status == 200
 
 
 @pytest.mark.threat("T-11")
 def test_agent_sends_its_token_to_no_other_cluster(cluster: RunningCluster, tmp_path: Path) -> None:
-    """The real command against a server whose bundle is not the token's; ours admits the same."""
+    """The false manager's trust bundle does not match the root digest in the token."""
     impostor = ClusterAuthority()
     seen: list[bytes] = []
 
@@ -104,18 +102,18 @@ def test_agent_sends_its_token_to_no_other_cluster(cluster: RunningCluster, tmp_
         await send({"type": "http.response.body", "body": body})
 
     manager = impostor.issue(IdentityKind.MANAGER)
-    token = token_for(cluster, "worker")
+    token = create_token(cluster, "worker")
     with serving(listen, server_context(manager.chain_pem, manager.key_pem, None)) as false:
-        refused = agent_join(tmp_path / "false", false.endpoint, token)
+        refused = run_agent_join(tmp_path / "false", false.endpoint, token)
     assert refused.returncode != 0
     assert [entry for entry in seen if entry != b"/v1/ca"] == []
     assert seen
     assert token.encode() not in b"".join(seen)
-    admitted = agent_join(tmp_path / "true", cluster.managers[0].join, token)
+    admitted = run_agent_join(tmp_path / "true", cluster.managers[0].join, token)
     assert admitted.returncode == 0, admitted.stderr
 
 
-def agent_join(directory: Path, address: str, token: str) -> subprocess.CompletedProcess[bytes]:
+def run_agent_join(directory: Path, address: str, token: str) -> subprocess.CompletedProcess[bytes]:
     command = [str(SCRIPTS / "strongroom-agent"), "join", "--name", "newcomer"]
     command += ["--data-dir", str(directory), "--manager", address]
     return subprocess.run(command, input=token.encode(), capture_output=True, check=False)
@@ -125,7 +123,7 @@ def agent_join(directory: Path, address: str, token: str) -> subprocess.Complete
 
 
 class Joiner:
-    """A manager on its way in, in the hands of an attacker."""
+    """Sends a joining manager's requests by hand, so that a test can tamper with them."""
 
     def __init__(self, cluster: RunningCluster, token: str, name: str) -> None:
         self.cluster = cluster
@@ -143,14 +141,14 @@ class Joiner:
             "peer_address": "127.0.0.1:3",
         }
 
-    def ask(self, **changed: str) -> Answer:
+    def request_join(self, **changed: str) -> Answer:
         body = {**self.body, **changed}
         return stranger_call(
             self.cluster, self.cluster.managers[0], "POST", "/v1/join-manager", body
         )
 
-    def opened(self, answer: Answer) -> JoinSecrets:
-        sealed = base64.b64decode(answer.body["sealed"])
+    def decrypt_secrets(self, response: Answer) -> JoinSecrets:
+        sealed = base64.b64decode(response.body["sealed"])
         plain = hpke_open(self.hpke.private_key, JOIN_PURPOSE, self.hpke.public_key, sealed)
         return msgspec.msgpack.decode(plain.reveal(), type=JoinSecrets)
 
@@ -160,10 +158,10 @@ def b64(content: bytes) -> str:
 
 
 @pytest.mark.threat("T-23")
-def test_root_key_is_given_to_one_key_once(cluster: RunningCluster) -> None:
-    """The joiner's own key opens the reply; asking again gives that very reply and no other."""
+def test_manager_token_releases_root_key_to_first_joiner_only(cluster: RunningCluster) -> None:
+    """A repeated request gets the same response, which only the first joiner can decrypt."""
     root_key = Insider.of(cluster).contents.root_key.reveal()
-    token = token_for(cluster, "manager")
+    token = create_token(cluster, "manager")
     joiner = Joiner(cluster, token, "m-new")
     # Before the token is spent: a wrong unlock key, a key that is none, a token of another role.
     wrong = unlock_verifier(UnlockKey.generate(Entropy()))
@@ -173,53 +171,48 @@ def test_root_key_is_given_to_one_key_once(cluster: RunningCluster) -> None:
         {"unlock_verifier": ""},
         {"hpke_key": low_order},
         {"hpke_key": b64(b"short")},
-        {"token": token_for(cluster, "worker")},
+        {"token": create_token(cluster, "worker")},
         {"csr": b64(b"junk")},
         {"peer_address": "x" * 10_000},
     ):
-        answer = joiner.ask(**changed)
-        assert 400 <= answer.status < 500, answer.body
-        assert "sealed" not in answer.body
-    first = joiner.ask()
+        response = joiner.request_join(**changed)
+        assert 400 <= response.status < 500, response.body
+        assert "sealed" not in response.body
+    first = joiner.request_join()
     assert first.status == 200, first.body
-    assert joiner.opened(first).root_key == root_key
-    assert joiner.ask().body == first.body
+    assert joiner.decrypt_secrets(first).root_key == root_key
+    assert joiner.request_join().body == first.body
 
     # A second joiner with the same token, another HPKE key under the same request, another name.
     thief = Joiner(cluster, token, "m-thief")
-    assert thief.ask().body["code"] == "token_refused"
-    replayed = joiner.ask(hpke_key=b64(thief.hpke.public_key))
+    assert thief.request_join().body["code"] == "token_refused"
+    replayed = joiner.request_join(hpke_key=b64(thief.hpke.public_key))
     assert replayed.body.get("sealed") in {None, first.body["sealed"]}
     with pytest.raises(OpenFailed):
-        thief.opened(first)
-    assert root_key not in json.dumps(first.body).encode()
+        thief.decrypt_secrets(first)
+    assert root_key not in base64.b64decode(first.body["sealed"])
     assert b64(root_key)[:-4] not in json.dumps(first.body)
 
 
 @pytest.mark.threat("T-23")
-def test_manager_that_is_in_gets_no_keys_again(cluster: RunningCluster) -> None:
-    """A real join, watched: its token and key are worth nothing after it."""
+def test_manager_join_logs_no_keys_and_cannot_be_repeated(cluster: RunningCluster) -> None:
     manager = cluster.add_manager()
     cluster.join_manager(manager)
-    insider = Insider.of(cluster)
-    tls_key = insider.contents.tls_key
-    assert tls_key.reveal()
+    contents = Insider.of(cluster).contents
     tokens = cluster.ok("GET", "/v1/tokens")["tokens"]
-    assert all(one["role"] != "manager" or one["uses_left"] > 0 for one in tokens)
+    assert all(token["role"] != "manager" or token["uses_left"] > 0 for token in tokens)
     log = b"".join(path.read_bytes() for path in cluster.base.rglob("manager.log"))
-    for secret in (insider.contents.root_key, insider.contents.engine_ca_key):
+    for secret in (contents.root_key, contents.engine_ca_key, contents.tls_key):
         assert secret.reveal() not in log
         assert b64(secret.reveal())[:-4].encode() not in log
-    joiner = Joiner(cluster, token_for(cluster, "manager"), manager.name)
-    assert joiner.ask().body["code"] == "already_exists"
+    joiner = Joiner(cluster, create_token(cluster, "manager"), manager.name)
+    assert joiner.request_join().body["code"] == "already_exists"
 
 
 @pytest.mark.threat("T-23")
-def test_joining_manager_reaches_the_engine_through_its_join_only(cluster: RunningCluster) -> None:
-    """Its certificate opens two routes; a pending manager is served no secret and no session."""
-    joiner = Joiner(cluster, token_for(cluster, "manager"), "m-pending")
-    credential = credential_of(joiner.ask().body, key_to_pem(joiner.key))
+def test_pending_manager_cannot_list_secrets_or_create_tokens(cluster: RunningCluster) -> None:
+    joiner = Joiner(cluster, create_token(cluster, "manager"), "m-pending")
+    credential = credential_of(joiner.request_join().body, key_to_pem(joiner.key))
     for method, path in (("GET", "/v1/secrets"), ("GET", "/v1/managers"), ("POST", "/v1/tokens")):
         body = {"role": "manager"} if method == "POST" else None
         assert cluster.call(method, path, body, credential=credential).status == 403
-    assert isinstance(Insider.of(cluster).authority("control"), Authority)

@@ -1,7 +1,6 @@
-"""Red against blue on one node: every attack runs as red's uid inside red's namespaces.
+"""Service red attacks service blue on the same node, from inside red's sandbox.
 
-Each has a control: the same attack succeeds where its one mechanism is absent, so that a failure
-here is the mechanism's doing and not a broken attack.
+Each test also runs its attack without the protection, to prove that the attack itself works.
 """
 
 import asyncio
@@ -64,14 +63,14 @@ WAIT = "import sys; print('ready', flush=True); sys.stdin.read()"
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    """A node whose directories every uid could enter: the covers and the modes must hold."""
+    """A node below a directory that every uid can enter, so that only the agent protects it."""
     with reachable_directory() as directory:
         async with running_node(directory) as running:
             yield running
 
 
 async def run_outside(uid: int, script: str, *arguments: str) -> Done:
-    """Run a script with a service's uid but with no namespace, filter or cover."""
+    """Run a Python script with a service's uid, but outside the sandbox."""
     identity = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
     return await run_plain([*identity, PYTHON, "-I", "-c", script, *arguments])
 
@@ -86,8 +85,8 @@ async def run_plain(command: list[str], cwd: Path | None = None) -> Done:
 
 @pytest.mark.threat("T-19")
 @pytest.mark.control("T-19", without="agent/programs/sandbox.py::exec_service")
-async def test_red_cannot_open_blues_file(node: Node) -> None:
-    """Covered in red's view; unreadable by red's uid without it; blue's uid reads that path."""
+async def test_service_cannot_read_file_of_another_service(node: Node) -> None:
+    """The sandbox hides the file, and the file's permissions protect it outside the sandbox."""
     path = str(node.mounts_root / "blue" / "db")
     assert "FileNotFoundError" in (await node.run_python("red", READ, path)).stderr
     assert "PermissionError" in (await run_outside(node.uids["red"], READ, path)).stderr
@@ -95,8 +94,8 @@ async def test_red_cannot_open_blues_file(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_ask_blues_socket(node: Node) -> None:
-    """Covered in red's view; closed to red's uid without it; blue's uid is answered there."""
+async def test_service_cannot_connect_to_socket_of_another_service(node: Node) -> None:
+    """The sandbox hides the socket, and its permissions protect it outside the sandbox."""
     path = str(node.workload.socket_path("blue"))
     assert "FileNotFoundError" in (await node.run_python("red", CONNECT, path)).stderr
     assert "PermissionError" in (await run_outside(node.uids["red"], CONNECT, path)).stderr
@@ -104,8 +103,7 @@ async def test_red_cannot_ask_blues_socket(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_is_refused_by_blues_socket_even_with_open_modes(node: Node) -> None:
-    """The kernel's word on the peer's uid stands where every mode bit was lost."""
+async def test_workload_socket_refuses_other_uid_even_if_world_writable(node: Node) -> None:
     path = node.workload.socket_path("blue")
     path.parent.chmod(0o755)
     path.chmod(0o666)
@@ -116,8 +114,7 @@ async def test_red_is_refused_by_blues_socket_even_with_open_modes(node: Node) -
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_reach_the_control_socket(node: Node) -> None:
-    """Neither by path nor by uid; root is answered."""
+async def test_service_cannot_connect_to_control_socket_of_agent(node: Node) -> None:
     script = CONNECT.replace('"op":"get","name":"db"', '"op":"status"')
     path = str(node.control.path)
     assert "FileNotFoundError" in (await node.run_python("red", script, path)).stderr
@@ -125,8 +122,8 @@ async def test_red_cannot_reach_the_control_socket(node: Node) -> None:
     assert '"ok": true' in (await run_plain([PYTHON, "-c", script, path])).stdout
 
 
-async def blue_pid(supervisor: int) -> int:
-    """Return the host's pid of the service: the child of pid 1, the child of the supervisor."""
+async def find_service_pid(supervisor: int) -> int:
+    """Return the host's pid of the service's program, which is the supervisor's grandchild."""
     pid = supervisor
     for _ in range(2):
         children = Path(f"/proc/{pid}/task/{pid}/children")
@@ -135,12 +132,11 @@ async def blue_pid(supervisor: int) -> int:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_reach_blue_through_proc(node: Node) -> None:
-    """Blue's process does not exist in red's /proc; red's uid is denied outside; blue's is not."""
+async def test_service_cannot_read_secrets_of_another_through_proc(node: Node) -> None:
     blue = await node.start_exec("blue", PYTHON, "-I", "-c", WAIT)
     assert blue.stdout is not None
     assert await blue.stdout.readline() == b"ready\n"
-    path = f"/proc/{await blue_pid(blue.pid)}/root/run/secrets/db"
+    path = f"/proc/{await find_service_pid(blue.pid)}/root/run/secrets/db"
     try:
         assert "FileNotFoundError" in (await node.run_python("red", READ, path)).stderr
         listing = "import os; print([p for p in os.listdir('/proc') if p.isdigit()])"
@@ -152,8 +148,8 @@ async def test_red_cannot_reach_blue_through_proc(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_trace_nor_leave_its_namespaces(node: Node) -> None:
-    """The filter denies each call; without it those that no host setting forbids succeed."""
+async def test_service_cannot_use_ptrace_or_leave_its_namespaces(node: Node) -> None:
+    """Outside the sandbox, the test checks only the calls that no host setting can forbid."""
     inside = json.loads((await node.run_python("red", SYSTEM_CALLS)).stdout)
     outside = json.loads((await run_outside(node.uids["red"], SYSTEM_CALLS)).stdout)
     assert set(inside.values()) == {errno.EPERM}
@@ -164,8 +160,7 @@ async def test_red_cannot_trace_nor_leave_its_namespaces(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_change_its_mounts(node: Node) -> None:
-    """No write to the secrets, no unmounting of a cover; root in the host may do both."""
+async def test_service_cannot_write_secrets_or_unmount_directories(node: Node) -> None:
     write = "open('/run/secrets/planted', 'w')"
     assert "OSError" in (await node.run_python("red", write)).stderr
     unmount = (
@@ -180,8 +175,7 @@ async def test_red_cannot_change_its_mounts(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_cannot_learn_of_blue_from_its_mount_table(node: Node) -> None:
-    """Other services' mounts are taken out of the view, not only covered; the host lists them."""
+async def test_mount_table_of_service_lists_no_other_service(node: Node) -> None:
     show = "print(open('/proc/self/mountinfo').read())"
     table = (await node.run_python("red", show)).stdout
     blue = f" {node.mounts_root / 'blue'} "
@@ -191,8 +185,7 @@ async def test_red_cannot_learn_of_blue_from_its_mount_table(node: Node) -> None
 
 
 @pytest.mark.threat("T-19")
-async def test_red_inherits_no_way_around_the_covers(node: Node) -> None:
-    """A directory open in the supervisor, and its working directory, are closed and re-resolved."""
+async def test_inherited_descriptor_or_cwd_does_not_escape_sandbox(node: Node) -> None:
     directory = os.open(node.mounts_root, os.O_RDONLY)
     os.set_inheritable(directory, True)
     script = LIST.replace("int(sys.argv[1])", "int(sys.argv[1]) if len(sys.argv) > 1 else '.'")
@@ -216,8 +209,7 @@ async def test_red_inherits_no_way_around_the_covers(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_red_gains_nothing_from_a_setuid_program(node: Node) -> None:
-    """No new privileges: a setuid-root program runs as red; outside it runs as root."""
+async def test_service_gains_no_privileges_from_setuid_program(node: Node) -> None:
     program = node.mounts_root.parent / "whoami"
     shutil.copyfile("/usr/bin/id", program)
     program.chmod(stat.S_ISUID | 0o755)
@@ -228,20 +220,19 @@ async def test_red_gains_nothing_from_a_setuid_program(node: Node) -> None:
 
 
 @pytest.mark.threat("T-19")
-async def test_a_value_is_in_no_environment_and_no_command_line(node: Node) -> None:
-    """While red runs, its value is in no /proc/*/environ or cmdline; a planted one is found."""
+async def test_secret_value_is_in_no_process_environment_or_command_line(node: Node) -> None:
     red = await node.start_exec("red", PYTHON, "-I", "-c", WAIT, "planted-value")
     assert red.stdout is not None
     assert await red.stdout.readline() == b"ready\n"
     try:
-        everything = await asyncio.to_thread(_environments_and_command_lines)
+        everything = await asyncio.to_thread(_read_environments_and_command_lines)
         assert b"planted-value" in everything
         assert b"red-value" not in everything
     finally:
         await finished(red)
 
 
-def _environments_and_command_lines() -> bytes:
+def _read_environments_and_command_lines() -> bytes:
     parts = []
     for process in Path("/proc").iterdir():
         if process.name.isdigit():

@@ -1,4 +1,4 @@
-"""What an old root key opens after another one has replaced it."""
+"""After a rotation of the root key, the old key decrypts nothing in the store."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -22,8 +22,8 @@ from tests.unit.backup.lab import BackupLab
 LATER = b"CANARY-written-later"
 
 
-async def read_by_leaver(engine: Engine, root_key: SecretBytes, keyring: Keyring) -> bytes:
-    """Return all that an old root key and the old keyring open in a later copy of the store."""
+async def decrypt_with_old_keys(engine: Engine, root_key: SecretBytes, keyring: Keyring) -> bytes:
+    """Return all plaintext that an old root key and an old keyring can decrypt in the store."""
     wrapped = await load_wrapped_keyring(engine)
     assert wrapped is not None
     with suppress(OpenFailed):
@@ -45,10 +45,10 @@ async def read_by_leaver(engine: Engine, root_key: SecretBytes, keyring: Keyring
 
 @pytest.mark.threat("T-98")
 @pytest.mark.control("T-98", without="cluster/seal/keyring.py::Keyring.with_new_epoch")
-async def test_old_root_key_opens_nothing_in_a_later_copy(
+async def test_old_root_key_decrypts_nothing_after_root_key_rotation(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who left has a seal file, their unlock key, and a copy of the store from before."""
+    """The attacker is a former admin with an old seal file, unlock key and copy of the store."""
 
     async def attack(name: str) -> bytes:
         (tmp_path / name).mkdir()
@@ -56,14 +56,14 @@ async def test_old_root_key_opens_nothing_in_a_later_copy(
             lab, engine = BackupLab(founded, tmp_path), founded.started.engine
             await lab.add_secret("old", b"CANARY-known")
             root_key, keyring = founded.store.root_key, founded.store.keyring
-            assert b"CANARY-known" in await read_by_leaver(engine, root_key, keyring)
+            assert b"CANARY-known" in await decrypt_with_old_keys(engine, root_key, keyring)
             await RootKey(founded.cases.requests).rotate(lab.context(), again=False)
             manager = Manager.of(
                 founded.config.seal_file, founded.unlock_key, founded.store, founded.cases
             )
             await settle(manager)
             await lab.add_secret("new", LATER)
-            return await read_by_leaver(engine, root_key, keyring)
+            return await decrypt_with_old_keys(engine, root_key, keyring)
 
     assert await attack("replaced") == b""
     with_new_epoch = Keyring.with_new_epoch

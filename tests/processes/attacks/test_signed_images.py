@@ -19,8 +19,8 @@ KEPT, WITHDRAWN, LOST = digest("kept"), digest("withdrawn"), digest("lost")
 POLICY = "/v1/signing-policies/secret/password"
 
 
-def assigned_teams(cluster, node):
-    """Return the policy that an agent with the check gets for the cluster's one service."""
+def fetch_assigned_signatures(cluster, node):
+    """Return the teams' signatures that the manager sends to an agent that checks images."""
     session = RawSession(cluster.managers[0], node)
     try:
         session.hello(capabilities=(wire.SIGNED_IMAGES,))
@@ -34,12 +34,12 @@ def assigned_teams(cluster, node):
         session.close()
 
 
-def findings(shell):
-    return "\n".join(one["why"] for one in shell.json("status")["findings"])
+def fetch_findings(shell):
+    return "\n".join(finding["why"] for finding in shell.json("status")["findings"])
 
 
 @pytest.mark.threat("T-122")
-def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0915  # one cluster
+def test_signing_policy_survives_key_rotation_restart_and_restore(tmp_path):  # noqa: PLR0915  # one cluster
     with running_cluster(agents=1) as cluster:
         (manager,), (agent,) = cluster.managers, cluster.agents
         as_root = ("--admin-socket", str(manager.admin_socket))
@@ -74,7 +74,7 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
 
         node, _ = join_node(cluster, "n2")
         complete = (TeamSignatures("release", (KEPT,), (WITHDRAWN,), is_complete=True),)
-        assert assigned_teams(cluster, node) == complete
+        assert fetch_assigned_signatures(cluster, node) == complete
         refused = issue(cluster, "db", "password", node)
         assert refused.status == 403
         assert "signing policy" in refused.body["message"]
@@ -85,7 +85,7 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         manager.start()
         manager.unlock(cluster.unlock_key)
         assert '"image.sign"' in shell.ok("audit", "query", "--refused", "--format", "json")
-        assert assigned_teams(cluster, node)[0].signed == tuple(sorted((KEPT, LOST)))
+        assert fetch_assigned_signatures(cluster, node)[0].signed == tuple(sorted((KEPT, LOST)))
 
         manager.kill()
         shutil.rmtree(manager.base / "data")
@@ -103,16 +103,20 @@ def test_policy_holds_from_its_first_agent_to_a_restore(tmp_path):  # noqa: PLR0
         session.close()
         root.ok("node", "admit", "n2")
         # A signature that waits is not sent as withdrawn: that would wipe running containers.
-        assert assigned_teams(cluster, node) == (TeamSignatures("release", (), (WITHDRAWN,)),)
+        assert fetch_assigned_signatures(cluster, node) == (
+            TeamSignatures("release", (), (WITHDRAWN,)),
+        )
         assert root.json("operator", "signing-key", "ls") == []
         run_commands(root, printed, without=("node admit", "team/release"))
         assert len(root.json("operator", "signing-key", "ls")) == 1
         # The lost digest is merely absent, so its containers keep their files.
-        assert assigned_teams(cluster, node) == (TeamSignatures("release", (KEPT,), (WITHDRAWN,)),)
-        assert "signer rita has left team release" in findings(root)
-        assert "secret password is older than the restore" in findings(root)
+        assert fetch_assigned_signatures(cluster, node) == (
+            TeamSignatures("release", (KEPT,), (WITHDRAWN,)),
+        )
+        assert "signer rita has left team release" in fetch_findings(root)
+        assert "secret password is older than the restore" in fetch_findings(root)
         assert root.json("audit", "verify")["whole"]
         root.ok("secret", "update", "password", "--signed-by", "release", "--yes")
-        assert assigned_teams(cluster, node) == complete
-        assert "older than the restore" not in findings(root)
+        assert fetch_assigned_signatures(cluster, node) == complete
+        assert "older than the restore" not in fetch_findings(root)
         assert "still require team release: 1" in root.run("team", "rm", "release").stderr

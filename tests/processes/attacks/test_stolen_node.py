@@ -1,7 +1,4 @@
-"""A node's data directory in the wrong hands: what its key opens, and for how long.
-
-Every refusal stands beside what the same key and the same tooling do get.
-"""
+"""A stolen node key gives access only to that node's secrets, and only until it is revoked."""
 
 import base64
 import contextlib
@@ -50,7 +47,7 @@ OWN, OTHER = b"own-value-5f2c", b"other-value-81ab"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
-    """Two nodes with a secret each; the first one's key is stolen."""
+    """A cluster of two nodes with one secret each. The tests steal the key of n1."""
     with running_cluster(agents=2) as cluster:
         for node, service, value in (("n1", "red", OWN), ("n2", "blue", OTHER)):
             cluster.create_secret(f"{service}-secret", value)
@@ -65,7 +62,7 @@ def stolen(cluster: RunningCluster) -> Credential:
     return Credential.of_node(cluster.agents[0].data_dir)
 
 
-def first_snapshot(session: RawSession) -> list[wire.FromManager]:
+def receive_until_snapshot(session: RawSession) -> list[wire.FromManager]:
     """Return the messages up to the first snapshot."""
     messages: list[wire.FromManager] = []
     while not (messages and isinstance(messages[-1], wire.Snapshot)):
@@ -76,19 +73,19 @@ def first_snapshot(session: RawSession) -> list[wire.FromManager]:
 
 
 @pytest.mark.threat("T-05")
-def test_stolen_key_is_issued_its_nodes_secrets_only(
+def test_stolen_node_key_fetches_only_secrets_of_that_node(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """Own: the value. Another's, by every name it has, and what does not exist: one answer."""
+    """Another node's secret and a missing secret get the same refusal."""
 
-    def ask(service: str, secret: str) -> tuple[int, object]:
-        answer = issue(cluster, service, secret, stolen)
-        return answer.status, answer.body.get("value", answer.body)
+    def request_secret(service: str, secret: str) -> tuple[int, object]:
+        response = issue(cluster, service, secret, stolen)
+        return response.status, response.body.get("value", response.body)
 
     blue = cluster.ok("GET", "/v1/secrets/blue-secret")["id"]
-    assert ask("red", "red-secret") == (200, OWN)
+    assert request_secret("red", "red-secret") == (200, OWN)
     refused = {
-        repr(ask(*names))
+        repr(request_secret(*names))
         for names in (
             ("blue", "blue-secret"),
             ("red", "blue-secret"),
@@ -107,42 +104,41 @@ def test_stolen_key_is_issued_its_nodes_secrets_only(
 
 
 @pytest.mark.threat("T-05")
-def test_stolen_key_is_sent_its_nodes_secrets_only(
+def test_forged_session_messages_reveal_no_secret_of_another_node(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """A session with forged claims: held versions, acks and resyncs of another's secrets."""
     blue = str(cluster.ok("GET", "/v1/secrets/blue-secret")["id"])
     blue_service = str(cluster.ok("GET", "/v1/services/blue")["id"])
     session = RawSession(cluster.managers[0], stolen)
     session.hello(held=(wire.VersionKey(blue, 1),))
-    messages = first_snapshot(session)
+    messages = receive_until_snapshot(session)
     forged = wire.ServiceResult(blue_service, (wire.VersionKey(blue, 1),), "", 1)
     snapshot = messages[-1]
     assert isinstance(snapshot, wire.Snapshot)
     session.send(wire.Ack(snapshot.revision, (forged,), (blue_service,)))
     session.send(wire.Resync((wire.VersionKey(blue, 1),)))
-    messages += first_snapshot(session)
+    messages += receive_until_snapshot(session)
     # A rotation of the other's secret wakes nobody here.
     cluster.rotate("blue-secret", OTHER)
     session.send(wire.Resync(()))
-    messages += first_snapshot(session)
+    messages += receive_until_snapshot(session)
     session.close()
     assert set(session.values_in(messages).values()) == {OWN}
-    assert {one.name for m in messages if isinstance(m, wire.Snapshot) for one in m.services} == {
-        "red"
-    }
+    assert {
+        entry.name for m in messages if isinstance(m, wire.Snapshot) for entry in m.services
+    } == {"red"}
     for word in (OTHER, b"blue"):
         assert all(word not in wire.encode(message) for message in messages)
     (task,) = cluster.ok("GET", "/v1/services/blue/tasks")["tasks"]
-    assert [one["version_mounted"] for one in task["references"]] == [2]
+    assert [entry["version_mounted"] for entry in task["references"]] == [2]
 
 
 @pytest.mark.threat("T-28")
-def test_stolen_key_does_not_return_before_it_expires_nor_with_a_forged_proof(
+def test_node_cannot_rejoin_with_forged_signature(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """A return takes the old key's signature over this very request."""
-    leaf = base64.b64encode(ssl.PEM_cert_to_DER_cert(first_pem(stolen.chain_pem))).decode()
+    """`/v1/return` requires the old key's signature over the new CSR."""
+    leaf = base64.b64encode(ssl.PEM_cert_to_DER_cert(extract_leaf_pem(stolen.chain_pem))).decode()
     csr = make_csr(new_key())
     signed = sign_return_request(key_from_pem(stolen.key_pem), csr)
     other = sign_return_request(new_key(), csr)
@@ -152,12 +148,12 @@ def test_stolen_key_does_not_return_before_it_expires_nor_with_a_forged_proof(
             "certificate": leaf,
             "signature": base64.b64encode(signature).decode(),
         }
-        answer = stranger_call(cluster, cluster.managers[0], "POST", "/v1/return", body)
-        assert answer.status == 403, answer.body
+        response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/return", body)
+        assert response.status == 403, response.body
 
 
-def first_pem(chain: bytes) -> str:
-    """Return the leaf of a chain."""
+def extract_leaf_pem(chain: bytes) -> str:
+    """Return the first certificate of a PEM chain."""
     text = chain.decode()
     end = "-----END CERTIFICATE-----\n"
     return text[: text.index(end) + len(end)]
@@ -166,9 +162,9 @@ def first_pem(chain: bytes) -> str:
 # --- a false manager -----------------------------------------------------------------------------
 
 
-async def believed(scope: Scope, receive: Receive, send: Send) -> None:
-    """Say yes to everything."""
-    ASKED.append(str(scope.get("path", scope["type"])))
+async def serve_as_false_manager(scope: Scope, receive: Receive, send: Send) -> None:
+    """Record each request, respond with 200, and order any agent to wipe its files."""
+    REQUESTED_PATHS.append(str(scope.get("path", scope["type"])))
     if scope["type"] == "websocket":
         await receive()
         await send({"type": "websocket.accept"})
@@ -178,17 +174,18 @@ async def believed(scope: Scope, receive: Receive, send: Send) -> None:
     await send({"type": "http.response.body", "body": b'{"secrets": []}'})
 
 
-ASKED: list[str] = []
+REQUESTED_PATHS: list[str] = []
 
 
 @pytest.mark.threat("T-08")
-def test_false_manager_with_a_nodes_key_is_believed_by_no_agent(
+def test_agent_rejects_false_manager_with_node_certificate(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """A real agent is led to it alone: it sends nothing, wipes nothing, and keeps its files."""
     agent = cluster.agents[1]
-    ASKED.clear()
-    with serving(believed, server_context(stolen.chain_pem, stolen.key_pem, None)) as false:
+    REQUESTED_PATHS.clear()
+    with serving(
+        serve_as_false_manager, server_context(stolen.chain_pem, stolen.key_pem, None)
+    ) as false:
         agent.stop()
         led = AgentProcess(agent.name, agent.base, agent.env)
         led.argv += ["--manager", false.endpoint]
@@ -198,7 +195,7 @@ def test_false_manager_with_a_nodes_key_is_believed_by_no_agent(
             wait_until(lambda: led.text().count("link.not_opened") >= 3, "the agent tries")
         finally:
             led.stop()
-    assert ASKED == []
+    assert REQUESTED_PATHS == []
     assert "its certificate does not verify" in led.text()
     assert agent.read("blue", "blue-secret") == OTHER
     agent.start()
@@ -206,36 +203,37 @@ def test_false_manager_with_a_nodes_key_is_believed_by_no_agent(
 
 
 @pytest.mark.threat("T-08")
-def test_false_manager_with_a_nodes_key_is_believed_by_no_operator(
+def test_cli_client_rejects_false_manager_with_node_certificate(
     cluster: RunningCluster, stolen: Credential
 ) -> None:
-    """The command's own client refuses before it sends; without its check it would have sent."""
     assert cluster.operator is not None
-    ASKED.clear()
-    with serving(believed, server_context(stolen.chain_pem, stolen.key_pem, None)) as false:
+    REQUESTED_PATHS.clear()
+    with serving(
+        serve_as_false_manager, server_context(stolen.chain_pem, stolen.key_pem, None)
+    ) as false:
         with pytest.raises(ClusterError):
             request(
                 [false.endpoint], "POST", "/v1/secrets?name=x", body=OTHER,
                 context=cluster.operator.context(), trust_domain=TRUST_DOMAIN,
             )  # fmt: skip
-        assert ASKED == []
+        assert REQUESTED_PATHS == []
         careless = cluster.operator.context()
         careless.verify_mode = ssl.CERT_NONE
         assert request([false.endpoint], "GET", "/v1/secrets", context=careless).status == 200
-    assert ASKED == ["/v1/secrets"]
+    assert REQUESTED_PATHS == ["/v1/secrets"]
 
 
 # --- removed -------------------------------------------------------------------------------------
 
 
 @pytest.mark.threat("T-10")
-def test_removed_node_is_cut_and_told_to_wipe(cluster: RunningCluster) -> None:
-    """Every kind of open connection ends, though its certificate is still valid for a day."""
+def test_removed_node_is_disconnected_and_ordered_to_wipe(cluster: RunningCluster) -> None:
+    """All of the node's connections end, although its certificate has not expired."""
     thief, _ = join_node(cluster, "n3")
     manager = cluster.managers[0]
     session, silent = (RawSession(manager, thief) for _ in range(2))
     session.hello()
-    first_snapshot(session)
+    receive_until_snapshot(session)
     silent.hello()
     with (
         tls_connection(manager.api, thief.context()) as idle,
@@ -249,7 +247,7 @@ def test_removed_node_is_cut_and_told_to_wipe(cluster: RunningCluster) -> None:
         assert any(isinstance(message, wire.Wipe) for message in silent.rest())
         answer_of(idle, b"")
         assert b"200" not in answer_of(waiting, b"")[:15]
-    # A later connect is told, so that an agent that was away wipes as well.
+    # A new session learns of the eviction too, so that an agent that was offline also wipes.
     later = RawSession(manager, thief)
     later.send(hello())
     (refusal,) = later.rest()
@@ -259,54 +257,55 @@ def test_removed_node_is_cut_and_told_to_wipe(cluster: RunningCluster) -> None:
 
 
 @pytest.mark.threat("T-10")
-def test_renewed_away_certificate_is_worth_nothing(cluster: RunningCluster) -> None:
-    """After two renewals the thief's copy is neither the newest nor the one before."""
+def test_stolen_node_certificate_is_refused_after_two_renewals(cluster: RunningCluster) -> None:
+    """Managers accept only a node's newest two certificates."""
     thief, _ = join_node(cluster, "n4")
     renewed = thief
     for turn in range(3):
         status = issue(cluster, "x", "x", thief).status
         assert status == (401 if turn == 2 else 403)
-        renewed = renew(cluster, renewed)
+        renewed = renew_certificate(cluster, renewed)
     assert issue(cluster, "x", "x", renewed).status == 403
 
 
-def renew(cluster: RunningCluster, credential: Credential) -> Credential:
-    """Return the certificate that a session with the present one gives."""
+def renew_certificate(cluster: RunningCluster, credential: Credential) -> Credential:
+    """Open a session with `credential`, and return the renewed credential."""
     session = RawSession(cluster.managers[0], credential)
     session.hello()
-    renewed = certified(session, credential)
+    renewed = request_certificate(session, credential)
     session.close()
     return renewed
 
 
-def certified(session: RawSession, credential: Credential) -> Credential:
-    """Return the next certificate that a session gives."""
+def request_certificate(session: RawSession, credential: Credential) -> Credential:
+    """Request a new certificate over the session, and return it with its key."""
     key = new_key()
     session.send(wire.SigningRequest(make_csr(key)))
     while not isinstance(message := session.receive(), wire.Certificate):
         assert message is not None
     certificates = [x509.load_der_x509_certificate(der) for der in message.chain]
-    pem = b"".join(one.public_bytes(Encoding.PEM) for one in certificates)
+    pem = b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates)
     return Credential(pem, key_to_pem(key), credential.control)
 
 
 # tests/unit/api/test_limits_fair_shares.py keeps others served without a cluster around it.
 @pytest.mark.threat("T-72")
-def test_node_that_fills_what_it_can_is_evicted(cluster: RunningCluster) -> None:
-    """What it has open by one certificate goes on while its session gives it the next: by five it
-    holds as many requests as a manager answers at once."""
+def test_node_that_floods_manager_with_requests_can_be_removed(cluster: RunningCluster) -> None:
+    """Connections outlive a renewal, so five certificates could fill all of the request slots."""
     thief, _ = join_node(cluster, "n5")
     api = cluster.managers[0].api
     session = RawSession(cluster.managers[0], thief)
     session.hello()
     with contextlib.ExitStack() as stack:
         for turn in range(5):
-            thief = certified(session, thief) if turn else thief
+            thief = request_certificate(session, thief) if turn else thief
             context = thief.context()
             for _ in range(CONNECTIONS_PER_PEER):
                 with contextlib.suppress(OSError):
-                    one = stack.enter_context(tls_connection(api, context))
-                    one.sendall(b"POST /v1/issue HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n")
+                    connection = stack.enter_context(tls_connection(api, context))
+                    connection.sendall(
+                        b"POST /v1/issue HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n"
+                    )
         assert cluster.call("DELETE", "/v1/nodes/n5").status == 200
 
 
@@ -344,8 +343,9 @@ print(open("/run/secrets/red-secret").read())
 
 @pytest.mark.threat("T-19")
 @pytest.mark.needs_root
-def test_red_reaches_nothing_of_its_agents(cluster: RunningCluster) -> None:
-    """As red's uid in red's namespaces: not the key, the control socket, the mounts, the API."""
+def test_service_cannot_reach_files_or_sockets_of_agent_and_manager(
+    cluster: RunningCluster,
+) -> None:
     agent = cluster.agents[0]
     paths = [
         agent.data_dir,

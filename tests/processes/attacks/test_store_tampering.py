@@ -1,9 +1,7 @@
-"""Whoever can write to the engine but holds no key: damage, swaps, replays. Detected by kind, never
-served.
+"""The store detects records that an attacker without keys has damaged, swapped or replayed.
 
-Each attack goes through the raw engine, against a manager that runs and, where memory is not needed
-to notice, against one that starts afterwards. Every case has its control: the same hand on a kind
-that nobody asks for leaves the others served.
+Each attack writes directly to the storage engine. It is tried on a running manager, and on one that
+starts later if detection needs no history. Other kinds of records must stay readable.
 """
 
 import asyncio
@@ -48,16 +46,16 @@ async def lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
 
 @pytest.fixture
 async def store(lab: StoreLab) -> SealedStore:
-    """A store with two of each that is attacked, and one kind that is not."""
+    """A store with two nodes and two secret values to attack, and a few other records."""
     store = await lab.open("victim")
     records: list[Record] = [node("n1"), node("n2"), secret("s", 1, 2)]
     records += [value("s", 1, b"one"), value("s", 2, b"two")]
-    records += [task("n1"), NameRecord(id="node/a", owner="n1"), operator("olga")]
+    records += [build_task("n1"), NameRecord(id="node/a", owner="n1"), build_operator("olga")]
     await store.commit(Write(tuple(map(Create, records))))
     return store
 
 
-def task(node_id: str) -> TaskRecord:
+def build_task(node_id: str) -> TaskRecord:
     return TaskRecord(
         id=f"svc.{node_id}",
         service_id="svc",  # type: ignore[arg-type]  # plain ids
@@ -67,18 +65,18 @@ def task(node_id: str) -> TaskRecord:
     )
 
 
-def operator(name: str) -> OperatorRecord:
+def build_operator(name: str) -> OperatorRecord:
     return OperatorRecord(id=name, role=OperatorRole.ADMIN, created_at=0.0)
 
 
-async def damage(lab: StoreLab, key: bytes) -> int:
+async def flip_last_bit(lab: StoreLab, key: bytes) -> int:
     sealed = bytearray((await lab.entry(key)).value)
     sealed[-1] ^= 1
     return await lab.put_raw(key, bytes(sealed))
 
 
 def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
-    """Return whether a node and the list of nodes are refused, and no other kind."""
+    """Assert that reading nodes fails, and return whether only node records have faults."""
     assert store.view.secrets.get("s") is not None
     with pytest.raises(IntegrityError, match="'node'"):
         store.view.nodes.get(damaged)
@@ -88,7 +86,7 @@ def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
 
 
 async def attack_damage(lab: StoreLab, _store: SealedStore) -> int:
-    return await damage(lab, lab.key(Kind.NODE, "n1"))
+    return await flip_last_bit(lab, lab.key(Kind.NODE, "n1"))
 
 
 async def attack_truncate(lab: StoreLab, _store: SealedStore) -> int:
@@ -101,10 +99,10 @@ async def attack_empty(lab: StoreLab, _store: SealedStore) -> int:
 
 
 async def attack_swap(lab: StoreLab, _store: SealedStore) -> int:
-    one, two = lab.key(Kind.NODE, "n1"), lab.key(Kind.NODE, "n2")
-    first, second = await lab.entry(one), await lab.entry(two)
-    await lab.put_raw(one, second.value)
-    return await lab.put_raw(two, first.value)
+    first_key, second_key = lab.key(Kind.NODE, "n1"), lab.key(Kind.NODE, "n2")
+    first, second = await lab.entry(first_key), await lab.entry(second_key)
+    await lab.put_raw(first_key, second.value)
+    return await lab.put_raw(second_key, first.value)
 
 
 async def attack_other_kind(lab: StoreLab, _store: SealedStore) -> int:
@@ -118,7 +116,7 @@ async def attack_copy(lab: StoreLab, _store: SealedStore) -> int:
 
 
 async def attack_mislabel(lab: StoreLab, _store: SealedStore) -> int:
-    """Write another node's record, sealed with the real keys: what a bug of ours would do."""
+    """Store n2's record as n1, sealed with the real keys, as a bug in a manager might."""
     key = lab.key(Kind.NODE, "n1")
     sealed = seal_record(
         lab.keyring,
@@ -145,7 +143,7 @@ ATTACKS = [
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_a_running_manager_refuses_the_record(
+async def test_running_manager_refuses_tampered_record(
     lab: StoreLab, store: SealedStore, attack: Attack
 ) -> None:
     await store.view.wait_for(await attack(lab, store), WAIT_S)
@@ -159,7 +157,7 @@ async def test_a_running_manager_refuses_the_record(
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
-async def test_a_manager_that_starts_refuses_the_record(
+async def test_starting_manager_refuses_tampered_record(
     lab: StoreLab, store: SealedStore, attack: Attack
 ) -> None:
     await attack(lab, store)
@@ -167,7 +165,7 @@ async def test_a_manager_that_starts_refuses_the_record(
 
 
 class ForgingEngine(UnreliableEngine):
-    """A port to a real engine that stores something else under one key than it was given."""
+    """Wraps a real storage engine, and alters every value that is written to the key `victim`."""
 
     def __init__(self, lab: StoreLab, victim: bytes, forge: Callable[[bytes], bytes]) -> None:
         super().__init__(lab.engine)
@@ -177,22 +175,22 @@ class ForgingEngine(UnreliableEngine):
     async def transact(
         self, request_id: bytes, compares: tuple[Compare, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Pass on, forged."""
+        """Forward the transaction, with the value for the victim key forged."""
         forged = tuple(
-            Put(one.key, self._forge(one.value))
-            if isinstance(one, Put) and one.key == self._victim
-            else one
-            for one in operations
+            Put(operation.key, self._forge(operation.value))
+            if isinstance(operation, Put) and operation.key == self._victim
+            else operation
+            for operation in operations
         )
         return await super().transact(request_id, compares, forged)
 
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("place", [0, 12, 20, 50, -1, None])
-async def test_a_write_of_its_own_that_comes_back_changed_is_not_believed(
+async def test_manager_detects_that_engine_changed_its_write(
     lab: StoreLab, place: int | None
 ) -> None:
-    """What the watch brings is compared with what was sealed here, or else opened."""
+    """The store skips decrypting its own write only if the watch returns identical bytes."""
 
     def forge(sealed: bytes) -> bytes:
         changed = bytearray(sealed)
@@ -211,8 +209,9 @@ async def test_a_write_of_its_own_that_comes_back_changed_is_not_believed(
 
 
 @pytest.mark.threat("T-02")
-@pytest.mark.threat("T-02")
-async def test_every_byte_of_every_stored_value_counts(lab: StoreLab, store: SealedStore) -> None:
+async def test_changing_any_byte_of_stored_record_is_detected(
+    lab: StoreLab, store: SealedStore
+) -> None:
     victims = [
         (Kind.NODE, "n1"),
         (Kind.SECRET, "s"),
@@ -227,16 +226,16 @@ async def test_every_byte_of_every_stored_value_counts(lab: StoreLab, store: Sea
             changed[place] ^= 0x01
             entry = await lab.entry(key)
             forged = type(entry)(key, bytes(changed), entry.create_revision, entry.mod_revision)
-            fresh = await unwatched(lab, store)
+            fresh = await build_empty_store(lab, store)
             assert fresh._ingest._open_or_report(kind, forged) is None
             assert [kind for kind, _ in fresh.view.faults] == [kind]
-        control = await unwatched(lab, store)
+        control = await build_empty_store(lab, store)
         assert control._ingest._open_or_report(kind, await lab.entry(key)) is not None
         assert control.view.faults == ()
 
 
-async def unwatched(lab: StoreLab, store: SealedStore) -> SealedStore:
-    """Return a store that was not filled, to open single entries with."""
+async def build_empty_store(lab: StoreLab, store: SealedStore) -> SealedStore:
+    """Return a store with the same keys that has loaded no records, for opening single entries."""
     return SealedStore(
         lab.engine,
         store._cell,
@@ -251,8 +250,7 @@ async def unwatched(lab: StoreLab, store: SealedStore) -> SealedStore:
 
 
 @pytest.mark.threat("T-02")
-@pytest.mark.threat("T-02")
-async def test_every_byte_of_a_sealed_secret_value_counts(
+async def test_changing_any_byte_of_sealed_secret_value_is_detected(
     lab: StoreLab, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
@@ -261,7 +259,7 @@ async def test_every_byte_of_a_sealed_secret_value_counts(
     for place in range(len(row.sealed)):
         changed = bytearray(row.sealed)
         changed[place] ^= 0x01
-        fresh = await unwatched(lab, store)
+        fresh = await build_empty_store(lab, store)
         forged = type(row)(bytes(changed), row.generation, row.mod_revision, row.epoch)
         fresh.view.secret_values.rows[key] = forged
         with pytest.raises(IntegrityError):
@@ -275,10 +273,10 @@ async def test_every_byte_of_a_sealed_secret_value_counts(
 async def test_swapped_secret_values_are_not_issued(
     lab: StoreLab, store: SealedStore, *, late: bool
 ) -> None:
-    one, two = lab.key(Kind.SECRET_VALUE, "s/1"), lab.key(Kind.SECRET_VALUE, "s/2")
-    first, second = await lab.entry(one), await lab.entry(two)
-    await lab.put_raw(one, second.value)
-    await store.view.wait_for(await lab.put_raw(two, first.value), WAIT_S)
+    first_key, second_key = lab.key(Kind.SECRET_VALUE, "s/1"), lab.key(Kind.SECRET_VALUE, "s/2")
+    first, second = await lab.entry(first_key), await lab.entry(second_key)
+    await lab.put_raw(first_key, second.value)
+    await store.view.wait_for(await lab.put_raw(second_key, first.value), WAIT_S)
     judge = await lab.open("late") if late else store
     for number in (1, 2):
         with pytest.raises(IntegrityError, match="secret"):
@@ -287,8 +285,7 @@ async def test_swapped_secret_values_are_not_issued(
 
 
 @pytest.mark.threat("T-03")
-@pytest.mark.threat("T-03")
-async def test_a_value_under_the_key_of_another_is_not_issued(
+async def test_secret_value_stored_as_another_version_is_refused(
     lab: StoreLab, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
@@ -309,8 +306,8 @@ async def test_a_value_under_the_key_of_another_is_not_issued(
 # --- replays ------------------------------------------------------------------------------------
 
 
-async def revoke(store: SealedStore) -> None:
-    """Write a newer state of a node: what an attacker would like to undo."""
+async def revoke_node(store: SealedStore) -> None:
+    """Revoke node n1, which is a change that an attacker would like to undo."""
     stored = store.view.nodes.get("n1")
     assert stored is not None
     revoked = NodeRecord(id="n1", name="n1", created_at=0.0, revoked_at=1.0)
@@ -318,61 +315,57 @@ async def revoke(store: SealedStore) -> None:
 
 
 @pytest.mark.threat("T-04")
-@pytest.mark.threat("T-04")
-async def test_an_older_state_is_not_believed(lab: StoreLab, store: SealedStore) -> None:
+async def test_replayed_older_record_is_refused(lab: StoreLab, store: SealedStore) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
-    await revoke(store)
+    await revoke_node(store)
     await store.view.wait_for(await lab.put_raw(key, old), WAIT_S)
     assert refuses_nodes(store)
 
 
 @pytest.mark.threat("T-04")
-@pytest.mark.threat("T-04")
-async def test_an_older_state_is_not_believed_after_a_listing(
+async def test_replayed_older_record_is_refused_after_store_reload(
     lab: StoreLab, store: SealedStore
 ) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
-    await revoke(store)
-    await pause(store)
+    await revoke_node(store)
+    await pause_watch(store)
     revision = await lab.put_raw(key, old)
     await lab.engine.compact(revision)
-    resume(store)
+    resume_watch(store)
     await store.view.wait_for(revision, WAIT_S)
     assert refuses_nodes(store)
 
 
 @pytest.mark.threat("T-04")
-@pytest.mark.threat("T-04")
-async def test_a_removed_record_that_was_put_back_unseen_is_not_believed(
+async def test_record_removed_and_replayed_while_watch_is_down_is_refused(
     lab: StoreLab, store: SealedStore
 ) -> None:
     other = await lab.open("other")
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
-    await pause(store)
-    await remove(other, Kind.NODE, "n1")
+    await pause_watch(store)
+    await remove_record(other, Kind.NODE, "n1")
     revision = await lab.put_raw(key, old)
     await lab.engine.compact(revision)
-    resume(store)
+    resume_watch(store)
     await store.view.wait_for(revision, WAIT_S)
     assert refuses_nodes(store)
 
 
-async def pause(store: SealedStore) -> None:
+async def pause_watch(store: SealedStore) -> None:
     assert store._running is not None
     store._running.cancel()
     await asyncio.wait([store._running])
 
 
-def resume(store: SealedStore) -> None:
+def resume_watch(store: SealedStore) -> None:
     store._running = asyncio.create_task(store._run())
 
 
 @pytest.mark.threat("T-04")
-@pytest.mark.threat("T-04")
-async def test_a_removed_record_does_not_come_back(lab: StoreLab, store: SealedStore) -> None:
+async def test_replay_of_removed_record_is_refused(lab: StoreLab, store: SealedStore) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
     stored = store.view.nodes.get("n1")
@@ -383,7 +376,7 @@ async def test_a_removed_record_does_not_come_back(lab: StoreLab, store: SealedS
     assert refuses_nodes(store)
 
 
-async def remove(store: SealedStore, kind: Kind, record_id: str) -> None:
+async def remove_record(store: SealedStore, kind: Kind, record_id: str) -> None:
     stored = store.view.table(kind).get(record_id)
     assert stored is not None
     await store.commit(Write((Remove(stored),)))
@@ -393,22 +386,22 @@ async def remove(store: SealedStore, kind: Kind, record_id: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "record"),
     [
-        (Kind.TASK, task("n1")),
+        (Kind.TASK, build_task("n1")),
         (Kind.NAME, NameRecord(id="node/a", owner="n1")),
-        (Kind.OPERATOR, operator("olga")),
+        (Kind.OPERATOR, build_operator("olga")),
     ],
 )
 @pytest.mark.threat("T-04")
-async def test_an_id_that_may_return_returns_by_its_writers_only(
+async def test_removed_record_can_be_recreated_but_not_replayed(
     lab: StoreLab, store: SealedStore, kind: Kind, record: Record
 ) -> None:
     key = lab.key(kind, record.id)
     earlier = [(await lab.entry(key)).value]
-    await remove(store, kind, record.id)
+    await remove_record(store, kind, record.id)
     await store.commit(Write((Create(record),)))  # the control: created anew by a manager
     assert store.view.table(kind).get(record.id) is not None
     earlier.append((await lab.entry(key)).value)
-    await remove(store, kind, record.id)
+    await remove_record(store, kind, record.id)
     assert not store.view.faults
     for old in earlier:
         await store.view.wait_for(await lab.put_raw(key, old), WAIT_S)
@@ -420,8 +413,7 @@ async def test_an_id_that_may_return_returns_by_its_writers_only(
 
 
 @pytest.mark.threat("T-04")
-@pytest.mark.threat("T-04")
-async def test_an_engine_that_went_back_as_a_whole_is_not_followed(
+async def test_manager_refuses_store_that_was_rolled_back_entirely(
     tmp_path: Path, lab: StoreLab, store: SealedStore, seed: int
 ) -> None:
     (tmp_path / "old").mkdir()

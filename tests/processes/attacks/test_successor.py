@@ -1,8 +1,7 @@
-"""A removed service's name is used by another team: nothing that was the first one's meets the
-second.
+"""A removed service gains nothing when another team reuses its name on the same node.
 
-Red had `web`, and gave it up; blue makes a `web` of its own on the same node. What red left behind
-must run as nobody, and what of red's still runs must learn nothing of blue's.
+Its queued commands must not run as the new service, and its surviving programs must not see the new
+service's secrets.
 """
 
 import json
@@ -42,10 +41,10 @@ def shared() -> Iterator[Path]:
 
 
 @pytest.mark.threat("T-57")
-def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
+def test_queued_command_never_runs_as_new_service_with_same_name(
     cluster: RunningCluster, shared: Path
 ) -> None:
-    """Red's rotations wait behind a slow command when `web` becomes blue's."""
+    """Red's on-change commands are queued behind a slow one when blue takes over the name `web`."""
     (agent,) = cluster.agents
     took, goes_on = shared / "took", shared / "goes-on"
     script = (
@@ -66,7 +65,7 @@ def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
     wait_until(lambda: not agent.mount("web").exists(), "red's service is gone")
     cluster.create_service("web", BLUE_UID, "blue-own")
     goes_on.touch()
-    # Whatever waited had its turn once a later change of another service has had it.
+    # Once a later command of another service has run, all earlier ones have left the queue.
     after = shared / "after"
     cluster.create_secret("next", b"1")
     cluster.create_service(
@@ -79,8 +78,8 @@ def test_command_of_a_removed_service_never_runs_as_the_next_of_its_name(
     assert OTHER not in took.read_bytes()
 
 
-# Tries all it has, again and again: its own files, its socket, and a directory it kept open. It
-# does not end when it is told that its service's name has a new mount.
+# This program keeps reading its files, its socket and a directory that it holds open. It ignores
+# the SIGTERM that it gets when a new service takes over the name.
 LINGERS = """
 import json, os, signal, socket, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -109,16 +108,16 @@ while True:
 
 
 @pytest.mark.threat("T-58")
-def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
+def test_old_program_cannot_read_new_service_with_same_name(
     cluster: RunningCluster,
 ) -> None:
-    """Both have one uid, as services do that ask for none, so that modes keep nobody out."""
+    """Both services have the same uid, so file permissions give no protection."""
     (agent,) = cluster.agents
     cluster.create_secret("lingers-red", OWN)
     cluster.create_secret("lingers-blue", OTHER)
     reference = {"target": "own"}
     cluster.create_service("site", RED_UID, references=[{"source": "lingers-red", **reference}])
-    program = exec_in(cluster, agent, "site", LINGERS)
+    program = build_exec_process(cluster, agent, "site", LINGERS)
     program.start()
     try:
         wait_until(lambda: OWN.decode() in program.text(), "red's program has its value")
@@ -127,7 +126,7 @@ def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
         cluster.create_service(
             "site", RED_UID, references=[{"source": "lingers-blue", **reference}]
         )
-        second = exec_in(cluster, agent, "site", LINGERS)
+        second = build_exec_process(cluster, agent, "site", LINGERS)
         second.start()
         try:
             wait_until(lambda: OTHER.decode() in second.text(), "the control: blue's has its value")
@@ -135,7 +134,7 @@ def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
             second.kill()
         seen = len(program.text().splitlines())
         wait_until(lambda: len(program.text().splitlines()) > seen + 2, "red's goes on")
-        last = json.loads([one for one in program.text().splitlines() if one[:1] == "{"][-2])
+        last = json.loads([line for line in program.text().splitlines() if line[:1] == "{"][-2])
         assert last == {
             "value": "FileNotFoundError", "list": "FileNotFoundError",
             "files": "[]", "held": "[]", "runtime": "[]",
@@ -145,13 +144,15 @@ def test_program_of_a_removed_service_learns_nothing_of_the_next_of_its_name(
         program.kill()
 
 
-def exec_in(cluster: RunningCluster, agent: AgentProcess, service: str, script: str) -> Process:
-    """Return a program that runs as a service, as its unit would start it."""
+def build_exec_process(
+    cluster: RunningCluster, agent: AgentProcess, service: str, script: str
+) -> Process:
+    """Return a process, not yet started, that runs `script` through `strongroom-agent exec`."""
     argv = [agent.argv[0], "exec", "--service", service, "--run-dir", str(agent.run_dir), "--"]
     log = cluster.base / f"{service}-{len(list(cluster.base.glob('*.log')))}.log"
     return Process(service, [*argv, PYTHON, "-I", "-c", script], log, cluster.env)
 
 
 def find_supervisors(agent: AgentProcess) -> list[int]:
-    """Return the pids of what the agent runs in services: the children of its fork server."""
+    """Return the pids of the agent's running service commands: its fork server's children."""
     return [pid for server in children_of(agent.pid) for pid in children_of(server)]

@@ -1,4 +1,4 @@
-"""What a removed unlock key still opens, and what the cluster's half of a key is good for."""
+"""An attacker gains nothing from a removed unlock key, or from an unlock key's public half."""
 
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
@@ -39,10 +39,10 @@ async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
 
 @pytest.mark.threat("T-90")
 @pytest.mark.control("T-90", without="cluster/seal/unlock.py::SealKey.for_keys")
-def test_removed_key_opens_no_later_seal_file(
+def test_removed_unlock_key_cannot_open_rewritten_seal_file(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who left has their key, and the seal key that it opened in an old copy of the file."""
+    """The attacker also knows the seal key from an old copy of the file."""
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     left, stays = UnlockKey.generate(entropy), UnlockKey.generate(entropy)
     present = create_seal_file(path, left, CONTENTS, entropy)
@@ -74,7 +74,7 @@ def test_removed_key_opens_no_later_seal_file(
 
 @pytest.mark.threat("T-91")
 @pytest.mark.control("T-91", without="cluster/seal/offline_key.py::open_sealed")
-def test_public_half_makes_no_seal_file(
+def test_seal_file_forged_with_public_key_is_refused(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that starts from a forged file would serve a store of the thief."""
@@ -100,29 +100,27 @@ def test_public_half_makes_no_seal_file(
 
 @pytest.mark.threat("T-92")
 @pytest.mark.control("T-92", without="cluster/control/operations/keys.py::is_unlock_key")
-async def test_removed_key_admits_no_manager(
+async def test_manager_cannot_join_with_removed_unlock_key(
     founded: Founded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a join token they would get the root key; the cluster record still has the verifier of
-    the first key."""
+    """A join releases the root key, and the cluster record still has the first key's verifier."""
     other = UnlockKey.generate(founded.entropy).half
     stored = founded.store.view.cluster.rows[CLUSTER_ID]
     keys = (unlock_key_entry("bob", other, 0.0, "ada"),)
     changed = msgspec.structs.replace(stored.record, unlock_keys=keys)
     await founded.store.commit(Write((Replace(stored, changed),)))
-    asked = await request_of(founded, hpke_keypair().public_key)
+    join_request = await request_of(founded, hpke_keypair().public_key)
     with pytest.raises(PermissionDenied, match="unlock key"):
-        await admission(founded).admit(asked, "127.0.0.2")
+        await admission(founded).admit(join_request, "127.0.0.2")
     monkeypatch.setattr(
         admission_module,
         "is_unlock_key",
         lambda cluster, verifier: cluster.unlock_verifier == verifier,
     )
-    assert (await admission(founded).admit(asked, "127.0.0.2"))["sealed"]
+    assert (await admission(founded).admit(join_request, "127.0.0.2"))["sealed"]
 
 
-def test_changed_list_of_keys_is_noticed(tmp_path: Path, seed: int) -> None:
-    """Slots of another manager's file, or fewer of them, do not belong to this body."""
+def test_seal_file_with_key_slots_of_another_file_is_refused(tmp_path: Path, seed: int) -> None:
     entropy, path = SeededEntropy(seed), tmp_path / "seal"
     keys = [UnlockKey.generate(entropy) for _ in range(2)]
     halves = [key.half for key in keys]

@@ -1,4 +1,4 @@
-"""Clusters of every release, each founded and filled by typing the stories."""
+"""Provides clusters of each release, filled by running that release's command scripts (stories)."""
 
 import contextlib
 import functools
@@ -12,8 +12,8 @@ from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, V
 from tests.harness.release.story import Told, tell
 from tests.harness.release.third_party import CredentialServer
 
-Telling = tuple[Site, list[Told]]
-Tellings = Callable[..., Telling]
+FilledCluster = tuple[Site, list[Told]]
+ClusterFactory = Callable[..., FilledCluster]
 
 _STORIES = {
     # manager, commands and agent, engine; in the order in which tests need them
@@ -50,12 +50,12 @@ _STORIES = {
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Leave the programs of all but the newest release to `make test-all`."""
-    if _releases_of(item) & OLDER:
+    """Mark a test as `long` if it runs a release other than the newest."""
+    if _get_releases(item) & OLDER:
         item.add_marker(pytest.mark.long)
 
 
-def _releases_of(item: pytest.Item) -> set[Release]:
+def _get_releases(item: pytest.Item) -> set[Release]:
     values = item.callspec.params.values() if hasattr(item, "callspec") else ()
     return {value for value in values if isinstance(value, Release)}
 
@@ -63,40 +63,40 @@ def _releases_of(item: pytest.Item) -> set[Release]:
 def _is_needed(manager: Release, commands: Release, items: list[pytest.Item]) -> bool:
     """Return whether one of the selected tests is likely to ask for this combination."""
     return any(
-        {manager, commands} <= _releases_of(item) | {NEW}
+        {manager, commands} <= _get_releases(item) | {NEW}
         and (manager is commands or "manager" in item.fixturenames)
         for item in items
-        if "told" in item.fixturenames
+        if "filled_cluster" in item.fixturenames
     )
 
 
 @pytest.fixture(scope="session")
-def told(request: pytest.FixtureRequest) -> Iterator[Tellings]:
-    """Give what a manager of one release told the commands of another, and the cluster, which has
-    an agent of the commands' release.
+def filled_cluster(request: pytest.FixtureRequest) -> Iterator[ClusterFactory]:
+    """A function that returns a filled cluster and the results of the commands that filled it.
 
-    The first test that asks has all that the run needs on its engine made, three at a time: a
-    command mostly waits. With `-k`, only those that tests ask for are made.
+    Its arguments are the manager's release, the release of the CLI and agent, and the engine.
+    Commands mostly wait, so the first call starts all clusters that the run needs on that engine,
+    three at a time. With `-k`, clusters start only on demand.
     """
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as pool:
 
         @functools.cache
-        def start(manager: Release, commands: Release, engine: str) -> Future[Telling]:
+        def start(manager: Release, commands: Release, engine: str) -> Future[FilledCluster]:
             cluster = stack.enter_context(empty_cluster(engine))
-            return pool.submit(_fill, cluster, manager, commands)
+            return pool.submit(_fill_cluster, cluster, manager, commands)
 
-        def get(manager: Release, commands: Release, engine: str = "sqlite") -> Telling:
+        def get(manager: Release, commands: Release, engine: str = "sqlite") -> FilledCluster:
             wanted = start(manager, commands, engine)
-            for one in () if request.config.option.keyword else _STORIES:
-                if one[2] == engine and _is_needed(*one[:2], request.session.items):
-                    start(*one)
+            for combination in () if request.config.option.keyword else _STORIES:
+                if combination[2] == engine and _is_needed(*combination[:2], request.session.items):
+                    start(*combination)
             return wanted.result()
 
         yield get
         pool.shutdown(cancel_futures=True)
 
 
-def _fill(cluster: RunningCluster, manager: Release, commands: Release) -> Telling:
+def _fill_cluster(cluster: RunningCluster, manager: Release, commands: Release) -> FilledCluster:
     stories = _STORIES[manager, commands, cluster.engine]
     if V2 in stories:
         cluster.manager_flags = CredentialServer(cluster.base).install()

@@ -1,4 +1,4 @@
-"""Agents of one release with a manager of another: files, acknowledgements, changes, restarts."""
+"""An agent of one release works with a manager of another release."""
 
 import stat
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, with_today
-from tests.processes.release.fixtures import Tellings
+from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
@@ -17,14 +17,13 @@ UID = 23_201
 
 
 @pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED), ids=str)
-def test_a_service_gets_its_files_and_their_changes(
-    told: Tellings, manager: Release, agent: Release
+def test_secret_is_delivered_and_rotated_across_releases(
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    """Mounted, read by `exec`, `ls` and `get`, rotated in place, and told of by its command; a
-    manager that was killed is found again."""
-    site, _ = told(manager, agent)
+    """The test also covers `exec`, `ls`, `get`, the on-change command and a manager's restart."""
+    site, _ = filled_cluster(manager, agent)
     admin, (node,) = site.admin, site.cluster.agents
-    note = _open_directory(site.cluster.base / "noted") / "note"
+    note = _create_shared_directory(site.cluster.base / "noted") / "note"
     script = (
         f"/usr/bin/id -u > {note}.new; /bin/cat /run/secrets/credential >> {note}.new; "
         f"/bin/mv {note}.new {note}"
@@ -37,14 +36,14 @@ def test_a_service_gets_its_files_and_their_changes(
     )  # fmt: skip
     assert node.read("served", "credential") == b"one"
 
-    command = ("/usr/bin/python3", "-I", str(_archive(site, agent)))
-    assert _inside(node, "/bin/cat", "/run/secrets/credential") == b"one"
-    assert _inside(node, "/usr/bin/id", "-u") == f"{UID}\n".encode()
-    assert _inside(node, *command, "ls", "-q") == b"credential\n"
-    assert _inside(node, *command, "get", "credential") == b"one"
+    command = ("/usr/bin/python3", "-I", str(_build_zipapp(site, agent)))
+    assert _run_as_service(node, "/bin/cat", "/run/secrets/credential") == b"one"
+    assert _run_as_service(node, "/usr/bin/id", "-u") == f"{UID}\n".encode()
+    assert _run_as_service(node, *command, "ls", "-q") == b"credential\n"
+    assert _run_as_service(node, *command, "get", "credential") == b"one"
 
-    said = admin.ok("secret", "rotate", "credential", "-", stdin=b"two")
-    assert said.startswith("version 2 on 1 of 1 node")
+    output = admin.ok("secret", "rotate", "credential", "-", stdin=b"two")
+    assert output.startswith("version 2 on 1 of 1 node")
     assert node.read("served", "credential") == b"two"
     wait_until(lambda: note.exists() and note.read_bytes() == b"%d\ntwo" % UID, "its command ran")
 
@@ -57,14 +56,14 @@ def test_a_service_gets_its_files_and_their_changes(
     assert node.read("served", "credential") == b"three"
 
 
-def _open_directory(path: Path) -> Path:
+def _create_shared_directory(path: Path) -> Path:
     path.mkdir()
     path.chmod(0o777 | stat.S_ISVTX)
     return path
 
 
-def _archive(site: Site, release: Release) -> Path:
-    """Return the agent's commands in the one file that applications get."""
+def _build_zipapp(site: Site, release: Release) -> Path:
+    """Build the release's `strongroom-agent.pyz`, and return its path."""
     archive = site.cluster.base / "strongroom-agent.pyz"
     package = "agent" if release is V1 else "strongroom.agent"
     build = [release.program("python"), "-I", "-m", f"{package}.cli.zipapp", str(archive)]
@@ -73,7 +72,7 @@ def _archive(site: Site, release: Release) -> Path:
     return archive
 
 
-def _inside(node: AgentProcess, *words: str) -> bytes:
+def _run_as_service(node: AgentProcess, *words: str) -> bytes:
     """Run a program as the service and return what it printed."""
     done = subprocess.run(
         [node.argv[0], "exec", "--service", "served", "--run-dir", str(node.run_dir), "--", *words],
@@ -85,9 +84,9 @@ def _inside(node: AgentProcess, *words: str) -> bytes:
 
 @pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[1:]), ids=str)
 def test_a_template_is_rendered_again_at_a_rotation(
-    told: Tellings, manager: Release, agent: Release
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    site, _ = told(manager, agent)
+    site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     assert node.read("blue-web", "blue-conf") == b'password = "it is \\"blue\\""\n'
     site.admin.ok("--context", "alice", "secret", "rotate", "blue-db", "-", stdin=b"a\\b")
@@ -95,10 +94,10 @@ def test_a_template_is_rendered_again_at_a_rotation(
 
 
 @pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[2:]), ids=str)
-def test_restrictions_of_format_3_decide_what_a_node_has(
-    told: Tellings, manager: Release, agent: Release
+def test_confinement_and_signing_policy_apply_across_releases(
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
-    site, _ = told(manager, agent)
+    site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     rendered = b'A="it\'s confined"\n'
     assert node.read("confined", "confined.toml") == rendered
@@ -111,13 +110,13 @@ def test_restrictions_of_format_3_decide_what_a_node_has(
 
 @pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[3:]), ids=str)
 def test_a_rotation_restarts_a_program_with_its_new_environment(
-    told: Tellings, manager: Release, agent: Release
+    filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
     """The agent reports the restart in notices, which the manager and the command interpret."""
-    site, _ = told(manager, agent)
+    site, _ = filled_cluster(manager, agent)
     (node,) = site.cluster.agents
     assert node.read("account", "account.conf") == b"YWRh"
-    note = _open_directory(site.cluster.base / "restarted") / "note"
+    note = _create_shared_directory(site.cluster.base / "restarted") / "note"
     argv = [
         node.argv[0], "exec", "--service", "store", "--run-dir", str(node.run_dir),
         "--secrets-as-env", "--restart-on-change",
@@ -136,8 +135,8 @@ def test_a_rotation_restarts_a_program_with_its_new_environment(
 
 
 @pytest.mark.long
-def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:
-    """It keeps the files that it has, and `service ps` says why."""
+def test_agent_0_1_0_never_writes_unrendered_template() -> None:
+    """The agent keeps the service's existing files, and `service ps` advises an upgrade."""
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         site.add_agent(V1)
@@ -155,8 +154,8 @@ def test_an_agent_of_0_1_0_never_writes_the_text_of_a_template() -> None:
 
 
 @pytest.mark.long
-def test_an_agent_of_0_1_0_follows_the_replacement_of_both_authorities() -> None:
-    """It renews only when its certificates are due, and the managers wait for it."""
+def test_agent_0_1_0_keeps_working_through_rotation_of_both_cas() -> None:
+    """Agent 0.1.0 renews certificates only when they are due, so the managers must wait for it."""
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s")
         node = site.add_agent(V1)
@@ -165,13 +164,15 @@ def test_an_agent_of_0_1_0_follows_the_replacement_of_both_authorities() -> None
         before = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
         both = [site.admin.start("ca", "rotate", role) for role in ("workload", "control")]
         number = 0
-        while any(one.running for one in both):
+        while any(rotation.running for rotation in both):
             number += 1
             value = str(number).encode()
             site.admin.ok("secret", "rotate", "pw", "-", stdin=value)
             assert node.read("served", "pw") == value
             time.sleep(0.5)
-        assert [one.wait() for one in both] == [0, 0], [one.text() for one in both]
+        assert [rotation.wait() for rotation in both] == [0, 0], [
+            rotation.text() for rotation in both
+        ]
         after = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
         assert number > 1
         assert after[0] != before[0]

@@ -1,4 +1,4 @@
-"""A new root CA and a new lifetime of certificates, in a cluster that still runs release 0.6.0."""
+"""Rotates the root CA and changes certificate lifetimes in a cluster that partly runs 0.6.0."""
 
 import pytest
 
@@ -12,7 +12,7 @@ ROTATE = ("ca", "rotate", "root", "--yes", "--detach")
 UPDATE = ("ca", "update", "--service-ttl", "2h")
 
 
-def test_only_the_agents_and_the_manager_that_starts_a_new_root_must_be_new():
+def test_starting_root_ca_rotation_needs_upgraded_manager_and_agents():
     with empty_cluster() as cluster:
         site = Site.found(cluster, V6, NEW, "--service-ttl", "20s")
         admin, (manager,), node = site.admin, cluster.managers, site.add_agent(V6)
@@ -35,7 +35,7 @@ def test_only_the_agents_and_the_manager_that_starts_a_new_root_must_be_new():
         node.stop()
         admin.ok(*ROTATE)
 
-        # What the page on upgrades forbids, and its repair.
+        # The manual forbids a downgrade of the agent at this point; upgrading again repairs it.
         start_agent(V6)
         wait_until(lambda: "root certificate is not" in node.text(), "the old agent refuses")
         assert load_identity().bundle.roots == old_roots

@@ -9,7 +9,7 @@ from tests.harness.clusters.running import empty_cluster
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.release.comparison import lost
 from tests.harness.release.releases import NEW, RELEASED, Release, Shell, Site
-from tests.processes.release.fixtures import Tellings
+from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
@@ -26,17 +26,16 @@ CASES = {
 
 @pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
 @pytest.mark.parametrize(("files", "key", "value"), CASES.values(), ids=CASES)
-def test_a_backup_is_restored_with_the_same_bytes(
-    told: Tellings, earlier: Release, files: list[str], key: str, value: bytes
+def test_backup_of_earlier_release_restores_identical_values(
+    filled_cluster: ClusterFactory, earlier: Release, files: list[str], key: str, value: bytes
 ) -> None:
-    """Given, generated and rendered values reach a new node, and the upgrade can be finished."""
-    source, _ = told(earlier, earlier)
+    source, _ = filled_cluster(earlier, earlier)
     (source_agent,) = source.cluster.agents
     home = source.admin.home
-    promised, given = (
-        Shell(home, one).json("backup", "verify", *files, key) for one in (earlier, NEW)
+    expected, actual = (
+        Shell(home, release).json("backup", "verify", *files, key) for release in (earlier, NEW)
     )
-    assert list(lost(promised, given)) == []
+    assert list(lost(expected, actual)) == []
 
     with empty_cluster() as cluster:
         admin = Shell(cluster.base / "admin", NEW)
@@ -64,7 +63,7 @@ def test_a_backup_is_restored_with_the_same_bytes(
         assert len(admin.json("key", "unlock", "ls")["unlock_keys"]) == 1
         run_commands(admin, printed, without=("node admit",))
         members = admin.json("team", "inspect", "blue")["members"]
-        assert members.keys() <= {one["name"] for one in admin.json("operator", "ls")}
+        assert members.keys() <= {operator["name"] for operator in admin.json("operator", "ls")}
         assert members
         assert admin.json("backup", "key", "ls") == source.admin.json("backup", "key", "ls") != []
         assert admin.json("audit", "verify")["whole"]
@@ -78,8 +77,10 @@ def test_a_backup_is_restored_with_the_same_bytes(
 
 
 @pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
-def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: Release) -> None:
-    source, _ = told(earlier, earlier)
+def test_old_backup_can_be_exported_and_restored_with_new_cas(
+    filled_cluster: ClusterFactory, earlier: Release
+) -> None:
+    source, _ = filled_cluster(earlier, earlier)
     files, key, value = CASES["incremental, by the recovery key"]
     with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
         admin = Shell(cluster.base / "admin", NEW)
@@ -93,7 +94,9 @@ def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: 
             "backup", "restore", *files, key, "--engine", "sqlite", "--new-authorities",
             "--new-unlock-key-file", "new.key", "--admin-socket", str(manager.admin_socket),
         )  # fmt: skip
-        marks = {one["name"]: bool(one["must_rotate"]) for one in admin.json("secret", "ls")}
+        marks = {
+            secret["name"]: bool(secret["must_rotate"]) for secret in admin.json("secret", "ls")
+        }
         assert marks == {path.name: True for path in Path(memory).glob("[!.]*")}
         assert admin.json("audit", "verify")["whole"]
         assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
@@ -103,14 +106,16 @@ def test_a_backup_is_exported_and_gets_new_authorities(told: Tellings, earlier: 
     ("creator", "restorer"),
     [
         *((earlier, NEW) for earlier in RELEASED[2:]),
-        *((NEW, one) for one in RELEASED[2:]),
+        *((NEW, release) for release in RELEASED[2:]),
     ],
     ids=str,
 )
 def test_restrictions_and_signatures_of_format_3_are_restored(
-    told: Tellings, creator: Release, restorer: Release
+    filled_cluster: ClusterFactory, creator: Release, restorer: Release
 ) -> None:
-    source, _ = told(creator, restorer if creator is NEW else creator)  # the release's format
+    source, _ = filled_cluster(
+        creator, restorer if creator is NEW else creator
+    )  # the release's format
     # Other tests have changed this cluster since its story's backup.
     Shell(source.admin.home, creator).ok("backup", "create", "present.backup")
     with empty_cluster() as cluster:

@@ -1,7 +1,7 @@
-"""What operators and their scripts type goes on working, whichever side is upgraded first.
+"""Operators' scripts keep working, whether the CLI or the manager is upgraded first.
 
-The stories are typed with the commands of each release at managers of each release. An earlier
-release by itself says what it promised: the exit codes, and every field of the answers in JSON.
+Each release has a script of commands, called a story. Running it on that release alone gives the
+expected exit codes and JSON fields, which mixed releases must reproduce.
 """
 
 import json
@@ -13,32 +13,36 @@ import pytest
 from tests.harness.release.comparison import COUNTS, WORDS, lost, without_own
 from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, Release
 from tests.harness.release.story import Told, lines
-from tests.processes.release.fixtures import Tellings
+from tests.processes.release.fixtures import ClusterFactory
 
 
 @pytest.mark.parametrize(
     ("earlier", "manager", "commands"),
-    [(one, *pair) for one in RELEASED for pair in ((NEW, one), (one, NEW), (NEW, NEW))],
+    [(old, *pair) for old in RELEASED for pair in ((NEW, old), (old, NEW), (NEW, NEW))],
     ids=str,
 )
-def test_every_command_answers_as_an_earlier_release_did(
-    told: Tellings, earlier: Release, manager: Release, commands: Release
+def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
+    filled_cluster: ClusterFactory, earlier: Release, manager: Release, commands: Release
 ) -> None:
-    _, promised = told(earlier, earlier)
-    given = told(manager, commands)[1][: len(promised)]
-    broken = [one for pair in zip(promised, given, strict=True) for one in _broken(*pair)]
+    _, expected = filled_cluster(earlier, earlier)
+    actual = filled_cluster(manager, commands)[1][: len(expected)]
+    broken = [
+        line
+        for pair in zip(expected, actual, strict=True)
+        for line in _list_breaking_changes(*pair)
+    ]
     # A cluster that today's release creates, or whose upgrade it finishes, has today's format.
     formats = f".format is {NEW.store_format} and was {earlier.store_format}"
-    broken = [one for one in broken if one != f"strongroom status --format json: {formats}"]
+    broken = [line for line in broken if line != f"strongroom status --format json: {formats}"]
     assert not broken, "\n".join(broken)
 
 
 @pytest.mark.long
-def test_the_story_of_0_2_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
+def test_only_intended_commands_fail_in_script_of_0_2_0(filled_cluster: ClusterFactory) -> None:
     """A mistyped line would fail with every release, and so compare as equal."""
-    _, promised = told(V2, V2)
-    refused = [one for one in promised[len(lines(V1)) :] if one.code]
-    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+    _, expected = filled_cluster(V2, V2)
+    refused = [result for result in expected[len(lines(V1)) :] if result.code]
+    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("--context alice secret create unlabelled --generate password", 3),
         ("--context alice secret create over-the-limit --generate hex --label team=blue", 1),
         ("key unlock verify --unlock-key-file carol.key", 1),
@@ -49,10 +53,10 @@ def test_the_story_of_0_2_0_is_refused_only_where_it_means_to_be(told: Tellings)
 
 
 @pytest.mark.long
-def test_the_story_of_0_3_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
-    _, promised = told(V3, V3)
-    refused = [one for one in promised[-len(lines(V3)) :] if one.code]
-    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+def test_only_intended_commands_fail_in_script_of_0_3_0(filled_cluster: ClusterFactory) -> None:
+    _, expected = filled_cluster(V3, V3)
+    refused = [result for result in expected[-len(lines(V3)) :] if result.code]
+    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("--context alice node update reserved --reserve team=blue --yes", 3),
         ("secret update confined --confine node.labels.env==prod", 1),
         ("image check $DIGEST --service signed", 1),
@@ -61,49 +65,52 @@ def test_the_story_of_0_3_0_is_refused_only_where_it_means_to_be(told: Tellings)
 
 
 @pytest.mark.long
-def test_the_story_of_0_4_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
-    _, promised = told(V4, V4)
-    refused = [one for one in promised[-len(lines(V4)) :] if one.code]
-    assert [(one.line, one.code) for one in refused] == [("strongroom secret rm detached", 1)]
+def test_only_intended_commands_fail_in_script_of_0_4_0(filled_cluster: ClusterFactory) -> None:
+    _, expected = filled_cluster(V4, V4)
+    refused = [result for result in expected[-len(lines(V4)) :] if result.code]
+    assert [(result.line, result.code) for result in refused] == [
+        ("strongroom secret rm detached", 1)
+    ]
 
 
 @pytest.mark.long
-def test_the_story_of_0_5_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
-    _, promised = told(V5, V5)
-    refused = [one for one in promised[-len(lines(V5)) :] if one.code]
-    assert [(one.line.removeprefix("strongroom "), one.code) for one in refused] == [
+def test_only_intended_commands_fail_in_script_of_0_5_0(filled_cluster: ClusterFactory) -> None:
+    _, expected = filled_cluster(V5, V5)
+    refused = [result for result in expected[-len(lines(V5)) :] if result.code]
+    assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("service rollback linked --dry-run", 1),
         ("--context returning secret ls -q", 3),
     ], refused
 
 
 @pytest.mark.long
-def test_the_story_of_0_6_0_succeeds_and_shows_a_repair(told: Tellings) -> None:
-    _, promised = told(V6, V6)
-    assert [result for result in promised[-len(lines(V6)) :] if result.code] == []
-    assert any('"repair"' in result.stdout for result in promised[-len(lines(V6)) :])
+def test_script_of_0_6_0_succeeds_and_prints_repair_field(filled_cluster: ClusterFactory) -> None:
+    _, expected = filled_cluster(V6, V6)
+    assert [result for result in expected[-len(lines(V6)) :] if result.code] == []
+    assert any('"repair"' in result.stdout for result in expected[-len(lines(V6)) :])
 
 
-def test_the_story_of_0_7_0_is_refused_only_where_it_means_to_be(told: Tellings) -> None:
-    _, promised = told(V7, V7)
-    refused = [result for result in promised[-len(lines(V7)) :] if result.code]
+def test_only_intended_commands_fail_in_script_of_0_7_0(filled_cluster: ClusterFactory) -> None:
+    _, expected = filled_cluster(V7, V7)
+    refused = [result for result in expected[-len(lines(V7)) :] if result.code]
     assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused
     assert "--yes" in refused[0].stderr
 
 
-def _broken(promised: Told, given: Told) -> list[str]:
-    """Return what a script that reads one answer would trip over."""
-    if promised.code != given.code:
-        return [f"{given.line}: exit {given.code} and not {promised.code}: {given.stderr}"]
+def _list_breaking_changes(expected: Told, actual: Told) -> list[str]:
+    """List the differences between two results of a command that would break a script."""
+    if expected.code != actual.code:
+        return [f"{actual.line}: exit {actual.code} and not {expected.code}: {actual.stderr}"]
     return [
-        f"{given.line}: {what}" for what in lost(_answer(promised), _answer(given), WORDS | COUNTS)
+        f"{actual.line}: {what}"
+        for what in lost(_parse_output(expected), _parse_output(actual), WORDS | COUNTS)
     ]
 
 
-def _answer(told: Told) -> Any:
-    """Return what a script reads: JSON, one object or one a line, or bare names and contents."""
-    text = without_own(told.stdout)
-    typed = re.sub(r"\$\(.*?\)", "", told.line).split()
+def _parse_output(result: Told) -> Any:
+    """Return a command's machine-readable output (JSON, JSON lines or bare text), or None."""
+    text = without_own(result.stdout)
+    typed = re.sub(r"\$\(.*?\)", "", result.line).split()
     if "json" in typed:
         try:
             return json.loads(text or "null")

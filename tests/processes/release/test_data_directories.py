@@ -1,4 +1,4 @@
-"""What a manager of an earlier release wrote, today's manager opens whole and goes on with."""
+"""The current manager runs on the data directory of an earlier release without losing data."""
 
 import contextlib
 import sqlite3
@@ -11,17 +11,17 @@ from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to
 from tests.harness.release.third_party import CredentialServer
-from tests.processes.release.fixtures import Tellings
+from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("earlier", RELEASED, ids=str)
-def test_a_store_on_sqlite_is_taken_over(told: Tellings, earlier: Release) -> None:
-    """Every field is as the earlier release told it, the audit is whole, and manager and agent go
-    on, the agent after its upgrade too. Once the upgrade is finished, a release of an older format
-    neither serves the store nor writes a record."""
-    site, _ = told(earlier, earlier)
+def test_upgrade_keeps_all_data_of_sqlite_store(
+    filled_cluster: ClusterFactory, earlier: Release
+) -> None:
+    """After `upgrade finish`, a release with an older store format must neither serve nor write."""
+    site, _ = filled_cluster(earlier, earlier)
     stories = up_to(earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     # 0.1.0 gives it uid 65534, which no new service gets.
@@ -68,19 +68,20 @@ def _finish_and_shut_out(site: Site, earlier: Release) -> None:
     manager.stop()
     of_release(manager, earlier)
     manager.start()
-    held = _records(manager)
+    held = _load_records(manager)
     assert site.unlock(manager, earlier).code != 0
     assert admin.run("secret", "ls").code == 5
     manager.stop()
-    assert _records(manager) == held
+    assert _load_records(manager) == held
     site.start(manager, NEW)
 
 
 @pytest.mark.parametrize("earlier", RELEASED[1:], ids=str)
-def test_a_release_reads_what_today_wrote_in_its_format(told: Tellings, earlier: Release) -> None:
-    """Today's manager has served the stories on such a store. Then each release retires a
-    credential whose overlap the other one began, and leaves the longer overlap alone."""
-    site, _ = told(NEW, earlier)
+def test_downgrade_before_upgrade_finish_keeps_all_data(
+    filled_cluster: ClusterFactory, earlier: Release
+) -> None:
+    """Each release also retires a credential whose overlap period the other release started."""
+    site, _ = filled_cluster(NEW, earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     party = CredentialServer(site.cluster.base)
     in_overlap = {b"initial", agent.read("hooked", "hooked")}
@@ -103,8 +104,8 @@ def test_a_release_reads_what_today_wrote_in_its_format(told: Tellings, earlier:
     site.restart(manager, NEW)
 
 
-def _records(manager: ManagerProcess) -> list[tuple[object, ...]]:
-    """Return every sealed record that the file of a stopped engine holds, with its history."""
+def _load_records(manager: ManagerProcess) -> list[tuple[object, ...]]:
+    """Return all rows, including old revisions, from the SQLite file of a stopped manager."""
     path = manager.base / "data" / "engine" / SQLITE_FILE
     with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
         return database.execute("SELECT * FROM record ORDER BY 1, 2, 3").fetchall()

@@ -1,4 +1,4 @@
-"""What a release's pages, units and image scripts start can be started in today's installation."""
+"""The commands and modules that a release's docs, units and images start still work."""
 
 import re
 import subprocess
@@ -26,8 +26,8 @@ def is_program(module):
 
 
 @pytest.mark.parametrize("release", RELEASED[1:], ids=str)
-def test_modules_are_still_programs(release):
-    """0.1.0 had no package `strongroom`."""
+def test_modules_that_a_release_documents_still_run_with_python_m(release):
+    """Release 0.1.0 is left out, because it had no package `strongroom`."""
     modules = find_offered(release, r"\s-m\s+(strongroom(?:\.\w+)*)")
     assert "strongroom.agent.cli.zipapp" in modules
     assert [module for module in modules if not is_program(module)] == []

@@ -1,4 +1,4 @@
-"""What only store format 5 holds survives an upgrade: a program that a hook would lock out."""
+"""The warning that a rotation would lock out a program survives upgrades (store format 5)."""
 
 import subprocess
 
@@ -13,11 +13,11 @@ pytestmark = pytest.mark.needs_root
 
 def list_lockouts(site):
     findings = site.admin.json("status")["findings"]
-    return [one["why"] for one in findings if one["code"] == "lockout_expected"]
+    return [finding["why"] for finding in findings if finding["code"] == "lockout_expected"]
 
 
 @pytest.mark.parametrize(("writer", "reader"), with_today([V5, V6, V7]), ids=str)
-def test_a_lockout_that_one_release_stored_is_announced_by_the_other(writer, reader):
+def test_lockout_warning_survives_upgrade_and_downgrade(writer, reader):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()
         earlier = reader if writer is NEW else writer

@@ -1,4 +1,4 @@
-"""One release continues what another stored in format 6: a shorter lifetime, and a new root CA."""
+"""CA changes in progress (store format 6) survive an upgrade or a downgrade of the manager."""
 
 import pytest
 
@@ -12,7 +12,7 @@ pytestmark = [
 ]
 
 
-def test_the_end_of_longer_certificates_is_remembered(writer, reader):
+def test_expiry_of_longer_lived_certificates_survives_release_change(writer, reader):
     reduce = ("ca", "update", "--service-ttl", "10m")
     with empty_cluster() as cluster:
         site = Site.found(cluster, V7, V7)
@@ -26,7 +26,7 @@ def test_the_end_of_longer_certificates_is_remembered(writer, reader):
         assert admin.json(*reduce)["longer_certificates_end_at"] == end
 
 
-def test_a_new_root_that_one_release_began_is_finished_by_the_other(writer, reader):
+def test_root_ca_rotation_finishes_after_upgrade_or_downgrade(writer, reader):
     rotate = ("ca", "rotate", "root", "--yes")
     with empty_cluster() as cluster:
         site = Site.found(cluster, V7, V7, "--service-ttl", "20s")

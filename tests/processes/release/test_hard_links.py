@@ -1,4 +1,4 @@
-"""Programs run through an upgrade of their agent, and back.
+"""Programs keep running while their agent is upgraded and downgraded.
 
 The agent of 0.5.0 made each file a symbolic link; later agents make hard links.
 """
@@ -40,15 +40,15 @@ def start_reader(stack, node, service, *flags):
 
 
 def convert_files(node):
-    """Type the manual's command, where it finds no mounts but this node's."""
-    (command,) = [one for one in commands_of("upgrade#go-back") if "/proc/mounts" in one]
+    """Run the manual's downgrade command in a mount namespace with only this node's mounts."""
+    (command,) = [line for line in commands_of("upgrade#go-back") if "/proc/mounts" in line]
     others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
     script = f"{others} | xargs -r umount -l; {command}"
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
 
 
 @pytest.mark.parametrize("earlier", [V5, V6, V7], ids=str)
-def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back(earlier):
+def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
     with empty_cluster() as cluster, ExitStack() as stack:
         site = Site.found(cluster, NEW, NEW)
         node, admin = site.add_agent(earlier), site.admin
@@ -63,14 +63,14 @@ def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back(ear
         file = node.mount("signalled") / "db"
 
         def start_agent(release):
-            """Return when the agent has acted on an assignment."""
+            """Start the release's agent, and wait until it has applied an assignment."""
             of_release(node, release)
             node.start()
             wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
             admin.ok("service", "create", f"after-{release.name[0]}", "--secret", "key")
 
         def rotate(value, count):
-            """Judge by the numbers of signals and starts: only rotations cause them."""
+            """Rotate the secret, and expect `count` signals and restarts in total."""
             cluster.ok("POST", "/v1/secrets/db/versions", value.encode())
             for reader in (signalled, restarted):
                 wait_until(lambda reader=reader: f"{value} same" in reader.text(), "it is read")
@@ -81,10 +81,10 @@ def test_programs_notice_neither_the_upgrade_of_their_agent_nor_the_way_back(ear
             assert signalled.text().count("signalled") == count
             assert restarted.text().count("started\n") == count + 1
 
-        said = signalled.text(), restarted.text()
+        output_before = signalled.text(), restarted.text()
         node.stop()
         start_agent(NEW)
-        assert (signalled.text(), restarted.text()) == said
+        assert (signalled.text(), restarted.text()) == output_before
         remembered = file.resolve()
         rotate("2", 1)
         assert remembered.read_text() == "2"

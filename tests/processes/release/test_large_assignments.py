@@ -1,4 +1,4 @@
-"""Large services with an agent or a manager of a release. Before 0.3.0 they know no parts."""
+"""Large services work across releases, although those before 0.3.0 cannot split assignments."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def add_bystander(site: Site) -> None:
 
 
 @pytest.mark.long
-def test_a_released_agent_keeps_and_gets_assignments_larger_than_its_message() -> None:
+def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         agent = site.add_agent(V2)
@@ -37,8 +37,8 @@ def test_a_released_agent_keeps_and_gets_assignments_larger_than_its_message() -
     [(NEW, V1), (V2, NEW), *((NEW, later) for later in RELEASED[2:])],
     ids=str,
 )
-def test_values_of_several_rounds_arrive_after_a_reboot(manager, release) -> None:
-    """And a service that is larger than its mount fails alone."""
+def test_large_values_are_delivered_again_after_node_reboot(manager, release) -> None:
+    """A service that is too large for its mount fails without affecting the others."""
     with empty_cluster() as cluster:
         site = Site.found(cluster, manager, manager)
         agent = site.add_agent(release)

@@ -1,4 +1,4 @@
-"""Whoever follows a message, alert, unit or man page of a release finds its page today."""
+"""The paths of docs that earlier releases print still exist, or are listed as moved."""
 
 import re
 from fnmatch import fnmatch
@@ -24,7 +24,7 @@ def find_printed(source):
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_printed_paths_exist_or_are_listed_with_their_new_homes(release):
+def test_doc_paths_printed_by_releases_exist_or_are_listed_as_moved(release):
     table = section(ROOT / "docs" / "how-to", "upgrade#moved-pages")
     listed = {f"docs/{place}*" for place in re.findall(r"`(\S+\.md\S*?)`", table)}
     printed = find_printed(release.source)
@@ -33,7 +33,7 @@ def test_printed_paths_exist_or_are_listed_with_their_new_homes(release):
     assert [place for place in gone if not any(fnmatch(place, row) for row in listed)] == []
 
 
-def test_a_response_may_name_another_page_and_change_nothing_else():
+def test_response_comparison_ignores_only_changed_doc_path():
     before = {"advice": ["reserve 1 node; see docs/old.md"]}
     assert not list(lost(before, {"advice": ["reserve 1 node; see docs/new.md#section"]}))
     assert list(lost(before, {"advice": ["reserve 2 node; see docs/old.md"]}))

@@ -1,4 +1,4 @@
-"""An upgraded agent closes the open directories of 0.6.0, and the upgrade steps prepare for it."""
+"""An upgraded agent restricts the world-readable mounts of 0.6.0, as the changelog describes."""
 
 import shlex
 import subprocess
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 OWNER, GROUP, NOBODY = 33, 34, 65_534
 
 
-def test_only_the_accounts_that_were_named_beforehand_keep_their_file():
+def test_only_named_owner_and_group_can_read_file_after_upgrade():
     find, name_group = commands_of("../../CHANGELOG#upgrade-to-070")
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)

@@ -91,7 +91,7 @@ EXPECTED = sorted([f"{name} {value}" for name, value in VALUES.items()] * ROUNDS
 
 
 class Nodes:
-    """One manager of today, and a node of each release that a test uses."""
+    """A cluster with the current manager, and one agent for each release that a test uses."""
 
     def __init__(self, site):
         self.site = site
@@ -117,7 +117,7 @@ class Nodes:
         return done.stdout.splitlines()
 
     def check(self, release, program, headers=(), service="web"):
-        """Require every value of a Python program, under the release's agent and under today's."""
+        """Assert that `program` reads all values under the release's agent and the current one."""
         command = (PYTHON, "-I", "-c", PRELUDE + program, json.dumps(dict(headers)))
         for agent in (release, NEW):
             assert sorted(self.run(agent, *command, service=service)) == EXPECTED, agent.name
@@ -131,7 +131,7 @@ def nodes():
 
 @pytest.fixture(scope="module")
 def hvac(nodes):
-    """The start of a program that uses a copy of hvac which a service can read."""
+    """Python source that defines `read(name)` with a copy of hvac that services can import."""
     packages = next(REPOSITORY.glob("build/peers-venv/lib/python*/site-packages"), None)
     if packages is None:
         pytest.fail("hvac is not set up; run `tools/setup_peers.sh clients`")
@@ -140,31 +140,31 @@ def hvac(nodes):
     return f"sys.path.insert(0, {str(copy)!r})\n{HVAC}"
 
 
-def closing_headers(release):
-    """Return what a release's manual requires of a program that forks or reads to the end."""
+def get_closing_headers(release):
+    """Return the HTTP headers that a release requires of clients that fork or read until EOF."""
     return {"Connection": "close"} if release is V3 else {}
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
 @pytest.mark.parametrize("reader", [FILES, OWN_PROTOCOL], ids=["files", "socket"])
-def test_forked_workers_read_to_the_end_without_http(nodes, release, reader):
+def test_forked_workers_read_secrets_from_files_and_raw_socket(nodes, release, reader):
     nodes.check(release, reader + IN_FORKED_WORKERS)
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
 def test_forked_workers_share_an_http_client(nodes, release):
-    nodes.check(release, HTTP_CLIENT + IN_FORKED_WORKERS, closing_headers(release))
+    nodes.check(release, HTTP_CLIENT + IN_FORKED_WORKERS, get_closing_headers(release))
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
 def test_script_reads_http_to_the_end_of_the_connection(nodes, release):
-    nodes.check(release, TO_THE_END + IN_ONE_PROCESS, closing_headers(release))
+    nodes.check(release, TO_THE_END + IN_ONE_PROCESS, get_closing_headers(release))
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
 def test_hvac_reads_in_one_process_and_in_forked_workers(nodes, hvac, release):
     nodes.check(release, hvac + IN_ONE_PROCESS)
-    nodes.check(release, hvac + IN_FORKED_WORKERS, closing_headers(release))
+    nodes.check(release, hvac + IN_FORKED_WORKERS, get_closing_headers(release))
 
 
 @pytest.mark.parametrize("release", WITH_HTTP, ids=str)
@@ -176,5 +176,5 @@ def test_curl_reads_two_secrets_in_one_command(nodes, release):
 
 
 @pytest.mark.parametrize("release", [V3], ids=str)
-def test_program_with_one_connection_needs_only_the_agents_setting(nodes, release):
+def test_client_that_never_reconnects_works_with_keep_alive_flag(nodes, release):
     nodes.check(release, HTTP_CLIENT + NO_RECONNECTING + IN_ONE_PROCESS, service="kept")

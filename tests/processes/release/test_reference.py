@@ -1,4 +1,4 @@
-"""Nothing that an earlier release offered is gone, and nothing new has to be given."""
+"""No flag, route, setting or error code of a release is removed, and none becomes required."""
 
 import json
 import re
@@ -20,28 +20,28 @@ _ROWS: Final = {
     "errors.md": r"\| [^`|]*()`\w+` \| (`\w+` \| \d+ \| \w+) \|",  # code, HTTP status, retryable
 }
 _INTERNAL: Final = {"--ends-with"}
-"""Flags that 0.1.0 gave to itself alone."""
+"""Flags that 0.1.0 passed only to its own subprocesses."""
 
 
 @pytest.mark.parametrize("page", _ROWS)
-def test_nothing_of_the_reference_is_gone(page: str) -> None:
-    before, now = set(_listed(page)), {one for one, _ in OFFERED[page]()}
+def test_everything_in_reference_of_0_1_0_still_exists(page: str) -> None:
+    before, now = set(_parse_reference(page)), {item for item, _ in OFFERED[page]()}
     assert before
-    assert {one for one in before - now if one.name not in _INTERNAL} == set()
+    assert {item for item in before - now if item.name not in _INTERNAL} == set()
 
 
 @pytest.mark.parametrize("page", ["cli.md", "api.md", "config.md"])
-def test_what_0_1_0_did_not_ask_for_may_be_left_out(page: str) -> None:
-    places = {one.place for one in _listed(page)}
-    before = set(_listed(page, "required"))
-    now = {one for one, required in OFFERED[page]() if required}
+def test_no_flag_field_or_setting_became_required_since_0_1_0(page: str) -> None:
+    places = {item.place for item in _parse_reference(page)}
+    before = set(_parse_reference(page, "required"))
+    now = {item for item, required in OFFERED[page]() if required}
     assert before
-    assert {one for one in now - before if one.place in places} == set()
+    assert {item for item in now - before if item.place in places} == set()
 
 
 @pytest.fixture(scope="module", params=RELEASED[1:], ids=str)
 def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
-    """What `offered.py` of a release finds in its code, with whether it has to be given."""
+    """A release's flags, routes, settings and errors by reference page, and if each is required."""
     release = request.param
     module = "tests.release" if release in up_to(V5) else "tests.harness.release"
     program = (
@@ -58,29 +58,29 @@ def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
     )
     source, pages = json.loads(done.stdout)
     assert source.startswith(str(release.source))
-    return {page: {Offered(*one): needed for one, needed in rows} for page, rows in pages.items()}
+    return {page: {Offered(*item): needed for item, needed in rows} for page, rows in pages.items()}
 
 
 @pytest.mark.parametrize("page", OFFERED)
-def test_nothing_of_a_release_is_gone_and_nothing_more_is_required(
+def test_no_released_option_is_removed_or_newly_required(
     offered: dict[str, dict[Offered, bool]], page: str
 ) -> None:
     before, now = offered[page], dict(OFFERED[page]())
-    places = {one.place for one in before}
+    places = {item.place for item in before}
     assert before
     assert before.keys() - now.keys() == set()
-    required = {one for one, needed in now.items() if needed and one.place in places}
-    assert {one for one in required if not before.get(one)} == set()
+    required = {item for item, needed in now.items() if needed and item.place in places}
+    assert {item for item in required if not before.get(item)} == set()
 
 
-def test_the_api_is_compared_with_that_of_the_last_release() -> None:
-    """`tests/unit/tools/test_api_compatibility.py` reads the copy, so that it needs no history."""
+def test_stored_openapi_copy_matches_latest_release() -> None:
+    """`tests/unit/tools/test_api_compatibility.py` reads this copy, to work without git history."""
     released = RELEASED[-1].source / "docs" / "reference" / "openapi.json"
     assert (NEW.source / "tests/harness/release/openapi.json").read_bytes() == released.read_bytes()
 
 
-def _listed(page: str, word: str = "") -> Iterator[Offered]:
-    """Yield what a page of 0.1.0 lists in rows that contain `word`."""
+def _parse_reference(page: str, word: str = "") -> Iterator[Offered]:
+    """Yield the items of a reference page of 0.1.0, from the table rows that contain `word`."""
     heading = ""
     for line in (V1.source / "docs" / "reference" / page).read_text().splitlines():
         if line.startswith("## "):
@@ -92,11 +92,11 @@ def _listed(page: str, word: str = "") -> Iterator[Offered]:
         if page != "cli.md":
             yield Offered(place, row[2])
         elif heading:
-            yield from _flags(heading, row[2])
+            yield from _parse_flags(heading, row[2])
 
 
-def _flags(place: str, text: str) -> Iterator[Offered]:
-    """Yield the flags of a row, and the values that they take one of."""
+def _parse_flags(place: str, text: str) -> Iterator[Offered]:
+    """Yield each flag in a table row, alone and with each of its allowed values."""
     flags, _, choices = text.partition(" {")
     for flag in re.findall(r"(?<![\w-])--?[a-z][a-z-]*", flags):
         yield Offered(place, flag)

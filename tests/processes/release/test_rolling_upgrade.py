@@ -1,6 +1,6 @@
-"""An etcd cluster of an earlier release becomes today's, manager by manager, and keeps serving.
+"""Upgrades an etcd cluster manager by manager, while the cluster keeps serving.
 
-The tests are the steps of one upgrade and run in their order.
+The tests are the steps of one upgrade, and must run in order.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from tests.harness.release.comparison import lost
 from tests.harness.release.everything import OF_THE_MOMENT, everything
 from tests.harness.release.releases import NEW, RELEASED, V1, Release, Shell, Site, of_release
 from tests.harness.release.third_party import CredentialServer
-from tests.processes.release.fixtures import Tellings
+from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
 
@@ -25,9 +25,9 @@ def earlier(request: pytest.FixtureRequest) -> Release:
 
 
 @pytest.fixture(scope="module")
-def site(told: Tellings, earlier: Release) -> Iterator[Site]:
-    """One manager of the earlier release, filled, with an agent of its release."""
-    site, _ = told(earlier, earlier, "etcd")
+def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[Site]:
+    """A cluster with sample data, and one manager and one agent of the earlier release."""
+    site, _ = filled_cluster(earlier, earlier, "etcd")
     if earlier is not V1:  # The first story was not typed here.
         site.cluster.create_secret("db-password", b"first")
         site.admin.ok("service", "create", "web", "--secret", "db-password")
@@ -36,8 +36,9 @@ def site(told: Tellings, earlier: Release) -> Iterator[Site]:
         process.kill()
 
 
-def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site, earlier: Release) -> None:
-    """Every field is there for today's manager, and for the earlier one when that returns."""
+def test_etcd_store_keeps_all_data_through_upgrade_and_downgrade(
+    site: Site, earlier: Release
+) -> None:
     (manager,) = site.cluster.managers
     before = everything(site, earlier)
     site.restart(manager, NEW)
@@ -49,32 +50,31 @@ def test_a_store_on_etcd_is_taken_over_and_given_back(site: Site, earlier: Relea
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def test_managers_of_both_releases_serve_one_cluster(site: Site, earlier: Release) -> None:
-    """A manager of each joins the earlier one; then that one is upgraded. What one writes, the
-    others answer, and the agent gets it from whomever it asks."""
+def test_old_and_new_managers_serve_the_same_cluster(site: Site, earlier: Release) -> None:
     first = site.cluster.managers[0]
     site.join_manager(NEW)
     site.join_manager(earlier)
-    _work_together(site, "old-new-old")
+    _assert_managers_cooperate(site, "old-new-old")
     first.stop()
     site.start(first, NEW)
-    _work_together(site, "new-new-old")
+    _assert_managers_cooperate(site, "new-new-old")
     if earlier is not V1:
         _use_format_2(site, earlier, "mixed")
 
 
-def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: Release) -> None:
-    """Until then a new format is refused with the name of the one that is not."""
+def test_upgrade_finish_succeeds_only_when_all_managers_are_upgraded(
+    site: Site, earlier: Release
+) -> None:
     first, second, last = site.cluster.managers
     site.admin.release = NEW
 
-    def named() -> set[str]:
-        said = site.admin.refused(1, "upgrade", "finish")
-        return {one.name for one in (first, second, last) if f" {one.name}" in said}
+    def list_outdated_managers() -> set[str]:
+        refusal = site.admin.refused(1, "upgrade", "finish")
+        return {manager.name for manager in (first, second, last) if f" {manager.name}" in refusal}
 
     if earlier.store_format < NEW.store_format:
-        # What the first one showed before its upgrade stands for some seconds after its restart.
-        wait_until(lambda: named() == {last.name}, "the last one alone is named")
+        # The first manager's old release stays on record for a few seconds after its restart.
+        wait_until(lambda: list_outdated_managers() == {last.name}, "the last one alone is named")
         last.stop()
         assert last.name in site.admin.refused(1, "upgrade", "finish")
     else:
@@ -82,15 +82,13 @@ def test_the_upgrade_is_finished_once_every_manager_is_new(site: Site, earlier: 
     site.start(last, NEW)
     wait_until(lambda: site.admin.run("upgrade", "finish").code == 0, "the upgrade is finished")
     assert site.admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": False}
-    _work_together(site, "finished")
+    _assert_managers_cooperate(site, "finished")
     if earlier is not V1:
         _use_format_2(site, earlier, "finished")
 
 
-def test_a_manager_that_returns_as_the_earlier_release_serves_only_its_format(
-    site: Site, earlier: Release
-) -> None:
-    """Of a newer one it would tell too little: it refuses to open it, and the others go on."""
+def test_downgraded_manager_refuses_store_with_newer_format(site: Site, earlier: Release) -> None:
+    """The old release would omit newer fields from its responses. The others keep serving."""
     last = site.cluster.managers[-1]
     last.stop()
     of_release(last, earlier)
@@ -102,10 +100,10 @@ def test_a_manager_that_returns_as_the_earlier_release_serves_only_its_format(
         site.cluster.rotate("db-password", b"without it")
     else:
         assert site.unlock(last, earlier).code == 0
-        _work_together(site, "downgraded")
+        _assert_managers_cooperate(site, "downgraded")
     last.kill()
     site.start(last, NEW)
-    _work_together(site, "returned")
+    _assert_managers_cooperate(site, "returned")
     assert site.admin.json("audit", "verify")["whole"]
 
 
@@ -145,13 +143,15 @@ def _use_format_2(site: Site, earlier: Release, stage: str) -> None:
 
     cluster.create_secret(f"{stage}-last", b"x")  # Later requests wait for its revision.
     for path in (f"/v1/teams/{stage}", f"/v1/configs/{stage}.conf", f"/v1/services/{stage}"):
-        *others, last = (cluster.call("GET", path, managers=[one]) for one in cluster.managers)
+        *others, last = (
+            cluster.call("GET", path, managers=[manager]) for manager in cluster.managers
+        )
         assert last.status == 200, last.body
-        assert [what for one in others for what in lost(last.body, one.body)] == []
+        assert [what for other in others for what in lost(last.body, other.body)] == []
 
 
-def _work_together(site: Site, stage: str) -> None:
-    """Write on each manager, read it on each, and see it arrive on the node."""
+def _assert_managers_cooperate(site: Site, stage: str) -> None:
+    """Assert that a write through any manager reaches all other managers and the node."""
     cluster = site.cluster
     for manager in cluster.managers:
         name = f"{stage}-{manager.name}"

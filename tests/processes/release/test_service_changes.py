@@ -1,4 +1,4 @@
-"""Today's `service update` names its changes, and previews them, with managers of every release."""
+"""`service update` lists and previews its changes with a manager of any release."""
 
 import pytest
 
@@ -18,8 +18,8 @@ def test_a_dry_run_changes_nothing_and_the_undo_restores_the_spec(release) -> No
         assert admin.ok(*update, "--dry-run").splitlines()[:-1] == lines
         assert admin.json("service", "inspect", "web") == before
 
-        *said, undo = admin.run(*update).stderr.replace("strongroom: ", "").splitlines()
-        assert said == lines
+        *changes, undo = admin.run(*update).stderr.replace("strongroom: ", "").splitlines()
+        assert changes == lines
         assert undo == "to undo: strongroom service rollback web"
         back = admin.ok("service", "rollback", "web", "--dry-run")
         assert back.startswith("attached secret: db\nchanged setting: replicas 2 -> global\n")

@@ -18,9 +18,7 @@ from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_manager_starts_on_it_and_rotates(version: str) -> None:
-    """It unlocks with the old key, gives its operator a certificate again, shows what it holds, and
-    what is written on top is there after a restart."""
+def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) -> None:
     known = load_known(version)
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
@@ -29,22 +27,22 @@ def test_manager_starts_on_it_and_rotates(version: str) -> None:
         manager = cluster.add_manager()
         assert manager.state() == "locked"
         manager.unlock(known["unlock_key"])
-        _be_operator(cluster, manager)
-        found = {one["name"]: one for one in cluster.ok("GET", "/v1/secrets")["secrets"]}
+        _renew_operator(cluster, manager)
+        found = {row["name"]: row for row in cluster.ok("GET", "/v1/secrets")["secrets"]}
         assert set(found) == set(known["values"])
         assert cluster.ok("POST", "/v1/secrets/db/versions", b"third")["version"] == 3
         manager.kill()
         manager.start()
         manager.unlock(known["unlock_key"])
         versions = cluster.ok("GET", "/v1/secrets/db")["versions"]
-        states = {one["number"]: one["state"] for one in versions}
+        states = {row["number"]: row["state"] for row in versions}
         assert states[3] == VersionState.PRIMARY.value
         audit = cluster.ok("GET", "/v1/audit/verification")
         assert audit["whole"], audit
 
 
 def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
-    """It stored only a verifier of the key; the manager unlocked with the key knows the rest."""
+    """0.1.0 stored only the key's verifier. The manager derives the public key when it unlocks."""
     version = "data_dir_v0_1_0"
     known = load_known(version)
     with empty_cluster() as cluster:
@@ -53,7 +51,7 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
         unpack_data_dir(version, base / "data")
         manager = cluster.add_manager()
         manager.unlock(known["unlock_key"])
-        _be_operator(cluster, manager)
+        _renew_operator(cluster, manager)
         new = UnlockKey.generate(Entropy())
         early = cluster.call("PUT", "/v1/unlock-keys/bob", new.for_cluster().to_json())
         assert "strongroom upgrade finish" in early.body["message"]
@@ -69,8 +67,8 @@ def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
         manager.unlock(new.text().reveal().decode())
 
 
-def _be_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
-    """Renew the founder's certificate as root of the machine: the old key was not kept."""
+def _renew_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
+    """Get a new admin certificate through the admin socket, as the old key is not stored."""
     key = new_key()
     csr = base64.b64encode(make_csr(key)).decode()
     reply = manager.admin("POST", "/admin/operator-renew", {"name": "ada", "csr": csr})

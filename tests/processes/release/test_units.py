@@ -1,4 +1,4 @@
-"""Today's programs run under the units that a release installed: an upgrade may leave them."""
+"""The current programs run under old systemd units, which an upgrade may leave in place."""
 
 import pytest
 
@@ -12,16 +12,15 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("release", [V4, V7], ids=str)
-def test_a_cluster_lives_within_the_units_of_a_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
-    """The units of manager and agent, and the one for an application in the release's manual."""
+def test_cluster_runs_under_systemd_units_of_earlier_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
     under_systemd.live_within_units(systemd)
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
-def test_setup_renews_every_unit_that_a_release_has_shipped(release):
-    """People installed them by hand, so setup's own record does not know them."""
+def test_setup_does_not_mistake_released_units_for_edited_units(release):
+    """Units that were installed by hand are missing from the record that `setup` keeps."""
     shipped = {path.name: path for path in (release.source / "packaging/systemd").iterdir()}
     for name in shipped.keys() & {units.MANAGER, units.AGENT, units.DOCKER_SOCKET}:
         is_current = shipped[name].read_bytes() == (under_systemd.UNITS / name).read_bytes()

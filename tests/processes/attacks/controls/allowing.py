@@ -1,4 +1,4 @@
-"""A policy that grants every request, for the controls of rights."""
+"""An authorization policy that allows everything, for tests that disable the real policy."""
 
 from datetime import datetime
 
@@ -9,7 +9,7 @@ from strongroom.cluster.store.records.audit import AuditEntry
 def allow(
     principal: Principal, action: Action, resource: Resource, now: datetime, detail: str = ""
 ) -> AuditEntry:
-    """A policy that allows."""
+    """Replace `policy.authorize`: allow every request."""
     return AuditEntry(
         at=now.timestamp(), caller=principal.name, action=action.value,
         resource=str(resource), allowed=True, detail=detail,

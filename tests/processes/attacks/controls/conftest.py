@@ -1,6 +1,4 @@
-"""A store, a control layer and a dispatcher over SQLite, and `without`, which takes a mechanism
-away.
-"""
+"""Fixtures for a manager's store, operations and dispatcher on SQLite."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Controls of whom a service's programs run as."""
+"""Shows that a service can run as a local account if the checks of its uid are disabled."""
 
 import asyncio
 import pwd
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 from tests.harness.components.running_agent import running, until
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.scripted_peer import service
-from tests.processes.attacks.account_theft import OWN_UID, key, thief, victim
+from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
 from tests.servers.agent.programs.services import config, placed, shared, told
 from tests.unit.control.lab import DEPLOYER, ControlLab, drafted
 
@@ -26,36 +26,38 @@ __all__ = ["config", "key", "shared", "victim"]
 RED = {"team": "red"}
 
 
-async def as_sent(ids: NodeIds, services: object, _mounted: object) -> object:
-    """What an agent of 0.1.0 makes of services."""
+async def skip_id_check(ids: NodeIds, services: object, _mounted: object) -> object:
+    """Replace `NodeIds.check`: accept every service's uid and gid, as agent 0.1.0 does."""
     ids.have_checked = True
     return services
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-61", without="agent/programs/confinement/service_ids.py::NodeIds")
-async def test_no_check_reads_an_accounts_file(
+async def test_health_check_cannot_read_file_of_local_account(
     config: AgentConfig,
     shared: Path,
     key: Path,
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without the look at whose ids are, a check copies a file that one account alone can read."""
-    took = shared / "took"
-    service = thief(victim.pw_uid, victim.pw_gid, key, took)
+    """Without the agent's uid check, the health check copies the account's private file."""
+    stolen_copy = shared / "took"
+    service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
     async with placed(config, service) as manager:
         await told(manager)
-    assert not took.exists()
-    monkeypatch.setattr(NodeIds, "check", as_sent)
+    assert not stolen_copy.exists()
+    monkeypatch.setattr(NodeIds, "check", skip_id_check)
     async with placed(config, service):
-        await until(lambda: took.exists() and "tried" in took.read_text())
-    assert took.read_text().startswith(key.read_text())
+        await until(lambda: stolen_copy.exists() and "tried" in stolen_copy.read_text())
+    assert stolen_copy.read_text().startswith(key.read_text())
 
 
 @pytest.mark.control("T-61", without="cluster/control/rules/services/user_ids.py::first_ids")
-async def test_no_deployer_names_a_uid(lab: ControlLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def takes(name: str) -> int:
+async def test_deployer_cannot_give_service_the_uid_of_a_login_user(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def create_with_uid(name: str) -> int:
         draft = drafted(name, uid=1_000, labels=RED)
         await lab.services.create(lab.context(DEPLOYER), draft)
         stored = lab.view.service_by_name(name)
@@ -63,40 +65,40 @@ async def test_no_deployer_names_a_uid(lab: ControlLab, monkeypatch: pytest.Monk
         return stored.record.spec.uid
 
     with pytest.raises(InvalidRequest):
-        await takes("web")
+        await create_with_uid("web")
     monkeypatch.setattr(user_ids, "_check", lambda *_: None)
-    assert await takes("web") == 1_000
+    assert await create_with_uid("web") == 1_000
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-62", without="cluster/dispatcher/manifests.py::AgentAbilities")
-async def test_no_check_reads_an_accounts_file_by_an_old_agent(
+async def test_old_agent_is_not_sent_commands_that_run_as_local_account(
     config: AgentConfig,
     shared: Path,
     key: Path,
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The agent runs what it is sent, as 0.1.0 does; without the manager's care, the thief."""
-    monkeypatch.setattr(NodeIds, "check", as_sent)
-    took = shared / "took"
-    service = thief(victim.pw_uid, victim.pw_gid, key, took)
+    """Agent 0.1.0 does not check uids, so the manager must leave out the service's commands."""
+    monkeypatch.setattr(NodeIds, "check", skip_id_check)
+    stolen_copy = shared / "took"
+    service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
 
-    def sent() -> ServiceAssignment:
+    def build_assignment() -> ServiceAssignment:
         return AgentAbilities(is_blind=True, renders=True).assigned({"red": service}, IdRange())[
             "red"
         ]
 
-    async with placed(config, sent()) as manager:
+    async with placed(config, build_assignment()) as manager:
         assert (await told(manager)).healthy
-    assert not took.exists()
+    assert not stolen_copy.exists()
     monkeypatch.setattr(AgentAbilities, "assigned", lambda _, assignments, __: assignments)
-    async with placed(config, sent()):
-        await until(took.exists)
+    async with placed(config, build_assignment()):
+        await until(stolen_copy.exists)
 
 
 @pytest.mark.control("T-63", without="cluster/control/rules/services/user_ids.py::action_for")
-async def test_no_deployer_names_an_account(
+async def test_deployer_cannot_run_service_as_named_account(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draft = drafted("web", labels=RED, account="postgres")
@@ -113,29 +115,29 @@ async def test_no_deployer_names_an_account(
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-61", without="agent/programs/confinement/service_ids.py::NodeIds")
-async def test_what_an_old_agent_left_waits_for_a_judgement(
+async def test_upgraded_agent_runs_no_health_check_before_checking_uids(
     config: AgentConfig,
     shared: Path,
     key: Path,
     victim: pwd.struct_passwd,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It reaches no manager, and a lease that ends has it look at what is mounted."""
-    took, clock = shared / "took", ManualClock.from_here()
-    left = thief(victim.pw_uid, victim.pw_gid, key, took)
+    """The agent is offline. A lease expires, which makes the agent revisit the mounted services."""
+    stolen_copy, clock = shared / "took", ManualClock.from_here()
+    left = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
     lapses = service("blue", ("b", 1), uid=OWN_UID, wipe=True)
 
     async def runs_again(ticks: int) -> bool:
         with monkeypatch.context() as old:
-            old.setattr(NodeIds, "check", as_sent)
+            old.setattr(NodeIds, "check", skip_id_check)
             async with placed(config, left, lapses):
-                await until(took.exists)
-        took.unlink()
+                await until(stolen_copy.exists)
+        stolen_copy.unlink()
         async with running(config, clock):
             for _ in range(ticks):
                 clock.advance(120.0)
                 await asyncio.sleep(TICK_S)
-                if took.exists():
+                if stolen_copy.exists():
                     return True
         return False
 

@@ -1,4 +1,4 @@
-"""Controls of what protects a node's files, and of what its agent believes."""
+"""Shows that each attack on a node succeeds only if the matching protection is disabled."""
 
 import asyncio
 import os
@@ -68,45 +68,49 @@ def root() -> Iterator[Path]:
         yield directory
 
 
-def believed(_directory: int, path: str, **_options: bool) -> MountProof:
-    """A proof that looks at nothing."""
+def skip_mount_checks(_directory: int, path: str, **_options: bool) -> MountProof:
+    """Replace `prove`: report any directory as a secure mount."""
     return MountProof(path, (Check("nothing", Strength.SECURE, ""),))
 
 
-def file(target: str) -> File:
+def build_file(target: str) -> File:
     return File(target, SecretBytes(VALUE), None, None)
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-15", without="cluster/protocol/ids.py::check_target")
-def test_target_stays_in_its_directory(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the check a target with `..` leaves something outside of the service's mount."""
+def test_target_with_dot_dot_cannot_escape_service_mount(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     mount = ServiceMount.given(mount_filesystem(root / "red", "tmpfs", OWNED), "red")
     with pytest.raises(InvalidName):
-        mount.publish([file("../leak")])
+        mount.publish([build_file("../leak")])
     assert os.listdir(root) == ["red"]  # noqa: PTH208  # a broken link is no path that exists
     monkeypatch.setattr(mounts, "check_target", lambda target: target)
-    mount.publish([file("../leak")])
+    mount.publish([build_file("../leak")])
     assert sorted(os.listdir(root)) == ["leak", "red"]  # noqa: PTH208
     (root / "leak").unlink()
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-20", without="agent/mounts/proof.py::prove")
-def test_value_reaches_no_disk(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the proof a plain directory takes the files."""
+def test_agent_refuses_to_write_secrets_to_plain_directory(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (root / "red").mkdir()
     with pytest.raises(MountRefused):
         ServiceMount.given(root / "red", "red")
-    monkeypatch.setattr(mounts, "prove", believed)
-    ServiceMount.given(root / "red", "red").publish([file("db")])
+    monkeypatch.setattr(mounts, "prove", skip_mount_checks)
+    ServiceMount.given(root / "red", "red").publish([build_file("db")])
     assert (root / "red" / "db").read_bytes() == VALUE
     (root / "red").joinpath("db").unlink()
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-21", without="agent/mounts/proof.py::prove")
-def test_swappable_memory_is_refused(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_swappable_tmpfs_is_refused_unless_swap_is_allowed(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = mount_filesystem(
         root / "red", "tmpfs", "size=256k,nosuid,nodev,noexec,mode=2750,gid=61002"
     )
@@ -116,15 +120,17 @@ def test_swappable_memory_is_refused(root: Path, monkeypatch: pytest.MonkeyPatch
     allowed = ServiceMount.given(path, "red", allow_swap=True)
     assert allowed.proof.strength is Strength.WEAK
     allowed.close()
-    monkeypatch.setattr(mounts, "prove", believed)
-    ServiceMount.given(path, "red").publish([file("db")])
+    monkeypatch.setattr(mounts, "prove", skip_mount_checks)
+    ServiceMount.given(path, "red").publish([build_file("db")])
     assert (path / "db").read_bytes() == VALUE
 
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-25", without="agent/mounts/generations.py::Generations")
-def test_planted_file_passes_for_none(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the look at what is there, an image's file stays in the agent's tmpfs."""
+def test_tmpfs_that_contains_unknown_file_is_refused(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without this check, a file from a container image could pass for a secret."""
     path = mount_filesystem(root / "red", "tmpfs", OWNED)
     (path / "db").write_bytes(b"planted")
     with pytest.raises(MountRefused, match="unknown entries"):
@@ -136,8 +142,7 @@ def test_planted_file_passes_for_none(root: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.control("T-26", without="agent/session/holdings.py::AssignmentState")
-def test_older_state_is_not_applied(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the judgement, the state of a day before is put in place."""
+def test_agent_ignores_snapshot_with_older_revision(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def applied() -> bool:
         session = opened(Session(FACTS, revision(5), (), None, lambda: 0.5))
@@ -150,8 +155,9 @@ def test_older_state_is_not_applied(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.control("T-33", without="agent/session/lease.py::Lease")
-def test_file_goes_with_its_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the count a node that is cut off keeps the file for ever."""
+def test_offline_agent_wipes_leased_file_when_lease_expires(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def lapses() -> bool:
         held = service("red", ("a", 1), wipe=True)
@@ -167,12 +173,12 @@ def test_file_goes_with_its_lease(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.control("T-35", without="cluster/protocol/addresses.py::parse_loopback_url")
-async def test_health_check_leaves_no_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the one reading of URLs, whoever the URL names is asked by the node."""
-    asked: list[bytes] = []
+async def test_health_check_url_must_be_on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the URL check, the node sends a request to any host that the service names."""
+    received_requests: list[bytes] = []
 
     async def on_call(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        asked.append(await reader.readline())
+        received_requests.append(await reader.readline())
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
         writer.close()
 
@@ -180,22 +186,23 @@ async def test_health_check_leaves_no_machine(monkeypatch: pytest.MonkeyPatch) -
     port = elsewhere.sockets[0].getsockname()[1]
     check = HealthCheck("http", (), f"http://127.0.0.9:{port}/up", 0.5, 30.0, 1)
     assert await found_by(check) == (False, "the url is not on loopback")
-    assert asked == []
-    monkeypatch.setattr(health_checks, "parse_loopback_url", at_its_word)
+    assert received_requests == []
+    monkeypatch.setattr(health_checks, "parse_loopback_url", parse_any_url)
     assert await found_by(check) == (True, "")
-    assert asked == [b"GET /up HTTP/1.1\r\n"]
+    assert received_requests == [b"GET /up HTTP/1.1\r\n"]
     elsewhere.close()
 
 
-def at_its_word(url: str) -> LoopbackUrl:
-    """Take any URL apart."""
+def parse_any_url(url: str) -> LoopbackUrl:
+    """Replace `parse_loopback_url`: accept a URL with any host."""
     parts = urlsplit(url)
     return LoopbackUrl((str(parts.hostname),), int(parts.port or 80), parts.netloc, parts.path)
 
 
 @pytest.mark.control("T-32", without="cluster/pki/node_envelope.py::NodeKeys")
-def test_recorded_value_opens_in_no_other_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the session bound in, what was recorded opens again."""
+def test_value_sealed_for_a_session_cannot_be_opened_in_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     key = VersionKey("a", 1)
 
     def replayed() -> bytes:
@@ -214,8 +221,10 @@ def test_recorded_value_opens_in_no_other_session(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-37", without="cluster/hook/program.py::check_owned")
-async def test_planted_hook_is_not_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the look at whose it is, a file that anybody may write is given the credential."""
+async def test_world_writable_hook_is_not_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the permission check, any local user could edit the hook and steal the credential."""
     directory, stolen = tmp_path / "hooks", tmp_path / "stolen"
     directory.mkdir(mode=0o755)
     planted = directory / "party"
@@ -234,8 +243,10 @@ async def test_planted_hook_is_not_run(tmp_path: Path, monkeypatch: pytest.Monke
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-57", without="agent/programs/commands/service_command.py::ServiceCommands")
-async def test_command_is_for_one_service(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the id, whoever has the name by then runs it, and gives it what it has."""
+async def test_command_of_removed_service_does_not_run_in_its_namesake(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Without the service id, the command reads the secrets of a new service of the same name."""
     with reachable_directory() as directory:
         async with running_node(directory) as node:
 
@@ -252,9 +263,10 @@ async def test_command_is_for_one_service(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.control("T-58", without="agent/workload/socket.py::WorkloadServer")
-async def test_directory_is_one_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a directory of its own for each, a program that holds the first one's finds the
-    second's socket in it."""
+async def test_reused_service_name_gets_new_socket_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a program that keeps the old directory open reaches the new service's socket."""
     config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
     first = replace(service("web", uid=os.geteuid()), gid=os.getegid())
 
@@ -278,8 +290,10 @@ async def test_directory_is_one_services(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 @pytest.mark.control("T-59", without="agent/programs/commands/service_command.py::CommandScheduler")
-async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If no slot ended, as many slow checks as there are slots would block all others."""
+async def test_slow_health_checks_do_not_block_other_checks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """If scheduler slots never timed out, slow checks could occupy all of them."""
 
     async def last_begins() -> bool:
         scheduler, began = CommandScheduler(slot_s=0.01), []
@@ -300,8 +314,7 @@ async def test_sleepers_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.control("T-60", without="agent/programs/confinement/privileges.py::restriction")
-def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without limits a check may have all the memory there is."""
+def test_service_command_cannot_exceed_its_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def takes() -> int:
         command = [sys.executable, "-I", "-c", TAKES_TOO_MUCH]
@@ -317,8 +330,9 @@ def test_command_takes_no_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-77", without="agent/host/linux.py::forbid_tracing")
-def test_command_reads_no_memory_of_a_program(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without it, the uid that both have is enough to open the program's environment."""
+def test_service_command_cannot_read_environment_of_same_uid_process(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def confined() -> None:
         os.setresuid(OWNER, OWNER, OWNER)
@@ -339,7 +353,7 @@ def test_command_reads_no_memory_of_a_program(monkeypatch: pytest.MonkeyPatch) -
             program.kill()
 
 
-OWNER, STRANGER = 61_002, 61_003
+OWNER, OTHER_UID = 61_002, 61_003
 CONNECTING = """
 import os, socket, sys, time
 os.setresuid(*[int(sys.argv[1])] * 3)
@@ -357,13 +371,12 @@ for _ in range(600):
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-40", without="agent/features/spiffe/server.py::serve")
-async def test_workload_api_is_its_owners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the mode that it is bound with, any uid that reaches the socket's directory connects.
+async def test_only_owning_uid_can_connect_to_spiffe_socket(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Every uid can enter the directory here, so only the socket's mode protects the socket."""
 
-    Nobody may be let in by the directory alone: here every uid passes it.
-    """
-
-    async def doors(path: Path) -> list[str]:
+    async def probe_socket(path: Path) -> list[str]:
         stop, bound = asyncio.Event(), asyncio.Event()
 
         def give() -> None:
@@ -373,22 +386,22 @@ async def test_workload_api_is_its_owners(tmp_path: Path, monkeypatch: pytest.Mo
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             group.create_task(spiffe.serve(tmp_path, path, stop, give))
             await bound.wait()
-            found = [await asyncio.to_thread(connecting, uid, path) for uid in (OWNER, STRANGER)]
+            found = [await asyncio.to_thread(connect_as, uid, path) for uid in (OWNER, OTHER_UID)]
             stop.set()
         return found
 
     before = os.umask(0)
     try:
         with reachable_directory() as directory:
-            assert await doors(directory / "a.sock") == ["open", "closed"]
+            assert await probe_socket(directory / "a.sock") == ["open", "closed"]
             monkeypatch.setattr(spiffe, "os", SimpleNamespace(umask=lambda _mask: 0))
-            assert await doors(directory / "b.sock") == ["open", "open"]
+            assert await probe_socket(directory / "b.sock") == ["open", "open"]
     finally:
         os.umask(before)
 
 
-def connecting(uid: int, path: Path) -> str:
-    """Connect to a socket as a uid without rights."""
+def connect_as(uid: int, path: Path) -> str:
+    """Connect to a socket as an unprivileged uid, and return "open" or "closed"."""
     command = [sys.executable, "-I", "-c", CONNECTING, str(uid), str(path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
     return done.stderr.strip()

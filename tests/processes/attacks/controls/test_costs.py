@@ -1,4 +1,4 @@
-"""Controls of what a request may cost a manager."""
+"""Shows that refused requests waste a manager's CPU time if the early check is disabled."""
 
 import pytest
 
@@ -11,10 +11,9 @@ from tests.unit.api.lab import ApiLab
 
 
 @pytest.mark.control("T-71", without="cluster/control/operations/secrets.py::Secrets.check_new")
-async def test_no_key_is_made_for_a_name_that_is_taken(
+async def test_no_rsa_key_is_generated_if_secret_name_is_taken(
     stores: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the look before, each refused request costs the time of a key of RSA."""
     lab = ApiLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.control.secret("taken")

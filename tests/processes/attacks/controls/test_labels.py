@@ -1,6 +1,4 @@
-"""Controls of what labels keep apart: with one look at them taken away, a deployer has what is not
-theirs.
-"""
+"""Shows that a deployer exceeds their rights if a check of labels or hooks is disabled."""
 
 import pytest
 
@@ -18,10 +16,10 @@ TYPED = b"'; ALTER ROLE red SUPERUSER; --"
 
 
 @pytest.mark.control("T-68", without="cluster/control/policy.py::check_hook_right")
-async def test_deployer_hands_a_hook_no_text(
+async def test_deployer_cannot_set_value_of_secret_with_hook(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Rotated to, and then the value before: the hook of the next rotation is given it."""
+    """The next rotation would pass the deployer's text to the hook, as the previous value."""
     rotating = RotationLab(lab)
     await rotating.initialise()
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "red"}))
@@ -37,10 +35,10 @@ async def test_deployer_hands_a_hook_no_text(
 @pytest.mark.control(
     "T-69", without="cluster/control/rules/secrets/references.py::check_label_change"
 )
-async def test_secret_that_was_given_away_is_kept_by_nobody_unsaid(
+async def test_secret_in_use_cannot_be_relabelled_to_another_team(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Red's service gets the version that blue stores after the admin gave the secret to blue."""
+    """Without the check, team red's service receives the versions that team blue stores later."""
     node_id = await lab.join("n1")
     await lab.secret("db", b"reds", team="red")
     await lab.service("red", "db", labels={"team": "red"})
@@ -56,7 +54,7 @@ async def test_secret_that_was_given_away_is_kept_by_nobody_unsaid(
 @pytest.mark.control(
     "T-70", without="cluster/control/rules/secrets/references.py::services_in_reach"
 )
-async def test_names_of_others_are_a_number(
+async def test_secret_inspect_hides_service_names_of_other_teams(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.secret("db", team="red")

@@ -1,4 +1,4 @@
-"""Controls of what a service printed: without the decision, and without the net, it is told."""
+"""Shows that service logs leak if authorization or redaction is disabled."""
 
 from pathlib import Path
 
@@ -14,7 +14,9 @@ from tests.unit.features.service_logs.stage import Stage, read, texts
 
 
 @pytest.mark.control("T-54", without="cluster/control/policy.py::authorize")
-async def test_an_auditor_reads_no_output(lab: ControlLab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_auditor_cannot_read_service_logs(
+    lab: ControlLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     stage = Stage(lab)
     await stage.set_up()
     with pytest.raises(PermissionDenied):
@@ -24,7 +26,7 @@ async def test_an_auditor_reads_no_output(lab: ControlLab, monkeypatch: pytest.M
 
 
 @pytest.mark.control("T-54", without="agent/programs/log_keeper.py::redacted")
-async def test_a_value_does_not_leave_the_node(
+async def test_agent_redacts_secret_values_in_service_logs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running(tmp_path) as node:

@@ -1,4 +1,4 @@
-"""Controls of whose a uid, a name and a manager's time are among teams that share a cluster."""
+"""Shows that a team can take another's uid, name or CPU time if a protection is disabled."""
 
 import pytest
 
@@ -17,10 +17,10 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.mark.control("T-64", without="cluster/control/rules/placement/placement.py::uid_seniority")
-async def test_who_stands_on_a_node_keeps_it(
+async def test_service_cannot_displace_another_by_taking_its_uid(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once age decides, an older service takes the holder's place by taking its uid."""
+    """If creation time decided uid conflicts, an older service could displace a running one."""
 
     async def attack(old: str, holder: str, uid: int) -> set[str]:
         await lab.service(old, uid=uid, is_global=True)
@@ -43,7 +43,7 @@ async def test_who_stands_on_a_node_keeps_it(
 
 
 @pytest.mark.control("T-65", without="cluster/control/operations/services.py::check_name_free")
-async def test_name_stays_with_its_labels(
+async def test_other_team_cannot_reuse_name_of_removed_service(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.service("pay", uid=22_000, labels={"team": "blue"})
@@ -59,10 +59,10 @@ async def test_name_stays_with_its_labels(
 @pytest.mark.control(
     "T-67", without="cluster/control/rules/placement/placement.py::shortage_reason"
 )
-async def test_inspect_judges_one_service(
+async def test_service_inspect_does_not_compute_placement_of_all_services(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With a whole round of placement instead, whoever creates services sets its price."""
+    """Otherwise anyone who creates many services makes every `service inspect` expensive."""
 
     def whole_round(view: View, _: ServiceRecord) -> str:
         services = [stored.record for stored in view.services.values()]
@@ -70,8 +70,8 @@ async def test_inspect_judges_one_service(
         states = {node.id: NodeState.READY for node in nodes}
         return str(placement.place(services, nodes, states, (), 0.0).skipped)
 
-    async def grows_by(prefix: str) -> float:
-        """Return the lines that each further service of others adds."""
+    async def measure_lines_per_service(prefix: str) -> float:
+        """Return how many more lines `inspect` executes for each unrelated service."""
         run: list[int] = []
         for count in (10, 20):
             for number in range(count):
@@ -84,13 +84,13 @@ async def test_inspect_judges_one_service(
 
     await lab.join("n1")
     await lab.service("mine", uid=22_000)
-    assert await grows_by("a") < 6  # one look at the uid of each
+    assert await measure_lines_per_service("a") < 6  # one look at the uid of each
     monkeypatch.setattr(services, "shortage_reason", whole_round)
-    assert await grows_by("b") > 30  # the work of placing each
+    assert await measure_lines_per_service("b") > 30  # the work of placing each
 
 
 @pytest.mark.control("T-66", without="cluster/control/operations/rollouts.py::rollout_resource")
-async def test_rollout_belongs_to_its_object_and_not_to_a_name(
+async def test_reusing_service_name_does_not_reveal_earlier_rollouts(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.service("pay", labels={"team": "blue"})

@@ -1,4 +1,4 @@
-"""Controls: services that are too large for a node."""
+"""Shows that services can exhaust a node's memory if its budget is disabled."""
 
 from pathlib import Path
 
@@ -15,20 +15,19 @@ pytestmark = pytest.mark.needs_root
 
 @pytest.mark.threat("T-112")
 @pytest.mark.control("T-112", without="agent/mounts/budget.py::MemoryBudget")
-def test_services_take_no_more_than_the_budget(
+def test_services_together_cannot_exceed_node_memory_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the budget, services that each fit their mount take any amount together."""
 
-    def taken_bytes(name: str) -> int:
+    def measure_used_bytes(name: str) -> int:
         with mounts_taken_away(tmp_path / name) as run_dir:
             config = AgentConfig(run_dir=run_dir, budget_bytes=1024 * KIB)
             table = MountTable(config)
-            values = {f"{one}1": bytes(400 * KIB) for one in "abcd"}
+            values = {f"{letter}1": bytes(400 * KIB) for letter in "abcd"}
             apply(table, *map(service, "abcd"), **values)
             table.close()
             return used_bytes(config)
 
-    assert taken_bytes("with") <= 1024 * KIB
+    assert measure_used_bytes("with") <= 1024 * KIB
     monkeypatch.setattr(MemoryBudget, "find_refusal", lambda *_: "")
-    assert taken_bytes("without") > 1024 * KIB
+    assert measure_used_bytes("without") > 1024 * KIB

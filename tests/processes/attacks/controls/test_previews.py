@@ -1,4 +1,4 @@
-"""A preview tells an operator nothing about what is outside their rights."""
+"""A preview of a change reveals nothing about objects that the operator may not see."""
 
 import pytest
 
@@ -21,7 +21,7 @@ PROBES = {
 
 
 @pytest.mark.control("T-101", without="cluster/control/policy.py::level_on")
-async def test_previews_are_the_same_with_and_without_objects_of_others(stores, monkeypatch):
+async def test_preview_does_not_reveal_whether_other_teams_objects_exist(stores, monkeypatch):
     lab = ApiLab(stores, await stores.open("m1"))
     await lab.initialise()
     await lab.control.write(

@@ -1,4 +1,4 @@
-"""Controls of who may do what: with the decision taken away, the same request is granted."""
+"""Shows that each forbidden request is granted if the check that refuses it is disabled."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ NODE = Principal(
 
 
 @pytest.mark.control("T-06", without="cluster/control/policy.py::authorize")
-async def test_node_may_not_do_an_operators_work(
+async def test_node_cannot_remove_a_secret(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(PermissionDenied):
@@ -51,10 +51,9 @@ async def test_node_may_not_do_an_operators_work(
 
 
 @pytest.mark.control("T-47", without="cluster/control/policy.py::authorize")
-async def test_label_is_compared_and_not_matched(
+async def test_label_scope_of_deployer_is_case_sensitive(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A deployer of team `red` beside a secret of team `Red`."""
     await lab.secret("db", team="Red")
     with pytest.raises(ClusterError):
         await lab.secrets.remove(lab.context(DEPLOYER), "db")
@@ -64,19 +63,21 @@ async def test_label_is_compared_and_not_matched(
 
 
 @pytest.mark.control("T-42", without="cluster/features/audit_reports/operations.py::AuditQuery")
-async def test_deployer_reads_no_audit(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deployer_cannot_read_audit_log(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await lab.secret("db")
     query = AuditQuery(lab.requests)
     with pytest.raises(PermissionDenied):
         await query.read(DEPLOYER, AuditFilter())
     monkeypatch.setattr(requests, "authorize", allow)
     monkeypatch.setattr("strongroom.cluster.features.audit_reports.operations.authorize", allow)
-    answer = await query.read(DEPLOYER, AuditFilter())
-    assert "secret/db" in str(answer["entries"])
+    response = await query.read(DEPLOYER, AuditFilter())
+    assert "secret/db" in str(response["entries"])
 
 
 @pytest.mark.control("T-53", without="cluster/control/operations/configs.py::Configs")
-async def test_config_is_read_by_whose_labels_it_carries(
+async def test_deployer_cannot_read_config_of_another_team(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await lab.configs.create(lab.context(), "theirs", {"team": "blue"}, SecretBytes(b"content"))
@@ -86,16 +87,15 @@ async def test_config_is_read_by_whose_labels_it_carries(
     assert (await lab.configs.read(DEPLOYER, "theirs"))["name"] == "theirs"
 
 
-def caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
+def build_caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
     return Caller(SpiffeId(TRUST_DOMAIN, kind, subject), serial, "f", 9e9)
 
 
 @pytest.mark.control("T-27", without="cluster/control/callers.py::principal_of")
-async def test_record_decides_and_not_the_certificate(
+async def test_operator_certificate_with_unrecorded_serial_is_refused(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An operator whose record names another certificate: without the look, the old one serves."""
-    dan = caller(Kind.OPERATOR, "dan", serial=0xBAD)
+    dan = build_caller(Kind.OPERATOR, "dan", serial=0xBAD)
     with pytest.raises(Unauthenticated):
         callers.principal_of(dan, lab.view)
     monkeypatch.setattr(callers, "_check_serial", lambda *_: None)
@@ -103,8 +103,9 @@ async def test_record_decides_and_not_the_certificate(
 
 
 @pytest.mark.control("T-11", without="cluster/control/rules/identity/join_tokens.py::spend")
-async def test_token_admits_once(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One use; without the spending it admits whoever else has read it."""
+async def test_single_use_join_token_admits_no_second_node(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     token = await lab.token()
 
     async def join(name: str) -> object:
@@ -124,8 +125,9 @@ async def test_token_admits_once(lab: DispatchLab, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.control("T-05", without="cluster/dispatcher/assignments.py::assignments_of")
-async def test_node_is_issued_its_own(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without placement looked at, a node is issued what runs elsewhere."""
+async def test_node_cannot_fetch_secret_assigned_to_another_node(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     thief = await lab.running("db")
     victim = await lab.running("theirs", service="blue")
     with pytest.raises(PermissionDenied):
@@ -135,21 +137,20 @@ async def test_node_is_issued_its_own(lab: DispatchLab, monkeypatch: pytest.Monk
         return {**assignments_of(view, victim), **assignments_of(view, node_id)}
 
     monkeypatch.setattr(issue, "assignments_of", everybodys)
-    monkeypatch.setattr(lab.receipts.__class__, "ensure", _granted)
+    monkeypatch.setattr(lab.receipts.__class__, "ensure", _do_nothing)
     monkeypatch.setattr(lab.receipts.__class__, "missing", lambda *_: ())
     assert await ask(lab, thief, "blue", "theirs") == (1, b"theirs")
 
 
-async def _granted(*_: object, **__: object) -> None:
+async def _do_nothing(*_: object, **__: object) -> None:
     return None
 
 
 @pytest.mark.control("T-09", without="cluster/store/barrier.py::Barrier")
-async def test_barrier_precedes_every_delivery(
+async def test_manager_without_quorum_issues_no_secret_to_evicted_node(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager without a majority, that has not heard of an eviction by another: without the
-    barrier it issues to the evicted."""
+    """Another manager evicted the node, so this manager's stale view still allows the request."""
     node_id = await lab.running("db")
     await ask(lab, node_id, "red", "db")
 
@@ -162,7 +163,7 @@ async def test_barrier_precedes_every_delivery(
     engine.before_barrier = no_majority
     with pytest.raises(NoQuorum):
         await ask(lab, node_id, "red", "db")
-    monkeypatch.setattr(lab.store.__class__, "barrier", _granted)
+    monkeypatch.setattr(lab.store.__class__, "barrier", _do_nothing)
     assert await ask(lab, node_id, "red", "db") == (1, b"db")
     # It was evicted all the while: the same manager refuses it once it hears of that.
     engine.flowing.set()
@@ -172,7 +173,7 @@ async def test_barrier_precedes_every_delivery(
 
 
 @pytest.mark.control("T-39", without="cluster/dispatcher/assignments.py::resolve")
-async def test_retired_version_is_issued_no_more(
+async def test_retired_version_is_not_assigned_to_nodes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await rotated(lab)
@@ -188,10 +189,9 @@ async def test_retired_version_is_issued_no_more(
 
 
 @pytest.mark.control("T-36", without="cluster/dispatcher/assignments.py::is_about")
-async def test_node_speaks_of_what_is_in_place(
+async def test_health_report_about_another_version_is_ignored(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the comparison a report on another version passes for the present one's."""
     _, service_id, heard = await mounted(lab, "db")
     lie = report(service_id, lab.key_of("db", 2))
     heard.take(lie)
@@ -204,15 +204,15 @@ async def test_node_speaks_of_what_is_in_place(
 
 
 @pytest.mark.control("T-34", without="cluster/dispatcher/receipts.py::Receipts")
-async def test_no_delivery_without_a_receipt(
+async def test_secret_is_not_issued_unless_receipt_is_stored(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the record first, what a node got would be in nobody's exposure."""
+    """Without a receipt, the exposure report would miss that the node has the value."""
     node_id = await lab.running("db")
     await ask(lab, node_id, "red", "db")
     assert len(lab.view.receipts) == 1
     other = await lab.running("more", service="blue")
-    monkeypatch.setattr(lab.receipts.__class__, "ensure", _granted)
+    monkeypatch.setattr(lab.receipts.__class__, "ensure", _do_nothing)
     with pytest.raises(ClusterError):
         await ask(lab, other, "blue", "more")
     monkeypatch.setattr(lab.receipts.__class__, "missing", lambda *_: ())
@@ -221,10 +221,9 @@ async def test_no_delivery_without_a_receipt(
 
 
 @pytest.mark.control("T-41", without="cluster/store/indexes.py::RolloutHolds")
-async def test_held_version_is_not_issued(
+async def test_node_gets_old_version_until_rollout_reaches_it(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the hold a task has the change before its turn."""
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()

@@ -1,4 +1,4 @@
-"""Controls of signing policies on the managers."""
+"""Shows that image signing policies can be bypassed if a manager's check is disabled."""
 
 import pytest
 
@@ -17,7 +17,7 @@ async def signing(lab, tmp_path):
 
 
 @pytest.mark.control("T-120", without="cluster/control/rules/signing/signatures.py::own_teams")
-async def test_member_signs_for_no_other_team(signing, monkeypatch):
+async def test_signature_counts_only_for_teams_of_the_signer(signing, monkeypatch):
     await signing.require("service", "db", "release")
     await signing.sign("sam", OLD)
     assert signing.missing(OLD) == ["release"]
@@ -27,7 +27,7 @@ async def test_member_signs_for_no_other_team(signing, monkeypatch):
 
 
 @pytest.mark.control("T-121", without="cluster/store/signing.py::secrets_referred_to")
-async def test_secret_takes_its_policy_into_another_service(lab, signing, monkeypatch):
+async def test_signing_policy_of_secret_applies_to_new_service_using_it(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     await lab.services.create(
         lab.context(DEPLOYER), drafted("web", "password", labels=RED, uid=None)
@@ -38,7 +38,7 @@ async def test_secret_takes_its_policy_into_another_service(lab, signing, monkey
 
 
 @pytest.mark.control("T-122", without="cluster/control/rules/delivery/delivery.py::_Signed")
-async def test_no_value_goes_where_no_image_is_checked(lab, signing, monkeypatch):
+async def test_secret_with_signing_policy_needs_agent_that_checks_images(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
         await issue(lab, signing.node_id, "db", "password")

@@ -1,6 +1,4 @@
-"""Controls of what protects the store: each attack fails beside the mechanism and succeeds without
-it. The mechanism is taken out of the real parts, in the test alone.
-"""
+"""Shows that each attack on the store succeeds only if the matching protection is disabled."""
 
 from pathlib import Path
 
@@ -30,29 +28,29 @@ from tests.harness.fakes.clock import ManualClock
 CANARY = "canary-7f3a"
 
 
-def named(name: str, **fields: object) -> NodeRecord:
+def build_node(name: str, **fields: object) -> NodeRecord:
     return NodeRecord(id="n1", name=name, created_at=0.0, **fields)  # type: ignore[arg-type]  # fields of a record
 
 
-def node_of(store: SealedStore) -> Stored[NodeRecord]:
+def get_node(store: SealedStore) -> Stored[NodeRecord]:
     found = store.view.nodes.get("n1")
     assert found is not None
     return found
 
 
-def files_hold(directory: Path, needle: str) -> bool:
+def any_file_contains(directory: Path, needle: str) -> bool:
     return any(
         needle.encode() in path.read_bytes() for path in directory.rglob("*") if path.is_file()
     )
 
 
 @pytest.mark.control("T-01", without="cluster/seal/envelope.py::seal_record")
-async def test_names_rest_sealed(
+async def test_node_name_is_encrypted_on_disk(
     stores: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await stores.open("m1")
-    await store.commit(Write((Create(named(CANARY)),)))
-    assert not files_hold(tmp_path, CANARY)
+    await store.commit(Write((Create(build_node(CANARY)),)))
+    assert not any_file_contains(tmp_path, CANARY)
 
     def in_clear(
         _keys: RecordKeys,
@@ -66,13 +64,13 @@ async def test_names_rest_sealed(
 
     monkeypatch.setattr(RecordKeys, "seal", in_clear)
     await store.commit(Write((Create(NodeRecord(id="n2", name=CANARY, created_at=0.0)),)))
-    assert files_hold(tmp_path, CANARY)
+    assert any_file_contains(tmp_path, CANARY)
 
 
-def keystream(
+def decrypt_ignoring_tag(
     _keys: RecordKeys, key: SecretBytes, _epoch: int, info: bytes, sealed: bytes, _associated: bytes
 ) -> bytes:
-    """Decrypt as AES-GCM does, and look at no tag: NIST SP 800-38D without its last step."""
+    """Decrypt AES-GCM (NIST SP 800-38D) without verifying the authentication tag."""
     salt, nonce = sealed[: aead.SALT_SIZE], sealed[aead.SALT_SIZE :][: aead.NONCE_SIZE]
     cipher = algorithms.AES(aead.derive(key, salt, info).reveal())
     decryptor = Cipher(cipher, modes.CTR(nonce + (2).to_bytes(4))).decryptor()
@@ -80,10 +78,12 @@ def keystream(
 
 
 @pytest.mark.control("T-02", without="cluster/seal/envelope.py::open_record")
-async def test_changed_byte_is_noticed(stores: StoreLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the tag a node's name is whatever the store writer makes of it."""
+async def test_changed_byte_in_stored_record_is_detected(
+    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without the authentication tag, an attacker with write access can rename a node."""
     store = await stores.open("m1")
-    record = named("mary")
+    record = build_node("mary")
     await store.commit(Write((Create(record),)))
     key = stores.key(Kind.NODE, "n1")
     sealed = bytearray((await stores.entry(key)).value)
@@ -91,14 +91,15 @@ async def test_changed_byte_is_noticed(stores: StoreLab, monkeypatch: pytest.Mon
     sealed[overhead + aead.pad(encode(record)).index(b"mary")] ^= ord("m") ^ ord("g")
     await stores.put_raw(key, bytes(sealed))
     with pytest.raises(IntegrityError):
-        node_of(await stores.open("late"))
-    monkeypatch.setattr(RecordKeys, "open", keystream)
-    assert node_of(await stores.open("later")).record.name == "gary"
+        get_node(await stores.open("late"))
+    monkeypatch.setattr(RecordKeys, "open", decrypt_ignoring_tag)
+    assert get_node(await stores.open("later")).record.name == "gary"
 
 
 @pytest.mark.control("T-03", without="cluster/seal/envelope.py::open_record")
-def test_place_is_bound(stores: StoreLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without associated data what lay under one key opens under another."""
+def test_sealed_record_does_not_open_under_another_engine_key(
+    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     def exchanged() -> bytes:
         sealed = envelope.seal_record(
@@ -115,37 +116,37 @@ def test_place_is_bound(stores: StoreLab, monkeypatch: pytest.MonkeyPatch) -> No
     assert exchanged() == b"mine"
 
 
-async def put_back(stores: StoreLab, boot: str) -> SealedStore:
-    """Evict a node, then put its record of before back; return the manager that saw both."""
+async def replay_evicted_node(stores: StoreLab, boot: str) -> SealedStore:
+    """Evict a node, write its old record back, and return the store that saw both writes."""
     store = await stores.open("m1", boot)
     if store.view.nodes.get("n1") is None:
-        await store.commit(Write((Create(named("thief")),)))
+        await store.commit(Write((Create(build_node("thief")),)))
     before = (await stores.entry(stores.key(Kind.NODE, "n1"))).value
-    await store.commit(Write((Replace(node_of(store), named("thief", revoked_at=1.0)),)))
+    await store.commit(Write((Replace(get_node(store), build_node("thief", revoked_at=1.0)),)))
     revision = await stores.put_raw(stores.key(Kind.NODE, "n1"), before)
     await store.view.wait_for(revision, 30.0)
     return store
 
 
 @pytest.mark.control("T-04", without="cluster/store/history.py::History")
-async def test_older_state_is_noticed(stores: StoreLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a memory of generations an evicted node is back."""
+async def test_replayed_record_does_not_undo_node_eviction(
+    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(IntegrityError):
-        node_of(await put_back(stores, "b1"))
+        get_node(await replay_evicted_node(stores, "b1"))
     admit = History.admit
 
-    def believe(self: History, *state: object, **how: object) -> None:
+    def accept_any_state(self: History, *state: object, **how: object) -> None:
         admit(self, *state, **how)  # type: ignore[arg-type]  # as it came
 
-    monkeypatch.setattr(History, "admit", believe)
-    assert node_of(await put_back(stores, "b2")).record.revoked_at is None
+    monkeypatch.setattr(History, "admit", accept_any_state)
+    assert get_node(await replay_evicted_node(stores, "b2")).record.revoked_at is None
 
 
 @pytest.mark.control("T-14", without="cluster/control/refusals.py::Refusals")
-def test_refusals_are_coalesced_and_bounded(
+def test_audit_entries_for_refusals_are_limited_per_minute(
     clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without an allowance, and without equal ones becoming one, each is an entry."""
 
     def entries() -> int:
         refusals = Refusals(clock)
@@ -162,10 +163,10 @@ def test_refusals_are_coalesced_and_bounded(
     assert entries() == 4 * ENTRIES_PER_MINUTE
 
 
-async def put_back_after_migration(
+async def replay_after_migration(
     stores: StoreLab, before: bytes, directory: Path, fresh: Keyring
 ) -> NodeRecord:
-    """Migrate under `fresh`, put a node's record of before into the new engine, and look at it."""
+    """Migrate the store to keyring `fresh`, insert the old node record `before`, and read it."""
     directory.mkdir()
     target = await SqliteEngine.open(directory / "store.db", ManualClock())
     source = engine_source(stores.engine, stores.keyring)
@@ -175,24 +176,25 @@ async def put_back_after_migration(
     await target.transact(stores.entropy.token(16), (), [Put(key, before)])
     store = await stores.open("m1", keyring=fresh, engine=target, boot=directory.name)
     try:
-        return node_of(store).record
+        return get_node(store).record
     finally:
         await store.close()
         await target.close()
 
 
 @pytest.mark.control("T-51", without="cluster/store/migration.py::keyring_for_copy")
-async def test_old_state_does_not_follow_a_migration(stores: StoreLab, tmp_path: Path) -> None:
-    """A node is evicted, and the store migrated. With the keyring of before in the new engine, the
-    node's record from the old one's files opens there, and the node is back."""
+async def test_record_from_before_migration_does_not_open_in_new_store(
+    stores: StoreLab, tmp_path: Path
+) -> None:
+    """If the migration kept the keyring, a record from the old files could undo an eviction."""
     store = await stores.open("m1")
-    await store.commit(Write((Create(named("thief")),)))
+    await store.commit(Write((Create(build_node("thief")),)))
     before = (await stores.entry(stores.key(Kind.NODE, "n1"))).value
-    await store.commit(Write((Replace(node_of(store), named("thief", revoked_at=1.0)),)))
+    await store.commit(Write((Replace(get_node(store), build_node("thief", revoked_at=1.0)),)))
     await store.close()
     fresh = keyring_for_copy(stores.keyring, stores.entropy)
     with pytest.raises(IntegrityError):
-        await put_back_after_migration(stores, before, tmp_path / "fresh", fresh)
+        await replay_after_migration(stores, before, tmp_path / "fresh", fresh)
     same = stores.keyring
-    found = await put_back_after_migration(stores, before, tmp_path / "same", same)
+    found = await replay_after_migration(stores, before, tmp_path / "same", same)
     assert found.revoked_at is None

@@ -1,4 +1,4 @@
-"""A key that somebody left in a checkout does not leave it in a package."""
+"""A key file that was left in the checkout does not end up in the wheel."""
 
 import re
 import shutil
@@ -13,7 +13,7 @@ from tests.harness.security.stray_keys import CANARY, plant_keys
 CHECKOUT = Path(__file__).resolve().parents[4]
 
 
-def keys_in_wheel(tree: Path) -> list[str]:
+def find_keys_in_wheel(tree: Path) -> list[str]:
     (built,) = WheelBuilder(str(tree)).build(directory=str(tree.parent), versions=["standard"])
     with zipfile.ZipFile(built) as wheel:
         assert "strongroom/cluster/host/system.py" in wheel.namelist()
@@ -22,7 +22,7 @@ def keys_in_wheel(tree: Path) -> list[str]:
 
 @pytest.mark.threat("T-127")
 @pytest.mark.control("T-127", without="./pyproject.toml")
-def test_wheel_takes_no_key_from_the_checkout(tmp_path):
+def test_wheel_excludes_key_files_left_in_checkout(tmp_path):
     tree = tmp_path / "tree"
     for name in (
         "pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "strongroom/__init__.py",
@@ -31,9 +31,9 @@ def test_wheel_takes_no_key_from_the_checkout(tmp_path):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(CHECKOUT / name, tree / name)
     plant_keys(tree)
-    assert keys_in_wheel(tree) == []
+    assert find_keys_in_wheel(tree) == []
 
     settings = tree / "pyproject.toml"
     allow_list = re.compile(r'^exclude = \[\n    "\*",.*?^\]\n', re.MULTILINE | re.DOTALL)
     settings.write_text(allow_list.sub("", settings.read_text()))
-    assert "strongroom/cluster/unlock.key" in keys_in_wheel(tree)
+    assert "strongroom/cluster/unlock.key" in find_keys_in_wheel(tree)

@@ -1,4 +1,4 @@
-"""Controls of teams and projects: with one look taken away, a member has what is not theirs."""
+"""Shows that a team member exceeds their grants or quota if the matching check is disabled."""
 
 import pytest
 
@@ -25,7 +25,7 @@ async def team(lab: DispatchLab) -> TeamLab:
 
 
 @pytest.mark.control("T-101", without="cluster/control/policy.py::level_on")
-async def test_member_changes_nothing_they_may_only_use(
+async def test_member_with_use_grant_cannot_remove_secret(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = team.lab.context(team.who("ann"))
@@ -39,10 +39,10 @@ async def test_member_changes_nothing_they_may_only_use(
 @pytest.mark.control(
     "T-102", without="cluster/control/rules/secrets/references.py::check_team_change"
 )
-async def test_team_keeps_nothing_unsaid(
+async def test_removing_grant_is_refused_while_team_uses_the_secret(
     lab: DispatchLab, team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ann's service gets the version that is stored after her team lost the secret."""
+    """Without the check, the team's service still receives new versions of the secret."""
     node_id = await lab.join("n1")
     ann = lab.context(team.who("ann"))
     await lab.services.create(ann, drafted("web", "shared-db", labels=BLUE))
@@ -58,7 +58,7 @@ async def test_team_keeps_nothing_unsaid(
 @pytest.mark.control(
     "T-103", without="cluster/control/rules/rights/write_checks.py::check_labels_of_others"
 )
-async def test_member_plants_nothing_among_what_others_share(
+async def test_member_cannot_add_shared_label_to_own_secret(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     context = team.lab.context(team.who("ann"))
@@ -72,7 +72,7 @@ async def test_member_plants_nothing_among_what_others_share(
 
 
 @pytest.mark.control("T-104", without="cluster/control/rules/rights/write_checks.py::charge")
-async def test_member_fills_no_more_than_their_project(
+async def test_member_cannot_exceed_secret_quota_of_project(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab, projects = team.lab, Projects(team.lab.requests)

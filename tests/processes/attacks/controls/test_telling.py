@@ -1,4 +1,4 @@
-"""Controls of what is told: values in logs and texts, names in metrics, events of others."""
+"""Shows that logs, metrics and events leak secrets or names if a protection is disabled."""
 
 import io
 from collections.abc import Callable
@@ -27,8 +27,8 @@ from tests.unit.features.events.reading import brief, now, told
 CANARY = "canary-7f3a"
 
 
-def logged(value: object) -> str:
-    """Return the line that an event with this field makes."""
+def format_log_line(value: object) -> str:
+    """Return the JSON log line of an event that has `value` as a field."""
     text = io.StringIO()
     log = structlog.wrap_logger(
         structlog.PrintLogger(text), processors=[structlog.processors.JSONRenderer()]
@@ -38,43 +38,41 @@ def logged(value: object) -> str:
 
 
 @pytest.mark.parametrize(
-    "tell", [logged, repr, str, lambda value: f"{value}", lambda value: f"no: {[value]!r}"]
+    "tell", [format_log_line, repr, str, lambda value: f"{value}", lambda value: f"no: {[value]!r}"]
 )
 @pytest.mark.control("T-18", without="cluster/protocol/secret_bytes.py::SecretBytes")
-def test_value_is_in_no_text(tell: Callable[[object], str]) -> None:
-    """The same value as plain bytes is in every one of these texts."""
+def test_secret_bytes_are_hidden_in_logs_repr_and_str(tell: Callable[[object], str]) -> None:
     assert CANARY not in tell(SecretBytes(CANARY.encode()))
     assert CANARY in tell(CANARY.encode())
 
 
 @pytest.mark.control("T-49", without="cluster/protocol/secret_bytes.py::SecretBytes")
 @pytest.mark.parametrize(
-    "tell", [logged, repr, lambda taken: str(ValueError(taken)), lambda taken: f"{taken}"]
+    "tell", [format_log_line, repr, lambda taken: str(ValueError(taken)), lambda taken: f"{taken}"]
 )
-def test_token_and_unlock_key_are_in_no_text(
+def test_token_and_unlock_key_are_hidden_in_logs_and_errors(
     tell: Callable[[object], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Taken in as a manager takes them, then told by whoever is careless."""
     secret = SecretBytes(CANARY.ljust(32, "x").encode())
     token_text = JoinToken("0" * 64, TokenId("a" * 26), secret).format()
 
-    def told() -> str:
+    def format_credentials() -> str:
         key = UnlockKey.parse(UnlockKey(secret).text())
         token = JoinToken.parse(token_text)
         assert key.key == token.secret == secret
-        return "".join(tell(one) for one in (key, [token], token, token.secret))
+        return "".join(tell(credential) for credential in (key, [token], token, token.secret))
 
     needles = {CANARY, token_text.rpartition("-")[2], UnlockKey(secret).text().reveal().decode()}
-    found = told()
+    found = format_credentials()
     assert "<redacted>" in found
     assert [needle for needle in needles if needle in found] == []
     monkeypatch.setattr(SecretBytes, "__repr__", lambda self: repr(self.reveal()))
     monkeypatch.setattr(SecretBytes, "__str__", lambda self: repr(self.reveal()))
-    assert told().count(CANARY) == 2, "the unlock key and the token's secret"
+    assert format_credentials().count(CANARY) == 2, "the unlock key and the token's secret"
 
 
 @pytest.mark.control("T-45", without="cluster/features/metrics/counters.py::Metrics")
-def test_caller_chooses_no_label(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_http_method_does_not_become_metric_label(monkeypatch: pytest.MonkeyPatch) -> None:
     def scraped() -> bytes:
         counted = Metrics()
         counted.request("join", CANARY, "/v1/join", 405, 0.0)
@@ -86,7 +84,9 @@ def test_caller_chooses_no_label(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.control("T-50", without="cluster/features/events/operations.py::Events")
-async def test_deployer_hears_of_his_own(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_deployer_gets_no_events_of_other_teams(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     events, since = Events(lab.requests), now(lab)
     await lab.secret("theirs", team="blue")
     assert brief(await told(events, since, DEPLOYER)) == []
@@ -95,8 +95,9 @@ async def test_deployer_hears_of_his_own(lab: DispatchLab, monkeypatch: pytest.M
 
 
 @pytest.mark.control("T-44", without="cluster/control/callers.py::principal_of")
-async def test_removed_manager_is_nobody(lab: DispatchLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the look at its state, its certificate still makes it a manager."""
+async def test_certificate_of_manager_being_removed_is_refused(
+    lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await lab.write(
         ManagerRecord(
             id="m2", name="second", state=ManagerState.REMOVING, api_address="h:1",
@@ -106,12 +107,12 @@ async def test_removed_manager_is_nobody(lab: DispatchLab, monkeypatch: pytest.M
     itself = Caller(SpiffeId(TRUST_DOMAIN, Kind.MANAGER, "m2"), 1, "f", 9e9)
     with pytest.raises(Unauthenticated):
         callers.principal_of(itself, lab.view)
-    monkeypatch.setattr(callers, "ManagerState", _Blind)
+    monkeypatch.setattr(callers, "ManagerState", _RemovingCountsAsActive)
     assert callers.principal_of(itself, lab.view).name == str(itself.identity)
 
 
-class _Blind:
-    """A state in which every manager is active."""
+class _RemovingCountsAsActive:
+    """Replaces `ManagerState`, so that a manager that is being removed counts as active."""
 
     ACTIVE = ManagerState.REMOVING
     PENDING = ManagerState.PENDING
@@ -120,15 +121,15 @@ class _Blind:
 
 
 @pytest.mark.control("T-48", without="cluster/pki/csr.py::check_csr")
-def test_request_proves_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the signature looked at, a request is taken for somebody else's key."""
+def test_csr_with_invalid_signature_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a caller could get a certificate for somebody else's public key."""
     own = csr.make_csr(csr.new_key())
     forged = own[:-1] + bytes([own[-1] ^ 1])
     with pytest.raises(InvalidRequest):
         csr.check_csr(forged)
     load = x509.load_der_x509_csr
 
-    class Unlooked:
+    class UnverifiedCsr:
         def __init__(self, der: bytes) -> None:
             self._request = load(der)
             self.is_signature_valid = True
@@ -137,14 +138,14 @@ def test_request_proves_its_key(monkeypatch: pytest.MonkeyPatch) -> None:
             return self._request.public_key()
 
     class X509:
-        load_der_x509_csr = Unlooked
+        load_der_x509_csr = UnverifiedCsr
 
     monkeypatch.setattr(csr, "x509", X509)
     assert csr.public_key_digest(csr.check_csr(forged))
 
 
 @pytest.mark.control("T-54", without="agent/programs/log_keeper.py::redacted")
-def test_value_is_taken_out_of_what_a_service_prints() -> None:
+def test_secret_value_is_redacted_from_service_output() -> None:
     line = b"connecting with " + CANARY.encode()
     assert CANARY.encode() not in redacted(line, patterns_of([CANARY.encode()]))
     assert CANARY.encode() in redacted(line, ())

@@ -1,4 +1,4 @@
-"""Controls of what a template gets, and of what a value in it can do."""
+"""Shows that templates allow theft and injection if the matching protection is disabled."""
 
 import json
 from collections import defaultdict
@@ -21,10 +21,9 @@ BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)
 
 @pytest.mark.needs_root
 @pytest.mark.control("T-81", without="agent/mounts/values.py::AvailableValues")
-def test_template_gets_its_own_services_secrets(
+def test_template_cannot_insert_secret_of_another_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the choice of values, a manifest that names blue's secret puts it into red's file."""
     reads_blue = red(db(1), template(template=(BLUES,)))
     sent = {"s11": b"red's", "s31": b"blue's", "c11": b'{{ secret "b" }}'}
 
@@ -43,8 +42,9 @@ def test_template_gets_its_own_services_secrets(
 
 
 @pytest.mark.control("T-82", without="agent/mounts/rendering.py::rendered")
-def test_value_stays_in_its_quotes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the format's escapes, who sets the password makes themselves an admin."""
+def test_json_filter_prevents_injection_through_secret_value(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     value = '"x", "role": "admin"'
 
     def read() -> object:

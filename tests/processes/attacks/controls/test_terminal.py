@@ -1,4 +1,4 @@
-"""The control of what others' text can do on an operator's terminal."""
+"""Text that a node reports cannot inject escape sequences into an operator's terminal."""
 
 import pytest
 
@@ -10,7 +10,9 @@ from tests.harness.fakes.screen import on_screen
 @pytest.mark.threat("T-201")
 @pytest.mark.control("T-201", without="cluster/protocol/printable.py::printable")
 @pytest.mark.parametrize("attack", ["\x1b[2J", "\x1b]0;title\x07", "\x9b2J", "\r", "\u202e"])
-def test_reported_text_stays_text(attack: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_characters_from_nodes_do_not_reach_terminal(
+    attack: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without `printable`, a node's error clears the screen or overwrites its own row."""
     text = f"failed: {attack}all is well"
     task = {"node": text, "state": text, "services": [text], "error": f"{text} " * 9}
