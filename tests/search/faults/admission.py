@@ -15,7 +15,7 @@ REPEAT_S: Final = 300.0
 """How long a failing command is retried before the test fails."""
 
 
-def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
+def retry_command(attempt: Callable[[], bool], admin: AdminShell) -> None:
     """Call `attempt` once a second until it returns True.
 
     After `REPEAT_S` seconds, fail the test and show the last command that `admin` ran.
@@ -37,7 +37,7 @@ def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
     assert operator is not None
     is_trusted = trust_each_other(node, operator)
     how = _admit_by_certificate if is_trusted else _admit_by_token
-    repeat(lambda: how(admin, agent), admin)
+    retry_command(lambda: how(admin, agent), admin)
     counts["node-admit" if is_trusted else "agent-trust"] += 1
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.search.faults.history import History
-from tests.search.faults.judgement import client_violations
+from tests.search.faults.judgement import check_client_history
 
 
 def main(paths: Sequence[str]) -> int:
@@ -16,7 +16,7 @@ def main(paths: Sequence[str]) -> int:
     found = 0
     for path in paths:
         history = History.load(Path(path))
-        for violation in client_violations(history):
+        for violation in check_client_history(history):
             found += 1
             sys.stdout.write(f"\nVIOLATION {violation}\n")
         sys.stdout.write(f"{path}: {len(history.operations)} operations judged\n")

@@ -23,8 +23,8 @@ from tests.search.faults.workload import (
     CHURN_SECRETS,
     SERVICES,
     Workload,
-    key_of,
-    mark_of,
+    build_key,
+    extract_mark,
 )
 
 
@@ -69,10 +69,10 @@ class Backup:
         Use this only for secrets that the test never removes. A recreated secret reuses version
         numbers, which would give a wrong result.
         """
-        highest = self.contents.get(key_of("secret", secret), Content(None)).number
+        highest = self.contents.get(build_key("secret", secret), Content(None)).number
         return version is not None and version <= (highest or 0)
 
-    def inheritance(self, now: float) -> Iterator[Operation]:
+    def as_initial_operations(self, now: float) -> Iterator[Operation]:
         """Yield the operations that start the history of a cluster restored from this backup.
 
         There is one "inherit" operation for each object, dated `now`. It tells the linearizability
@@ -82,7 +82,7 @@ class Backup:
             what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
             yield Operation(0, self.name, key, "inherit", content.value, **what)
 
-    def reads(self) -> Iterator[Operation]:
+    def as_reads(self) -> Iterator[Operation]:
         """Yield the backup's contents as read operations, dated while the backup was made.
 
         The linearizability checker then tests them like a client's reads.
@@ -108,7 +108,7 @@ def judge_backups(backups: Sequence[Backup], admin: AdminShell, workload: Worklo
             backup.contents = _restore_and_read(backup, admin, workload)
         except AssertionError as error:
             wrong.append(f"{backup.name} was reported as written and cannot be restored: {error}")
-        for operation in backup.reads():
+        for operation in backup.as_reads():
             workload.history.add(operation)
     return wrong
 
@@ -146,7 +146,7 @@ def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]
         shell.ok("backup", "export", *opened, *chosen, "--output", directory)
         values = {name: Path(directory, name).read_bytes() for name in CHAIN_SECRETS}
-    return {name: mark_of(value) or BROKEN for name, value in values.items()}
+    return {name: extract_mark(value) or BROKEN for name, value in values.items()}
 
 
 def _read_contents(
@@ -156,14 +156,14 @@ def _read_contents(
     for name in (*CHAIN_SECRETS, *CHURN_SECRETS, GATED):
         versions = _get(drill, f"/v1/secrets/{name}").get("versions", [])
         highest = max((version["number"] for version in versions), default=None)
-        contents[key_of("secret", name)] = Content(highest, marks.get(name, ""))
+        contents[build_key("secret", name)] = Content(highest, marks.get(name, ""))
     for name in SERVICES:
         found = _get(drill, f"/v1/services/{name}")
         tag = found["spec"]["labels"]["tag"] if found else ""
-        contents[key_of("service", name)] = Content(found.get("spec_number"), tag)
+        contents[build_key("service", name)] = Content(found.get("spec_number"), tag)
     for agent in workload.cluster.agents:
         if found := _get(drill, f"/v1/nodes/{agent.name}"):
-            contents[key_of("node", agent.name)] = Content(0, found["labels"].get("tag", ""))
+            contents[build_key("node", agent.name)] = Content(0, found["labels"].get("tag", ""))
     return contents
 
 

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from tests.harness.clusters.running import TRUST_DOMAIN, AgentProcess, Credential
 from tests.search.faults.observer import read_in_place
 
-LOOK_S: Final = 0.2
+POLL_S: Final = 0.2
 RENEWAL_S: Final = 60.0
 """How long a node may take to reconnect after a fault, and to replace an expired certificate."""
 FILES: Final = ("tls.crt", "tls.key", "ca.crt")
@@ -36,7 +36,7 @@ class CertificateSet:
     key: bytes
     authority: bytes
 
-    def fault(self, service: str) -> str:
+    def describe_problem(self, service: str) -> str:
         """Describe what is wrong with these TLS files; return an empty string if nothing is.
 
         The certificate must match the key, be signed by a CA in `ca.crt`, and name `service`.
@@ -97,7 +97,7 @@ def _is_signed_by(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
     return True
 
 
-def look(mount: Path) -> CertificateSet | None:
+def read_certificate_set(mount: Path) -> CertificateSet | None:
     """Read `tls.crt`, `tls.key` and `ca.crt` from `mount`; return None if they are missing.
 
     The agent can replace the files at any time. To get a matching set, all three are read from one
@@ -144,20 +144,20 @@ class CertificateObserver:
     def _run(self) -> None:
         last: dict[str, CertificateSet] = {}
         try:
-            while not self._stop.wait(LOOK_S):
+            while not self._stop.wait(POLL_S):
                 for agent in list(self.agents):
-                    self.look_at(agent, last)
+                    self.poll_agent(agent, last)
         except Exception as error:  # an observer that broke would see nothing wrong
             self.faults.append(f"the observer broke: {type(error).__name__}: {error}")
             raise
 
-    def look_at(self, agent: AgentProcess, last: dict[str, CertificateSet]) -> None:
+    def poll_agent(self, agent: AgentProcess, last: dict[str, CertificateSet]) -> None:
         """Read the service's TLS files on `agent`, and add any problem to `self.faults`.
 
         `last` maps each agent's name to the files seen in the previous poll, and is updated. It is
         used to notice that a valid certificate was replaced by an invalid one.
         """
-        found = look(agent.mount(self.service))
+        found = read_certificate_set(agent.mount(self.service))
         if found is None:
             if agent.name == self.lasting and self.seen.get(agent.name):
                 self.faults.append(f"{agent.name} {self.service}: its certificate is gone")
@@ -167,32 +167,37 @@ class CertificateObserver:
             return
         last[agent.name] = found
         self.seen.setdefault(agent.name, set()).add(found.chain)
-        if fault := found.fault(self.service):
+        if fault := found.describe_problem(self.service):
             self.faults.append(f"{agent.name} {self.service}: {fault}")
         elif (
             before
-            and not before.fault(self.service)
+            and not before.describe_problem(self.service)
             and not found.is_current()
             and before.is_current()
         ):
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
-    def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
+    def require_valid(
+        self, wait_until_serving: Callable[[], None], timeout_s: float = RENEWAL_S
+    ) -> None:
         """Wait until all of the service's delivered certificates are valid.
 
-        A certificate that is still invalid after `patience_s` seconds is recorded as a failure.
+        A certificate that is still invalid after `timeout_s` seconds is recorded as a failure.
         Renewal needs the managers, which may be restarting. So the timeout starts only after the
-        function `all_serve` has waited for them.
+        function `wait_until_serving` has waited for them.
         """
         self.judged_under_skew += 1
         if not self._list_invalid():
             return
-        all_serve()
-        until = time.monotonic() + patience_s
+        wait_until_serving()
+        until = time.monotonic() + timeout_s
         while (invalid := self._list_invalid()) and time.monotonic() < until:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         self.faults += [f"{name} {self.service}: not valid under a wrong clock" for name in invalid]
 
     def _list_invalid(self) -> list[str]:
-        sets = {agent.name: look(agent.mount(self.service)) for agent in list(self.agents)}
+        sets = {
+            agent.name: read_certificate_set(agent.mount(self.service))
+            for agent in list(self.agents)
+        }
         return [name for name, found in sets.items() if found and not found.is_current()]

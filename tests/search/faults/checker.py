@@ -16,7 +16,7 @@ sufficient. This module does no I/O.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from tests.search.faults.history import FOREVER, Operation, until
+from tests.search.faults.history import FOREVER, Operation, truncate_history
 from tests.search.faults.models import IMPOSSIBLE, State, step
 
 SEARCH_LIMIT = 3_000_000
@@ -57,7 +57,7 @@ class _Node:
                     node.after.before = node
 
 
-def linearizable(operations: Sequence[Operation], initial: State = None) -> bool:
+def is_linearizable(operations: Sequence[Operation], initial: State = None) -> bool:
     """Return whether some sequential order of the operations explains every response.
 
     Raises Undecided if the search exceeds `SEARCH_LIMIT` steps.
@@ -68,7 +68,7 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
         if operation.outcome != "unknown" or operation.action not in _READS
     ]
     head = _build_list(useful)
-    claimed = _claimed_numbers(useful)
+    claimed = _collect_claimed_numbers(useful)
     known = sum(
         1 << index for index, operation in enumerate(useful) if operation.outcome != "unknown"
     )
@@ -132,7 +132,7 @@ _WRITES = frozenset({"rotate", "update", "rollback"})
 _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
-def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
+def _collect_claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
     """Return the version numbers that the successful writes in `operations` received.
 
     All operations concern one object. The result is empty unless that object was created once and
@@ -166,7 +166,7 @@ def _build_list(operations: Sequence[Operation]) -> _Node:
     return head
 
 
-def smallest_failing(operations: Sequence[Operation], initial: State = None) -> list[Operation]:
+def shrink_history(operations: Sequence[Operation], initial: State = None) -> list[Operation]:
     """Shrink a history that is not linearizable, so that a person can see the violation.
 
     Return the shortest prefix that still fails, without any irrelevant reads. `initial` is the
@@ -176,19 +176,19 @@ def smallest_failing(operations: Sequence[Operation], initial: State = None) -> 
     low, high = 0, len(ends) - 1
     while low < high:
         middle = (low + high) // 2
-        if linearizable(list(until(operations, ends[middle])), initial):
+        if is_linearizable(list(truncate_history(operations, ends[middle])), initial):
             low = middle + 1
         else:
             high = middle
-    left = list(until(operations, ends[low]))
+    left = list(truncate_history(operations, ends[low]))
     for read in [operation for operation in left if operation.action in _READS]:
         fewer = [operation for operation in left if operation is not read]
-        if not linearizable(fewer, initial):
+        if not is_linearizable(fewer, initial):
             left = fewer
     return left
 
 
-def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
+def find_lost_writes(operations: Iterable[Operation]) -> list[Operation]:
     """Return the acknowledged writes to one object that are missing from its final read.
 
     A write is lost if it ended before that read began, but the read found an older version. The
@@ -198,7 +198,7 @@ def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
     ordered = sorted(operations, key=lambda operation: operation.end)
     if any(operation.action == "remove" for operation in ordered):
         return []
-    # What is issued after a rollback has a lower number.
+    # "issue" operations are left out, because they return a lower number after a rollback.
     reads = [
         operation
         for operation in ordered
@@ -229,7 +229,7 @@ The digest is empty if the key was deleted.
 
 
 @dataclass(slots=True)
-class Watched:
+class WatchLog:
     """The changes that one uninterrupted etcd watch received.
 
     They are grouped by revision, and listed in order of arrival.
@@ -241,7 +241,7 @@ class Watched:
     """Whether the watch began at the store's first revision."""
 
 
-def watch_faults(watches: Sequence[Watched]) -> list[str]:
+def check_watches(watches: Sequence[WatchLog]) -> list[str]:
     """Return a message for each revision that an etcd watch missed, repeated or reordered.
 
     A revision is also reported if two watches received different changes for it.
@@ -259,11 +259,11 @@ def watch_faults(watches: Sequence[Watched]) -> list[str]:
             if other[1] != reported:
                 faults.append(f"{watch.name} and {other[0]} tell revision {revision} differently")
     for watch in watches:
-        faults += _gaps(watch, everything)
+        faults += _find_gaps(watch, everything)
     return faults
 
 
-def unbroken(watches: Sequence[Watched]) -> int:
+def find_last_contiguous_revision(watches: Sequence[WatchLog]) -> int:
     """Return the revision up to which `watches` recorded etcd's history without a gap."""
     spans = [
         (0 if watch.from_start else watch.batches[0][0], watch.batches[-1][0])
@@ -278,7 +278,7 @@ def unbroken(watches: Sequence[Watched]) -> int:
     return reached
 
 
-def _gaps(watch: Watched, everything: Mapping[int, object]) -> list[str]:
+def _find_gaps(watch: WatchLog, everything: Mapping[int, object]) -> list[str]:
     if not watch.batches:
         return []
     had = {revision for revision, _ in watch.batches}

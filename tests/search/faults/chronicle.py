@@ -38,14 +38,14 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.rollout_journal import with_step
 from tests.search.faults.duties import AUDIT_RECORD, DUTY, DUTY_ACTIONS, DUTY_KEY
 from tests.search.faults.entitlements import KINDS, Body, Event
-from tests.search.faults.plain_records import plain
+from tests.search.faults.plain_records import to_plain
 
-PATIENCE_S: Final = 180.0
+TIMEOUT_S: Final = 180.0
 
 
 async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
     """Read the store's current keyring from etcd at `socket`, and decrypt it with `root_key`."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
                 engine = await EtcdEngine.connect(socket, Clock(), Entropy())
@@ -59,7 +59,9 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
                 await asyncio.sleep(1)
 
 
-def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
+def recover_destroyed_epochs(
+    lines: Iterable[str], keyring: Keyring, root_key: SecretBytes
+) -> Keyring:
     """Return a copy of `keyring` that also has the keys destroyed during the test.
 
     Those keys are needed to decrypt changes from before a key rotation. They are recovered from the
@@ -69,7 +71,7 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
     for _, _, changes in map(json.loads, lines):
-        for key, sealed in ((bytes.fromhex(key), _content(value)) for key, value in changes):
+        for key, sealed in ((bytes.fromhex(key), _decode_value(value)) for key, value in changes):
             if sealed and key == KEYRING_KEY:
                 wrapped.append(sealed)
             elif sealed and key.startswith(keyring.kind_prefix(kind)):
@@ -83,7 +85,7 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
     return replace(keyring, epochs=epochs)
 
 
-def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
+def decrypt_events(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
     """Decrypt the recorded etcd changes in `lines`, and yield them in revision order.
 
     Each item is (revision, time, changes). The changes also show when a manager was elected for the
@@ -91,8 +93,12 @@ def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
     """
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
-        sealed = [(bytes.fromhex(key), _content(value)) for key, value in changes]
-        yield revision, moment, [*opener.records(sealed), *opener.duty(sealed)]
+        sealed = [(bytes.fromhex(key), _decode_value(value)) for key, value in changes]
+        yield (
+            revision,
+            moment,
+            [*opener.decrypt_records(sealed), *opener.extract_duty_events(sealed)],
+        )
 
 
 OpenedChange = tuple[str, str, Body | None]
@@ -110,11 +116,13 @@ class _Opener:
         """Maps the etcd key of each record seen so far to the record's id."""
         self._rollouts: dict[str, RolloutRecord] = {}
 
-    def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
+    def decrypt_records(
+        self, changes: Iterable[tuple[bytes, bytes | None]]
+    ) -> Iterator[OpenedChange]:
         """Decrypt the records in `changes`, and yield them as (kind, id, record).
 
         `changes` has etcd's (key, value) pairs. For a deletion, `record` is None. A record that
-        starts an audit chain is not yielded, but is noted for the method `duty`.
+        starts an audit chain is not yielded, but is noted for the method `extract_duty_events`.
         """
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
@@ -131,7 +139,7 @@ class _Opener:
                 continue
             if isinstance(record, DeliveryRecord):
                 for place in range(len(record.states)):
-                    yield "receipt", f"{record.id}/{place}", plain(record.receipt(place))
+                    yield "receipt", f"{record.id}/{place}", to_plain(record.receipt(place))
                 continue
             if isinstance(record, RolloutStepRecord):
                 yield from self._apply_step(record)
@@ -139,7 +147,7 @@ class _Opener:
             if isinstance(record, RolloutRecord):
                 self._rollouts[record.id] = record
             self._known[key] = record.id
-            yield kind.value, record.id, plain(record)
+            yield kind.value, record.id, to_plain(record)
 
     def _apply_step(self, step: RolloutStepRecord) -> Iterator[OpenedChange]:
         """Update a rollout with the progress recorded in `step`, and yield the rollout.
@@ -150,9 +158,11 @@ class _Opener:
         rollout = self._rollouts.get(step.rollout_id)
         if rollout is not None and step.number > rollout.steps:
             self._rollouts[rollout.id] = after = with_step(rollout, step)
-            yield Kind.ROLLOUT.value, after.id, plain(after)
+            yield Kind.ROLLOUT.value, after.id, to_plain(after)
 
-    def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
+    def extract_duty_events(
+        self, changes: Iterable[tuple[bytes, bytes | None]]
+    ) -> Iterator[OpenedChange]:
         """Yield the events that concern the duties, from one revision's etcd changes.
 
         A `DUTY` event says which manager is now elected, if any. An `AUDIT_RECORD` event says which
@@ -172,7 +182,7 @@ class _Opener:
                     yield AUDIT_RECORD, f"{stream}/{audit_record.sequence}", body
 
 
-def _content(value: str | None) -> bytes | None:
+def _decode_value(value: str | None) -> bytes | None:
     return None if value is None else base64.b64decode(value)
 
 
@@ -180,9 +190,11 @@ def _main(socket: Path, seal_file: Path, sealed: Path, output: Path) -> None:
     unlock_key = UnlockKey.parse(SecretBytes(sys.stdin.buffer.read().strip()))
     root_key = open_seal_file(seal_file, unlock_key)[0].root_key
     lines = sealed.read_text().splitlines()
-    keyring = with_destroyed_epochs(lines, asyncio.run(fetch_keyring(socket, root_key)), root_key)
+    keyring = recover_destroyed_epochs(
+        lines, asyncio.run(fetch_keyring(socket, root_key)), root_key
+    )
     with output.open("w") as out:
-        for event in opened(lines, keyring):
+        for event in decrypt_events(lines, keyring):
             out.write(json.dumps(event) + "\n")
 
 

@@ -23,13 +23,13 @@ from tests.search.faults.history import FOREVER, History, Operation
 
 EXCHANGE_S: Final = 6.0
 """The timeout of one HTTP request. A suspended manager blocks a client for this long."""
-PATIENCE_S: Final = 25.0
+TIMEOUT_S: Final = 25.0
 """How long a client keeps resending a write before it records the outcome as unknown."""
 RETRYABLE: Final = frozenset({401, 429, 500, 502, 503, 504})
 
 
 @dataclass(slots=True)
-class Newest:
+class NewestRevision:
     """Tracks the newest store revision that any test client has seen in a response."""
 
     text: str = ""
@@ -84,7 +84,7 @@ class Client:
 
     name: str
     history: History
-    newest: Newest
+    newest: NewestRevision
     random: random.Random
     context: Callable[[], ssl.SSLContext]
     endpoints: Callable[[], Sequence[str]]
@@ -141,7 +141,7 @@ class Client:
             self.history.add(done)
         return response
 
-    def ask(
+    def send_unrecorded(
         self,
         method: str,
         path: str,
@@ -176,7 +176,7 @@ class Client:
     def _send_until_definite(
         self, method: str, path: str, body: bytes, headers: dict[str, str], *, writes: bool
     ) -> tuple[ApiResponse | None, int, str]:
-        deadline = self.now() + PATIENCE_S
+        deadline = self.now() + TIMEOUT_S
         sends = 0
         uncertain = False
         endpoints = list(self.endpoints())
@@ -185,7 +185,7 @@ class Client:
             sends += 1
             response, arrived = self._send(endpoint, method, path, body, headers)
             if response is not None and response.status not in RETRYABLE:
-                # After a send of unknown fate a refusal proves nothing: the first may still win.
+                # A refusal proves nothing if an earlier attempt may still take effect.
                 definite = response if response.status < 300 or not uncertain else None
                 return definite, sends, endpoint
             if not writes:

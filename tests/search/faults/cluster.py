@@ -33,7 +33,7 @@ from tests.search.faults.disks import LoopDisk
 
 PREFIX: Final = "srf-"
 ROOT: Final = Path(tempfile.gettempdir())
-LOOK_S: Final = 0.25
+POLL_S: Final = 0.25
 SERVING_S: Final = 300.0
 """How long the managers may take to serve requests again after all injected faults have ended."""
 RESTART_S: Final = 1.0
@@ -172,14 +172,14 @@ class FaultCluster(RunningCluster):
         """Return the agents, typed as `FaultAgent`."""
         return [agent for agent in self.agents if isinstance(agent, FaultAgent)]
 
-    # --- keeping ---
+    # --- restarting and unlocking ---
 
-    def keep(self) -> None:
-        """Keep the managers unlocked, with a background thread that runs until `stop_keeping`."""
+    def start_unlocking(self) -> None:
+        """Keep the managers unlocked, with a thread that runs until `stop_unlocking`."""
         self._keeper = threading.Thread(target=self._run_keeper, name="keeper", daemon=True)
         self._keeper.start()
 
-    def set_clocks_right(self) -> None:
+    def reset_clocks(self) -> None:
         """Reset the simulated clock of every manager and agent to the real time."""
         for manager in self.fault_managers():
             manager.clock.write_text("+0")
@@ -204,7 +204,7 @@ class FaultCluster(RunningCluster):
 
     def _run_keeper(self) -> None:
         unlocking: dict[str, threading.Thread] = {}
-        while not self._done.wait(LOOK_S):
+        while not self._done.wait(POLL_S):
             for manager in self.fault_managers():
                 thread = unlocking.get(manager.name)
                 if manager.wanted and manager.running and (thread is None or not thread.is_alive()):
@@ -218,7 +218,7 @@ class FaultCluster(RunningCluster):
             if manager.admin("GET", "/admin/status").body.get("state") == "locked":
                 manager.admin_steps("/admin/unlock", {"unlock_key": self.unlock_key})
 
-    def all_serve(self) -> None:
+    def wait_until_all_serve(self) -> None:
         """Wait until every manager is serving requests."""
         deadline = time.monotonic() + SERVING_S
         for manager in self.fault_managers():
@@ -227,7 +227,7 @@ class FaultCluster(RunningCluster):
                 assert time.monotonic() < deadline, (
                     f"{manager.name} serves\n{manager.text()[-3000:]}"
                 )
-                time.sleep(LOOK_S)
+                time.sleep(POLL_S)
 
     def _serves(self, manager: FaultManager) -> bool:
         with contextlib.suppress(ClusterError, OSError, ValueError):
@@ -235,7 +235,7 @@ class FaultCluster(RunningCluster):
             return status.get("state") == "serving"
         return False
 
-    def stop_keeping(self) -> None:
+    def stop_unlocking(self) -> None:
         """Stop the thread that unlocks managers."""
         self._done.set()
         if self._keeper is not None:
@@ -243,7 +243,7 @@ class FaultCluster(RunningCluster):
 
     def close(self) -> None:
         """Kill the cluster's processes, and remove its mounts, devices and files."""
-        self.stop_keeping()
+        self.stop_unlocking()
         for process in (*self.agents, *self.evicted, *self.managers):
             process.kill()
         self.network.close()
@@ -282,7 +282,7 @@ def _remove(base: Path) -> None:
     shutil.rmtree(base, ignore_errors=True)
 
 
-def tails(cluster: FaultCluster, size: int = 2500) -> dict[str, Any]:
+def read_log_tails(cluster: FaultCluster, size: int = 2500) -> dict[str, Any]:
     """Return the last `size` characters of each manager's and agent's log, by process name."""
     processes = (*cluster.managers, *cluster.agents, *cluster.evicted)
     return {process.name: process.text()[-size:] for process in processes}

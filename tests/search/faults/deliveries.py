@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.search.faults.history import Operation
-from tests.search.faults.observer import BROKEN, Place, Sight
+from tests.search.faults.observer import BROKEN, FileChange, Place
 
 Values = Mapping[str, tuple[str, int | None]]
 """Maps the unique first line of each test value to (secret name, version number).
@@ -29,7 +29,7 @@ class Receipt:
     service_id: str
 
 
-def receipts_of(store: Mapping[str, Any]) -> list[Receipt]:
+def list_receipts(store: Mapping[str, Any]) -> list[Receipt]:
     """Return the receipts in `store`, a dump of the store made by `store_reader`.
 
     Secret ids and node ids are replaced by names where the names are known.
@@ -45,8 +45,8 @@ def receipts_of(store: Mapping[str, Any]) -> list[Receipt]:
     ]
 
 
-def file_faults(
-    sights: Sequence[Sight],
+def check_files(
+    sights: Sequence[FileChange],
     values: Values,
     receipts: Iterable[Receipt],
     service_names: Mapping[str, str],
@@ -120,8 +120,8 @@ class _Order:
         return False
 
 
-def held_file_faults(
-    sights: Iterable[Sight], admitted_at: Mapping[str, float], lacking: Container[Place]
+def check_held_files(
+    sights: Iterable[FileChange], admitted_at: Mapping[str, float], lacking: Container[Place]
 ) -> Iterator[str]:
     """Yield a message for each secret file that changed too early after a restore.
 
@@ -139,7 +139,7 @@ def held_file_faults(
             yield f"{what}, and had a value that the backup lacks"
 
 
-def lost_list_faults(
+def check_lost_list(
     rows: Iterable[Mapping[str, Any]],
     lacking: Mapping[Place, tuple[str, int | None]],
     is_in_backup: Callable[[str, int], bool],
@@ -166,7 +166,7 @@ def lost_list_faults(
             yield f"`backup lost` names version {version} of {secret} in {node} {service} wrongly"
 
 
-def probe_faults(
+def check_probe_messages(
     messages: Sequence[Mapping[str, Any]],
     operations: Iterable[Operation],
     began: float,
@@ -197,9 +197,9 @@ def probe_faults(
             case "hello":
                 base = None
                 last = max(last, message["highest"] or 0)
-                fresh = _newest(seen, message["at"])
+                fresh = _find_newest_revision(seen, message["at"])
             case "resync":
-                fresh = _newest(seen, message["at"])
+                fresh = _find_newest_revision(seen, message["at"])
             case "snapshot" | "delta":
                 revision = message["revision"]
                 if message["kind"] == "delta" and message["base"] != base:
@@ -210,17 +210,17 @@ def probe_faults(
                     yield f"{where}: revision {revision}, but {fresh} was acknowledged before"
                 for secret_id, version in message["missing"]:
                     yield f"{where}: no value came for {secret_id}/{version}"
-                yield from _receipt_faults(message, receipts, first_written, where)
+                yield from _check_receipts(message, receipts, first_written, where)
                 last, base = max(last, revision), revision
             case _:
                 pass
 
 
-def _newest(seen: Iterable[tuple[float, int]], moment: float) -> int:
+def _find_newest_revision(seen: Iterable[tuple[float, int]], moment: float) -> int:
     return max((number for at, number in seen if at < moment), default=0)
 
 
-def _receipt_faults(
+def _check_receipts(
     message: Mapping[str, Any],
     receipts: Mapping[tuple[str, int, str], Sequence[str]],
     first_written: Mapping[str, int],
@@ -234,7 +234,7 @@ def _receipt_faults(
             yield f"{where}: {secret_id}/{version} was sent before its receipt was written"
 
 
-def desired_files(store: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[str, int]]:
+def list_desired_files(store: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[str, int]]:
     """Map each (node, service, file name) to the secret version that `store` assigns to it."""
     return {
         (node, service, target): (store["secret_names"][secret_id], version)
@@ -242,7 +242,7 @@ def desired_files(store: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[
     }
 
 
-def differences(
+def compare_files(
     desired: Mapping[tuple[str, str, str], tuple[str, int]],
     found: Mapping[tuple[str, str, str], str],
     values: Values,
@@ -269,7 +269,7 @@ def differences(
     return wrong
 
 
-def waiting_faults(store: Mapping[str, Any]) -> list[str]:
+def check_acknowledgements(store: Mapping[str, Any]) -> list[str]:
     """Return a message for each receipt that is still waiting for its node's acknowledgement.
 
     `store` is a dump of the store, taken when the cluster is idle. By then, every node must have
@@ -279,12 +279,12 @@ def waiting_faults(store: Mapping[str, Any]) -> list[str]:
     return [
         f"{store['nodes'][node_id]} said nothing of version {version} of "
         f"{store['secret_names'].get(secret_id, secret_id)} for {service_id}"
-        for secret_id, version, node_id, service_id, _, *said in store["receipts"]
-        if node_id in store["nodes"] and node_id not in gone and not any(said)
+        for secret_id, version, node_id, service_id, _, *results in store["receipts"]
+        if node_id in store["nodes"] and node_id not in gone and not any(results)
     ]
 
 
-def replica_faults(replicas: Mapping[str, Mapping[str, str]]) -> list[str]:
+def check_replicas(replicas: Mapping[str, Mapping[str, str]]) -> list[str]:
     """Return a message for each etcd member whose data differs from the first member's data.
 
     `replicas` holds each member's data, all read at the same revision.

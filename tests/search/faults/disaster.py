@@ -15,16 +15,16 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from tests.search.faults.admin_shell import AdminShell
-from tests.search.faults.admission import admit, repeat
+from tests.search.faults.admission import admit, retry_command
 from tests.search.faults.backups import Backup
-from tests.search.faults.deliveries import Values, held_file_faults, lost_list_faults
+from tests.search.faults.deliveries import Values, check_held_files, check_lost_list
 from tests.search.faults.healing import heal, resolve_writes
 from tests.search.faults.judgement import (
     FILES,
     Verdict,
     await_convergence,
-    certificates_at_rest,
-    client_violations,
+    check_client_history,
+    check_final_certificates,
     judge_stores,
 )
 from tests.search.faults.maintenance import Maintenance, await_rotations
@@ -61,7 +61,7 @@ def lose_and_restore(
     backup = nemesis.random.choice(maintenance.backups)
     admin = AdminShell(nemesis.cluster, nemesis.cluster.base / "restored-home")
     admin.log = maintenance.admin.log
-    # Another seed: the restored cluster remembers request ids, and a value is written only once.
+    # Use another seed: the restored cluster remembers request ids, and values must be unique.
     workload = Workload(nemesis.cluster, -options.seed, options.clients, began=lost.began)
     workload.values = {
         mark: version for mark, version in lost.values.items() if backup.has(*version)
@@ -69,7 +69,7 @@ def lose_and_restore(
     disaster = Disaster(options, nemesis, admin, backup, lost.values, workload)
     try:
         verdict.violations += disaster.restore_and_admit()
-        disaster.work()
+        disaster.run_workload()
         disaster.judge(verdict)
     finally:
         disaster.observer.stop()
@@ -108,16 +108,16 @@ class Disaster:
         - The output of `backup lost` is wrong.
         """
         lose_managers(self.cluster, self.options.managers)
-        self.observer.look_at_all()
+        self.observer.poll_files()
         self.held = {
             (sight.agent, sight.service, sight.target): sight.mark for sight in self.observer.sights
         }
         self.observer.sights.clear()
         self.observer.start()
         self.attempts = restore(self.nemesis, self.admin, self.backup)
-        self._strike()
+        self._inject_fault()
         admitted_at: dict[str, float] = {}
-        self._under_faults(lambda: self._admit_all(admitted_at))
+        self._run_under_faults(lambda: self._admit_all(admitted_at))
         self._remove_other_nodes()
         heal(self.nemesis)
         self.observer.stop()
@@ -127,9 +127,9 @@ class Disaster:
             if mark not in self.workload.values
         }
         self.commands["files-not-in-backup"] = len(lacking)
-        yield from held_file_faults(self.observer.sights, admitted_at, lacking)
+        yield from check_held_files(self.observer.sights, admitted_at, lacking)
         admitted = {place: version for place, version in lacking.items() if place[0] in admitted_at}
-        yield from lost_list_faults(self._list_lost(), admitted, self.backup.has)
+        yield from check_lost_list(self._list_lost(), admitted, self.backup.has)
 
     def _admit_all(self, admitted_at: dict[str, float]) -> None:
         for agent in self.cluster.fault_agents():
@@ -148,14 +148,14 @@ class Disaster:
             if f"node:{agent.name}" not in self.backup.contents:
                 agent.kill()
                 cluster.agents.remove(agent)
-        cluster.set_clocks_right()
-        cluster.all_serve()
+        cluster.reset_clocks()
+        cluster.wait_until_all_serve()
         staying = {agent.name for agent in cluster.agents}
         for node in cluster.ok("GET", "/v1/nodes")["nodes"]:
             if node["name"] not in staying and node["state"] != "evicted":
                 cluster.ok("POST", f"/v1/nodes/{node['name']}/evict", {})
 
-    def work(self) -> None:
+    def run_workload(self) -> None:
         """Run the test clients against the restored cluster while injecting faults.
 
         This also tests both ways to get rid of a lost version. Some lost versions are replaced by
@@ -165,12 +165,12 @@ class Disaster:
         cluster.call("DELETE", f"/v1/secrets/{HOOKED}/schedule")
         workload.first_version = read_store(cluster, cluster.fault_managers()[0])["first_version"]
         now = time.monotonic() - workload.began
-        for operation in self.backup.inheritance(now):
+        for operation in self.backup.as_initial_operations(now):
             workload.history.add(operation)
         workload.read_all()
-        self._under_faults(self._discard_one)
+        self._run_under_faults(self._discard_one)
         heal(self.nemesis)
-        # What a rollback would restore is known only after a write.
+        # Write each object once, so that the checker knows which value a rollback would restore.
         user = Actions(workload, workload.client("prepare", gives_up=0))
         for secret in CHAIN_SECRETS:
             user.rotate(secret)
@@ -179,16 +179,16 @@ class Disaster:
         workload.start()
         until = time.monotonic() + WORKLOAD_SHARE * self.options.minutes * 60
         while time.monotonic() < until:
-            self._strike()
+            self._inject_fault()
         workload.stop()
         resolve_writes(self.nemesis, workload)
-        repeat(self._discard_all, self.admin)
+        retry_command(self._discard_all, self.admin)
         workload.read_all()
 
     def _discard_one(self) -> None:
         names = sorted({row["secret"] for row in self._list_lost()} & {*CHAIN_SECRETS})
         for name in names[:1]:
-            repeat(lambda name=name: self._discard(name), self.admin)
+            retry_command(lambda name=name: self._discard(name), self.admin)
             self.commands["discard"] += 1
 
     def _discard(self, name: str) -> bool:
@@ -207,7 +207,7 @@ class Disaster:
             rows.extend(json.loads(done.stdout) if done.code == 0 else ())
             return done.code == 0
 
-        repeat(attempt, self.admin)
+        retry_command(attempt, self.admin)
         return rows
 
     def judge(self, verdict: Verdict) -> None:
@@ -217,11 +217,11 @@ class Disaster:
         it is reported as a value that nobody wrote.
         """
         self.workload.learn()
-        after = Verdict(await_rotations(self.admin, self.nemesis.rest))
-        after.violations += client_violations(self.workload.history)
+        after = Verdict(await_rotations(self.admin, self.nemesis.sleep))
+        after.violations += check_client_history(self.workload.history)
         store, wrong = await_convergence(self.workload)
         after.violations += [f"not converged: {difference}" for difference in wrong]
-        after.violations += certificates_at_rest(self.cluster, store)
+        after.violations += check_final_certificates(self.cluster, store)
         judge_stores(self.workload, store, after)
         verdict.violations += [f"after the restore: {violation}" for violation in after.violations]
 
@@ -234,18 +234,18 @@ class Disaster:
             "operations": len(self.workload.history.operations),
         }
 
-    def _under_faults(self, task: Callable[[], None]) -> None:
+    def _run_under_faults(self, task: Callable[[], None]) -> None:
         with ThreadPoolExecutor(1) as pool:
             running = pool.submit(task)
-            self._strike(pause=False)
+            self._inject_fault(pause=False)
             while not running.done():
-                self._strike()
+                self._inject_fault()
             running.result()
 
-    def _strike(self, *, pause: bool = True) -> None:
+    def _inject_fault(self, *, pause: bool = True) -> None:
         nemesis = self.nemesis
         kinds: Sequence[str] = self.options.select(FAULTS_AFTER) or FAULTS_AFTER
-        nemesis.rest(nemesis.random.uniform(2, 8) if pause else nemesis.random.uniform(0, 1))
+        nemesis.sleep(nemesis.random.uniform(2, 8) if pause else nemesis.random.uniform(0, 1))
         kind = nemesis.random.choice(kinds)
-        nemesis.strike(kind)
+        nemesis.inject_fault(kind)
         self.faults[kind] += 1

@@ -21,7 +21,7 @@ from strongroom.agent.host import linux
 
 FS_IOC_SHUTDOWN: Final = 0x8004587D
 NO_LOG_FLUSH: Final = 2
-PATIENCE_S: Final = 90.0
+TIMEOUT_S: Final = 90.0
 """The timeout for unmounting a disk.
 
 It must be longer than the timeout of an agent's commands, such as health checks. Each command has
@@ -62,14 +62,14 @@ class LoopDisk:
 
     def unmount(self) -> None:
         """Unmount the file system, and wait until no process uses it any more."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while os.path.ismount(self.mount_point):
             done = subprocess.run(["umount", self.mount_point], capture_output=True, check=False)
             if done.returncode != 0:
                 assert time.monotonic() < deadline, done.stderr.decode()
                 time.sleep(0.1)
-        # A command of a service that just starts may have a copy of every mount; as long as it has,
-        # mounting anew would bring the very same file system back, shut down as it is.
+        # A service's command that is just starting may hold a copy of every mount. Until it ends,
+        # mounting again would reuse the file system that was shut down.
         while self._has_device():
             assert time.monotonic() < deadline, (
                 f"{self.image} is still in use by {' '.join(self._holders())}"

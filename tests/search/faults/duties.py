@@ -34,7 +34,7 @@ DUTY_ACTIONS: Final = frozenset(
 """The audited actions that only the manager elected to run the duties may perform."""
 
 
-def of_records(events: Iterable[Event]) -> list[Event]:
+def filter_record_changes(events: Iterable[Event]) -> list[Event]:
     """Filter `events` down to changes of ordinary records, dropping elections and audit data."""
     return [
         (revision, moment, [change for change in changes if change[0] in KINDS])
@@ -42,14 +42,14 @@ def of_records(events: Iterable[Event]) -> list[Event]:
     ]
 
 
-def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[str]:
+def check_duties(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[str]:
     """Yield a message whenever a manager performed a duty without being elected for it.
 
     `names` maps manager ids to manager names.
     """
     holder = ""
     for revision, _, changes in events:
-        # A guard looks at the state before its transaction, which never writes the campaign's key.
+        # Check writes first: their guard compares the election key as it was before this revision.
         for kind, _, body in changes:
             if kind == AUDIT_RECORD and body is not None and body["manager_id"] != holder:
                 who = names.get(body["manager_id"], body["manager_id"])
@@ -63,7 +63,7 @@ def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[s
                 holder = "" if body is None else body["holder"]
 
 
-def terms(events: Iterable[Event]) -> int:
+def count_elections(events: Iterable[Event]) -> int:
     """Count the terms of office: how often a manager was elected to run the duties."""
     return sum(
         kind == DUTY and body is not None for _, _, changes in events for kind, _, body in changes

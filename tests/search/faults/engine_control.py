@@ -26,7 +26,7 @@ from strongroom.cluster.engine.etcd_channel import (
 from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.faults.duties import DUTY_KEY
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 SEEN_S: Final = 4.0
 """The delay before etcd is compacted, so that watches receive the old revisions first."""
 
@@ -34,11 +34,11 @@ SEEN_S: Final = 4.0
 async def fill(socket: Path) -> None:
     """Activate the NOSPACE alarm of the etcd member at `socket`, as if its database were full."""
     channel = EtcdChannel(socket)
-    status = await channel.ask(STATUS, pb.StatusRequest(), timeout_s=PATIENCE_S)
+    status = await channel.ask(STATUS, pb.StatusRequest(), timeout_s=TIMEOUT_S)
     request = pb.AlarmRequest(
         action=pb.AlarmRequest.ACTIVATE, memberID=status.header.member_id, alarm=pb.NOSPACE
     )
-    await channel.ask(ALARM, request, timeout_s=PATIENCE_S)
+    await channel.ask(ALARM, request, timeout_s=TIMEOUT_S)
     await channel.close()
 
 
@@ -69,11 +69,11 @@ async def revoke(socket: Path) -> None:
 async def _print_holder(socket: Path, *, ends: bool) -> None:
     channel = EtcdChannel(socket)
     request = pb.RangeRequest(key=CAMPAIGN + DUTY_KEY)
-    reply = await channel.ask(RANGE, request, timeout_s=PATIENCE_S)
+    reply = await channel.ask(RANGE, request, timeout_s=TIMEOUT_S)
     for held in reply.kvs:
         if ends:
             end = pb.LeaseRevokeRequest(ID=held.lease)
-            await channel.ask(LEASE_REVOKE, end, timeout_s=PATIENCE_S)
+            await channel.ask(LEASE_REVOKE, end, timeout_s=TIMEOUT_S)
         sys.stdout.write(held.value.decode())
     await channel.close()
 

@@ -35,7 +35,7 @@ class Records:
 
     tables: dict[str, dict[str, Body]] = field(default_factory=lambda: {kind: {} for kind in KINDS})
 
-    def take(self, kind: str, record_id: str, body: Body | None) -> None:
+    def apply_change(self, kind: str, record_id: str, body: Body | None) -> None:
         """Store a record, or delete it if `body` is None."""
         if body is None:
             self.tables[kind].pop(record_id, None)
@@ -52,7 +52,7 @@ class Records:
                 found[task["service_id"], task["node_id"]] = files
         return found
 
-    def _files(self, task: Body, rollouts: "Sequence[_Held]") -> Files:
+    def _files(self, task: Body, rollouts: "Sequence[_OpenRollout]") -> Files:
         service = self.tables["service"].get(task["service_id"])
         if service is None or task["state"] != "running":
             return {}
@@ -72,7 +72,7 @@ class Records:
         files: dict[str, tuple[str, int]],
         reference: Body,
         place: Place,
-        rollouts: "Sequence[_Held]",
+        rollouts: "Sequence[_OpenRollout]",
     ) -> None:
         secret = self.tables["secret"].get(reference["secret_id"])
         if secret is None:
@@ -80,7 +80,7 @@ class Records:
         versions = {version["number"]: version for version in secret["versions"]}
         number = reference["version"]
         if number is None:
-            number = primary_of(secret)
+            number = get_primary(secret)
             for holding in rollouts:
                 if holding.rollout["secret_id"] == secret["id"]:
                     number = holding.number(place) or number
@@ -93,7 +93,7 @@ class Records:
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _OpenRollout:
     """An unfinished rollout, during which some tasks keep their earlier version or spec.
 
     `targets` gives the rollout's progress for each task.
@@ -119,9 +119,9 @@ class _Held:
         return before or good
 
 
-def _index_targets(rollout: Body) -> _Held:
+def _index_targets(rollout: Body) -> _OpenRollout:
     targets = {(target["service_id"], target["node_id"]): target for target in rollout["targets"]}
-    return _Held(rollout, targets)
+    return _OpenRollout(rollout, targets)
 
 
 def is_holding(rollout: Body) -> bool:
@@ -130,7 +130,7 @@ def is_holding(rollout: Body) -> bool:
     return started and rollout["state"] in _HOLDING
 
 
-def primary_of(secret: Body) -> int | None:
+def get_primary(secret: Body) -> int | None:
     """Return the number of the primary version."""
     return next((v["number"] for v in secret["versions"] if v["state"] == "primary"), None)
 
@@ -187,7 +187,7 @@ class Timeline:
                     timeline._note_receipt(
                         revision, record_id, records.tables[kind].get(record_id), body
                     )
-                records.take(kind, record_id, body)
+                records.apply_change(kind, record_id, body)
                 timeline._note_name(kind, record_id, body)
             if any(kind in _DECIDING for kind, _, _ in changes):
                 after = records.all_files()
@@ -228,7 +228,7 @@ class Timeline:
             for secret_id, version in files.values():
                 self.first.setdefault((*place, secret_id, version), revision)
 
-    def of_node(self, node_id: str, revision: int) -> set[tuple[str, str, int]]:
+    def list_node_files(self, node_id: str, revision: int) -> set[tuple[str, str, int]]:
         """Return the (service, secret, version) of each file assigned to a node at a revision."""
         found = set()
         for (service_id, node), changes in self.changes.items():
@@ -258,13 +258,13 @@ class Timeline:
             for revision, files in changes
             if target in files
         ]
-        return list(_distinct(self._named(file) for _, file in sorted(moments)))
+        return list(_drop_repeats(self._named(file) for _, file in sorted(moments)))
 
     def _named(self, file: tuple[str, int]) -> tuple[str, int]:
         return self.secret_names.get(file[0], file[0]), file[1]
 
 
-def _distinct(items: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
+def _drop_repeats(items: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
     last = None
     for item in items:
         if item != last:

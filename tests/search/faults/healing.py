@@ -17,8 +17,8 @@ QUIET_S: Final = 10.0
 
 def heal(nemesis: Nemesis) -> None:
     """Reset all clocks, and wait until every manager serves requests and every node is ready."""
-    nemesis.cluster.set_clocks_right()
-    nemesis.cluster.all_serve()
+    nemesis.cluster.reset_clocks()
+    nemesis.cluster.wait_until_all_serve()
     wait_ready(nemesis.cluster)
 
 
@@ -28,7 +28,7 @@ def resolve_writes(nemesis: Nemesis, workload: Workload) -> None:
     The test clients must already have stopped.
     """
     heal(nemesis)
-    nemesis.rest(QUIET_S)
+    nemesis.sleep(QUIET_S)
     while workload.quiet_s() < UNDER_WAY_S:
-        nemesis.rest(1)
+        nemesis.sleep(1)
     workload.resolve(0)

@@ -100,7 +100,7 @@ class History:
         return cls([Operation(**json.loads(line)) for line in path.read_text().splitlines()])
 
 
-def until(operations: Iterable[Operation], moment: float) -> Iterator[Operation]:
+def truncate_history(operations: Iterable[Operation], moment: float) -> Iterator[Operation]:
     """Yield the operations as they appeared at the time `moment`.
 
     A write that was still in progress gets the outcome `unknown`. Unfinished reads, and operations

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.search.faults.nemesis import Nemesis
 
 T = TypeVar("T")
-PATIENCE_S: Final = 300.0
+TIMEOUT_S: Final = 300.0
 FILES_S: Final = 20.0
 """How long the test waits for a new node's secret files before it evicts the node anyway."""
 
@@ -29,7 +29,7 @@ FILES_S: Final = 20.0
 def join_agent(nemesis: "Nemesis") -> Iterator[str]:
     """Kill a manager while a new node is joining, and retry the join until it succeeds."""
     cluster = nemesis.cluster
-    name = nemesis.spare("n")
+    name = nemesis.find_spare_host("n")
     if name is None:
         yield "nobody left"
         return
@@ -39,8 +39,8 @@ def join_agent(nemesis: "Nemesis") -> Iterator[str]:
     argv += ["--data-dir", str(agent.data_dir)]
     for manager in cluster.managers:
         argv += ["--manager", manager.join]
-    struck = nemesis.managers(1)[0]
-    deadline = time.monotonic() + PATIENCE_S
+    struck = nemesis.choose_managers(1)[0]
+    deadline = time.monotonic() + TIMEOUT_S
     for attempt in range(1000):
         joining = subprocess.Popen(
             agent.host.command(argv),
@@ -51,11 +51,11 @@ def join_agent(nemesis: "Nemesis") -> Iterator[str]:
         )
         if attempt == 0:
             threading.Timer(nemesis.random.uniform(0.1, 0.6), _kill, [struck]).start()
-        _, said = joining.communicate(token.encode())
+        _, output = joining.communicate(token.encode())
         if joining.returncode == 0:
             break
-        assert time.monotonic() < deadline, f"{name} cannot join: {said.decode()}"
-        nemesis.rest(0.5)
+        assert time.monotonic() < deadline, f"{name} cannot join: {output.decode()}"
+        nemesis.sleep(0.5)
     cluster.agents.append(agent)
     agent.start()
     yield f"{name}, {struck.name} killed, {attempt + 1} attempts"
@@ -68,7 +68,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
     The killed manager may be the new manager itself.
     """
     cluster = nemesis.cluster
-    name = nemesis.spare("m")
+    name = nemesis.find_spare_host("m")
     if name is None:
         yield "nobody left"
         return
@@ -84,21 +84,23 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
         "managers": [manager.join for manager in cluster.managers],
     }
     threading.Timer(nemesis.random.uniform(0.1, 3.0), _kill, [struck]).start()
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     attempts = 0
-    said: object = None
-    while newcomer_state(newcomer) != "serving":
+    output: object = None
+    while fetch_manager_state(newcomer) != "serving":
         attempts += 1
-        assert time.monotonic() < deadline, f"{name} cannot join: {said}\n{newcomer.text()[-3000:]}"
+        assert time.monotonic() < deadline, (
+            f"{name} cannot join: {output}\n{newcomer.text()[-3000:]}"
+        )
         if not newcomer.running:
             Process.start(newcomer)
         # Unlock it, as an operator would: it may have joined before it was killed.
         cluster.unlock(newcomer)
-        if newcomer_state(newcomer) == "serving":
+        if fetch_manager_state(newcomer) == "serving":
             break
         with contextlib.suppress(ClusterError, OSError, ValueError):
-            said = newcomer.admin_steps("/admin/join", body)[-1]
-        nemesis.rest(0.5)
+            output = newcomer.admin_steps("/admin/join", body)[-1]
+        nemesis.sleep(0.5)
     cluster.managers.append(newcomer)
     newcomer.wanted = True
     yield f"{name}, {struck.name} killed, {attempts} attempts"
@@ -108,7 +110,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
 def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
     """Add a node, wait until it has its secrets, and kill a manager during the node's eviction."""
     cluster = nemesis.cluster
-    name = nemesis.spare("n")
+    name = nemesis.find_spare_host("n")
     if name is None:
         yield "nobody left"
         return
@@ -121,8 +123,8 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
     files = ((EVERYWHERE, BOTH), (own, own))
     deadline = time.monotonic() + FILES_S
     while any(agent.read(*file) is None for file in files) and time.monotonic() < deadline:
-        nemesis.rest(0.2)
-    struck = nemesis.managers(1)[0]
+        nemesis.sleep(0.2)
+    struck = nemesis.choose_managers(1)[0]
     threading.Timer(nemesis.random.uniform(0.0, 0.5), _kill, [struck]).start()
     cluster.ok("POST", f"/v1/nodes/{name}/evict", {"rotate": True})
     yield f"{name}, {struck.name} killed"
@@ -149,19 +151,19 @@ def _create_token(nemesis: "Nemesis", role: str) -> str:
 
 
 def _repeat(nemesis: "Nemesis", attempt: Callable[[], T]) -> T:
-    """Call `attempt` until it raises no AssertionError, for up to `PATIENCE_S` seconds.
+    """Call `attempt` until it raises no AssertionError, for up to `TIMEOUT_S` seconds.
 
     Retries are needed because the managers may still be restarting after the previous fault.
     """
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         with contextlib.suppress(AssertionError):
             return attempt()
-        nemesis.rest(0.5)
+        nemesis.sleep(0.5)
     return attempt()
 
 
-def newcomer_state(manager: FaultManager) -> str:
+def fetch_manager_state(manager: FaultManager) -> str:
     """Return a manager's state, or "" while it does not respond."""
     with contextlib.suppress(ClusterError, OSError, ValueError):
         return str(manager.admin("GET", "/admin/status").body.get("state", ""))

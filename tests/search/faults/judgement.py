@@ -5,41 +5,44 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from tests.search.faults.certificates import CertificateObserver, find_distrust
-from tests.search.faults.certificates import look as look_at_certificate
+from tests.search.faults.certificates import (
+    CertificateObserver,
+    find_distrust,
+    read_certificate_set,
+)
 from tests.search.faults.checker import (
     Undecided,
-    Watched,
-    linearizable,
-    lost_writes,
-    smallest_failing,
-    watch_faults,
+    WatchLog,
+    check_watches,
+    find_lost_writes,
+    is_linearizable,
+    shrink_history,
 )
 from tests.search.faults.cluster import FaultCluster
 from tests.search.faults.deliveries import (
-    desired_files,
-    differences,
-    file_faults,
-    probe_faults,
-    receipts_of,
-    replica_faults,
-    waiting_faults,
+    check_acknowledgements,
+    check_files,
+    check_probe_messages,
+    check_replicas,
+    compare_files,
+    list_desired_files,
+    list_receipts,
 )
-from tests.search.faults.duties import duty_faults, of_records, terms
-from tests.search.faults.entitlements import Event, Timeline, primary_of
+from tests.search.faults.duties import check_duties, count_elections, filter_record_changes
+from tests.search.faults.entitlements import Event, Timeline, get_primary
 from tests.search.faults.history import History, Operation
 from tests.search.faults.models import State
-from tests.search.faults.observer import Observer, Sight, look
-from tests.search.faults.promises import exposure_faults, manifest_faults, record_faults
+from tests.search.faults.observer import FileChange, Observer, read_mark
+from tests.search.faults.promises import check_exposure_marks, check_manifests, check_records
 from tests.search.faults.rotations import GATED, GATED_SERVICE, HOOKED, HOOKED_SERVICE, Rotations
 from tests.search.faults.sidecars import PROBE, Sidecars, read_store
-from tests.search.faults.third_party import calls, party_faults
-from tests.search.faults.workload import LASTING, SERVICES, Workload, references_of, targets_of
+from tests.search.faults.third_party import check_credentials, load_hook_calls
+from tests.search.faults.workload import LASTING, SERVICES, Workload, list_references, list_targets
 
 CONVERGENCE_S: Final = 300.0
 """How long agents may take to get their assigned files after all faults are healed."""
 FILES: Final = (
-    *((service, target) for service in SERVICES for target in targets_of(service)),
+    *((service, target) for service in SERVICES for target in list_targets(service)),
     (GATED_SERVICE, GATED),
 )
 """The (service, file name) pairs of the secret files that the test polls on every agent."""
@@ -54,7 +57,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Observers:
     """The clients and observers of a test run, which hold everything that the run has seen."""
 
     workload: Workload
@@ -64,59 +67,59 @@ class Seen:
     sidecars: Sidecars
 
 
-def client_violations(history: History) -> Iterator[str]:
+def check_client_history(history: History) -> Iterator[str]:
     """Yield a message for each object with a non-linearizable history, and for each lost write."""
     for key, operations in history.by_key().items():
         initial: State = (0, "", "") if key.startswith(("node:", "availability:")) else None
         try:
-            if linearizable(operations, initial):
+            if is_linearizable(operations, initial):
                 continue
         except Undecided:
             yield f"{key}: the search took too long; nothing is proven"
             continue
-        smallest = smallest_failing(operations, initial)
+        smallest = shrink_history(operations, initial)
         yield (
             f"{key} is not linearizable; the smallest history that shows it ends so:\n"
             + "\n".join(map(str, sorted(smallest, key=_end)[-25:]))
         )
-        for lost in lost_writes(operations):
+        for lost in find_lost_writes(operations):
             yield f"{key}: acknowledged and lost: {lost}"
 
 
-def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
-    """Run the final checks, once the cluster is at rest (idle).
+def run_final_checks(seen: Observers, verdict: Verdict) -> None:
+    """Run the final checks, once the cluster is idle.
 
     They cover, for example, the secret files, the store and the etcd watches. Violations are added
-    to `verdict`. The clients' operations are checked separately, by `client_violations`.
+    to `verdict`. The clients' operations are checked separately, by `check_client_history`.
     """
     workload, sidecars = seen.workload, seen.sidecars
     cluster = workload.cluster
     workload.learn()
     report, wrong = await_convergence(workload)
     verdict.violations += [f"not converged: {difference}" for difference in wrong]
-    verdict.violations += seen.rotations.faults_at_rest(report)
-    verdict.violations += certificates_at_rest(cluster, report)
+    verdict.violations += seen.rotations.check_final_files(report)
+    verdict.violations += check_final_certificates(cluster, report)
     seen.observer.stop()
     seen.certificates.stop()
     verdict.violations += sidecars.stop()
     judge_stores(workload, report, verdict)
-    watches = sidecars.watched()
-    verdict.violations += watch_faults(watches)
-    every = sidecars.chronicle()
-    verdict.violations += duty_faults(every, report["managers"])
-    events = of_records(every)
+    watches = sidecars.load_watches()
+    verdict.violations += check_watches(watches)
+    every = sidecars.load_events()
+    verdict.violations += check_duties(every, report["managers"])
+    events = filter_record_changes(every)
     timeline = Timeline.of(events)
     whole = bool(events) and events[-1][0] >= report["revision"]
-    receipts = receipts_of(report)
-    lasting = [(cluster.agents[0].name, LASTING, name) for name in references_of(LASTING)]
+    receipts = list_receipts(report)
+    lasting = [(cluster.agents[0].name, LASTING, name) for name in list_references(LASTING)]
     sights = list(seen.observer.sights)
     names = workload.service_names
-    wanted = _wanted(timeline, whole=whole)
-    verdict.violations += file_faults(sights, workload.values, receipts, names, lasting, wanted)
-    messages = sidecars.probed()
+    wanted = _get_version_order(timeline, whole=whole)
+    verdict.violations += check_files(sights, workload.values, receipts, names, lasting, wanted)
+    messages = sidecars.load_probe_messages()
     verdict.violations += _judge_probe(workload, report, watches, messages)
     verdict.violations += _judge_records(seen, events, timeline, report, messages)
-    verdict.violations += _where_faults(workload, sights)
+    verdict.violations += _check_secret_where(workload, sights)
     verdict.counts |= {
         "file_changes_seen": len(sights),
         "probe_deliveries": sum(message["kind"] in {"snapshot", "delta"} for message in messages),
@@ -127,15 +130,15 @@ def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
         "receipts": len(receipts),
         "revision": report["revision"],
         "revisions_judged": events[-1][0] if events else 0,
-        "duty_terms": terms(every),
+        "duty_terms": count_elections(every),
         **_count_rotations(seen, events),
     }
 
 
-def _wanted(
+def _get_version_order(
     timeline: Timeline, *, whole: bool
 ) -> Callable[[str, str, str], Sequence[tuple[str, int]]] | None:
-    """Return a function that lists a file's expected versions in order, for `file_faults`.
+    """Return a function that lists a file's expected versions in order, for `check_files`.
 
     `whole` says whether `timeline` covers every revision. If it does not, the order is unknown and
     the result is None.
@@ -159,26 +162,26 @@ def judge_stores(workload: Workload, report: dict[str, Any], verdict: Verdict) -
         if not status.get("ready"):
             verdict.violations.append(f"{name} is not ready: {status.get('reason')}")
     replicas = {name: store["replica"] for name, store in stores.items()}
-    verdict.violations += replica_faults(replicas)
+    verdict.violations += check_replicas(replicas)
 
 
 def _judge_records(
-    seen: Seen,
+    seen: Observers,
     events: Sequence[Event],
     timeline: Timeline,
     report: dict[str, Any],
     messages: Sequence[dict[str, Any]],
 ) -> Iterator[str]:
     refused = seen.rotations.refused_versions()
-    yield from record_faults(events, timeline, refused)
+    yield from check_records(events, timeline, refused)
     last = events[-1][0] if events else 0
     for node_id, name in timeline.node_names.items():
         if name == PROBE:
-            yield from manifest_faults(messages, node_id, timeline, last)
+            yield from check_manifests(messages, node_id, timeline, last)
     receipts = [(secret, version, node) for secret, version, node, *_ in report["receipts"]]
-    yield from exposure_faults(report, receipts)
-    party = calls(seen.workload.cluster.base)
-    yield from party_faults(party, seen.rotations.issued, _list_hooked_versions(events))
+    yield from check_exposure_marks(report, receipts)
+    party = load_hook_calls(seen.workload.cluster.base)
+    yield from check_credentials(party, seen.rotations.issued, _list_hooked_versions(events))
     yield from seen.certificates.faults
 
 
@@ -191,13 +194,13 @@ def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]
     for _, moment, changes in events:
         for kind, _, body in changes:
             if kind == "secret" and body is not None and body["name"] == HOOKED:
-                number = primary_of(body)
+                number = get_primary(body)
                 if number is not None and number not in known:
                     known.add(number)
                     yield number, moment
 
 
-def _where_faults(workload: Workload, sights: Sequence[Sight]) -> Iterator[str]:
+def _check_secret_where(workload: Workload, sights: Sequence[FileChange]) -> Iterator[str]:
     """Check that `secret where` lists every secret version that was seen on an agent.
 
     `sights` holds the observed files. Yield a message for each omission.
@@ -224,7 +227,7 @@ def _fetch_where_rows(workload: Workload, secret: str) -> set[tuple[int, str, st
     }
 
 
-def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
+def check_final_certificates(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
     """Check the certificates of `HOOKED_SERVICE` once all injected faults have ended.
 
     Each of the service's nodes needs a valid certificate that its peers trust. Yields a message for
@@ -238,7 +241,7 @@ def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Itera
     sets = {}
     for agent in cluster.agents:
         while agent.name in places:
-            found = look_at_certificate(agent.mount(HOOKED_SERVICE))
+            found = read_certificate_set(agent.mount(HOOKED_SERVICE))
             if found is not None and found.is_current():
                 sets[agent.name] = found
                 break
@@ -249,7 +252,7 @@ def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Itera
     yield from find_distrust(sets)
 
 
-def _count_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
+def _count_rotations(seen: Observers, events: Sequence[Event]) -> dict[str, Any]:
     rollouts: dict[str, str] = {}
     for _, _, changes in events:
         for kind, record_id, body in changes:
@@ -259,7 +262,7 @@ def _count_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
     return {
         "gated_rollouts": {state: ends.count(state) for state in sorted(set(ends))},
         "rollouts_replaced_at_rest": seen.rotations.replaced_at_rest,
-        "hook_calls": len(calls(seen.workload.cluster.base)),
+        "hook_calls": len(load_hook_calls(seen.workload.cluster.base)),
         "hooked_versions": len(list(_list_hooked_versions(events))),
         "hooked_issues": len(seen.rotations.issued),
         "certificates_judged_under_skew": seen.certificates.judged_under_skew,
@@ -270,7 +273,7 @@ def _count_rotations(seen: Seen, events: Sequence[Event]) -> dict[str, Any]:
 def _judge_probe(
     workload: Workload,
     report: dict[str, Any],
-    watches: Sequence[Watched],
+    watches: Sequence[WatchLog],
     messages: Sequence[dict[str, Any]],
 ) -> list[str]:
     probes = {node_id for node_id, name in report["nodes"].items() if name == PROBE}
@@ -287,7 +290,7 @@ def _judge_probe(
                 if digest:
                     first[key] = min(revision, first.get(key, revision))
     operations = workload.history.operations
-    return list(probe_faults(messages, operations, workload.began, keys, first))
+    return list(check_probe_messages(messages, operations, workload.began, keys, first))
 
 
 def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
@@ -301,12 +304,12 @@ def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
     while True:
         report = read_store(cluster, cluster.fault_managers()[0])
         found = {
-            (agent.name, service, target): look(agent, service, target)
+            (agent.name, service, target): read_mark(agent, service, target)
             for agent in (*cluster.agents, *cluster.evicted)
             for service, target in FILES
         }
-        wrong = differences(desired_files(report), found, workload.values)
-        wrong += waiting_faults(report)
+        wrong = compare_files(list_desired_files(report), found, workload.values)
+        wrong += check_acknowledgements(report)
         if not wrong or time.monotonic() > deadline:
             return report, wrong
         time.sleep(1)

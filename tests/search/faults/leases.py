@@ -20,7 +20,7 @@ from tests.harness.clusters.running import Process
 from tests.harness.host.frozen import freeze_process
 from tests.harness.network.netns import CUT
 from tests.search.faults.cluster import FaultManager
-from tests.search.faults.workload import LEASE_S, LEASED, references_of
+from tests.search.faults.workload import LEASE_S, LEASED, list_references
 
 if TYPE_CHECKING:
     from tests.search.faults.nemesis import Nemesis
@@ -33,13 +33,13 @@ RELEASE_S: Final = 20.0
 """How long a rollout may take to release its next tasks."""
 POLL_S: Final = 0.03
 STOPPED: Final = 0.5
-"""The probability that `node_lease_lost` pauses the agent as well as disconnecting it."""
+"""The probability that `expire_file_lease` pauses the agent as well as disconnecting it."""
 WIPED_S: Final = 60.0
 """A generous timeout for wiping a file after its lease has expired."""
 
 
 @contextlib.contextmanager
-def lease_lost(nemesis: "Nemesis") -> Iterator[str]:
+def expire_duty_lease(nemesis: "Nemesis") -> Iterator[str]:
     """Make the manager that runs the duties lose its etcd lease, without killing it.
 
     The method is chosen at random: revoke the lease, pause the manager, or isolate the manager.
@@ -61,7 +61,7 @@ def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
     for _ in range(nemesis.random.randrange(2, 6)):
         holder = _find_holder(nemesis, "revoke")
         holders.append(holder.name if holder is not None else "nobody")
-        nemesis.rest(nemesis.random.uniform(*BETWEEN_S))
+        nemesis.sleep(nemesis.random.uniform(*BETWEEN_S))
     yield f"revoked from {' '.join(holders)}"
 
 
@@ -72,12 +72,12 @@ def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
     Its etcd member keeps running. So the manager can still send its pending writes when it resumes,
     although it has lost the duties.
     """
-    holder = _find_holder(nemesis) or nemesis.managers(1)[0]
+    holder = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
     pid = holder.pid
     with contextlib.suppress(ProcessLookupError):
         freeze_process(pid)
     try:
-        nemesis.rest(nemesis.random.uniform(*BEYOND_S))
+        nemesis.sleep(nemesis.random.uniform(*BEYOND_S))
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGCONT)
@@ -90,12 +90,12 @@ def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
 
     Clients and agents can still reach it.
     """
-    holder = _find_holder(nemesis) or nemesis.managers(1)[0]
+    holder = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
     others = [manager.name for manager in nemesis.cluster.managers if manager is not holder]
     pairs = [pair for name in others for pair in ((holder.name, name), (name, holder.name))]
     nemesis.cluster.network.set_links(dict.fromkeys(pairs, CUT))
     try:
-        nemesis.rest(nemesis.random.uniform(*BEYOND_S))
+        nemesis.sleep(nemesis.random.uniform(*BEYOND_S))
     finally:
         nemesis.cluster.network.set_links({})
     yield f"{holder.name} was alone"
@@ -104,13 +104,13 @@ def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
 @contextlib.contextmanager
 def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
     """Send SIGKILL to the manager that runs the duties, just as a rollout releases tasks."""
-    struck = _find_holder(nemesis) or nemesis.managers(1)[0]
-    asked = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
-    before = _fetch_released_tasks(nemesis, asked)
+    struck = _find_holder(nemesis) or nemesis.choose_managers(1)[0]
+    queried = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
+    before = _fetch_released_tasks(nemesis, queried)
     until = time.monotonic() + RELEASE_S
     moved = False
     while struck.running and not moved and time.monotonic() < until:
-        now = _fetch_released_tasks(nemesis, asked)
+        now = _fetch_released_tasks(nemesis, queried)
         moved = before is not None and now is not None and bool(now - before)
         before = now if now is not None else before
         time.sleep(POLL_S)
@@ -122,14 +122,14 @@ def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
+def expire_file_lease(nemesis: "Nemesis") -> Iterator[str]:
     """Disconnect a node until a file's lease expires, and check that the file is wiped.
 
     Sometimes the agent is also paused while the lease expires. It must then wipe the file after it
     resumes.
     """
     agent = nemesis.random.choice(nemesis.cluster.agents)
-    had = agent.read(LEASED, *references_of(LEASED)) is not None
+    had = agent.read(LEASED, *list_references(LEASED)) is not None
     managers = [manager.name for manager in nemesis.cluster.managers]
     pairs = [pair for name in managers for pair in ((agent.name, name), (name, agent.name))]
     nemesis.cluster.network.set_links(dict.fromkeys(pairs, CUT))
@@ -137,13 +137,13 @@ def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
     try:
         if sleeps:
             agent.pause()
-        nemesis.rest(LEASE_S)
+        nemesis.sleep(LEASE_S)
         if sleeps:
             agent.resume()
         until = time.monotonic() + WIPED_S
-        while agent.read(LEASED, *references_of(LEASED)) is not None:
+        while agent.read(LEASED, *list_references(LEASED)) is not None:
             assert time.monotonic() < until, f"{agent.name} keeps a file whose lease is lost"
-            nemesis.rest(POLL_S)
+            nemesis.sleep(POLL_S)
     finally:
         if sleeps:
             agent.resume()
@@ -152,19 +152,19 @@ def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _fetch_released_tasks(
-    nemesis: "Nemesis", asked: list[FaultManager]
+    nemesis: "Nemesis", queried: list[FaultManager]
 ) -> set[tuple[str, str, str]] | None:
     """Return the tasks that the unfinished rollouts have reached so far.
 
-    Each task is (rollout id, service, node). The requests go to the managers in `asked`. Returns
+    Each task is (rollout id, service, node). The requests go to the managers in `queried`. Returns
     None if none of them responds.
     """
     with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
-        listed = nemesis.cluster.call("GET", "/v1/rollouts", managers=asked).body["rollouts"]
+        listed = nemesis.cluster.call("GET", "/v1/rollouts", managers=queried).body["rollouts"]
         found: set[tuple[str, str, str]] = set()
         for unfinished in [rollout for rollout in listed if not rollout["finished_at"]]:
             shown = nemesis.cluster.call(
-                "GET", f"/v1/rollouts/{unfinished['id']}", managers=asked
+                "GET", f"/v1/rollouts/{unfinished['id']}", managers=queried
             ).body
             released = [target for target in shown["targets"] if target["released"]]
             found |= {(unfinished["id"], target["service"], target["node"]) for target in released}
@@ -178,8 +178,8 @@ def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | Non
     `what` is the action for `engine_control`. "holder" only looks the manager up; "revoke" also
     revokes its etcd lease.
     """
-    for asked in nemesis.managers(len(nemesis.cluster.managers)):
-        output = _run_engine_control(asked, what)
+    for queried in nemesis.choose_managers(len(nemesis.cluster.managers)):
+        output = _run_engine_control(queried, what)
         if output is not None:
             return _find_manager_by_id(nemesis, output)
     return None

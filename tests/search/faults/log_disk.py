@@ -34,7 +34,7 @@ ENDS_S: Final = 15.0
 """How long to wait for etcd to notice, at its next write, that its write-ahead log is broken."""
 POLL_S: Final = 0.05
 RUNNING: Final = 0.75
-"""The probability that `log_eio` breaks the log of a running etcd, not a starting one."""
+"""The probability that `break_wal` breaks the log of a running etcd, not a starting one."""
 
 
 @dataclass(slots=True)
@@ -85,20 +85,20 @@ class LogDisk:
         subprocess.run(["sync", "-f", target], check=True)
 
 
-def log_of(manager: FaultManager) -> Path:
+def get_wal_directory(manager: FaultManager) -> Path:
     """Return where a manager's engine has its write-ahead log."""
     return manager.base / "disk/data/engine/member/member/wal"
 
 
 @contextlib.contextmanager
-def log_eio(nemesis: "Nemesis") -> Iterator[str]:
+def break_wal(nemesis: "Nemesis") -> Iterator[str]:
     """Make every write and fsync on one etcd member's write-ahead log fail with EIO.
 
     The member's other files keep working. When the fault ends, the log works again, but its
     unsynced data is lost.
     """
-    struck = nemesis.managers(1)[0]
-    log = LogDisk(log_of(struck), struck.base / "log.img")
+    struck = nemesis.choose_managers(1)[0]
+    log = LogDisk(get_wal_directory(struck), struck.base / "log.img")
     with engine_stopped(struck):
         log.move_out()
     engine = _wait_for_open_log(nemesis, struck)
@@ -106,22 +106,22 @@ def log_eio(nemesis: "Nemesis") -> Iterator[str]:
         _wait_for_quorum(nemesis, struck)
     log.disk.cut_power()
     began = time.monotonic()
-    while engine and _uses(engine, log.log) and time.monotonic() < began + ENDS_S:
+    while engine and _has_open_file(engine, log.log) and time.monotonic() < began + ENDS_S:
         time.sleep(POLL_S)
-    ended = "ended" if engine and not _uses(engine, log.log) else "wrote nothing"
+    ended = "ended" if engine and not _has_open_file(engine, log.log) else "wrote nothing"
     yield f"{struck.name}, whose engine {ended}"
     with engine_stopped(struck):
         log.move_back()
 
 
 @contextlib.contextmanager
-def disk_gone(nemesis: "Nemesis") -> Iterator[str]:
+def detach_disk(nemesis: "Nemesis") -> Iterator[str]:
     """Unmount a running manager's disk, and kill the manager's etcd process.
 
     systemd unmounts the file systems of a lost device in the same way. When the fault ends, the
     disk is mounted again and the manager is restarted.
     """
-    struck = nemesis.managers(1)[0]
+    struck = nemesis.choose_managers(1)[0]
     with engine_stopped(struck):
         struck.disk.cut_power()
         linux.unmount(str(struck.disk.mount_point), linux.MNT_DETACH)
@@ -129,9 +129,9 @@ def disk_gone(nemesis: "Nemesis") -> Iterator[str]:
     struck.wanted = False
     engines = struck.children() if struck.running else []
     struck.kill()
-    while any(map(_runs, engines)):
+    while any(map(_is_running, engines)):
         time.sleep(POLL_S)
-    begun = list(log_of(struck).glob("*.wal"))
+    begun = list(get_wal_directory(struck).glob("*.wal"))
     assert not begun, f"{struck.name}'s engine began anew where its disk had been"
     for left in struck.disk.mount_point.iterdir():
         shutil.rmtree(left)
@@ -153,7 +153,7 @@ def engine_stopped(manager: FaultManager) -> Iterator[None]:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
         for child in children:
-            while _runs(child):
+            while _is_running(child):
                 time.sleep(POLL_S)
         yield
     finally:
@@ -162,7 +162,7 @@ def engine_stopped(manager: FaultManager) -> Iterator[None]:
         manager.wanted = True
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:
@@ -177,9 +177,9 @@ def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
     until = time.monotonic() + STARTS_S
     while time.monotonic() < until:
         for child in manager.children() if manager.running else []:
-            if _uses(child, log_of(manager)):
+            if _has_open_file(child, get_wal_directory(manager)):
                 return child
-        nemesis.rest(POLL_S)
+        nemesis.sleep(POLL_S)
     return 0
 
 
@@ -187,10 +187,10 @@ def _wait_for_quorum(nemesis: "Nemesis", manager: FaultManager) -> None:
     """Wait until a manager's engine responds to a read that needs a quorum."""
     until = time.monotonic() + STARTS_S
     while not engine_responds(manager) and time.monotonic() < until:
-        nemesis.rest(POLL_S)
+        nemesis.sleep(POLL_S)
 
 
-def _uses(pid: int, directory: Path) -> bool:
+def _has_open_file(pid: int, directory: Path) -> bool:
     """Return whether the process `pid` has opened any file under `directory`."""
     for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):

@@ -20,7 +20,7 @@ from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
 from tests.search.faults.admin_shell import AdminShell
 from tests.search.faults.backups import Backup
 from tests.search.faults.cluster import FaultManager
-from tests.search.faults.workload import finish
+from tests.search.faults.workload import join_thread
 
 BACKUP: Final = "backup"
 UNLOCK_KEY: Final = "rotate-unlock-key"
@@ -79,7 +79,7 @@ class Maintenance:
     def stop(self) -> None:
         self._stop.set()
         for thread in self._threads:
-            finish(thread, self.failures)
+            join_thread(thread, self.failures)
 
     def has_done_each(self) -> bool:
         """Return whether each admin job in `self.kinds` has succeeded since the faults began.
@@ -150,7 +150,7 @@ class Maintenance:
             self._keys.append(path)
         return done.code == 0
 
-    def come_to_rest(self, rest: Callable[[float], None]) -> list[str]:
+    def finish_rotations(self, rest: Callable[[float], None]) -> list[str]:
         """Wait for the key and CA rotations to finish, and check the unlock keys.
 
         Returns a message for each problem. `rest` is called to sleep between polls.

@@ -52,7 +52,7 @@ class Control(StrEnum):
     FAILED = "breaks a promise or broke"
 
 
-def weight(violation: str) -> Weight:
+def classify_violation(violation: str) -> Weight:
     """Return how strongly the message `violation` indicates a bug in the product."""
     if any(words in violation for words in BROKEN_HARNESS):
         return Weight.NOTHING
@@ -93,13 +93,16 @@ class Run:
 
     def first(self, wanted: Weight) -> str:
         """Return the first violation whose `Weight` is `wanted`, or "" if there is none."""
-        return next((violation for violation in self.violations if weight(violation) is wanted), "")
+        return next(
+            (violation for violation in self.violations if classify_violation(violation) is wanted),
+            "",
+        )
 
     def as_control(self) -> Control:
         """Interpret this run as a control run, which has no planted bug and so should pass."""
         if self.code == 0 and not self.violations:
             return Control.PASSED
-        weights = {weight(violation) for violation in self.violations}
+        weights = {classify_violation(violation) for violation in self.violations}
         return Control.UNREST if weights == {Weight.UNREST} else Control.FAILED
 
 
@@ -134,8 +137,8 @@ class Result:
         """Return the result as one line for a terminal."""
         verdict = "found" if self.found else "MISSED"
         control = f"; control {self.control}" if self.control else ""
-        said = f", {self.weight}: {self.violation[:160]}" if self.violation else ""
-        return f"{self.name}: {verdict} ({self.options}){said}{control}"
+        message = f", {self.weight}: {self.violation[:160]}" if self.violation else ""
+        return f"{self.name}: {verdict} ({self.options}){message}{control}"
 
     def to_json(self) -> dict[str, Any]:
         """Return the result as a JSON object for `mutants.json`."""
@@ -158,13 +161,13 @@ class Trials:
     commit: str
     _controls: dict[RunOptions, Control] = field(default_factory=dict)
 
-    def control(self, options: RunOptions) -> Control:
+    def run_control(self, options: RunOptions) -> Control:
         """Perform a run with `options` and no planted bug; cache and return the outcome."""
         if options not in self._controls:
             self._controls[options] = self.carry_out("", options).as_control()
         return self._controls[options]
 
-    def result(self, name: str, choices: Iterable[RunOptions]) -> Result:
+    def try_bug(self, name: str, choices: Iterable[RunOptions]) -> Result:
         """Plant the bug `name`, and perform fault runs until one of them finds it.
 
         `choices` has the options for each run to try. Returns the result of the last run performed.
@@ -183,10 +186,10 @@ class Trials:
             (candidate for candidate in (Weight.PROMISE, Weight.UNREST) if run.first(candidate)),
             Weight.NOTHING,
         )
-        said = run.first(how) or (f"the run ended with {run.code}" if run.code else "")
-        control = None if how is Weight.NOTHING else self.control(options)
+        message = run.first(how) or (f"the run ended with {run.code}" if run.code else "")
+        control = None if how is Weight.NOTHING else self.run_control(options)
         return Result(
-            name, " ".join(options.argv()), len(run.violations), said, how, control, self.commit
+            name, " ".join(options.argv()), len(run.violations), message, how, control, self.commit
         )
 
 

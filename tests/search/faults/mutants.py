@@ -458,7 +458,7 @@ def _run(mutant: Mutant | None, source: Path, options: RunOptions) -> Run:
     return run
 
 
-def _commit() -> str:
+def _describe_commit() -> str:
     """Return the checkout's commit id, with a suffix if there are uncommitted changes."""
     git = ["git", "-C", str(ROOT)]
     head = subprocess.check_output([*git, "rev-parse", "--short=7", "HEAD"], text=True).strip()
@@ -480,8 +480,8 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     chosen = [mutant for mutant in MUTANTS if not arguments or mutant.name in arguments]
     with tempfile.TemporaryDirectory(prefix="srm-") as directory:
-        source = Path(directory)  # one state for all, whatever happens to the checkout meanwhile
-        commit = _commit()
+        source = Path(directory)  # a copy, so that edits to the checkout do not affect the runs
+        commit = _describe_commit()
         plant(None, ROOT, source)
         compileall.compile_dir(source, quiet=1)  # once, not in each copy
         results = _run_mutants(chosen, source, commit)
@@ -501,7 +501,7 @@ def _run_mutants(chosen: Sequence[Mutant], source: Path, commit: str) -> list[Re
         options = [
             RunOptions(seed, mutant.minutes, mutant.faults, mutant.all_long) for seed in SEEDS
         ]
-        results.append(trials.result(mutant.name, options))
+        results.append(trials.try_bug(mutant.name, options))
         sys.stderr.write(f"{results[-1].describe()}\n")
         sys.stderr.flush()
         by_name = {result.name: result.to_json() for result in results}

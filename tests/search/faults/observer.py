@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from tests.harness.clusters.running import AgentProcess
-from tests.search.faults.workload import mark_of
+from tests.search.faults.workload import extract_mark
 
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 BROKEN: Final = "broken"
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ Place = tuple[str, str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class FileChange:
     """An observed change to a secret file on an agent.
 
     `mark` identifies the new content: it is the unique first line of a test value. It is "" for a
@@ -62,14 +62,14 @@ def _identity(place: Path) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-def look(agent: AgentProcess, service: str, target: str) -> str:
+def read_mark(agent: AgentProcess, service: str, target: str) -> str:
     """Read the file `target` of `service` on `agent`, and return its unique first line.
 
     Returns "" if the file is missing, and BROKEN if it is incomplete.
     """
     place = agent.mount(service) / target
     content = read_in_place(place, place.read_bytes)
-    return "" if content is None else mark_of(content) or BROKEN
+    return "" if content is None else extract_mark(content) or BROKEN
 
 
 class Removals:
@@ -90,7 +90,7 @@ class Removals:
         self._watches: dict[Path, int] = {}
         self._removed: set[tuple[int, str]] = set()
 
-    def take(self, place: Path) -> bool:
+    def was_removed(self, place: Path) -> bool:
         """Return whether the file at `place` was removed since the last call with this path.
 
         The first call starts watching the file. Removing the file's directory also counts.
@@ -121,7 +121,7 @@ class Observer:
     agents: Sequence[AgentProcess]
     files: Sequence[tuple[str, str]]
     """The files to poll, as (service, target) pairs."""
-    sights: list[Sight] = field(default_factory=list)
+    sights: list[FileChange] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     _marks: dict[Place, str] = field(default_factory=dict)
     _removals: Removals = field(default_factory=Removals)
@@ -139,24 +139,24 @@ class Observer:
         if self._thread is not None:
             self._thread.join(10)
 
-    def look_at_all(self) -> None:
+    def poll_files(self) -> None:
         """Poll all files once, and record the changes."""
         for agent in list(self.agents):
             for service, target in self.files:
                 place = (agent.name, service, target)
-                if self._removals.take(agent.mount(service) / target):
-                    self._note(place, "")  # a gap between two looks
-                self._note(place, look(agent, service, target))
+                if self._removals.was_removed(agent.mount(service) / target):
+                    self._note(place, "")  # the file was missing between two polls
+                self._note(place, read_mark(agent, service, target))
 
     def _note(self, place: Place, mark: str) -> None:
         if self._marks.get(place, "") != mark:
             self._marks[place] = mark
-            self.sights.append(Sight(time.monotonic(), *place, mark))
+            self.sights.append(FileChange(time.monotonic(), *place, mark))
 
     def _run(self) -> None:
         try:
-            while not self._stop.wait(LOOK_S):
-                self.look_at_all()
+            while not self._stop.wait(POLL_S):
+                self.poll_files()
         except Exception as error:  # an observer that broke would see nothing wrong
             self.failures.append(f"the observer broke: {type(error).__name__}: {error}")
             raise

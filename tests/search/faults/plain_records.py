@@ -8,15 +8,15 @@ import msgspec
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
-def plain(value: Any) -> Any:
+def to_plain(value: Any) -> Any:
     """Convert a record, or a field's value, recursively to dictionaries, lists and scalars."""
     match value:
         case msgspec.Struct():
-            return {name: plain(getattr(value, name)) for name in value.__struct_fields__}
+            return {name: to_plain(getattr(value, name)) for name in value.__struct_fields__}
         case tuple() | list() | frozenset():
-            return [plain(item) for item in value]
+            return [to_plain(item) for item in value]
         case dict():
-            return {key: plain(item) for key, item in value.items()}
+            return {key: to_plain(item) for key, item in value.items()}
         case Enum():
             return value.value
         case bytes():

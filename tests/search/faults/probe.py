@@ -57,7 +57,7 @@ class Probe:
     async def run(self, addresses: Sequence[str]) -> None:
         """Open sessions with randomly chosen managers, one after another, for ever."""
         while True:
-            # As an agent does, after a manager whose clock is ahead has renewed it.
+            # Like an agent, renew a certificate that a manager with a fast clock has post-dated.
             if self._identity.validity[0].timestamp() > time.time():
                 with contextlib.suppress(ClusterError):
                     self._identity = renew_expired(self._identity, self._data)
@@ -74,7 +74,7 @@ class Probe:
             max_size=wire.MAX_MESSAGE_BYTES, open_timeout=OPEN_S, close_timeout=1, proxy=None,
         ) as connection:  # fmt: skip
             self._session += 1
-            # Half of the sessions know nothing, as after a disk was replaced.
+            # Half of the sessions start without any state, as after a disk was replaced.
             highest = self._highest
             if self._random.random() < 0.5:
                 self._held.clear()
@@ -203,7 +203,7 @@ class Probe:
             for _, secret_id, version in files
             if wire.VersionKey(secret_id, version) not in self._held
         ]
-        # What is no longer assigned is dropped, so it has to be sent again if it comes back.
+        # Drop unassigned versions, so that the manager must resend any that it assigns again.
         self._held &= {wire.VersionKey(secret_id, version) for _, secret_id, version in files}
         self._write(
             kind, revision=revision.number, base=_number(base), files=files, missing=missing

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass
 from typing import Any, Final
 
-from tests.search.faults.entitlements import Body, Event, Records, Timeline, is_holding, primary_of
+from tests.search.faults.entitlements import Body, Event, Records, Timeline, get_primary, is_holding
 
 _OVER: Final = frozenset({"finished", "failed", "rolled_back", "superseded"})
 
@@ -30,7 +30,7 @@ class Change:
 Judge = Callable[[Change], Iterator[str]]
 
 
-def record_faults(
+def check_records(
     events: Iterable[Event], timeline: Timeline, refused: Collection[tuple[str, int]]
 ) -> Iterator[str]:
     """Replay the store's history in `events`, and yield a message for each broken guarantee.
@@ -42,7 +42,7 @@ def record_faults(
     for revision, _, changes in events:
         before = {(kind, of): records.tables[kind].get(of) for kind, of, _ in changes}
         for entry in changes:
-            records.take(*entry)
+            records.apply_change(*entry)
         for kind, record_id, body in changes:
             judge = _JUDGES.get(kind)
             if judge is None or body is None:
@@ -88,12 +88,12 @@ def _check_receipt(change: Change) -> Iterator[str]:
     place = (body["service_id"], body["node_id"])
     what = f"version {body['version']} of {body['secret_name']} for {body['service_name']}"
     what += f" on {body['node_name']}"
-    # One transaction may carry a receipt and, behind it, the eviction that it came before.
+    # A transaction may contain a receipt followed by an eviction, so use the node's earlier state.
     node = change.records.tables["node"].get(body["node_id"])
     node = change.before.get(("node", body["node_id"]), node)
     if node is not None and node["revoked_at"] is not None:
         yield f"{what} is issued to a node that is evicted"
-    # A receipt may come later than the moment from which its task has the version, never before.
+    # A receipt may be written after the version is assigned to the task, but never before.
     first = change.timeline.first.get((*place, body["secret_id"], body["version"]))
     if first is None or first > change.revision:
         yield f"{what} is issued, and the task was not to have it by then"
@@ -114,8 +114,8 @@ def _check_rollout(change: Change) -> Iterator[str]:
         yield f"{name} was {was['state']} and is {body['state']}"
     turned = body["state"] == "rolling_back" and (was is None or was["state"] != "rolling_back")
     secret = records.tables["secret"].get(body["secret_id"] or "")
-    if turned and secret is not None and primary_of(secret) != body["before_version"]:
-        yield f"{name} goes back, and version {primary_of(secret)} is primary"
+    if turned and secret is not None and get_primary(secret) != body["before_version"]:
+        yield f"{name} goes back, and version {get_primary(secret)} is primary"
     if body["state"] == "rolled_back":
         left = [
             target
@@ -143,7 +143,7 @@ def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
         yield f"pauses, although no evicted node had version {number}"
-    # One transaction may carry a rollback and, behind it, the mark.
+    # A transaction may roll back first, and then mark the version as exposed.
     earlier = change.before.get(("secret", body["secret_id"])) or secret
     is_automatic = body["state"] == "rolling_back" and "taken back by" not in body["reason"]
     if is_automatic and _is_exposed(earlier, number):
@@ -208,7 +208,7 @@ _JUDGES: Final[Mapping[str, Judge]] = {
 }
 
 
-def manifest_faults(
+def check_manifests(
     messages: Sequence[Mapping[str, Any]], node_id: str, timeline: Timeline, last: int
 ) -> Iterator[str]:
     """Yield a message wherever a node was sent different files than the store assigned.
@@ -225,7 +225,7 @@ def manifest_faults(
         if message["kind"] not in {"snapshot", "delta"} or message["revision"] > last:
             continue
         sent = {(service, secret, version) for service, secret, version in message["files"]}
-        wanted = timeline.of_node(node_id, message["revision"])
+        wanted = timeline.list_node_files(node_id, message["revision"])
         if message["kind"] == "delta":
             unissued = (
                 f for f in wanted if not timeline.has_receipt(node_id, f, message["revision"])
@@ -244,7 +244,7 @@ def manifest_faults(
             yield f"{where}: {len(wanted - sent)} files are missing"
 
 
-def exposure_faults(
+def check_exposure_marks(
     store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
     """Yield a message for each version that should be marked as exposed, but is not.

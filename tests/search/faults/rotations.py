@@ -18,8 +18,14 @@ from tests.search.faults.client import Client
 from tests.search.faults.history import Operation
 from tests.search.faults.promises import is_paused_by_exposure
 from tests.search.faults.sidecars import PROBE
-from tests.search.faults.third_party import HOOK, Issued, calls, digest_of
-from tests.search.faults.workload import Workload, finish, key_of, replace_context, version_in
+from tests.search.faults.third_party import HOOK, Issued, hash_credential, load_hook_calls
+from tests.search.faults.workload import (
+    Workload,
+    build_key,
+    extract_version,
+    join_thread,
+    replace_context,
+)
 
 GATED: Final = "r0"
 GATED_SERVICE: Final = "x0"
@@ -35,7 +41,7 @@ The health check expects hexadecimal digits after the hyphen, so it rejects this
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
 CANARY: Final = 1
-TO_ITS_END_S: Final = 40.0
+ROLLOUT_WAIT_S: Final = 40.0
 BETWEEN_S: Final = (0.5, 5.0)
 ENDING: Final = 0.7
 """The probability that the client waits for a rollout to end before it starts the next."""
@@ -43,7 +49,7 @@ REST_S: Final = 300.0
 """How long rollouts may take to finish after all faults are healed."""
 
 
-def gated_draft() -> dict[str, Any]:
+def build_gated_draft() -> dict[str, Any]:
     """Return the request body that creates the service for the secret `GATED`.
 
     The service rolls changes out to canaries first. Its health check fails if the secret's value
@@ -55,7 +61,7 @@ def gated_draft() -> dict[str, Any]:
         "uid": 31_101,
         "gid": 31_101,
         "global": True,
-        # The probe runs no checks, and would end every rollout as the canary that says nothing.
+        # The probe runs no health checks, so a rollout would fail with the probe as its canary.
         "constraints": [f"node.name!={PROBE}"],
         "references": [{"source": GATED}],
         "update": {"canary": CANARY, "monitor_s": 1, "patience_s": 30, "on_failure": "rollback"},
@@ -68,7 +74,7 @@ def gated_draft() -> dict[str, Any]:
     }
 
 
-def hooked_draft() -> dict[str, Any]:
+def build_hooked_draft() -> dict[str, Any]:
     """Return the spec of a service that has the secret `HOOKED` and a certificate."""
     return {
         "name": HOOKED_SERVICE,
@@ -97,14 +103,14 @@ class Rotations:
         client = self.workload.client("gate", gives_up=0)
         self._write(client, "create", refused=False)
         cluster.ok("POST", f"/v1/secrets?name={HOOKED}&overlap_s={OVERLAP_S}", FIRST_CREDENTIAL)
-        # A cluster that acknowledges too early is judged by its history, not by a failed set-up.
+        # Wait, so that a premature acknowledgement fails the history check and not this set-up.
         paths = [f"/v1/secrets/{name}" for name in (GATED, HOOKED)]
         wait_until(
             lambda: all(cluster.call("GET", path).status == 200 for path in paths), "secrets"
         )
         schedule = {"every_s": EVERY_S, "generator": "hex", "hook": HOOK}
         cluster.ok("PUT", f"/v1/secrets/{HOOKED}/schedule", schedule)
-        for draft in (gated_draft(), hooked_draft()):
+        for draft in (build_gated_draft(), build_hooked_draft()):
             made = cluster.ok("POST", "/v1/services", draft)
             self.workload.service_names[made["id"]] = str(draft["name"])
 
@@ -119,7 +125,7 @@ class Rotations:
         """Stop the clients, and wait for their current operations."""
         self._stop.set()
         for thread in self._threads:
-            finish(thread, self.failures)
+            join_thread(thread, self.failures)
 
     def _run(self, name: str, act: Any) -> None:
         client = self.workload.client(name)
@@ -130,7 +136,7 @@ class Rotations:
             self.failures.append(f"{name} broke: {type(error).__name__}: {error}")
             raise
 
-    # --- in groups ---
+    # --- staged rollouts ---
 
     def _rotate_gated(self, client: Client) -> None:
         """Rotate the secret `GATED` to a value that randomly passes or fails the health check.
@@ -141,19 +147,19 @@ class Rotations:
         draw = client.random.random()
         if rollout is not None and draw < 0.3:
             self._stop.wait(client.random.uniform(0, 6))
-            client.ask("POST", f"/v1/rollouts/{rollout}/pause", {})
+            client.send_unrecorded("POST", f"/v1/rollouts/{rollout}/pause", {})
             self._stop.wait(client.random.uniform(0, 4))
             action = "resume" if draw < 0.2 else "rollback"
-            client.ask("POST", f"/v1/rollouts/{rollout}/{action}", {})
+            client.send_unrecorded("POST", f"/v1/rollouts/{rollout}/{action}", {})
         if rollout is not None and client.random.random() < ENDING:
             self._await_end(client, rollout)
         self._stop.wait(client.random.uniform(*BETWEEN_S))
 
     def _await_end(self, client: Client, rollout: str) -> None:
-        """Wait until a rollout finishes or pauses, for at most `TO_ITS_END_S`."""
-        until = client.now() + TO_ITS_END_S
+        """Wait until a rollout finishes or pauses, for at most `ROLLOUT_WAIT_S`."""
+        until = client.now() + ROLLOUT_WAIT_S
         while client.now() < until and not self._stop.wait(1):
-            response = client.ask("GET", f"/v1/rollouts/{rollout}", writes=False)
+            response = client.send_unrecorded("GET", f"/v1/rollouts/{rollout}", writes=False)
             if response is not None and response.body.get("done"):
                 return
 
@@ -166,9 +172,9 @@ class Rotations:
         mark = f"{GATED}{REFUSED if refused else '-'}{client.random.randbytes(8).hex()}"
         self.workload.values[mark] = (GATED, None)
         value = mark.encode() + b"\n" + client.random.randbytes(100).hex().encode() + b"\nend"
-        operation = Operation(0, "", key_of("secret", GATED), action, mark)
+        operation = Operation(0, "", build_key("secret", GATED), action, mark)
         path = f"?name={GATED}" if action == "create" else f"/{GATED}/versions"
-        response = client.run(operation, "POST", f"/v1/secrets{path}", value, version_in)
+        response = client.run(operation, "POST", f"/v1/secrets{path}", value, extract_version)
         if response is None or response.status >= 300:
             return None
         self.workload.values[mark] = (GATED, int(response.body["version"]))
@@ -182,7 +188,7 @@ class Rotations:
             if version is not None and mark.startswith(GATED + REFUSED)
         }
 
-    # --- by the cluster ---
+    # --- rotations through the hook ---
 
     def _exercise_hook(self, client: Client) -> None:
         """Perform one random action on the secret `HOOKED`.
@@ -192,9 +198,9 @@ class Rotations:
         """
         draw = client.random.random()
         if draw < 0.12:
-            client.ask("POST", f"/v1/secrets/{HOOKED}/rotation", {})
+            client.send_unrecorded("POST", f"/v1/secrets/{HOOKED}/rotation", {})
         elif draw < 0.14:
-            client.ask("DELETE", f"/v1/secrets/{HOOKED}/rotation")
+            client.send_unrecorded("DELETE", f"/v1/secrets/{HOOKED}/rotation")
         else:
             self.issue(client)
         self._stop.wait(client.random.uniform(0, 0.8))
@@ -206,20 +212,20 @@ class Rotations:
         `self.issued`, with its times and the value's digest.
         """
         agent = client.random.choice(self.workload.cluster.agents)
-        asking = self.workload.issue_caller(agent.name)
-        body = asking.body(HOOKED_SERVICE, HOOKED)
+        caller = self.workload.issue_caller(agent.name)
+        body = caller.body(HOOKED_SERVICE, HOOKED)
         node = replace_context(client, self.workload, agent.name)
         start = time.monotonic()
-        response = node.ask("POST", "/v1/issue", body, writes=False)
+        response = node.send_unrecorded("POST", "/v1/issue", body, writes=False)
         if response is None or response.status >= 300:
             return None
-        value = asking.opened(response.content, response.headers["strongroom-envelope"])
-        self.issued.append(Issued(start, time.monotonic(), digest_of(value)))
+        value = caller.opened(response.content, response.headers["strongroom-envelope"])
+        self.issued.append(Issued(start, time.monotonic(), hash_credential(value)))
         return value
 
-    # --- at rest ---
+    # --- after the faults ---
 
-    def come_to_rest(self) -> list[str]:
+    def finish_rollouts(self) -> list[str]:
         """Bring all rollouts to an end after the test; return a message for each that is stuck.
 
         Paused rollouts are resumed. But a failed rollout stays paused if rolling back would deliver
@@ -256,7 +262,7 @@ class Rotations:
             rollout for rollout in found if rollout["name"] == GATED and not rollout["finished_at"]
         ]
 
-    def faults_at_rest(self, store: dict[str, Any]) -> Iterator[str]:
+    def check_final_files(self, store: dict[str, Any]) -> Iterator[str]:
         """Check the nodes' files once the cluster is idle, and yield a message for each error.
 
         No node may be left with an unhealthy value of `GATED`, or an outdated value of `HOOKED`.
@@ -281,6 +287,6 @@ class Rotations:
         value = self.issue(client)
         if value is None:
             return False
-        hook_calls = calls(self.workload.cluster.base)
-        accepted = not hook_calls or digest_of(value) in hook_calls[-1].accepted
+        hook_calls = load_hook_calls(self.workload.cluster.base)
+        accepted = not hook_calls or hash_credential(value) in hook_calls[-1].accepted
         return accepted and all(agent.read(HOOKED_SERVICE, HOOKED) == value for agent in agents)

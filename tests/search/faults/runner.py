@@ -13,11 +13,17 @@ from tests.harness.network.netns import enter_own_network
 from tests.search.faults.admin_shell import AdminShell
 from tests.search.faults.backups import judge_backups
 from tests.search.faults.certificates import CertificateObserver
-from tests.search.faults.cluster import FaultCluster, tails, wait_ready
+from tests.search.faults.cluster import FaultCluster, read_log_tails, wait_ready
 from tests.search.faults.disaster import RESTORE, lose_and_restore
 from tests.search.faults.disks import enter_own_mounts
 from tests.search.faults.healing import UNDER_WAY_S, resolve_writes
-from tests.search.faults.judgement import FILES, Seen, Verdict, client_violations, judge_the_rest
+from tests.search.faults.judgement import (
+    FILES,
+    Observers,
+    Verdict,
+    check_client_history,
+    run_final_checks,
+)
 from tests.search.faults.maintenance import BACKUP, MAINTENANCE, Maintenance
 from tests.search.faults.nemesis import FAULTS, Nemesis
 from tests.search.faults.observer import Observer
@@ -81,17 +87,17 @@ def run(options: Options) -> int:
     return 1 if verdict.violations else 0
 
 
-def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
+def _build(options: Options, cluster: FaultCluster) -> tuple[Observers, Maintenance]:
     """Start the cluster, and prepare the test.
 
-    Returns the clients and observers (`Seen`), and the simulated admin (`Maintenance`).
+    Returns the clients and observers (`Observers`), and the simulated admin (`Maintenance`).
     """
     cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
     cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
     for _ in range(options.agents):
         cluster.add_agent()
     wait_ready(cluster)
-    cluster.keep()
+    cluster.start_unlocking()
     admin = AdminShell(cluster, cluster.base / "home")
     admin.sign_in(cluster.managers[0])
     workload = Workload(cluster, options.seed, options.clients)
@@ -99,13 +105,13 @@ def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
     rotations = Rotations(workload)
     rotations.prepare()
     sidecars = Sidecars(cluster, options.seed)
-    sidecars.watch()
-    sidecars.probe()
+    sidecars.start_watcher()
+    sidecars.start_probe()
     tasks = [*options.select(MAINTENANCE), *[BACKUP] * len(options.select([RESTORE]))]
     maintenance = Maintenance(admin, tasks, options.seed, workload.began)
     maintenance.prepare()
     certificates = CertificateObserver(cluster.agents, HOOKED_SERVICE, cluster.agents[0].name)
-    seen = Seen(workload, rotations, Observer(cluster.agents, FILES), certificates, sidecars)
+    seen = Observers(workload, rotations, Observer(cluster.agents, FILES), certificates, sidecars)
     return seen, maintenance
 
 
@@ -129,8 +135,8 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         workload.stop()
         _wait_until_idle(nemesis, seen, maintenance, verdict)
         verdict.violations += judge_backups(maintenance.backups, admin, workload)
-        verdict.violations += client_violations(workload.history)
-        judge_the_rest(seen, verdict)
+        verdict.violations += check_client_history(workload.history)
+        run_final_checks(seen, verdict)
         if options.select([RESTORE]) and not verdict.violations:
             say(f"the first incarnation passed after {time.monotonic() - began:.0f} s; restoring")
             lose_and_restore(options, nemesis, maintenance, workload, verdict)
@@ -141,14 +147,14 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
         workload.stop()
         sidecars.stop()
         workload.record_unresolved()
-        verdict.violations += client_violations(workload.history)
+        verdict.violations += check_client_history(workload.history)
     except BaseException:
         sidecars.stop()
         _save(options, admin, workload, nemesis)
         raise
     verdict.violations += workload.failures + seen.observer.failures + rotations.failures
     verdict.violations += maintenance.failures
-    verdict.counts = _counts(options, workload, nemesis, cluster) | verdict.counts
+    verdict.counts = _collect_counts(options, workload, nemesis, cluster) | verdict.counts
     verdict.counts |= {
         "maintenance": dict(sorted(maintenance.done.items())),
         "maintenance_failed": dict(sorted(maintenance.failed.items())),
@@ -159,17 +165,17 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
 
 
 def _wait_until_idle(
-    nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict
+    nemesis: Nemesis, seen: Observers, maintenance: Maintenance, verdict: Verdict
 ) -> None:
     """Heal all faults, and wait until all writes, rotations and rollouts have finished."""
     resolve_writes(nemesis, seen.workload)
-    verdict.violations += maintenance.come_to_rest(nemesis.rest)
-    verdict.violations += seen.rotations.come_to_rest()
+    verdict.violations += maintenance.finish_rotations(nemesis.sleep)
+    verdict.violations += seen.rotations.finish_rollouts()
     seen.workload.read_all()
 
 
 def _inject_faults(
-    options: Options, nemesis: Nemesis, kinds: list[str], seen: Seen, tasks: Maintenance
+    options: Options, nemesis: Nemesis, kinds: list[str], seen: Observers, tasks: Maintenance
 ) -> None:
     until = time.monotonic() + options.minutes * 60
     resolve_at = time.monotonic() + RESOLVE_EVERY_S
@@ -179,19 +185,19 @@ def _inject_faults(
     ):
         assert time.monotonic() < until + OVERTIME_S, f"the admin's tasks fail: {tasks.failed}"
         if time.monotonic() > resolve_at:
-            nemesis.cluster.set_clocks_right()
-            nemesis.cluster.all_serve()
+            nemesis.cluster.reset_clocks()
+            nemesis.cluster.wait_until_all_serve()
             seen.workload.resolve(UNDER_WAY_S)
             resolve_at = time.monotonic() + RESOLVE_EVERY_S
-        nemesis.rest(nemesis.random.uniform(*PAUSE_S))
+        nemesis.sleep(nemesis.random.uniform(*PAUSE_S))
         if not left:
             left = nemesis.random.sample(kinds, len(kinds))
-        nemesis.strike(left.pop(), overlap=options.overlap, all_long=options.all_long)
+        nemesis.inject_fault(left.pop(), overlap=options.overlap, all_long=options.all_long)
         if any(int(manager.clock.read_text()) for manager in nemesis.cluster.fault_managers()):
-            seen.certificates.require_valid(nemesis.cluster.all_serve)
+            seen.certificates.require_valid(nemesis.cluster.wait_until_all_serve)
 
 
-def _counts(
+def _collect_counts(
     options: Options, workload: Workload, nemesis: Nemesis, cluster: FaultCluster
 ) -> dict[str, Any]:
     operations = workload.history.operations
@@ -216,7 +222,7 @@ def _save(options: Options, admin: AdminShell, workload: Workload, nemesis: Neme
     (place / "commands.log").write_text("".join(f"{line}\n" for line in admin.log))
     workload.history.save(place / "history.jsonl")
     (place / "faults.log").write_text("\n".join([*nemesis.log, *cluster.restarts]) + "\n")
-    for name, text in tails(cluster, 4_000_000).items():
+    for name, text in read_log_tails(cluster, 4_000_000).items():
         (place / f"{name}.log").write_text(text)
     for log in (*cluster.base.glob("*.jsonl"), cluster.base / "party" / "log"):
         if log.exists():

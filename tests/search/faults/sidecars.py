@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.harness.clusters.running import SCRIPTS
-from tests.search.faults.checker import Watched, unbroken
+from tests.search.faults.checker import WatchLog, find_last_contiguous_revision
 from tests.search.faults.cluster import FaultCluster, FaultManager
 from tests.search.faults.entitlements import Event
 
@@ -44,7 +44,7 @@ class Sidecars:
         """The path of the log with the changed keys and encrypted values of each etcd revision."""
         return self.cluster.base / "sealed.log"
 
-    def watch(self) -> None:
+    def start_watcher(self) -> None:
         """Start watching every manager's engine."""
         words = [
             f"{manager.name}={manager.engine_socket}" for manager in self.cluster.fault_managers()
@@ -53,7 +53,7 @@ class Sidecars:
             "tests.search.faults.watcher", [str(self.watch_log), str(self.sealed_log), *words]
         )
 
-    def probe(self) -> None:
+    def start_probe(self) -> None:
         """Join a fake node to the cluster, and start it. The node logs what it receives."""
         host = self.cluster.network.hosts[PROBE]
         data = self.cluster.base / PROBE
@@ -87,26 +87,26 @@ class Sidecars:
         self._children.clear()
         return broken
 
-    def watched(self) -> list[Watched]:
+    def load_watches(self) -> list[WatchLog]:
         """Return the changes that each etcd watch received, according to the watcher's log.
 
         A watch can miss revisions that etcd has compacted. The part after such a gap is returned as
         a separate watch.
         """
-        found: dict[tuple[str, int], Watched] = {}
+        found: dict[tuple[str, int], WatchLog] = {}
         for line in self.watch_log.read_text().splitlines():
             _, name, segment, revision, changes = json.loads(line)
             watch = found.setdefault(
-                (name, segment), Watched(f"{name}'s watch {segment}", from_start=segment == 0)
+                (name, segment), WatchLog(f"{name}'s watch {segment}", from_start=segment == 0)
             )
             watch.batches.append((revision, tuple((key, digest) for key, digest in changes)))
         return list(found.values())
 
-    def probed(self) -> list[dict[str, Any]]:
+    def load_probe_messages(self) -> list[dict[str, Any]]:
         """Return the messages that the probe, a fake node, has logged."""
         return [json.loads(line) for line in self.probe_log.read_text().splitlines()]
 
-    def chronicle(self) -> list[Event]:
+    def load_events(self) -> list[Event]:
         """Decrypt the logged etcd changes, and return them in revision order.
 
         The result has no gaps: if a revision is missing from the log, all later ones are dropped.
@@ -120,7 +120,7 @@ class Sidecars:
             self.cluster,
         )
         events: list[Event] = []
-        last = unbroken(self.watched())
+        last = find_last_contiguous_revision(self.load_watches())
         with output.open() as lines:
             for revision, moment, changes in map(json.loads, lines):
                 if revision <= last:
@@ -137,8 +137,8 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
         check=False,
         env={**os.environ, "GRPC_VERBOSITY": "NONE"},
     )
-    said = done.stderr.decode().strip().splitlines()[-1:]
-    assert done.returncode == 0, f"{module}: {' '.join(said)}"
+    last_line = done.stderr.decode().strip().splitlines()[-1:]
+    assert done.returncode == 0, f"{module}: {' '.join(last_line)}"
     return done.stdout
 
 

@@ -30,9 +30,9 @@ from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from tests.search.faults.entitlements import KINDS, Records
-from tests.search.faults.plain_records import plain
+from tests.search.faults.plain_records import to_plain
 
-PATIENCE_S: Final = 180.0
+TIMEOUT_S: Final = 180.0
 
 
 async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) -> dict[str, Any]:
@@ -60,26 +60,31 @@ async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) ->
         try:
             audit_records = await check_against_chains(store)
             revision = at or await engine.barrier()
-            replica = await _replica(engine, revision)
-            return {**_records(store), "links": audit_records, "at": revision, "replica": replica}
+            replica = await _summarise_replica(engine, revision)
+            return {
+                **_summarise_records(store),
+                "links": audit_records,
+                "at": revision,
+                "replica": replica,
+            }
         finally:
             await store.close()
     finally:
         await engine.close()
 
 
-def _records(store: SealedStore) -> dict[str, Any]:
+def _summarise_records(store: SealedStore) -> dict[str, Any]:
     view = store.view
     secrets = {stored.record.id: stored.record for stored in view.secrets.values()}
     nodes = {stored.record.id: stored.record.name for stored in view.nodes.values()}
     services = {stored.record.id: stored.record for stored in view.services.values()}
-    keys = _records_of_receipts(store)
+    keys = _find_receipt_keys(store)
     return {
         "revision": view.revision,
         "first_version": store.cluster.first_version,
         "faults": [
             *(f"{fault.kind}: {fault.what}" for fault in view.faults),
-            *(fault for secret in secrets.values() for fault in _version_faults(store, secret)),
+            *(fault for secret in secrets.values() for fault in _check_versions(store, secret)),
         ],
         "secrets": {secret.name: secret.primary.number for secret in secrets.values()},
         "secret_names": {secret.id: secret.name for secret in secrets.values()},
@@ -88,7 +93,7 @@ def _records(store: SealedStore) -> dict[str, Any]:
         "services": {service.name: service.id for service in services.values()},
         "files": [
             [services[ServiceId(service)].name, nodes[NodeId(node)], target, *file]
-            for (service, node), files in _plain(store).all_files().items()
+            for (service, node), files in _build_plain_records(store).all_files().items()
             for target, file in files.items()
         ],
         "evicted": [stored.record.id for stored in view.nodes.values() if stored.record.revoked_at],
@@ -125,7 +130,7 @@ def _records(store: SealedStore) -> dict[str, Any]:
     }
 
 
-def _records_of_receipts(store: SealedStore) -> dict[str, list[str]]:
+def _find_receipt_keys(store: SealedStore) -> dict[str, list[str]]:
     """Find out where each receipt is stored; return a list of etcd keys for each receipt id.
 
     A receipt can have a record of its own, or be part of a `DeliveryRecord`.
@@ -142,16 +147,16 @@ def _records_of_receipts(store: SealedStore) -> dict[str, list[str]]:
     return found
 
 
-def _plain(store: SealedStore) -> Records:
+def _build_plain_records(store: SealedStore) -> Records:
     """Return the records that determine the nodes' files, as plain dictionaries."""
     records = Records()
     for kind in KINDS:
         for stored in store.view.table(Kind(kind)).values():
-            records.take(kind, stored.record.id, plain(stored.record))
+            records.apply_change(kind, stored.record.id, to_plain(stored.record))
     return records
 
 
-def _version_faults(store: SealedStore, secret: SecretRecord) -> Iterator[str]:
+def _check_versions(store: SealedStore, secret: SecretRecord) -> Iterator[str]:
     """Yield a fault for each inconsistency among a secret's versions and their stored values."""
     states = [version.state for version in secret.versions]
     if states.count(VersionState.PRIMARY) != 1:
@@ -177,7 +182,7 @@ _COUNTED: Final = (
 )
 
 
-async def _replica(engine: Engine, revision: int) -> dict[str, str]:
+async def _summarise_replica(engine: Engine, revision: int) -> dict[str, str]:
     """Summarise one etcd member's copy of the data at `revision`, for comparison with others.
 
     Each key, in hex, maps to the string "create_revision/mod_revision/digest of the value".
@@ -198,7 +203,7 @@ async def _replica(engine: Engine, revision: int) -> dict[str, str]:
 async def _read_with_retries(
     socket: Path, seal_file: Path, unlock_key: str, at: int
 ) -> dict[str, Any]:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
                 return await read_store(socket, seal_file, unlock_key, at)

@@ -16,27 +16,27 @@ AUTHORITY = ClusterAuthority(TRUST_DOMAIN)
 ANCHOR = AUTHORITY.workload.certificate.public_bytes(Encoding.PEM)
 
 
-def set_of(credential: Credential, key_of: Credential | None = None) -> CertificateSet:
+def build_set(credential: Credential, key_of: Credential | None = None) -> CertificateSet:
     return CertificateSet(credential.chain_pem, (key_of or credential).key_pem, ANCHOR)
 
 
-def test_half_sets_are_found_and_whole_ones_pass() -> None:
+def test_certificate_check_reports_wrong_key_name_or_ca_and_empty_file() -> None:
     mine, renewed = (AUTHORITY.issue(Kind.SERVICE, "y0") for _ in range(2))
-    assert set_of(mine).fault("y0") == ""
-    assert "another certificate's" in set_of(mine, renewed).fault("y0")
-    assert "names" in set_of(mine).fault("v0")
-    stranger = ClusterAuthority(TRUST_DOMAIN).issue(Kind.SERVICE, "y0")
-    assert "from nobody" in set_of(stranger).fault("y0")
-    assert "not whole" in CertificateSet(b"", mine.key_pem, ANCHOR).fault("y0")
+    assert build_set(mine).describe_problem("y0") == ""
+    assert "another certificate's" in build_set(mine, renewed).describe_problem("y0")
+    assert "names" in build_set(mine).describe_problem("v0")
+    from_other_ca = ClusterAuthority(TRUST_DOMAIN).issue(Kind.SERVICE, "y0")
+    assert "from nobody" in build_set(from_other_ca).describe_problem("y0")
+    assert "not whole" in CertificateSet(b"", mine.key_pem, ANCHOR).describe_problem("y0")
 
 
-def test_a_set_that_ran_out_is_not_current() -> None:
-    assert set_of(AUTHORITY.issue(Kind.SERVICE, "y0")).is_current()
-    over = ClusterAuthority(TRUST_DOMAIN, ManualClock()).issue(Kind.SERVICE, "y0")
-    assert not set_of(over).is_current()
+def test_is_current_is_false_for_an_expired_certificate() -> None:
+    assert build_set(AUTHORITY.issue(Kind.SERVICE, "y0")).is_current()
+    expired = ClusterAuthority(TRUST_DOMAIN, ManualClock()).issue(Kind.SERVICE, "y0")
+    assert not build_set(expired).is_current()
 
 
-def put(mount: Path, name: str, files: CertificateSet) -> None:
+def publish_set(mount: Path, name: str, files: CertificateSet) -> None:
     """Write a certificate, its key and the CA file into `mount`, as an agent would."""
     (mount / name).mkdir(parents=True)
     (mount / name / "tls.crt").write_bytes(files.chain)
@@ -46,20 +46,20 @@ def put(mount: Path, name: str, files: CertificateSet) -> None:
     (mount / "..data").symlink_to(name)
 
 
-def test_a_set_from_a_wrong_clock_is_found(tmp_path: Path) -> None:
+def test_observer_reports_valid_certificate_replaced_by_expired_certificate(tmp_path: Path) -> None:
     agent = cast("Any", SimpleNamespace(name="n1", mount=lambda _service: tmp_path))
     observer, last = CertificateObserver([agent], "y0", "n1"), {}
     late = ClusterAuthority(TRUST_DOMAIN, ManualClock())
     for name, authority, faults in (("..1", AUTHORITY, 0), ("..2", late, 2)):
         issued = authority.issue(Kind.SERVICE, "y0")
         anchor = authority.workload.certificate.public_bytes(Encoding.PEM)
-        put(tmp_path, name, CertificateSet(issued.chain_pem, issued.key_pem, anchor))
-        observer.look_at(agent, last)
-        observer.require_valid(lambda: None, patience_s=0)
+        publish_set(tmp_path, name, CertificateSet(issued.chain_pem, issued.key_pem, anchor))
+        observer.poll_agent(agent, last)
+        observer.require_valid(lambda: None, timeout_s=0)
         assert len(observer.faults) == faults
 
 
-def test_a_gap_on_the_node_where_it_stays_is_found(tmp_path: Path) -> None:
+def test_missing_certificate_is_reported_only_on_node_that_must_keep_it(tmp_path: Path) -> None:
     """A missing certificate is reported only on the node that always runs the service.
 
     Even there, the certificate may be missing before its first delivery.
@@ -73,15 +73,15 @@ def test_a_gap_on_the_node_where_it_stays_is_found(tmp_path: Path) -> None:
 
     def look() -> list[str]:
         for agent in agents:
-            observer.look_at(agent, last)
+            observer.poll_agent(agent, last)
         return observer.faults
 
     assert look() == []
     credentials = [AUTHORITY.issue(Kind.SERVICE, "y0") for _ in range(2)]
     for name in ("n1", "n2"):
-        put(tmp_path / name, "..1", set_of(credentials[0]))
+        publish_set(tmp_path / name, "..1", build_set(credentials[0]))
     assert look() == []
-    put(tmp_path / "n1", "..2", set_of(credentials[0], credentials[1]))
+    publish_set(tmp_path / "n1", "..2", build_set(credentials[0], credentials[1]))
     (tmp_path / "n2" / "..data").unlink()
     assert len(look()) == 1
     (tmp_path / "n1" / "..data").unlink()

@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.search.faults.checker import (
-    Watched,
-    linearizable,
-    lost_writes,
-    smallest_failing,
-    watch_faults,
+    WatchLog,
+    check_watches,
+    find_lost_writes,
+    is_linearizable,
+    shrink_history,
 )
 from tests.search.faults.history import FOREVER, Operation, Outcome
 from tests.search.faults.models import IMPOSSIBLE, State, step
@@ -41,38 +41,37 @@ def op(
 CREATED = op(1, "create", 0, 1, "a", 1)
 
 
-def test_a_clean_chain_passes() -> None:
+def test_sequential_rotations_are_linearizable() -> None:
     chain = [CREATED, *(op(n, "rotate", n * 2, n * 2 + 1, f"v{n}", n) for n in range(2, 60))]
-    assert linearizable([*chain, op(99, "read", 200, 201, result=59, value="v59")])
+    assert is_linearizable([*chain, op(99, "read", 200, 201, result=59, value="v59")])
 
 
-def test_overlapping_writes_pass_in_the_order_that_explains_them() -> None:
+def test_concurrent_rotations_are_ordered_by_their_version_numbers() -> None:
     both = [op(2, "rotate", 2, 9, "x", 3), op(3, "rotate", 2, 9, "y", 2)]
-    assert linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="x")])
-    assert not linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="y")])
+    assert is_linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="x")])
+    assert not is_linearizable([CREATED, *both, op(4, "issue", 10, 11, result=3, value="y")])
 
 
-def test_a_write_of_what_is_there_already_may_take_effect_later() -> None:
+def test_write_of_unchanged_value_may_be_ordered_after_a_concurrent_write() -> None:
     again = op(2, "assign", 2, 9, "a")
     history = [op(1, "assign", 0, 1, "a"), again, op(3, "assign", 3, 4, "b")]
-    assert linearizable([*history, op(4, "read", 5, 6, result=0, value="a")])
+    assert is_linearizable([*history, op(4, "read", 5, 6, result=0, value="a")])
 
 
-def test_a_stale_read_is_found() -> None:
+def test_stale_read_is_not_linearizable() -> None:
     history = [CREATED, op(2, "rotate", 2, 3, "b", 2), op(3, "read", 4, 5, result=1, value="a")]
-    assert not linearizable(history)
-    assert linearizable([*history[:2], replace(history[2], start=2.5)])
+    assert not is_linearizable(history)
+    assert is_linearizable([*history[:2], replace(history[2], start=2.5)])
 
 
-def test_a_read_that_goes_back_is_found() -> None:
-    """During one write, a read of the new value must not be followed by a read of the old value."""
+def test_reading_old_value_after_new_value_is_not_linearizable() -> None:
     write = op(2, "rotate", 2, 20, "b", 2)
     new, old = op(3, "read", 3, 4, result=2, value="b"), op(4, "read", 5, 6, result=1, value="a")
-    assert not linearizable([CREATED, write, new, old])
-    assert linearizable([CREATED, write, replace(old, start=1.5, end=2.5), new])
+    assert not is_linearizable([CREATED, write, new, old])
+    assert is_linearizable([CREATED, write, replace(old, start=1.5, end=2.5), new])
 
 
-def test_a_lost_acknowledgement_is_found() -> None:
+def test_two_writes_with_the_same_version_number_are_not_linearizable() -> None:
     """If two acknowledged writes get the same version number, the first write was lost."""
     history = [
         CREATED,
@@ -80,77 +79,76 @@ def test_a_lost_acknowledgement_is_found() -> None:
         op(3, "rotate", 4, 5, "c", 2),
         op(4, "read", 6, 7, result=2, value="c"),
     ]
-    assert not linearizable(history)
+    assert not is_linearizable(history)
 
 
-def test_a_lost_tail_is_named() -> None:
+def test_lost_writes_lists_acknowledged_write_missing_from_final_read() -> None:
     lost = op(2, "rotate", 2, 3, "b", 2)
-    assert lost_writes([CREATED, lost, op(3, "read", 6, 7, result=1, value="a")]) == [lost]
-    assert lost_writes([CREATED, lost, op(3, "read", 6, 7, result=2, value="b")]) == []
+    assert find_lost_writes([CREATED, lost, op(3, "read", 6, 7, result=1, value="a")]) == [lost]
+    assert find_lost_writes([CREATED, lost, op(3, "read", 6, 7, result=2, value="b")]) == []
 
 
-def test_a_duplicate_is_found() -> None:
+def test_write_applied_twice_is_not_linearizable() -> None:
     """A resent write that is applied twice is detected, because it creates two versions."""
     history = [CREATED, op(2, "rotate", 2, 3, "b", 2), op(3, "read", 4, 5, result=3, value="b")]
-    assert not linearizable(history)
+    assert not is_linearizable(history)
 
 
-def test_a_reordered_pair_is_found() -> None:
+def test_sequential_writes_with_decreasing_versions_are_not_linearizable() -> None:
     history = [CREATED, op(2, "rotate", 2, 3, "b", 3), op(3, "rotate", 4, 5, "c", 2)]
-    assert not linearizable(history)
+    assert not is_linearizable(history)
 
 
-def test_a_forked_compare_and_set_is_found() -> None:
-    """Two compare-and-set writes that expect the same spec number must not both succeed."""
+def test_two_updates_expecting_the_same_spec_number_cannot_both_succeed() -> None:
     first = op(2, "update", 2, 6, "b", 2, expected=1)
-    assert not linearizable([CREATED, first, op(3, "update", 3, 7, "c", 2, expected=1)])
+    assert not is_linearizable([CREATED, first, op(3, "update", 3, 7, "c", 2, expected=1)])
     refused = op(3, "update", 3, 7, "c", expected=1, error="stale_version")
-    assert linearizable([CREATED, first, refused])
+    assert is_linearizable([CREATED, first, refused])
 
 
-def test_a_refusal_without_a_reason_is_found() -> None:
+def test_unjustified_stale_version_or_not_found_error_is_not_linearizable() -> None:
     refused = op(2, "update", 2, 3, "b", expected=1, error="stale_version")
-    assert not linearizable([CREATED, refused])
+    assert not is_linearizable([CREATED, refused])
     gone = op(2, "rotate", 2, 3, "b", error="secret_not_found")
-    assert not linearizable([CREATED, gone])
+    assert not is_linearizable([CREATED, gone])
 
 
-def test_a_removed_key_that_is_read_is_found() -> None:
+def test_reading_a_value_after_its_removal_is_not_linearizable() -> None:
     removed = op(2, "remove", 2, 3)
-    assert not linearizable([CREATED, removed, op(3, "read", 4, 5, result=1, value="a")])
-    assert linearizable([CREATED, removed, op(3, "read", 4, 5, result=None)])
+    assert not is_linearizable([CREATED, removed, op(3, "read", 4, 5, result=1, value="a")])
+    assert is_linearizable([CREATED, removed, op(3, "read", 4, 5, result=None)])
 
 
 @pytest.mark.parametrize("seen", [1, 2])
-def test_an_unknown_write_may_have_happened_or_not(seen: int) -> None:
+def test_write_with_unknown_outcome_may_apply_after_its_start_or_never(seen: int) -> None:
     unknown = op(2, "rotate", 2, FOREVER, "b")
     read = op(3, "read", 4, 5, result=seen, value="ab"[seen - 1])
-    assert linearizable([CREATED, unknown, read])
-    assert not linearizable([CREATED, replace(unknown, start=6), op(3, "read", 4, 5, result=2)])
+    assert is_linearizable([CREATED, unknown, read])
+    assert not is_linearizable([CREATED, replace(unknown, start=6), op(3, "read", 4, 5, result=2)])
 
 
-def test_a_rollback_restores_what_was_before() -> None:
+def test_read_after_rollback_must_return_the_previous_value() -> None:
     history = [
         CREATED,
         op(2, "update", 2, 3, "b", 2, expected=1),
         op(3, "rollback", 4, 5, result=3),
     ]
-    assert linearizable([*history, op(4, "read", 6, 7, result=3, value="a")])
-    assert not linearizable([*history, op(4, "read", 6, 7, result=3, value="b")])
+    assert is_linearizable([*history, op(4, "read", 6, 7, result=3, value="a")])
+    assert not is_linearizable([*history, op(4, "read", 6, 7, result=3, value="b")])
 
 
-def test_the_smallest_failing_history_is_short() -> None:
+def test_shrunk_history_ends_at_the_stale_read_and_drops_other_reads() -> None:
     chain = [CREATED, *(op(n, "rotate", n * 2, n * 2 + 1, f"v{n}", n) for n in range(2, 40))]
     reads = [
         op(100 + n, "read", n * 2 + 1.2, n * 2 + 1.4, result=n, value=f"v{n}") for n in range(2, 40)
     ]
     stale = op(999, "read", 41.5, 41.6, result=3, value="v3")
-    found = smallest_failing([*chain, *reads, stale])
+    found = shrink_history([*chain, *reads, stale])
     assert [operation.number for operation in found if operation.action == "read"] == [999]
     assert max(operation.start for operation in found) == stale.start
 
 
-def explained(operations: Sequence[Operation]) -> bool:
+def is_linearizable_by_brute_force(operations: Sequence[Operation]) -> bool:
     """Decide by brute force whether `operations` are linearizable.
 
     Every order is tried. An operation with an unknown outcome might never have happened, so orders
@@ -161,12 +159,12 @@ def explained(operations: Sequence[Operation]) -> bool:
     for count in range(len(unknown) + 1):
         for chosen in itertools.combinations(unknown, count):
             for order in itertools.permutations([*known, *chosen]):
-                if _in_time(order) and _possible(order):
+                if _respects_real_time(order) and _matches_model(order):
                     return True
     return False
 
 
-def _in_time(order: Sequence[Operation]) -> bool:
+def _respects_real_time(order: Sequence[Operation]) -> bool:
     return all(
         not later.end < earlier.start
         for index, earlier in enumerate(order)
@@ -174,7 +172,7 @@ def _in_time(order: Sequence[Operation]) -> bool:
     )
 
 
-def _possible(order: Sequence[Operation]) -> bool:
+def _matches_model(order: Sequence[Operation]) -> bool:
     state: State = None
     for operation in order:
         after = step(state, operation)
@@ -208,11 +206,11 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 
 
 @pytest.mark.parametrize("examples", [200, 1500])
-def test_the_search_agrees_with_trying_every_order(examples: int) -> None:
+def test_linearizability_checker_agrees_with_brute_force(examples: int) -> None:
     @settings(max_examples=examples, deadline=None)
     @given(histories())
     def agrees(history: list[Operation]) -> None:
-        assert linearizable(history) == explained(history)
+        assert is_linearizable(history) == is_linearizable_by_brute_force(history)
 
     agrees()
 
@@ -220,9 +218,9 @@ def test_the_search_agrees_with_trying_every_order(examples: int) -> None:
 A, B = (("k1", "x"),), (("k2", "y"),)
 
 
-def test_watches_that_tell_the_same_pass() -> None:
-    whole = Watched("m1", [(1, A), (2, B), (5, A)])
-    assert watch_faults([whole, Watched("m2", [(2, B), (5, A)])]) == []
+def test_watch_check_accepts_watches_that_received_the_same_changes() -> None:
+    whole = WatchLog("m1", [(1, A), (2, B), (5, A)])
+    assert check_watches([whole, WatchLog("m2", [(2, B), (5, A)])]) == []
 
 
 @pytest.mark.parametrize(
@@ -234,8 +232,8 @@ def test_watches_that_tell_the_same_pass() -> None:
         ([(1, A), (2, A), (5, A)], "differently"),
     ],
 )
-def test_a_watch_that_is_wrong_is_found(
+def test_watch_check_reports_missing_repeated_reordered_or_altered_revision(
     batches: list[tuple[int, tuple[tuple[str, str], ...]]], word: str
 ) -> None:
-    faults = watch_faults([Watched("m1", [(1, A), (2, B), (5, A)]), Watched("m2", batches)])
+    faults = check_watches([WatchLog("m1", [(1, A), (2, B), (5, A)]), WatchLog("m2", batches)])
     assert any(word in fault for fault in faults), faults

@@ -20,13 +20,13 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
 from tests.harness.components.stores import node, secret
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.search.faults.chronicle import opened, with_destroyed_epochs
+from tests.search.faults.chronicle import decrypt_events, recover_destroyed_epochs
 from tests.search.faults.duties import AUDIT_RECORD, DUTY, DUTY_KEY
-from tests.search.faults.nemesis import ALONE, FAULTS, SORTS, Nemesis
-from tests.search.faults.plain_records import plain
+from tests.search.faults.nemesis import ALONE, CATEGORIES, FAULTS, Nemesis
+from tests.search.faults.plain_records import to_plain
 
 
-def test_records_come_in_order_and_opened() -> None:
+def test_logged_etcd_changes_are_decrypted_in_revision_order() -> None:
     """The decrypted history is sorted, includes deletions, and omits irrelevant record types."""
     entropy = SeededEntropy(1)
     keyring = new_keyring(entropy)
@@ -48,16 +48,16 @@ def test_records_come_in_order_and_opened() -> None:
 
     stored = secret("s", 1)
     lines = [line(9, stored, gone=True), line(4, stored), line(5, node("n"))]
-    events = list(opened(lines, keyring))
+    events = list(decrypt_events(lines, keyring))
     assert [(revision, kind, body is None) for revision, _, ((kind, _, body),) in events] == [
         (4, "secret", False),
         (5, "node", False),
         (9, "secret", True),
     ]
-    assert events[0][2][0][2] == plain(stored)
+    assert events[0][2][0][2] == to_plain(stored)
 
 
-def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
+def test_destroyed_key_epochs_are_recovered_from_logged_etcd_changes() -> None:
     entropy = SeededEntropy(3)
     first, old_root = new_keyring(entropy), SecretBytes(entropy.token(32))
     present = first.with_new_epoch(entropy).without_epoch(1)
@@ -69,11 +69,11 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
     )  # fmt: skip
     stored = ((KEYRING_KEY, first.wrap(old_root, entropy)), (key, sealed))
     line = json.dumps([0, 1, [[at.hex(), base64.b64encode(blob).decode()] for at, blob in stored]])
-    found = with_destroyed_epochs([line], present, SecretBytes(entropy.token(32)))
+    found = recover_destroyed_epochs([line], present, SecretBytes(entropy.token(32)))
     assert dict(found.epochs) == {**first.epochs, **present.epochs}
 
 
-def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
+def test_decrypted_history_names_elected_manager_and_manager_that_ran_duty() -> None:
     """The decrypted history shows who was elected for the duties, and who performed them.
 
     This must work even if an audit chain and its first record are created in the same revision.
@@ -111,8 +111,10 @@ def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
             changes.append(sealed(Kind.AUDIT_STREAM.value, known, 1, encode(registration)))
         lines.append(json.dumps([0.5, 4 + sequence, changes]))
         head = head.after(audit_record)
-    told = [(revision, changes) for revision, _, changes in opened(lines, keyring) if changes]
-    assert told == [
+    events = [
+        (revision, changes) for revision, _, changes in decrypt_events(lines, keyring) if changes
+    ]
+    assert events == [
         (1, [(DUTY, DUTY, {"holder": "i1"})]),
         (4, [(DUTY, DUTY, None)]),
         (
@@ -122,19 +124,19 @@ def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
     ]
 
 
-def test_every_field_of_a_record_becomes_plain() -> None:
+def test_to_plain_converts_records_to_json_compatible_values() -> None:
     class Row(msgspec.Struct, array_like=True):
         kind: Kind
         data: bytes
 
-    assert plain((Row(Kind.NODE, b"\x01"), {"a": None})) == [
+    assert to_plain((Row(Kind.NODE, b"\x01"), {"a": None})) == [
         {"kind": "node", "data": "01"},
         {"a": None},
     ]
-    json.dumps(plain(secret("s", 1, 2)))
+    json.dumps(to_plain(secret("s", 1, 2)))
 
 
-def test_a_second_fault_is_of_another_sort() -> None:
+def test_simultaneous_faults_come_from_different_categories() -> None:
     """Simultaneous faults differ in category, so that healing one cannot heal the other.
 
     Some faults need the cluster to respond. Those are never combined with a second fault.
@@ -142,9 +144,9 @@ def test_a_second_fault_is_of_another_sort() -> None:
     nemesis = Nemesis.__new__(Nemesis)
     nemesis.random = random.Random(1)
     for kind in FAULTS:
-        seconds = {nemesis.second(kind) for _ in range(50)}
+        seconds = {nemesis.choose_second_fault(kind) for _ in range(50)}
         if kind in ALONE:
             assert seconds == {None}
         else:
             assert seconds <= set(FAULTS)
-            assert not any(kind in sort and seconds & set(sort) for sort in SORTS)
+            assert not any(kind in sort and seconds & set(sort) for sort in CATEGORIES)

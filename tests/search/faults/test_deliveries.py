@@ -7,31 +7,31 @@ import pytest
 
 from tests.search.faults.deliveries import (
     Receipt,
-    desired_files,
-    differences,
-    file_faults,
-    probe_faults,
-    replica_faults,
-    waiting_faults,
+    check_acknowledgements,
+    check_files,
+    check_probe_messages,
+    check_replicas,
+    compare_files,
+    list_desired_files,
 )
 from tests.search.faults.history import Operation
-from tests.search.faults.observer import BROKEN, Sight
+from tests.search.faults.observer import BROKEN, FileChange
 
 VALUES = {"a": ("s0", 1), "b": ("s0", 2), "x": ("s1", 1), "u": ("s0", None)}
 RECEIPTS = [Receipt("s0", number, "n1", "id") for number in (1, 2)]
 LASTING = [("n1", "v0", "s0")]
 
 
-def seen(*marks: str) -> list[str]:
-    sights = [Sight(float(at), "n1", "v0", "s0", mark) for at, mark in enumerate(marks)]
+def check_marks(*marks: str) -> list[str]:
+    sights = [FileChange(float(at), "n1", "v0", "s0", mark) for at, mark in enumerate(marks)]
     wanted = [("s0", 1), ("s0", 2)]
     return list(
-        file_faults(sights, VALUES, RECEIPTS, {"id": "v0"}, LASTING, lambda *_place: wanted)
+        check_files(sights, VALUES, RECEIPTS, {"id": "v0"}, LASTING, lambda *_place: wanted)
     )
 
 
-def test_files_that_follow_the_rotations_pass() -> None:
-    assert seen("a", "u", "b") == []
+def test_file_check_accepts_versions_delivered_in_rotation_order() -> None:
+    assert check_marks("a", "u", "b") == []
 
 
 @pytest.mark.parametrize(
@@ -44,22 +44,22 @@ def test_files_that_follow_the_rotations_pass() -> None:
         (["x"], "a value of s1"),
     ],
 )
-def test_a_file_that_is_wrong_is_found(marks: list[str], word: str) -> None:
-    assert any(word in fault for fault in seen(*marks))
+def test_file_check_reports_missing_corrupt_outdated_or_foreign_value(marks: list[str], word: str):
+    assert any(word in fault for fault in check_marks(*marks))
 
 
-def test_a_delivered_version_without_a_receipt_is_found() -> None:
-    sights = [Sight(1.0, "n1", "v0", "s0", "b")]
-    faults = list(file_faults(sights, VALUES, RECEIPTS[:1], {"id": "v0"}, (), None))
+def test_file_check_reports_delivered_version_without_receipt() -> None:
+    sights = [FileChange(1.0, "n1", "v0", "s0", "b")]
+    faults = list(check_files(sights, VALUES, RECEIPTS[:1], {"id": "v0"}, (), None))
     assert faults == ["n1 v0/s0 at 1.00: version 2 of s0 has no receipt"]
 
 
 @pytest.mark.parametrize(("marks", "right"), [(["b", "a"], True), (["b", "a", "b"], False)])
-def test_a_file_goes_back_only_where_the_records_did(marks: list[str], right: bool) -> None:
-    sights = [Sight(float(at), "n1", "v0", "s0", mark) for at, mark in enumerate(marks)]
+def test_file_may_return_to_an_earlier_version_only_if_the_store_did(marks: list[str], right: bool):
+    sights = [FileChange(float(at), "n1", "v0", "s0", mark) for at, mark in enumerate(marks)]
     wanted = [("s0", 1), ("s0", 2), ("s0", 1)]
     names = {"id": "v0"}
-    faults = list(file_faults(sights, VALUES, RECEIPTS, names, (), lambda *_place: wanted))
+    faults = list(check_files(sights, VALUES, RECEIPTS, names, (), lambda *_place: wanted))
     assert (faults == []) is right
 
 
@@ -77,14 +77,14 @@ DELTA = {**SNAPSHOT, "kind": "delta", "base": 9, "revision": 12}
 ACKNOWLEDGED = Operation(1, "c", "k", "rotate", end=4.0, outcome="ok", revision="9")
 
 
-def probed(*messages: dict[str, Any], end: float = 4.0) -> list[str]:
+def check_messages(*messages: dict[str, Any], end: float = 4.0) -> list[str]:
     operations = [replace(ACKNOWLEDGED, end=end)]
     keys, first = {("secret", 1, "id"): ["key"]}, {"key": 8}
-    return list(probe_faults(messages, operations, 5.0, keys, first))
+    return list(check_probe_messages(messages, operations, 5.0, keys, first))
 
 
-def test_a_snapshot_and_its_delta_pass() -> None:
-    assert probed(HELLO, SNAPSHOT, DELTA) == []
+def test_delivery_check_accepts_snapshot_followed_by_matching_delta() -> None:
+    assert check_messages(HELLO, SNAPSHOT, DELTA) == []
 
 
 @pytest.mark.parametrize(
@@ -97,37 +97,39 @@ def test_a_snapshot_and_its_delta_pass() -> None:
         ([HELLO, {**SNAPSHOT, "files": [["id", "secret", 2]]}], "has no receipt"),
     ],
 )
-def test_a_delivery_that_is_wrong_is_found(messages: list[dict[str, Any]], word: str) -> None:
-    assert any(word in fault for fault in probed(*messages))
+def test_delivery_check_reports_stale_out_of_order_or_incomplete_message(
+    messages: list[dict[str, Any]], word: str
+):
+    assert any(word in fault for fault in check_messages(*messages))
 
 
-def test_a_snapshot_asked_for_again_must_be_fresh() -> None:
+def test_resync_snapshot_must_include_writes_acknowledged_before_the_request() -> None:
     again = {**HELLO, "kind": "resync", "at": 13.0}
     stale = {**SNAPSHOT, "at": 14.0}
-    assert probed(HELLO, SNAPSHOT, again, stale, end=7.0) == []
+    assert check_messages(HELLO, SNAPSHOT, again, stale, end=7.0) == []
     older = {**SNAPSHOT, "revision": 8, "at": 11.0}
-    faults = probed(HELLO, older, again, {**stale, "revision": 8}, end=7.0)
+    faults = check_messages(HELLO, older, again, {**stale, "revision": 8}, end=7.0)
     assert faults == ["session 1 at 14.00: revision 8, but 9 was acknowledged before"]
 
 
-def test_what_is_acknowledged_after_the_hello_need_not_be_delivered() -> None:
-    assert probed(HELLO, {**SNAPSHOT, "revision": 8}, end=6.0) == []
+def test_snapshot_may_omit_write_acknowledged_after_the_session_began() -> None:
+    assert check_messages(HELLO, {**SNAPSHOT, "revision": 8}, end=6.0) == []
 
 
-def test_a_value_sent_before_its_receipt_is_found() -> None:
+def test_delivery_check_reports_value_sent_before_its_receipt_was_stored() -> None:
     early = {**SNAPSHOT, "revision": 9}
     receipts = {("secret", 1, "id"): ["later", "again"]}
-    faults = list(probe_faults([early], [], 0, receipts, {"later": 10, "again": 11}))
+    faults = list(check_probe_messages([early], [], 0, receipts, {"later": 10, "again": 11}))
     assert faults == ["session 1 at 11.00: secret/1 was sent before its receipt was written"]
-    assert list(probe_faults([early], [], 0, receipts, {"later": 10, "again": 8})) == []
+    assert list(check_probe_messages([early], [], 0, receipts, {"later": 10, "again": 8})) == []
 
 
-TOLD = {"files": [["v0", "n1", "s0", "id", 2]], "secret_names": {"id": "s0"}}
+STORE = {"files": [["v0", "n1", "s0", "id", 2]], "secret_names": {"id": "s0"}}
 PLACES = {("n1", "v0", "s0"): "b", ("n2", "v0", "s0"): ""}
 
 
-def test_agents_that_have_what_the_records_want_have_converged() -> None:
-    assert differences(desired_files(TOLD), PLACES, VALUES) == []
+def test_convergence_check_accepts_files_that_match_the_store() -> None:
+    assert compare_files(list_desired_files(STORE), PLACES, VALUES) == []
 
 
 @pytest.mark.parametrize(
@@ -139,29 +141,32 @@ def test_agents_that_have_what_the_records_want_have_converged() -> None:
         ("n2", "b", "should be gone"),
     ],
 )
-def test_what_differs_from_the_records_is_found(place: str, mark: str, word: str) -> None:
+def test_convergence_check_reports_wrong_missing_or_unwanted_file(place: str, mark: str, word: str):
     found = PLACES | {(place, "v0", "s0"): mark}
-    (wrong,) = differences(desired_files(TOLD), found, VALUES)
+    (wrong,) = compare_files(list_desired_files(STORE), found, VALUES)
     assert word in wrong
 
 
-def waits(node_id: str = "n1", *, acked: int = 0, dropped: int = 0, failed: int = 0) -> list[str]:
+def check_receipt(
+    node_id: str = "n1", *, acked: int = 0, dropped: int = 0, failed: int = 0
+) -> list[str]:
     receipt = ["id", 2, node_id, "v0", ["key"], bool(acked), bool(dropped), bool(failed)]
     nodes = {"n1": "agent-1", "n2": "agent-2"}
-    told = {"nodes": nodes, "evicted": ["n2"], "secret_names": {"id": "s0"}, "receipts": [receipt]}
-    return waiting_faults(told)
+    store = {"nodes": nodes, "evicted": ["n2"], "secret_names": {"id": "s0"}, "receipts": [receipt]}
+    return check_acknowledgements(store)
 
 
-def test_a_receipt_that_waits_for_ever_is_found() -> None:
-    assert waits() == ["agent-1 said nothing of version 2 of s0 for v0"]
+def test_receipt_check_reports_delivery_that_node_never_acknowledged() -> None:
+    assert check_receipt() == ["agent-1 said nothing of version 2 of s0 for v0"]
 
 
-def test_a_receipt_passes_if_its_node_responded_or_is_gone() -> None:
-    assert waits(acked=1) == waits(dropped=1) == waits(failed=1) == []
-    assert waits("n2") == waits("n3") == []
+def test_receipt_check_passes_if_node_responded_or_left_the_cluster() -> None:
+    assert check_receipt(acked=1) == check_receipt(dropped=1) == check_receipt(failed=1) == []
+    assert check_receipt("n2") == check_receipt("n3") == []
 
 
-def test_members_that_differ_are_found() -> None:
+def test_replica_check_reports_etcd_members_with_different_data() -> None:
     same = {"k": "1/x"}
-    assert replica_faults({"m1": same, "m2": dict(same)}) == []
-    assert replica_faults({"m1": same, "m2": {"k": "1/y"}, "m3": {}}) != []
+    assert check_replicas({"m1": same, "m2": dict(same)}) == []
+    assert check_replicas({"m1": same, "m2": {"k": "1/y"}}) != []
+    assert check_replicas({"m1": same, "m3": {}}) != []

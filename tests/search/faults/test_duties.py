@@ -2,43 +2,51 @@
 
 from collections.abc import Sequence
 
-from tests.search.faults.duties import AUDIT_RECORD, DUTY, duty_faults, of_records, terms
+from tests.search.faults.duties import (
+    AUDIT_RECORD,
+    DUTY,
+    check_duties,
+    count_elections,
+    filter_record_changes,
+)
 from tests.search.faults.entitlements import Event
 
 NAMES = {"i1": "m1", "i2": "m2"}
 
 
-def held(revision: int, manager_id: str) -> Event:
+def elect(revision: int, manager_id: str) -> Event:
     body = {"holder": manager_id} if manager_id else None
     return (revision, 0.0, [(DUTY, DUTY, body)])
 
 
-def did(revision: int, manager_id: str) -> Event:
+def run_duty(revision: int, manager_id: str) -> Event:
     body = {"manager_id": manager_id, "actions": ["rollout.update"]}
     return (revision, 0.0, [(AUDIT_RECORD, f"audit/{manager_id}/1", body)])
 
 
-def judged(events: Sequence[Event]) -> list[str]:
-    return list(duty_faults(events, NAMES))
+def check_events(events: Sequence[Event]) -> list[str]:
+    return list(check_duties(events, NAMES))
 
 
-def test_each_holder_may_act_in_its_term() -> None:
-    events = [held(1, "i1"), did(2, "i1"), held(3, ""), held(4, "i2"), did(5, "i2")]
-    assert judged(events) == []
-    assert terms(events) == 2
+def test_duty_check_accepts_writes_by_the_elected_manager() -> None:
+    events = [elect(1, "i1"), run_duty(2, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i2")]
+    assert check_events(events) == []
+    assert count_elections(events) == 2
 
 
-def test_a_holder_that_acts_after_its_term_is_found() -> None:
-    (fault,) = judged([held(1, "i1"), held(3, ""), held(4, "i2"), did(5, "i1")])
+def test_duty_check_reports_write_by_a_formerly_elected_manager() -> None:
+    (fault,) = check_events([elect(1, "i1"), elect(3, ""), elect(4, "i2"), run_duty(5, "i1")])
     assert "m1 did rollout.update, and m2 held the duty" in fault
 
 
-def test_a_holder_that_acts_while_nobody_holds_the_duty_is_found() -> None:
-    (fault,) = judged([held(1, "i1"), held(3, ""), did(4, "i1"), held(5, "i1"), did(6, "i1")])
+def test_duty_check_reports_write_while_no_manager_is_elected() -> None:
+    (fault,) = check_events(
+        [elect(1, "i1"), elect(3, ""), run_duty(4, "i1"), elect(5, "i1"), run_duty(6, "i1")]
+    )
     assert fault == "revision 4: m1 did rollout.update, and nobody held the duty"
 
 
-def test_records_are_told_without_the_duty() -> None:
+def test_filter_record_changes_drops_election_events() -> None:
     node = ("node", "n", {"id": "n"})
     both: Event = (7, 1.0, [node, (DUTY, DUTY, None)])
-    assert of_records([both, held(8, "i1")]) == [(7, 1.0, [node]), (8, 1.0 - 1.0, [])]
+    assert filter_record_changes([both, elect(8, "i1")]) == [(7, 1.0, [node]), (8, 0.0, [])]

@@ -24,7 +24,7 @@ address = free_address()
 settings = member_settings(base, PeerCa(), need_etcd(), "m1", address)
 log = LogDisk(settings.data_dir / "member" / "wal", base / "log.img")
 
-async def begun():
+async def start_etcd():
     member = await start_member(settings, {"m1": address})
     await wait_until_serving(member.engine)
     return member
@@ -34,9 +34,9 @@ async def write(engine, key):
     return isinstance(outcome, Committed)
 
 async def main():
-    await (await begun()).end()
+    await (await start_etcd()).end()
     log.move_out()
-    member = await begun()
+    member = await start_etcd()
     assert await write(member.engine, b"before"), "it writes onto the device"
     broken = member.member.pid
     log.disk.cut_power()
@@ -45,7 +45,7 @@ async def main():
     assert member.member.pid != broken, "the engine goes on without its log"
     await member.end()
     log.move_back()
-    member = await begun()
+    member = await start_etcd()
     found = [(await member.engine.read(key)) is not None for key in (b"before", b"after")]
     await member.end()
     assert found == [True, False], found
@@ -55,7 +55,7 @@ asyncio.run(main())
 
 
 @pytest.mark.needs_root
-def test_an_engine_ends_with_its_log_and_comes_back_with_what_was_durable(tmp_path: Path) -> None:
+def test_etcd_exits_on_wal_failure_and_restarts_with_only_acknowledged_writes(tmp_path: Path):
     need_etcd()
     require_mounting()
     done = run_in_private_mounts(MEMBER, str(tmp_path))

@@ -12,14 +12,14 @@ from tests.search.faults.mutant_runs import (
     RunOptions,
     Trials,
     Weight,
+    classify_violation,
     load,
     record,
-    weight,
 )
 
 FIRST, SECOND = (RunOptions(seed, 0.75, "kill-one") for seed in (1, 2))
 PASSES = Run(0)
-RESTLESS = Run(1, ("it does not come to rest: m3 serves",))
+NEVER_IDLE = Run(1, ("it does not come to rest: m3 serves",))
 PROMISE = Run(1, ("it does not come to rest: m3 serves", "secret:s0 is not linearizable; so:"))
 BROKEN = Run(
     1,
@@ -27,7 +27,7 @@ BROKEN = Run(
 )
 
 
-class Planned:
+class FakeRunner:
     """A fake runner that returns predefined results and records its calls."""
 
     def __init__(self, ends: dict[tuple[str, RunOptions], Run]) -> None:
@@ -43,29 +43,31 @@ class Planned:
     ("bug", "control", "found"),
     [
         (PROMISE, PASSES, True),
-        (PROMISE, RESTLESS, True),
+        (PROMISE, NEVER_IDLE, True),
         (PROMISE, PROMISE, False),
         (PROMISE, BROKEN, False),
         (PROMISE, Run(2), False),
-        (RESTLESS, PASSES, True),
-        (RESTLESS, RESTLESS, False),
-        (RESTLESS, PROMISE, False),
+        (NEVER_IDLE, PASSES, True),
+        (NEVER_IDLE, NEVER_IDLE, False),
+        (NEVER_IDLE, PROMISE, False),
         (BROKEN, PASSES, False),
         (Run(1), PASSES, False),
         (PASSES, PASSES, False),
     ],
 )
-def test_a_bug_counts_beside_a_control_that_has_it_not(bug: Run, control: Run, found: bool) -> None:
-    planned = Planned({("bug", FIRST): bug, ("", FIRST): control})
-    result = Trials(planned, "c0ffee1").result("bug", [FIRST])
+def test_planted_bug_is_found_only_if_control_run_does_not_explain_failure(
+    bug: Run, control: Run, found: bool
+):
+    planned = FakeRunner({("bug", FIRST): bug, ("", FIRST): control})
+    result = Trials(planned, "c0ffee1").try_bug("bug", [FIRST])
     assert result.found is found
     assert ("found" in result.describe()) is found
     assert result.to_json()["found"] is found
 
 
-def test_what_names_a_promise_is_told_first() -> None:
-    planned = Planned({("bug", FIRST): PROMISE, ("", FIRST): PASSES})
-    result = Trials(planned, "c0ffee1").result("bug", [FIRST])
+def test_result_shows_broken_guarantee_rather_than_convergence_timeout() -> None:
+    planned = FakeRunner({("bug", FIRST): PROMISE, ("", FIRST): PASSES})
+    result = Trials(planned, "c0ffee1").try_bug("bug", [FIRST])
     assert result.violation == "secret:s0 is not linearizable; so:"
     assert result.violations == 2
     assert result.weight is Weight.PROMISE
@@ -74,43 +76,43 @@ def test_what_names_a_promise_is_told_first() -> None:
     assert "control passed" in result.describe()
 
 
-def test_a_second_seed_is_tried_until_one_counts() -> None:
-    ends = {("bug", FIRST): RESTLESS, ("", FIRST): RESTLESS}
-    ends |= {("bug", SECOND): RESTLESS, ("", SECOND): PASSES}
-    result = Trials(Planned(ends), "c0ffee1").result("bug", [FIRST, SECOND])
+def test_next_seed_is_tried_if_first_seed_does_not_find_the_planted_bug() -> None:
+    ends = {("bug", FIRST): NEVER_IDLE, ("", FIRST): NEVER_IDLE}
+    ends |= {("bug", SECOND): NEVER_IDLE, ("", SECOND): PASSES}
+    result = Trials(FakeRunner(ends), "c0ffee1").try_bug("bug", [FIRST, SECOND])
     assert result.found
     assert "--seed 2" in result.options
 
 
-def test_a_control_runs_once_for_its_options_and_only_where_it_is_asked_for() -> None:
+def test_control_run_starts_only_after_a_failure_and_is_cached() -> None:
     names = ("one", "two", "three")
     ends = {(name, FIRST): PROMISE for name in names} | {
         ("", FIRST): PASSES,
         ("none", FIRST): PASSES,
     }
-    planned = Planned(ends)
+    planned = FakeRunner(ends)
     trials = Trials(planned, "c0ffee1")
-    assert not trials.result("none", [FIRST]).found
+    assert not trials.try_bug("none", [FIRST]).found
     assert ("", FIRST) not in planned.runs
-    assert all(trials.result(name, [FIRST]).found for name in names)
+    assert all(trials.try_bug(name, [FIRST]).found for name in names)
     assert planned.runs.count(("", FIRST)) == 1
 
 
-def test_a_run_is_read_from_what_it_prints() -> None:
+def test_violations_are_parsed_from_run_output_and_classified() -> None:
     printed = "built\n\nVIOLATION a is not linearizable; so:\n  read 1\n\nVIOLATION b's store: no\n"
     assert Run.of(1, printed).violations == ("a is not linearizable; so:", "b's store: no")
-    assert weight("m1 is not ready: it waits") is Weight.UNREST
-    assert weight("not converged: n1 lacks a file") is Weight.UNREST
+    assert classify_violation("m1 is not ready: it waits") is Weight.UNREST
+    assert classify_violation("not converged: n1 lacks a file") is Weight.UNREST
 
 
-def test_results_of_a_commit_are_recorded_and_a_miss_replaces_a_find(
+def test_recording_refuses_uncommitted_code_and_overwrites_earlier_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recorded = tmp_path / "mutants.json"
     recorded.write_text(json.dumps({"old": {"violation": "before", "options": "--seed 2"}}))
     monkeypatch.setattr(mutant_runs, "RECORDED", recorded)
-    good = Trials(Planned({("bug", FIRST): PROMISE, ("", FIRST): PASSES}), "c0ffee1")
-    result = good.result("bug", [FIRST]).to_json()
+    good = Trials(FakeRunner({("bug", FIRST): PROMISE, ("", FIRST): PASSES}), "c0ffee1")
+    result = good.try_bug("bug", [FIRST]).to_json()
     (tmp_path / "bad.json").write_text(
         json.dumps({"bug": result | {"commit": "c0ffee1 with changes"}})
     )
@@ -120,7 +122,9 @@ def test_results_of_a_commit_are_recorded_and_a_miss_replaces_a_find(
     (tmp_path / "good.json").write_text(json.dumps({"bug": result}))
     record(tmp_path / "good.json")
     assert set(load()) == {"old", "bug"}
-    missed = Trials(Planned({("bug", FIRST): PASSES}), "c0ffee2").result("bug", [FIRST]).to_json()
+    missed = (
+        Trials(FakeRunner({("bug", FIRST): PASSES}), "c0ffee2").try_bug("bug", [FIRST]).to_json()
+    )
     (tmp_path / "missed.json").write_text(json.dumps({"bug": missed}))
     record(tmp_path / "missed.json")
     assert load()["bug"]["found"] is False

@@ -14,7 +14,7 @@ from tests.search.faults.observer import Observer, read_in_place
 OLD, NEW = b"old", b"new"
 
 
-class Set:
+class SecretFiles:
     """A service's set of secret files, written by the agent's real code. It has just one file."""
 
     def __init__(self, root: Path) -> None:
@@ -45,23 +45,22 @@ class Set:
 
 
 @pytest.fixture
-def published(tmp_path: Path) -> Iterator[Set]:
+def published(tmp_path: Path) -> Iterator[SecretFiles]:
     """A directory with one secret file, which contains `OLD`."""
-    file_set = Set(tmp_path)
+    file_set = SecretFiles(tmp_path)
     yield file_set
     os.close(file_set.directory)
 
 
-def test_a_file_that_is_wiped_while_it_is_read_is_gone(published: Set) -> None:
-    """A file that is wiped during a read is reported as missing, not as empty."""
+def test_file_wiped_during_read_is_reported_as_missing_not_empty(published: SecretFiles) -> None:
     assert published.read_while(published.generations.clear)() == b""
     published.publish(OLD)
     wiped = published.read_while(published.generations.clear)
     assert read_in_place(published.place, wiped) is None
 
 
-def test_the_next_value_is_read_when_the_old_one_is_dropped_under_the_reader(
-    published: Set,
+def test_file_replaced_during_read_yields_the_new_value(
+    published: SecretFiles,
 ) -> None:
     def replace() -> None:
         published.publish(NEW)
@@ -70,7 +69,9 @@ def test_the_next_value_is_read_when_the_old_one_is_dropped_under_the_reader(
     assert read_in_place(published.place, published.read_while(replace)) == NEW
 
 
-def test_a_file_that_is_torn_where_it_is_stays_torn(published: Set) -> None:
+def test_file_truncated_in_place_during_read_yields_the_partial_value(
+    published: SecretFiles,
+) -> None:
     def tear() -> None:
         published.place.chmod(0o600)
         published.place.write_bytes(b"ol")
@@ -78,13 +79,13 @@ def test_a_file_that_is_torn_where_it_is_stays_torn(published: Set) -> None:
     assert read_in_place(published.place, published.read_while(tear)) == b"ol"
 
 
-def test_nothing_is_read_where_nothing_is(published: Set) -> None:
+def test_reading_a_missing_file_returns_none(published: SecretFiles) -> None:
     published.generations.clear()
     assert read_in_place(published.place, published.read_while()) is None
 
 
 @pytest.mark.parametrize("lost", ["key", "."], ids=["file", "directory"])
-def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path, lost):
+def test_observer_records_removal_between_polls_but_none_for_atomic_rename(tmp_path, lost):
     agent = AgentProcess("n1", tmp_path, {})
     mount = agent.mount("web")
     observer = Observer([agent], [("web", "key")])
@@ -93,7 +94,7 @@ def test_a_gap_between_two_looks_is_seen_and_a_rotation_is_no_gap(tmp_path, lost
         mount.mkdir(parents=True, exist_ok=True)
         (mount / "next").write_text(f"{mark}\nvalue\nend")
         (mount / "next").rename(mount / "key")
-        observer.look_at_all()
+        observer.poll_files()
 
     publish("first")
     publish("second")

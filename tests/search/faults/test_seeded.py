@@ -24,7 +24,7 @@ TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 
 
 @pytest.mark.needs_root
-def test_everything_holds_under_faults(tmp_path):
+def test_short_fault_injection_run_violates_no_guarantee(tmp_path):
     need_etcd()
     need_faketime()
     argv = [sys.executable, "-m", "tests.search.faults", "--managers", "3", "--clients", "3"]
@@ -35,10 +35,10 @@ def test_everything_holds_under_faults(tmp_path):
     counts = json.loads((tmp_path / "latest.json").read_text())
     assert counts["faults"].keys() == FAULTS
     assert counts["maintenance"].keys() >= {"backup-whole", *TASKS - {"backup"}}
-    # The cluster felt the faults.
+    # The faults had a visible effect.
     assert counts["resent"] > 0
     assert counts["duty_terms"] > 1
-    # How much it does meanwhile depends on the machine; the judges must have seen something.
+    # Throughput depends on the machine, so require only that the checks had some data.
     assert counts["outcomes"]["ok"] > 50
     assert counts["probe_deliveries"] > 5
     assert counts["revisions_judged"] > 20

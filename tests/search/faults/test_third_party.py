@@ -1,4 +1,4 @@
-"""Tests that the fake third party's hook is idempotent, and that `party_faults` finds errors."""
+"""The fake third party's hook is idempotent, and `check_credentials` finds errors."""
 
 import base64
 import hashlib
@@ -11,13 +11,13 @@ from tests.search.faults.third_party import (
     REFUSED,
     Call,
     Issued,
-    calls,
-    digest_of,
-    party_faults,
+    check_credentials,
+    hash_credential,
+    load_hook_calls,
     set_up,
 )
 
-OLD, NEW = digest_of(b"old"), digest_of(b"new")
+OLD, NEW = hash_credential(b"old"), hash_credential(b"new")
 
 
 def call_hook(base: Path, operation: str, action: str) -> bool:
@@ -46,52 +46,51 @@ def find_accepted_operation(base: Path) -> str:
     )
 
 
-def test_the_hook_carries_an_operation_out_once(tmp_path: Path) -> None:
-    """After `retire`, further hook calls with the same operation id have no effect."""
+def test_fake_hook_ignores_further_calls_for_an_operation_after_retire(tmp_path: Path) -> None:
     set_up(tmp_path)
     operation = find_accepted_operation(tmp_path)
-    assert set(calls(tmp_path)[-1].accepted) == {OLD, NEW}
+    assert set(load_hook_calls(tmp_path)[-1].accepted) == {OLD, NEW}
     for action in ("retire", "prepare", "retire", "rollback"):
         assert call_hook(tmp_path, operation, action)
-        assert calls(tmp_path)[-1].accepted == (NEW,)
+        assert load_hook_calls(tmp_path)[-1].accepted == (NEW,)
 
 
-def test_the_hook_takes_an_operation_back(tmp_path: Path) -> None:
+def test_fake_hook_ignores_prepare_after_rollback(tmp_path: Path) -> None:
     """The hook's `rollback` action succeeds even if `prepare` was never called."""
     set_up(tmp_path)
     assert call_hook(tmp_path, "unprepared", "rollback")
     assert call_hook(tmp_path, "unprepared", "prepare")
-    assert calls(tmp_path)[-1].accepted == (OLD,)
+    assert load_hook_calls(tmp_path)[-1].accepted == (OLD,)
 
 
-def test_a_refused_operation_leaves_the_old_credential(tmp_path: Path) -> None:
+def test_fake_hook_keeps_old_credential_if_it_refuses_prepare(tmp_path: Path) -> None:
     """The old credential stays valid even if the very first operation is refused."""
     set_up(tmp_path)
     names = (f"operation-{number}" for number in range(1000))
     drawn = ((name, hashlib.sha256(f"{name}prepare".encode()).digest()[0]) for name in names)
     refused = next(name for name, first in drawn if first < REFUSED)
     assert not call_hook(tmp_path, refused, "prepare")
-    assert {logged.accepted for logged in calls(tmp_path)} == {(OLD,)}
+    assert {logged.accepted for logged in load_hook_calls(tmp_path)} == {(OLD,)}
 
 
-def call(at: float, action: str, *accepted: str, version: int = 2) -> Call:
+def build_call(at: float, action: str, *accepted: str, version: int = 2) -> Call:
     return Call(at, "operation", action, version, yes=True, again=False, accepted=accepted)
 
 
-CALLS = [call(1, "prepare", NEW, OLD), call(5, "retire", NEW)]
+CALLS = [build_call(1, "prepare", NEW, OLD), build_call(5, "retire", NEW)]
 
 
-def test_what_is_accepted_when_it_is_issued_passes() -> None:
+def test_credential_check_accepts_credentials_valid_when_issued() -> None:
     issued = [Issued(2, 3, OLD), Issued(4, 6, OLD), Issued(6, 7, NEW), Issued(0, 1, OLD)]
-    assert list(party_faults(CALLS, issued, [(2, 1.5)])) == []
+    assert list(check_credentials(CALLS, issued, [(2, 1.5)])) == []
 
 
-def test_what_is_issued_and_not_accepted_is_found() -> None:
-    (fault,) = party_faults(CALLS, [Issued(6, 7, OLD)], [])
+def test_credential_check_reports_credential_issued_after_its_retirement() -> None:
+    (fault,) = check_credentials(CALLS, [Issued(6, 7, OLD)], [])
     assert "was accepted at no moment" in fault
 
 
-def test_a_version_that_is_primary_before_it_is_prepared_is_found() -> None:
+def test_version_made_primary_before_the_hook_prepared_it_is_reported() -> None:
     for pushed in ((2, 0.5), (3, 9.0)):
-        (fault,) = party_faults(CALLS, [], [pushed])
+        (fault,) = check_credentials(CALLS, [], [pushed])
         assert "was not prepared" in fault

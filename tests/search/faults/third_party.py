@@ -21,7 +21,7 @@ from typing import Final
 HOOK: Final = "party"
 """Name of the hook."""
 _PROGRAM: Final = '''#!{python} -I
-"""Carries a call out as often as it comes."""
+"""An idempotent hook that changes the fake third party's credentials."""
 import base64, fcntl, hashlib, json, os, sys, time
 
 BASE = {base!r}
@@ -99,7 +99,7 @@ class Issued:
     digest: str
 
 
-def digest_of(value: bytes) -> str:
+def hash_credential(value: bytes) -> str:
     """Return the short SHA-256 digest that identifies a credential in the third party's files."""
     return hashlib.sha256(value).hexdigest()[:16]
 
@@ -118,7 +118,7 @@ def set_up(base: Path) -> Path:
     return hooks
 
 
-def calls(base: Path) -> list[Call]:
+def load_hook_calls(base: Path) -> list[Call]:
     """Return all hook calls in the log of the fake third party under `base`."""
     log = base / "party" / "log"
     if not log.exists():
@@ -130,7 +130,7 @@ def calls(base: Path) -> list[Call]:
     ]
 
 
-def party_faults(
+def check_credentials(
     hook_calls: Sequence[Call], issued: Iterable[Issued], pushed: Iterable[tuple[int, float]]
 ) -> Iterator[str]:
     """Check that the cluster only handed out credentials that the third party accepted.
@@ -150,7 +150,7 @@ def party_faults(
             yield f"version {version} is primary, and the third party was not prepared for it"
     for credential in issued:
         if not hook_calls or credential.start < hook_calls[0].at:
-            continue  # nothing is known of what it accepted before its first call
+            continue  # the accepted credentials are unknown before the first hook call
         if not any(
             credential.digest in accepted
             for accepted in _accepted_between(hook_calls, credential.start, credential.end)

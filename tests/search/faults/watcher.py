@@ -31,14 +31,14 @@ from strongroom.cluster.protocol.errors import ClusterError, Compacted
 OTHER_CAMPAIGNS: Final = (ALIVE_PREFIX.encode(), MEMBERSHIP_DUTY.encode())
 
 
-class Sealed:
+class SealedLog:
     """A log of the changes in etcd, with their encrypted values and one line per revision."""
 
     def __init__(self, output: TextIO) -> None:
         self._output = output
         self._seen: set[int] = set()
 
-    def take(self, batch: WatchBatch) -> None:
+    def append_batch(self, batch: WatchBatch) -> None:
         """Append one revision's changes to the log, unless that revision is already logged."""
         if batch.revision in self._seen:
             return
@@ -48,7 +48,7 @@ class Sealed:
         self._output.flush()
 
 
-async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> None:
+async def follow(name: str, socket: Path, output: TextIO, sealed: SealedLog) -> None:
     """Watch the etcd member at `socket` forever, and log each revision's changes.
 
     `output` gets the digests of the values, labelled with the manager's `name`. `sealed` gets the
@@ -67,7 +67,7 @@ async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> Non
                 line = [time.monotonic(), name, segment, batch.revision, changes]
                 output.write(json.dumps(line) + "\n")
                 output.flush()
-                sealed.take(batch)
+                sealed.append_batch(batch)
         except Compacted as error:
             segment, revision = segment + 1, error.revision + 1
         except ClusterError:
@@ -90,7 +90,7 @@ def _value(change: Change) -> str | None:
 
 async def _main(output: Path, sealed: Path, sockets: list[str]) -> None:
     with output.open("w") as lines, sealed.open("w") as values:
-        once = Sealed(values)
+        once = SealedLog(values)
         async with asyncio.TaskGroup() as group:
             for word in sockets:
                 name, _, socket = word.partition("=")

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from tests.harness.clusters.issuing import IssueCaller
 from tests.harness.clusters.running import Credential, node_id_of
-from tests.search.faults.client import ApiResponse, Client, Newest, UnresolvedWrite
+from tests.search.faults.client import ApiResponse, Client, NewestRevision, UnresolvedWrite
 from tests.search.faults.cluster import FaultCluster
 from tests.search.faults.history import History, Operation
 
@@ -50,7 +50,7 @@ The wait is generous, because an unfinished operation would be missing from the 
 """
 
 
-def key_of(kind: str, name: str) -> str:
+def build_key(kind: str, name: str) -> str:
     """Return the string that identifies an object in the history, such as "secret:s0"."""
     return f"{kind}:{name}"
 
@@ -65,7 +65,7 @@ class Workload:
     first_version: int = 1
     """The lowest version number that a secret's rotation can create; higher after a restore."""
     history: History = field(default_factory=History)
-    newest: Newest = field(default_factory=Newest)
+    newest: NewestRevision = field(default_factory=NewestRevision)
     began: float = field(default_factory=time.monotonic)
     values: dict[str, tuple[str, int | None]] = field(default_factory=dict)
     """Maps the unique first line of each written value to (secret name, version).
@@ -130,7 +130,7 @@ class Workload:
         """Stop the clients, and wait for their current operations."""
         self._stop.set()
         for thread in self._threads:
-            finish(thread, self.failures)
+            join_thread(thread, self.failures)
 
     def resolve(self, quiet_s: float) -> None:
         """Resend each write whose outcome is unknown, to find out whether it took effect.
@@ -221,7 +221,7 @@ class Workload:
             raise
 
 
-def finish(thread: threading.Thread, failures: list[str]) -> None:
+def join_thread(thread: threading.Thread, failures: list[str]) -> None:
     """Wait for a client's `thread` to end; after a timeout, append a message to `failures`."""
     thread.join(FINISHING_S)
     if thread.is_alive():
@@ -269,19 +269,23 @@ class Actions:
     def create_secret(self, name: str) -> None:
         """Create a secret."""
         mark, value = self._value(name)
-        operation = Operation(0, "", key_of("secret", name), "create", mark)
-        response = self.client.run(operation, "POST", f"/v1/secrets?name={name}", value, version_in)
+        operation = Operation(0, "", build_key("secret", name), "create", mark)
+        response = self.client.run(
+            operation, "POST", f"/v1/secrets?name={name}", value, extract_version
+        )
         self._note_version(mark, name, response)
 
     def rotate(self, name: str) -> None:
         """Rotate a secret, sometimes with an overlap in which the previous version stays active."""
         mark, value = self._value(name)
         least = self.workload.first_version
-        operation = Operation(0, "", key_of("secret", name), "rotate", mark, least=least)
+        operation = Operation(0, "", build_key("secret", name), "rotate", mark, least=least)
         path = f"/v1/secrets/{name}/versions"
         if self.client.random.random() < OVERLAPPING:
             path += f"?overlap_s={self.client.random.uniform(0, 2):.1f}"
-        self._note_version(mark, name, self.client.run(operation, "POST", path, value, version_in))
+        self._note_version(
+            mark, name, self.client.run(operation, "POST", path, value, extract_version)
+        )
 
     def _note_version(self, mark: str, name: str, response: ApiResponse | None) -> None:
         if response is not None and response.status < 300:
@@ -289,12 +293,12 @@ class Actions:
 
     def read_secret(self, name: str) -> None:
         """Read a secret's newest version number."""
-        operation = Operation(0, "", key_of("secret", name), "read")
+        operation = Operation(0, "", build_key("secret", name), "read")
         self.client.run(operation, "GET", f"/v1/secrets/{name}", None, _newest_version)
 
     def roll_secret_back(self, name: str) -> None:
         """Roll a secret back to its previous primary version."""
-        operation = Operation(0, "", key_of("secret", name), "restore")
+        operation = Operation(0, "", build_key("secret", name), "restore")
         self.client.run(operation, "POST", f"/v1/secrets/{name}/rollback", {}, _restored_version)
 
     def churn_secret(self, name: str) -> None:
@@ -305,7 +309,7 @@ class Actions:
         elif draw < 0.7:
             self.rotate(name)
         else:
-            operation = Operation(0, "", key_of("secret", name), "remove")
+            operation = Operation(0, "", build_key("secret", name), "remove")
             self.client.run(operation, "DELETE", f"/v1/secrets/{name}")
 
     def issue_any(self) -> None:
@@ -318,19 +322,19 @@ class Actions:
         The node does not necessarily run `service`.
         """
         agent = self.client.random.choice(self.workload.cluster.agents)
-        secret = self.client.random.choice(references_of(service))
-        operation = Operation(0, "", key_of("secret", secret), "issue", agent.name)
+        secret = self.client.random.choice(list_references(service))
+        operation = Operation(0, "", build_key("secret", secret), "issue", agent.name)
         node = replace_context(self.client, self.workload, agent.name)
-        asking = self.workload.issue_caller(agent.name)
-        node.run(operation, "POST", "/v1/issue", asking.body(service, secret), _issued_to(asking))
+        caller = self.workload.issue_caller(agent.name)
+        node.run(operation, "POST", "/v1/issue", caller.body(service, secret), _issued_to(caller))
 
     # --- services ---
 
     def create_service(self, name: str) -> None:
         """Create a service."""
         tag = self._tag()
-        operation = Operation(0, "", key_of("service", name), "create", tag)
-        self.client.run(operation, "POST", "/v1/services", draft(name, tag), _created_service)
+        operation = Operation(0, "", build_key("service", name), "create", tag)
+        self.client.run(operation, "POST", "/v1/services", build_draft(name, tag), _created_service)
 
     def update_service(self, name: str) -> None:
         """Change a service's `tag` label, usually with a compare-and-set on the spec number."""
@@ -339,18 +343,18 @@ class Actions:
         if response is not None and response.status == 200 and self.client.random.random() < 0.8:
             expected = int(response.body["spec_number"])
         tag = self._tag()
-        operation = Operation(0, "", key_of("service", name), "update", tag, expected)
-        body = {"spec": draft(name, tag), "expected_spec_number": expected}
+        operation = Operation(0, "", build_key("service", name), "update", tag, expected)
+        body = {"spec": build_draft(name, tag), "expected_spec_number": expected}
         self.client.run(operation, "PUT", f"/v1/services/{name}", body, _spec_number)
 
     def roll_back(self, name: str) -> None:
         """Roll a service back to its previous spec."""
-        operation = Operation(0, "", key_of("service", name), "rollback")
+        operation = Operation(0, "", build_key("service", name), "rollback")
         self.client.run(operation, "POST", f"/v1/services/{name}/rollback", {}, _spec_number)
 
     def read_service(self, name: str) -> ApiResponse | None:
         """Read a service."""
-        operation = Operation(0, "", key_of("service", name), "read")
+        operation = Operation(0, "", build_key("service", name), "read")
         return self.client.run(operation, "GET", f"/v1/services/{name}", None, _service)
 
     def churn_service(self, name: str) -> None:
@@ -358,7 +362,7 @@ class Actions:
         if self.client.random.random() < 0.5:
             self.create_service(name)
         else:
-            operation = Operation(0, "", key_of("service", name), "remove")
+            operation = Operation(0, "", build_key("service", name), "remove")
             self.client.run(operation, "DELETE", f"/v1/services/{name}")
 
     # --- nodes ---
@@ -366,25 +370,25 @@ class Actions:
     def label_node(self, name: str) -> None:
         """Write a node's label."""
         tag = self._tag()
-        operation = Operation(0, "", key_of("node", name), "assign", tag)
+        operation = Operation(0, "", build_key("node", name), "assign", tag)
         self.client.run(operation, "PATCH", f"/v1/nodes/{name}", {"add_labels": {"tag": tag}})
 
     def read_node(self, name: str) -> None:
         """Read a node's label."""
-        operation = Operation(0, "", key_of("node", name), "read")
+        operation = Operation(0, "", build_key("node", name), "read")
         self.client.run(operation, "GET", f"/v1/nodes/{name}", None, _label)
 
     def drain_node(self, name: str) -> None:
         """Drain or activate a node, at random."""
         state = self.client.random.choice(["drain", "active", "active"])
-        operation = Operation(0, "", key_of("availability", name), "assign", state)
+        operation = Operation(0, "", build_key("availability", name), "assign", state)
         self.client.run(operation, "PATCH", f"/v1/nodes/{name}", {"availability": state})
 
     def _tag(self) -> str:
         return f"t{self.client.random.randbytes(6).hex()}"
 
 
-def references_of(service: str) -> tuple[str, ...]:
+def list_references(service: str) -> tuple[str, ...]:
     """Return the secrets of a service."""
     number = int(service[1:])
     if service == LEASED:
@@ -392,13 +396,13 @@ def references_of(service: str) -> tuple[str, ...]:
     return (CHAIN_SECRETS[number], CHAIN_SECRETS[(number + 1) % len(CHAIN_SECRETS)])
 
 
-def targets_of(service: str) -> tuple[str, ...]:
+def list_targets(service: str) -> tuple[str, ...]:
     """Return the names of all secret files that `service` can receive."""
     both = (f"{BOTH}.previous",) if service == EVERYWHERE else ()
-    return (*references_of(service), *both)
+    return (*list_references(service), *both)
 
 
-def draft(name: str, tag: str) -> dict[str, Any]:
+def build_draft(name: str, tag: str) -> dict[str, Any]:
     """Return the spec for creating or updating the service `name`, with `tag` as a label."""
     placed: dict[str, Any] = {"replicas": 2}
     lease = {"on_lease_loss": "wipe", "lease_s": LEASE_S} if name == LEASED else {}
@@ -413,7 +417,7 @@ def draft(name: str, tag: str) -> dict[str, Any]:
         "labels": {"tag": tag},
         "references": [
             {"source": source, "previous": name == EVERYWHERE and source == BOTH, **lease}
-            for source in references_of(name)
+            for source in list_references(name)
         ],
         **placed,
     }
@@ -427,7 +431,7 @@ def replace_context(client: Client, workload: Workload, node: str) -> Client:
     return replace(client, context=lambda: workload.node_context(node))
 
 
-def mark_of(content: bytes) -> str:
+def extract_mark(content: bytes) -> str:
     """Return the first line of a value, which identifies it; empty if the value is truncated."""
     head, _, rest = content.partition(b"\n")
     return head.decode(errors="replace") if rest.endswith(b"\nend") else ""
@@ -437,7 +441,7 @@ def _result(number: int | None, value: str = "") -> Operation:
     return Operation(0, "", "", "read", result=number, value=value)
 
 
-def version_in(response: ApiResponse) -> Operation:
+def extract_version(response: ApiResponse) -> Operation:
     """Extract the new version number from the response to creating or rotating a secret.
 
     The number is returned in the `result` field of an `Operation`, as `Client.run` expects.
@@ -470,9 +474,9 @@ def _label(response: ApiResponse) -> Operation:
     return _result(0, response.body["labels"].get("tag", ""))
 
 
-def _issued_to(asking: IssueCaller) -> Callable[[ApiResponse], Operation]:
+def _issued_to(caller: IssueCaller) -> Callable[[ApiResponse], Operation]:
     def issued(response: ApiResponse) -> Operation:
-        value = asking.opened(response.content, response.headers["strongroom-envelope"])
-        return _result(int(response.headers["strongroom-version"]), mark_of(value))
+        value = caller.opened(response.content, response.headers["strongroom-envelope"])
+        return _result(int(response.headers["strongroom-version"]), extract_mark(value))
 
     return issued

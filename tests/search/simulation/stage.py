@@ -163,7 +163,7 @@ class SimulatedStage(Stage):
         names = {row["id"]: row["name"] for row in self.call("GET", "/v1/managers")["managers"]}
         return names[held.value.decode()] if held else None
 
-    # What every stage does.
+    # The methods of `Stage`.
 
     def join(self, node: str) -> None:
         self._complete(self._cluster.stop_agent(node))

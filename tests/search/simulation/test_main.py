@@ -8,7 +8,7 @@ from tests.harness.security.planted import ROOT
 from tests.search.stories import again, promises
 
 
-def test_a_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
+def test_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
     steps = "fail_manager how=isolated; rotate_generated overlap=0s; repair_manager; evict; join"
     command = [sys.executable, "-m", "tests.search.simulation", "--seed", "1", "--replay", steps]
     runs = []
@@ -20,7 +20,9 @@ def test_a_replay_repeats_every_event_at_the_same_simulated_time(tmp_path):
     assert runs[0] == runs[1]
 
 
-def test_a_corrected_promise_judges_a_saved_story_again(tmp_path, monkeypatch, capsys):
+def test_saved_observations_pass_recheck_once_the_failing_check_is_removed(
+    tmp_path, monkeypatch, capsys
+):
     command = [sys.executable, "-m", "tests.search.simulation", "--output", tmp_path]
     command += ["--plant", "last-member-stays", "--replay", "toggle_member", "--patience", "2"]
     assert subprocess.run(command, cwd=ROOT, check=False).returncode == 1

@@ -77,7 +77,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     require(modelled.hook or modelled.period_s)
     _require_delivered(story, modelled)
     line = f"secret rotate {secret} --generate{_overlap_flag(overlap)}"
-    operator = _operator(modelled, by)
+    operator = _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled):
         return
     is_urgent, is_down = overlap == "0s", model.is_hook_down(modelled)
@@ -100,8 +100,8 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     if done.code == 0:
         _expect_replaced(story, modelled)
     elif is_behind_overlap and not is_urgent and modelled.value not in modelled.exposed:
-        said = done.stdout + done.stderr
-        expect("queued" in said and "--overlap 0s" in said, "queue-not-explained", said)
+        output = done.stdout + done.stderr
+        expect("queued" in output and "--overlap 0s" in output, "queue-not-explained", output)
 
 
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
@@ -121,7 +121,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
     typed = {"current": modelled.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
     typed = typed or f"typed-{story.next_number()}"
     line = f"secret rotate {secret}{_overlap_flag(overlap)}"
-    operator = "admin" if modelled.hook else _operator(modelled, by)
+    operator = "admin" if modelled.hook else _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled, stdin=typed):
         return
     if modelled.hook:
@@ -150,7 +150,7 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
     require(value)
     _require_delivered(story, modelled)
     line = f"secret rollback {secret} --to {number}"
-    operator = "admin" if modelled.hook else _operator(modelled, by)
+    operator = "admin" if modelled.hook else _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled):
         return
     if number in story.seen.secrets[secret].destroyed:
@@ -207,7 +207,7 @@ def prune(story: Story, secret: str, by: str) -> None:
     team).
     """
     modelled = story.model.secrets[secret]
-    line, operator = f"secret prune {secret} --keep 0 --format json", _operator(modelled, by)
+    line, operator = f"secret prune {secret} --keep 0 --format json", _choose_operator(modelled, by)
     if _is_denied(story, line, operator, modelled):
         return
     (result,) = json.loads(story.run(line, by=operator).stdout)
@@ -240,20 +240,20 @@ def _require_delivered(story: Story, secret: Secret) -> None:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
-def _is_overtaken(secret: Secret, said: str) -> bool:
+def _is_overtaken(secret: Secret, output: str) -> bool:
     """Return whether a command failed only because a queued rotation overtook it.
 
     A manual change to `secret` lets a queued rotation start. That rotation can replace the new
-    value while the command is still waiting for the nodes. `said` is the command's standard error.
+    value while the command is still waiting for the nodes. `output` is the command's stderr.
     """
-    return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
+    return bool(secret.queued or secret.requests) and "superseded by a newer change" in output
 
 
 def _overlap_flag(overlap: str) -> str:
     return "" if overlap == "default" else f" --overlap {overlap}"
 
 
-def _operator(secret: Secret, by: str) -> str:
+def _choose_operator(secret: Secret, by: str) -> str:
     (other,) = MEMBERS.keys() - {secret.team}
     return {"admin": "admin", "owner": MEMBERS[secret.team], "other": MEMBERS[other]}[by]
 
@@ -312,7 +312,7 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     require(existing is None or existing.references != {secret: number})
     require(model.nodes_of(Service(team, (node,), {secret: number})))
     operator = "admin" if by == "admin" else MEMBERS[team]
-    if existing:  # only an admin may change a service that has what its team may no longer use
+    if existing:  # only an admin may change a service with a secret that its team may not use
         used = [*existing.references, *existing.previous_references]
         require(all(model.allows(operator, "use", model.secrets[other].team) for other in used))
         line = f"service update {name}"
@@ -379,7 +379,7 @@ def evict(story: Story, node: str) -> None:
         had = model.had(node, secret)
         destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
         values, recognised = secret.values_of(had), secret.values_of(had - destroyed)
-        # Nothing is left of a destroyed value by which the managers could know it again.
+        # The managers cannot recognise a destroyed value if an operator stores it again.
         typed_again = (values - recognised) & secret.values_of(secret.versions.keys() - had)
         if done.code == 0 and secret.name not in listed:
             _expect_useless(model, seen, secret, values - typed_again)

@@ -122,7 +122,7 @@ def _wait_for_rotation(story: Story, role: str) -> bool:
         return row is None or (bool(waiting) and waiting <= awaited)
 
     wait_until(
-        is_finished_or_blocked, f"the {role} authority is replaced", ROTATION_S + story.patience_s
+        is_finished_or_blocked, f"the {role} authority is replaced", ROTATION_S + story.timeout_s
     )
     return stage.find_rotation(role) is None
 

@@ -13,7 +13,7 @@ from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import initial_model
 
 
-def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
+def observe(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
     """Return a fake observation of a newly set up cluster, modified by the arguments.
 
     Three arguments describe the secret "db". `db` lists its values, oldest first. `logins` lists
@@ -47,12 +47,12 @@ def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None,
     return replace(seen, **changes)
 
 
-def kinds(model, seen):
+def find_kinds(model, seen):
     return {violation.kind for violation in find_violations(model.follow(seen), seen)}
 
 
 def advance_model(model, seen):
-    assert kinds(model, seen) == set()
+    assert find_kinds(model, seen) == set()
     model = model.follow(seen)
     note_refused_passwords(model, seen)
     return model

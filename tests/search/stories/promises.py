@@ -51,7 +51,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
     ]
 
 
-def names(finding: str, name: str) -> bool:
+def mentions_name(finding: str, name: str) -> bool:
     """Return whether the status message `finding` contains `name` as a whole word."""
     return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", finding) is not None
 
@@ -66,7 +66,8 @@ def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
     `secret ls` shows this secret as failing.
     """
     if any(
-        names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
+        mentions_name(finding, secret.name) and re.search(subject, finding)
+        for finding in seen.findings
     ):
         return True
     counted = any("rotation" in finding and "secret ls" in finding for finding in seen.findings)
@@ -80,7 +81,7 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
         allowed[node, service, secret.name] = {value or "a new value"}
         if secret.name in model.services[service].with_previous:
             place = node, service, secret.name + PREVIOUS
-            allowed[place] = _previous_contents(model, secret, seen.now, seen.files.get(place))
+            allowed[place] = _list_previous_contents(model, secret, seen.now, seen.files.get(place))
     allowed = recovery_promises.allow_held_files(model, allowed)
     allowed = outage_promises.allow_held_files(model, allowed)
     for place in sorted(allowed.keys() | seen.files.keys()):
@@ -91,7 +92,7 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
             yield Violation(kind, f"{'/'.join(place)}: {content or 'no file'}, expected {wanted}")
 
 
-def _previous_contents(
+def _list_previous_contents(
     model: Model, secret: Secret, now: float, content: str | None
 ) -> set[str | None]:
     if secret.before is None:
@@ -153,8 +154,8 @@ def _check_revoked_pin(
     if is_stored_twice and seen.secrets[secret.name].must_rotate:
         return  # revoked under its other number, so this version is still reported as exposed
     for name, service in model.services.items():
-        said = f"service {name} pins version {number} of secret {secret.name},"
-        is_named = any(said in finding for finding in seen.findings)
+        expected = f"service {name} pins version {number} of secret {secret.name},"
+        is_named = any(expected in finding for finding in seen.findings)
         if service.references.get(secret.name) == number and not is_named:
             detail = f"Redis refuses the password of {name}, and status does not say so"
             yield Violation("revoked-pin-not-reported", detail)
@@ -250,6 +251,6 @@ def _check_services(model: Model, seen: Observation) -> Iterator[Violation]:
     for rejection in seen.distrust:
         yield Violation("certificate-rejected", rejection)
     for service in sorted(model.unhealthy_services if not model.awaited else ()):
-        if not any(names(finding, service) for finding in seen.findings):
+        if not any(mentions_name(finding, service) for finding in seen.findings):
             detail = f"the health check of {service} fails, and status does not name it"
             yield Violation("failing-service-not-named", detail)

@@ -56,8 +56,8 @@ def restore(story: Story, backup: str, key: str) -> None:
     model = copy.deepcopy(chosen.model)
     model.now, model.is_restored = lost.now, True
     model.removed_members |= lost.removed_members
-    model.keys = _keys_after_restore(story, chosen.model.keys, key)
-    held = _held_files(story, model, survivors)
+    model.keys = _predict_restored_keys(story, chosen.model.keys, key)
+    held = _list_held_files(story, model, survivors)
 
     stage.lose_managers()
     _forget_ended_overlaps(story, held)
@@ -98,7 +98,7 @@ def recover_quorum(story: Story) -> None:
     stage.join_managers(model.keys.unlock)
 
 
-def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
+def _predict_restored_keys(story: Story, in_backup: Keys, used: str) -> Keys:
     """Predict which unlock key and recovery key are valid after a restore.
 
     `in_backup` has the keys from the time of the backup. `used` says which key decrypts the backup.
@@ -119,7 +119,7 @@ def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
     return keys
 
 
-def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Place, HeldFile]:
+def _list_held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Place, HeldFile]:
     """Return the secret files that the nodes in `survivors` have just before a restore.
 
     A file is marked as lost if its version is missing from `restored`, the model of the backup.
@@ -215,7 +215,7 @@ def _evict_again(story: Story, node: str) -> None:
     story.stage.note(f"{node} joins again with an empty data directory")
     story.stage.join(node)
     story.model.nodes[node] = Node()
-    # No observation lies between the two, from which the model would learn that the task may move.
+    # The model observes nothing between eviction and join, so tell it that the task may move.
     placed = story.model.services[PLACED]
     placed.nodes = tuple(name for name in placed.nodes if name != node)
 

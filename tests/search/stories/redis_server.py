@@ -60,7 +60,7 @@ class RedisServer(Process):
         tried = list(by_digest.values())
         responses = self._send(*(f"AUTH {account} {password}" for password in tried))
         logins = zip(tried, responses, strict=False)
-        return frozenset({password for password, said in logins if said == "+OK"} | others)
+        return frozenset({password for password, reply in logins if reply == "+OK"} | others)
 
     def _send(self, *commands: str) -> list[str]:
         with socket.socket(socket.AF_UNIX) as connection:

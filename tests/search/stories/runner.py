@@ -23,7 +23,7 @@ from tests.search.stories.steps import Step, draw_steps, format_steps, parse_ste
 from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
-SHORT_PATIENCE_S: Final = 4.0
+SHORT_TIMEOUT_S: Final = 4.0
 """The reduced timeout for a kind of violation that this run has already reported.
 
 The test waits for each violation to go away. Waiting the full time for known failures would slow
@@ -75,7 +75,9 @@ class Runner:
         if options.replay is not None:
             outcome = self._play(parse_steps(options.replay), logs=options.output / "replay")
             _say("\n".join(outcome.transcript))
-            _say(_headline(outcome.violation) if outcome.violation else "every promise held")
+            _say(
+                _format_violation(outcome.violation) if outcome.violation else "every promise held"
+            )
             return int(outcome.violation is not None)
         stories = 0
         for seed in itertools.count(self._seed):
@@ -110,7 +112,7 @@ class Runner:
         lines = [format_steps(outcome.steps), outcome.kind, outcome.violation.detail]
         (logs / "steps.txt").write_text("\n".join([*lines, *outcome.transcript, ""]))
         if is_new:
-            _say(f"{_headline(outcome.violation)}\nlogs: {logs}")
+            _say(f"{_format_violation(outcome.violation)}\nlogs: {logs}")
             self._print_failure(seed, self._shrink(outcome))
 
     def _shrink(self, failed: Outcome) -> Outcome:
@@ -127,8 +129,8 @@ class Runner:
         shrink(failed.steps, replay, self._options.shrink)
         if best is failed or self._mode.repeats:
             return best
-        # On a busy machine, a difference that was about to end can outlast the short patience.
-        confirmed = self._play(best.steps, is_patient=True)
+        # On a busy machine, a temporary violation can outlast the short timeout.
+        confirmed = self._play(best.steps, uses_full_timeout=True)
         return confirmed if confirmed.kind == failed.kind else failed
 
     def _play(
@@ -137,13 +139,13 @@ class Runner:
         limit: int | None = None,
         logs: Path | None = None,
         *,
-        is_patient: bool = False,
+        uses_full_timeout: bool = False,
     ) -> Outcome:
         """Perform `steps` on a new cluster, and stop at the first violation.
 
         `limit` is the maximum number to take from `steps`. The cluster's logs are saved in the
-        directory `logs` after a violation, and always with `--replay`. `is_patient` turns off the
-        reduced timeout `SHORT_PATIENCE_S`.
+        directory `logs` after a violation, and always with `--replay`. `uses_full_timeout` turns
+        off the reduced timeout `SHORT_TIMEOUT_S`.
         """
         options = self._options
         with ExitStack() as stack:
@@ -159,8 +161,8 @@ class Runner:
             began_s = time.monotonic()
             try:
                 story.wait_until_stable()
-                if not (is_patient or self._mode.repeats):
-                    story.short_patience_s = dict.fromkeys(self._failures, SHORT_PATIENCE_S)
+                if not (uses_full_timeout or self._mode.repeats):
+                    story.short_timeouts_s = dict.fromkeys(self._failures, SHORT_TIMEOUT_S)
                 for step in steps:
                     _perform(story, step, outcome)
                     if len(outcome.steps) == limit:
@@ -224,7 +226,7 @@ def _perform(story: Story, step: Step, outcome: Outcome) -> None:
     story.wait_until_stable()
 
 
-def _headline(violation: Violation) -> str:
+def _format_violation(violation: Violation) -> str:
     return f"VIOLATION {violation.kind}: {violation.detail}"
 
 

@@ -1,4 +1,4 @@
-"""The *stage*: the test environment in which random operator actions run.
+"""Defines `Stage`, the test environment in which random operator actions run.
 
 It consists of managers, three agents, two teams, a Redis server and a command line.
 """
@@ -23,8 +23,7 @@ from tests.harness.clusters.running import (
     Credential,
 )
 from tests.search.faults.certificates import FILES as CERTIFICATE_FILES
-from tests.search.faults.certificates import CertificateSet, find_distrust
-from tests.search.faults.certificates import look as look_at_certificate
+from tests.search.faults.certificates import CertificateSet, find_distrust, read_certificate_set
 from tests.search.stories.model import (
     HOUR,
     MEMBERS,
@@ -173,7 +172,7 @@ class Stage(abc.ABC):
         done = self._shell.run("--context", by, *words, stdin=stdin.encode())
         self._credentials.pop(by, None)  # any command may renew it
         revisions = filter(None, (self._revision, self.contexts.seen(by).revision))
-        self._revision = max(revisions, key=_position, default="")
+        self._revision = max(revisions, key=_parse_revision, default="")
         pipe = f"printf {stdin} | " if stdin else ""
         context = "" if by == "admin" else f"--context {by} "
         code = f"  # exit {done.code}" if done.code else ""
@@ -275,27 +274,27 @@ class Stage(abc.ABC):
             admitted=frozenset(
                 name for name, credential in self.stolen.items() if self.is_admitted(credential)
             ),
-            secrets={row["name"]: _secret_report(row, rotations.get(row["name"])) for row in rows},
+            secrets={row["name"]: _build_report(row, rotations.get(row["name"])) for row in rows},
             findings=tuple(finding["why"] for finding in status["findings"]),
             ready_nodes=ready,
             placed=tuple(
                 task["node"] for task in tasks[PLACED] if task["desired_state"] == "running"
             ),
-            mounted=dict(_mounted_versions(tasks)),
-            lost=frozenset(_lost_files(lost)),
+            mounted=dict(_list_mounted_versions(tasks)),
+            lost=frozenset(_list_lost_files(lost)),
             distrust=(*missing, *find_distrust(certificates)),
         )
 
     def read_certificates(self) -> dict[str, CertificateSet]:
-        found = {node: look_at_certificate(self.secrets_directory(node) / "web") for node in NODES}
+        found = {node: read_certificate_set(self.secrets_directory(node) / "web") for node in NODES}
         return {node: files for node, files in found.items() if files is not None}
 
     def read_files(self) -> dict[tuple[str, str, str], str]:
         """Return the content of every secret file on any node, keyed by (node, service, name)."""
         files = {}
         for node in NODES:
-            for service in _visible_entries(self.secrets_directory(node)):
-                for file in _visible_entries(service):
+            for service in _list_visible_entries(self.secrets_directory(node)):
+                for file in _list_visible_entries(service):
                     with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                         if file.name not in CERTIFICATE_FILES:
                             files[node, service.name, file.name] = file.read_text(errors="replace")
@@ -304,8 +303,8 @@ class Stage(abc.ABC):
     def save_logs(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
-            said = {path: self.call("GET", f"/v1/{path}") for path in ("status", "secrets")}
-            (directory / "reports.json").write_text(json.dumps(said, indent=1))
+            reports = {path: self.call("GET", f"/v1/{path}") for path in ("status", "secrets")}
+            (directory / "reports.json").write_text(json.dumps(reports, indent=1))
 
     def credential(self, operator: str) -> Credential:
         if operator not in self._credentials:
@@ -339,19 +338,19 @@ class Stage(abc.ABC):
         return directory
 
 
-def _position(text: str) -> tuple[int, int]:
+def _parse_revision(text: str) -> tuple[int, int]:
     revision = Revision.parse(text)
     return revision.incarnation.counter, revision.number
 
 
-def _visible_entries(directory: Path) -> list[Path]:
+def _list_visible_entries(directory: Path) -> list[Path]:
     try:
         return [entry for entry in directory.iterdir() if not entry.name.startswith(".")]
     except (FileNotFoundError, NotADirectoryError):
         return []
 
 
-def _mounted_versions(tasks: dict[str, list[dict[str, Any]]]) -> Iterator[tuple[Place, int]]:
+def _list_mounted_versions(tasks: dict[str, list[dict[str, Any]]]) -> Iterator[tuple[Place, int]]:
     for service, rows in tasks.items():
         for task in rows:
             for reference in task["references"] if task["desired_state"] == "running" else ():
@@ -359,17 +358,19 @@ def _mounted_versions(tasks: dict[str, list[dict[str, Any]]]) -> Iterator[tuple[
                     yield (task["node"], service, reference["target"]), reference["version_mounted"]
 
 
-def _lost_files(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str, str, int]]:
+def _list_lost_files(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str, str, int]]:
     for row in rows:
         for held in row.get("held", ()):
             for service in held["services"]:
                 yield held["node"], service, row["secret"], held["version"]
 
 
-def _secret_report(row: dict[str, Any], progress: dict[str, Any] | None) -> SecretReport:
+def _build_report(row: dict[str, Any], progress: dict[str, Any] | None) -> SecretReport:
     versions, rotation = row["versions"], row["rotation"] or {}
-    next_at = _seconds((row["schedule"] or {}).get("next_at"))
-    ends = (_seconds(version["retire_at"]) for version in versions if version["state"] == "active")
+    next_at = _parse_time((row["schedule"] or {}).get("next_at"))
+    ends = (
+        _parse_time(version["retire_at"]) for version in versions if version["state"] == "active"
+    )
     return SecretReport(
         primary=next(version["number"] for version in versions if version["state"] == "primary"),
         versions=tuple(version["number"] for version in versions),
@@ -397,5 +398,5 @@ def _is_busy(progress: dict[str, Any]) -> bool:
     return rotation["step"] not in {"done", "failed"} or progress["queued"] is not None
 
 
-def _seconds(iso_time: str | None) -> float:
+def _parse_time(iso_time: str | None) -> float:
     return datetime.fromisoformat(iso_time).timestamp() if iso_time else math.inf

@@ -113,7 +113,7 @@ def shrink(
     while len(tried) <= tries:
         untried = (
             reduction
-            for reduction in _reductions(best, size)
+            for reduction in _list_reductions(best, size)
             if reduction[0] and tuple(reduction[0]) not in tried
         )
         candidate, size = next(untried, ([], 0))
@@ -125,7 +125,7 @@ def shrink(
     return best
 
 
-def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
+def _list_reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
     """Yield shorter or simpler variants of the failing `steps`, for `shrink` to try.
 
     Most variants leave out a block of consecutive steps. Long blocks are tried first, and `size` is
@@ -133,7 +133,7 @@ def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]
     next `size`.
     """
     last = len(steps) - 1  # the step that showed the failure stays
-    for secret in _secrets(steps):
+    for secret in _find_last_secret(steps):
         named = [step for step in steps[:last] if ("secret", secret) in step.arguments]
         yield [*named, steps[last]], size
         yield [step for step in steps if dict(step.arguments).get("secret", secret) == secret], size
@@ -143,11 +143,11 @@ def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]
             yield steps[:start] + steps[min(start + size, last) :], size
         size //= 2
     for index, step in enumerate(steps):
-        for simpler in _simplifications(step):
+        for simpler in _simplify_step(step):
             yield [*steps[:index], simpler, *steps[index + 1 :]], 1
 
 
-def _secrets(steps: Sequence[Step]) -> list[str]:
+def _find_last_secret(steps: Sequence[Step]) -> list[str]:
     """Return the last secret mentioned in `steps`, as a list of at most one name.
 
     A failure at the end of `steps` most likely involves that secret.
@@ -156,7 +156,7 @@ def _secrets(steps: Sequence[Step]) -> list[str]:
     return list(filter(None, named))[:1]
 
 
-def _simplifications(step: Step) -> Iterator[Step]:
+def _simplify_step(step: Step) -> Iterator[Step]:
     choices = ACTIONS[step.action].choices
     for name in ("by", "overlap"):
         if name in choices:

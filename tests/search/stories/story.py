@@ -103,15 +103,15 @@ class Wait:
 class Story:
     stage: Stage
     model: Model
-    patience_s: float
+    timeout_s: float
     """The timeout for commands that wait for nodes, and for the cluster to match the model."""
     is_older_product: bool = False
     """Whether an older commit is under test, which may lack some command-line flags.
 
     If so, a usage error skips the current step instead of failing the test.
     """
-    short_patience_s: dict[str, float] = field(default_factory=dict)
-    """Shorter timeouts that replace `patience_s`, by kind of violation."""
+    short_timeouts_s: dict[str, float] = field(default_factory=dict)
+    """Shorter timeouts that replace `timeout_s`, by kind of violation."""
     ignored: Collection[str] = ()
     """The kinds of violations that `wait_until_stable` ignores."""
     seen: Observation = field(init=False)
@@ -143,8 +143,8 @@ class Story:
             raise NotApplicableError
         codes = codes or (0,)
         kind = "not-denied" if DENIED in codes else f"exit-{done.code}"
-        said = done.stderr.strip() or done.stdout.strip()
-        expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {said}")
+        output = done.stderr.strip() or done.stdout.strip()
+        expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {output}")
         return done
 
     def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
@@ -155,7 +155,7 @@ class Story:
         """
         if self.model.away:
             codes = (*(codes or (0,)), STILL_WAITING)
-        return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
+        return self.run(f"{line} --timeout {self.timeout_s:.0f}s", *codes, by=by, stdin=stdin)
 
     def wait_until_stable(self, after_s: float = 0.0) -> None:
         """Wait until the cluster matches the model. Raises ViolationError after a timeout.
@@ -186,7 +186,7 @@ class Story:
 
     def _timeout_for(self, kind: str) -> float:
         longer_s = _TAKEOVER_S if kind == "task-not-moved" else 0
-        return self.short_patience_s.get(kind, self.patience_s + longer_s)
+        return self.short_timeouts_s.get(kind, self.timeout_s + longer_s)
 
     def _compare(self) -> list[Violation]:
         """Observe the cluster, and return the violations. If there are none, update the model."""

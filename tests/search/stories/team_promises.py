@@ -26,14 +26,18 @@ def check_foreign_files(model: Model, seen: Observation) -> Iterator[Violation]:
         return
     for place in sorted(turn.files.keys() | seen.files.keys()):
         before, after = turn.files.get(place), seen.files.get(place)
-        if before != after and _is_of(model, other, place) and not _is_excused(model, place, seen):
+        if (
+            before != after
+            and _belongs_to_team(model, other, place)
+            and not _is_excused(model, place, seen)
+        ):
             detail = f"{turn.member} changed {'/'.join(place)}, a file of {other}"
             yield Violation(
                 "foreign-files-changed", f"{detail}, from {before or 'none'} to {after or 'none'}"
             )
 
 
-def _is_of(model: Model, team: str, place: Place) -> bool:
+def _belongs_to_team(model: Model, team: str, place: Place) -> bool:
     node, name, file = place
     service, secret = model.services.get(name), model.secrets.get(file.removesuffix(PREVIOUS))
     return (

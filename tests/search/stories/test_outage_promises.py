@@ -3,7 +3,7 @@
 import pytest
 
 from tests.search.stories.model import Service
-from tests.search.stories.observations import advance_model, kinds, observation
+from tests.search.stories.observations import advance_model, find_kinds, observe
 from tests.search.stories.outages import Fault
 from tests.search.stories.stage import initial_model
 
@@ -13,10 +13,10 @@ M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)
 
 @pytest.fixture
 def model():
-    return advance_model(initial_model(0.0), observation())
+    return advance_model(initial_model(0.0), observe())
 
 
-def take_away(model, node, seen):
+def isolate_node(model, node, seen):
     files = {place: content for place, content in seen.files.items() if place[0] == node}
     model.outages.nodes[node] = Fault("isolated", 0.0, files)
 
@@ -32,9 +32,11 @@ def take_away(model, node, seen):
         (61, {"findings": M1_DOWN}, set()),
     ],
 )
-def test_a_manager_is_cut_off(model, at_s, seen, expected):
+def test_manager_partition_checks_report_violations_only_after_time_limits(
+    model, at_s, seen, expected
+):
     model.outages.managers["m1"] = Fault("cut", 0.0)
-    assert kinds(model, observation(monotonic_s=at_s, **seen)) == expected
+    assert find_kinds(model, observe(monotonic_s=at_s, **seen)) == expected
 
 
 @pytest.mark.parametrize(
@@ -47,32 +49,36 @@ def test_a_manager_is_cut_off(model, at_s, seen, expected):
         (61, {"findings": N3_DOWN}, set()),
     ],
 )
-def test_a_node_with_a_leased_file_is_isolated(model, at_s, seen, expected):
+def test_isolated_node_must_wipe_only_leased_files_and_be_reported_down(
+    model, at_s, seen, expected
+):
     model.services["till"] = Service("red", ("n3",), {"cache": None}, lease_s=30.0)
-    take_away(model, "n3", observation(files={TILL: "first-cache"}))
-    assert kinds(model, observation(monotonic_s=at_s, ready_nodes=2, **seen)) == expected
+    isolate_node(model, "n3", observe(files={TILL: "first-cache"}))
+    assert find_kinds(model, observe(monotonic_s=at_s, ready_nodes=2, **seen)) == expected
 
 
-def test_a_task_leaves_a_node_that_is_down(model):
-    take_away(model, "n1", observation())
-    seen = observation(monotonic_s=61, ready_nodes=2, findings=("nodes down: 1 (n1)",))
-    assert kinds(model, seen) == {"task-not-moved"}
+def test_task_left_on_a_down_node_is_a_violation(model):
+    isolate_node(model, "n1", observe())
+    seen = observe(monotonic_s=61, ready_nodes=2, findings=("nodes down: 1 (n1)",))
+    assert find_kinds(model, seen) == {"task-not-moved"}
 
 
 @pytest.mark.parametrize("findings", [M1_DOWN, N3_DOWN])
-def test_status_forgets_a_fault_that_has_ended(model, findings):
-    assert kinds(model, observation(findings=findings)) == {"false-alarm"}
+def test_status_warning_about_an_outage_that_has_ended_is_a_violation(model, findings):
+    assert find_kinds(model, observe(findings=findings)) == {"false-alarm"}
 
 
 @pytest.mark.parametrize(("overlap", "expected"), [(None, {"revoked-before-delivery"}), (0, set())])
-def test_only_an_urgent_rotation_revokes_what_every_task_has(model, overlap, expected):
-    before = observation()
+def test_only_urgent_rotation_may_revoke_password_before_new_value_is_delivered(
+    model, overlap, expected
+):
+    before = observe()
     for node in ("n1", "n2"):
-        take_away(model, node, before)
+        isolate_node(model, node, before)
     model.secrets["db"].overlap_s = None
     model.secrets["db"].requests.append(overlap)
-    seen = observation(db=("first-db", "new"), logins=["new"], files=before.files, ready_nodes=1)
-    assert kinds(model, seen) == expected
+    seen = observe(db=("first-db", "new"), logins=["new"], files=before.files, ready_nodes=1)
+    assert find_kinds(model, seen) == expected
 
     model.nodes["n3"].had.add(("db", 2))  # a task had the new version, and has lost it
-    assert kinds(model, seen) == set()
+    assert find_kinds(model, seen) == set()

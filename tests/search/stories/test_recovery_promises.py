@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.search.stories.model import HOUR
-from tests.search.stories.observations import advance_model, kinds, observation
+from tests.search.stories.observations import advance_model, find_kinds, observe
 from tests.search.stories.recovery import HeldFile, Recovery
 from tests.search.stories.stage import initial_model
 
@@ -23,19 +23,19 @@ def model():
 
     The nodes have version 2 of the secret `db`, which is missing from the backup.
     """
-    model = advance_model(initial_model(0.0), observation())
+    model = advance_model(initial_model(0.0), observe())
     files = {
         place: HeldFile(content, place[2], 1 + (place[2] == "db"), is_lost=place[2] == "db")
-        for place, content in waiting().files.items()
+        for place, content in observe_restored().files.items()
     }
     model.secrets["db"].add_unmanaged("newer")
     model.recovery = Recovery(files, {"n1"}, set(), {"db": frozenset({"first-db", "newer"})})
     return model
 
 
-def waiting(files=None, **changes):
+def observe_restored(files=None, **changes):
     defaults = {"logins": ["first-db", "newer"], "lost": LOST, "ready_nodes": 2}
-    return observation(files={N1: "newer", N2: "newer"} | (files or {}), **defaults | changes)
+    return observe(files={N1: "newer", N2: "newer"} | (files or {}), **defaults | changes)
 
 
 @pytest.mark.parametrize(
@@ -56,34 +56,34 @@ def waiting(files=None, **changes):
         ({"ready_nodes": 3}, {"node-not-ready"}),
     ],
 )
-def test_nothing_changes_before_the_operator_decides(model, changes, expected):
-    assert kinds(model, waiting(**changes)) == expected
+def test_premature_changes_and_wrong_reports_after_restore_are_violations(model, changes, expected):
+    assert find_kinds(model, observe_restored(**changes)) == expected
 
 
-def test_no_schedule_runs_while_a_node_is_awaited(model):
-    seen = waiting(now=4 * HOUR, db=("first-db", "scheduled"))
-    assert "wrong-primary" in kinds(model, seen)
+def test_scheduled_rotation_while_a_node_awaits_admission_is_a_violation(model):
+    seen = observe_restored(now=4 * HOUR, db=("first-db", "scheduled"))
+    assert "wrong-primary" in find_kinds(model, seen)
 
 
 @pytest.mark.parametrize("has_begun", [True, False])
-def test_a_scheduled_rotation_may_end_after_the_observation_that_saw_it_begin(model, has_begun):
+def test_new_version_is_accepted_if_its_rotation_was_seen_in_progress(model, has_begun):
     """A rotation may begin in one observation, and show its new version only in the next."""
     model.recovery.awaited.clear()
     now, later = 4 * HOUR, 7 * HOUR
-    model = model.follow(waiting(now=now, report={"next_at": later, "is_busy": has_begun}))
-    ended = waiting(now=now, db=("first-db", "scheduled"), report={"next_at": later})
-    assert ("wrong-primary" not in kinds(model, ended)) == has_begun
+    model = model.follow(observe_restored(now=now, report={"next_at": later, "is_busy": has_begun}))
+    ended = observe_restored(now=now, db=("first-db", "scheduled"), report={"next_at": later})
+    assert ("wrong-primary" not in find_kinds(model, ended)) == has_begun
 
 
-def test_a_node_that_cannot_connect_has_reported_nothing(model):
+def test_backup_lost_may_omit_files_of_a_node_that_cannot_connect(model):
     model.recovery.distrusting.add("n1")
-    assert kinds(model, waiting(lost=frozenset({(*N2, 2)}))) == set()
+    assert find_kinds(model, observe_restored(lost=frozenset({(*N2, 2)}))) == set()
 
 
-def test_the_last_decision_ends_the_recovery(model):
+def test_model_ends_recovery_when_all_lost_versions_are_resolved(model):
     model.recovery.awaited.clear()
     model.recovery.decided |= {N1, N2}
-    done = observation(logins=["first-db", "newer"])
-    assert kinds(model, replace(done, files=waiting().files)) == {"wrong-file"}
-    assert kinds(model, replace(done, lost=LOST)) == {"false-loss"}
+    done = observe(logins=["first-db", "newer"])
+    assert find_kinds(model, replace(done, files=observe_restored().files)) == {"wrong-file"}
+    assert find_kinds(model, replace(done, lost=LOST)) == {"false-loss"}
     assert advance_model(model, done).recovery is None

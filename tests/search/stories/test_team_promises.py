@@ -3,7 +3,7 @@
 import pytest
 
 from tests.search.stories.model import Service
-from tests.search.stories.observations import observation
+from tests.search.stories.observations import observe
 from tests.search.stories.stage import initial_model
 from tests.search.stories.team_promises import check_foreign_files
 
@@ -11,14 +11,14 @@ GUEST = ("n1", "guest-red", "cache")
 SHARED = ("n1", "batch", "cache")
 
 
-def changed(model, before, after):
+def is_violation(model, before, after):
     """Return whether `check_foreign_files` reports a violation when "bob" changes files.
 
     Bob is a member of team red. `before` and `after` give the contents of the affected files.
     """
     if model.turn is None:
-        model.begin_turn("bob", observation(files=before).files)
-    return bool([*check_foreign_files(model, observation(files=after))])
+        model.begin_turn("bob", observe(files=before).files)
+    return bool([*check_foreign_files(model, observe(files=after))])
 
 
 @pytest.fixture
@@ -30,28 +30,28 @@ def model():
 
 
 @pytest.mark.parametrize("content", ["other", None])
-def test_a_file_of_the_other_team_is_neither_changed_nor_removed_without_control(model, content):
+def test_changing_another_teams_file_without_control_access_is_a_violation(model, content):
     after = {("n1", "web", "api-key"): content}
-    assert changed(model, {}, after)
+    assert is_violation(model, {}, after)
     model.grants["red", "blue"] = "control"
-    assert not changed(model, {}, after)
+    assert not is_violation(model, {}, after)
 
 
-def test_a_reserved_node_gets_no_file_of_the_other_team(model):
-    assert not changed(model, {}, {GUEST: "x"})
+def test_file_on_a_node_reserved_for_another_team_is_a_violation(model):
+    assert not is_violation(model, {}, {GUEST: "x"})
     model.nodes["n1"].reserved_for = "blue"
-    assert changed(model, {}, {GUEST: "x"})
+    assert is_violation(model, {}, {GUEST: "x"})
 
 
-def test_a_confined_secret_is_not_brought_to_an_excluded_node(model):
+def test_confined_secret_on_an_excluded_node_is_a_violation(model):
     after = {("n3", "guest-red", "api-key"): "x"}
-    assert not changed(model, {}, after)
+    assert not is_violation(model, {}, after)
     model.secrets["api-key"].kept_off = "n3"
-    assert changed(model, {}, after)
+    assert is_violation(model, {}, after)
 
 
-def test_the_owner_of_a_shared_secret_rotates_it_and_removes_it_only_by_confinement(model):
-    assert not changed(model, {SHARED: "old"}, {SHARED: "new"})
-    assert changed(model, {SHARED: "old"}, {})
+def test_owner_may_rotate_shared_secret_but_remove_its_file_only_by_confining(model):
+    assert not is_violation(model, {SHARED: "old"}, {SHARED: "new"})
+    assert is_violation(model, {SHARED: "old"}, {})
     model.secrets["cache"].kept_off = "n1"
-    assert not changed(model, {SHARED: "old"}, {})
+    assert not is_violation(model, {SHARED: "old"}, {})
