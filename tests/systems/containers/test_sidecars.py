@@ -1,7 +1,7 @@
-"""A restart keeps the containers working that joined the restarted one's namespaces.
+"""When a rotation restarts a container, the sidecars that share its namespaces keep working.
 
-The judges are real connections, shared memory of both kinds, and each container's count of starts.
-The part `new-docker` runs this file too.
+The tests check TCP connections, System V and POSIX shared memory, and each container's number of
+starts. The part `new-docker` runs this file too.
 """
 
 import re
@@ -76,17 +76,19 @@ class Site:
             f"docker exec {writer} sh -c 'ipcmk -M 1 >/dev/null; ipcs -m | tee /dev/shm/list'"
         )
         read = self.machine.run(f"docker exec {reader} sh -c 'ipcs -m; cat /dev/shm/list'")
+        # With `--ipc host`, the file would outlive the container.
+        self.machine.ok(f"docker exec {writer} rm /dev/shm/list")
         return read.stdout == 2 * written
 
     def get_status(self):
         done = self.machine.run("strongroom status")
         return done.stdout + done.stderr
 
-    def wait_until_owed(self, name):
+    def wait_for_pending_restart(self, name):
         finding = f"{short_id(self.machine, name)}.* was not restarted"
         wait_until(lambda: re.search(finding, self.get_status()), "a finding", 60)
 
-    def wait_until_settled(self):
+    def wait_until_all_restarted(self):
         wait_until(lambda: "not restarted" not in self.get_status(), "no finding", 60)
 
 
@@ -103,7 +105,7 @@ def site(machine):
     machine.ok("strongroom service rm web other; strongroom secret rm key")
 
 
-def test_each_sidecar_is_restarted_once_after_all_that_it_has_joined(site):
+def test_each_sidecar_restarts_once_after_the_owners_of_its_namespaces(site):
     # Docker replaces a name by the id, unless the container does not exist yet.
     site.create("named", "--network container:vpn")
     site.start(vpn=f"{VOLUME} --network bridge --ipc shareable", db=f"{VOLUME} --ipc shareable")
@@ -125,7 +127,7 @@ def test_each_sidecar_is_restarted_once_after_all_that_it_has_joined(site):
     site.assert_starts(**dict.fromkeys(site.ports, 2))
 
 
-def test_containers_that_lose_nothing_are_left_alone(site):
+def test_containers_whose_namespaces_survive_are_not_restarted(site):
     site.start(
         owner="--ipc shareable",
         guest=f"{VOLUME} --network container:owner --ipc container:owner",
@@ -140,7 +142,7 @@ def test_containers_that_lose_nothing_are_left_alone(site):
         assert site.shares_memory(*pair) is True
 
 
-def test_sidecars_stay_owed_when_the_agent_is_killed_and_the_engine_is_away(site):
+def test_pending_sidecar_restarts_survive_agent_crash_and_unreachable_docker(site):
     machine, joins = site.machine, "--network container:vpn"
     site.start(vpn=f"{VOLUME} --ipc shareable", memory="--ipc container:vpn")
     site.start(client=joins, stopped=joins, by_hand=joins, profiler=f"{joins} --pid container:vpn")
@@ -152,31 +154,32 @@ def test_sidecars_stay_owed_when_the_agent_is_killed_and_the_engine_is_away(site
     try:
         machine.run("docker exec vpn rm /linger")
         site.assert_starts(vpn=2)
-        assert (site.reaches("client", "vpn"), site.shares_memory("memory", "vpn")) == (False,) * 2
+        assert not site.reaches("client", "vpn")
+        assert not site.shares_memory("memory", "vpn")
         machine.ok("docker stop stopped; docker restart by_hand")
         wait_until(lambda: "late.sock" in site.get_status(), "a finding", 60)
     finally:
         machine.ok("ln -s docker.sock /run/late.sock")
-    site.wait_until_settled()
+    site.wait_until_all_restarted()
     site.assert_starts(vpn=2, memory=2, client=2, stopped=1, by_hand=2, profiler=2)
     assert all(site.reaches(name, "vpn") for name in ("client", "by_hand", "profiler"))
     assert site.shares_memory("memory", "vpn")
 
 
-def test_sidecar_follows_a_container_whose_start_failed_once_the_advice_is_typed(site):
+def test_sidecar_restarts_once_its_failed_main_container_is_started_by_hand(site):
     site.start(vpn=VOLUME, client="--network container:vpn")
     site.machine.ok("docker exec vpn mv /usr/bin/python3 /python3")
     assert site.rotate().returncode == 6
     site.machine.ok("strongroom secret rollback key")
-    site.wait_until_owed("client")
+    site.wait_for_pending_restart("client")
     site.machine.ok("docker cp vpn:/python3 - >saved; docker cp - vpn:/usr/bin <saved")
     site.machine.ok(re.search(r"'(docker start .*?)'", site.get_status())[1])
-    site.wait_until_settled()
+    site.wait_until_all_restarted()
     site.assert_starts(vpn=2, client=2)
     assert site.reaches("client", "vpn")
 
 
-def test_sidecar_follows_a_container_that_crashes_after_its_restart(site):
+def test_sidecar_restarts_again_when_its_main_container_crashes(site):
     site.start(vpn=f"{VOLUME} --restart always", client="--network container:vpn")
     site.rotate("--detach")
     site.assert_starts(vpn=2, client=2)
@@ -185,8 +188,8 @@ def test_sidecar_follows_a_container_that_crashes_after_its_restart(site):
     assert site.reaches("client", "vpn")
 
 
-def test_held_container_and_its_sidecar_return_despite_another_plugins_dead_socket(site):
-    """Docker retries a dead socket for 15 s. This one is silent, so no time has to be measured."""
+def test_held_container_and_sidecar_start_although_another_plugin_hangs(site):
+    """Docker gives up on a closed socket after 15 s. A hanging socket avoids measuring time."""
     machine, path = site.machine, "/run/docker/plugins/dead.sock"
     site.start(
         vpn=f"{VOLUME} --ipc shareable", client="--network container:vpn --ipc container:vpn"
