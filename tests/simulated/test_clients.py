@@ -1,4 +1,4 @@
-"""The real client against real managers, of which one is stopped or cut off."""
+"""The client works while one of the simulated managers is stopped, partitioned or lagging."""
 
 import asyncio
 
@@ -30,40 +30,40 @@ async def enrol_bob(cluster, role="admin", **more):
     return await asyncio.to_thread(enrol, addresses, SecretBytes(token.encode()), "bob")
 
 
-async def command(files, request):
+async def send_as_bob(files, request):
     def send():
         return Connection(files, files.load("bob"), Clock(), Entropy()).send(request)
 
     return await asyncio.to_thread(send)
 
 
-def test_any_response_teaches_the_other_managers(files):
+def test_client_learns_other_managers_addresses_from_any_response(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
-        await command(files, secrets.list_secrets())
+        await send_as_bob(files, secrets.list_secrets())
         await cluster.stop_manager("m1")
-        created = await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+        created = await send_as_bob(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
         assert created["version"] == 1
 
     simulate(story, 1)
 
 
-def test_an_operator_whom_a_cut_off_manager_does_not_know_loses_no_command(files):
+def test_new_operators_commands_succeed_despite_a_partitioned_manager(files):
     async def story(cluster):
         with cluster.cut_off("m1"):
             await asyncio.sleep(20)
             await enrol_bob(cluster)
             first = (cluster.managers["m1"].config.api_address,)
             files.remember("bob", files.seen("bob")._replace(given=first))
-            assert (await command(files, read_status()))["manager"] != "m1"
-            await command(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
-            assert len((await command(files, secrets.list_secrets()))["secrets"]) == 1
+            assert (await send_as_bob(files, read_status()))["manager"] != "m1"
+            await send_as_bob(files, secrets.create_secret(body=SecretBytes(b"v"), name="db"))
+            assert len((await send_as_bob(files, secrets.list_secrets()))["secrets"]) == 1
 
     simulate(story, 1)
 
 
-def test_a_manager_that_was_just_cut_off_refuses_no_write_by_its_old_records(files):
+def test_write_succeeds_although_partitioned_manager_lacks_the_secret(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         addresses = tuple(manager.config.api_address for manager in cluster.managers.values())
@@ -71,14 +71,14 @@ def test_a_manager_that_was_just_cut_off_refuses_no_write_by_its_old_records(fil
         await asyncio.sleep(1)
         with cluster.cut_off("m1"):
             await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
-            rotated = await command(files, secrets.rotate_secret("db", body=SecretBytes(b"w")))
+            rotated = await send_as_bob(files, secrets.rotate_secret("db", body=SecretBytes(b"w")))
             assert rotated["version"] == 2
 
     simulate(story, 1)
 
 
 @pytest.mark.threat("T-141")
-def test_a_lagging_manager_gives_nobody_a_label_that_was_just_reserved(files):
+def test_lagging_manager_refuses_a_label_that_was_just_reserved(files):
     async def story(cluster):
         bob = await enrol_bob(cluster, role="deployer", labels={"team": "blue"})
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
@@ -88,12 +88,12 @@ def test_a_lagging_manager_gives_nobody_a_label_that_was_just_reserved(files):
         await cluster.send(restrictions.update_reservation("n3", body=change), "m2")
         draft = ServiceDraft(name="web", labels={"team": "blue", "pool": "red"})
         with pytest.raises(PermissionDenied, match="reserved for label pool=red"):
-            await command(files, services.create_service(body=draft))
+            await send_as_bob(files, services.create_service(body=draft))
 
     simulate(story, 1)
 
 
-def test_a_lagging_manager_previews_a_change_by_the_current_records(files):
+def test_lagging_manager_previews_a_confinement_with_current_data(files):
     async def story(cluster):
         bob = await enrol_bob(cluster)
         files.save(bob._replace(endpoints=(cluster.managers["m1"].config.api_address,)))
@@ -101,7 +101,7 @@ def test_a_lagging_manager_previews_a_change_by_the_current_records(files):
         cluster.engine("m1").lag_s = 2
         await cluster.send(secrets.create_secret(body=SecretBytes(b"v"), name="db"), "m2")
         change = restrictions.RestrictionChange(add=["node.name==n1"])
-        preview = await command(files, restrictions.preview_confinement("db", body=change))
+        preview = await send_as_bob(files, restrictions.preview_confinement("db", body=change))
         assert preview["name"] == "db"
 
     simulate(story, 1)

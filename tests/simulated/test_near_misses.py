@@ -1,4 +1,4 @@
-"""A misspelt restriction in a query stores nothing; other unknown parameters are ignored."""
+"""A request with a misspelt `confine` or `canary` is refused; other unknown parameters are not."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def with_parameter(request, name):
 
 @pytest.mark.threat("T-183")
 @pytest.mark.control("T-183", without="cluster/api/near_misses.py::refuse_near_misses")
-def test_a_misspelt_restriction_stores_nothing(monkeypatch):
+def test_request_with_misspelt_confine_or_canary_parameter_is_refused(monkeypatch):
     def create(name, parameter):
         return with_parameter(secrets.create_secret(body=VALUE, name=name), parameter)
 

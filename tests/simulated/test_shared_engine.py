@@ -1,4 +1,4 @@
-"""The stand-in for etcd passes the suite of the real engines, except for the quota."""
+"""The simulated etcd passes the storage engines' conformance tests, except the quota test."""
 
 from collections.abc import AsyncIterator
 

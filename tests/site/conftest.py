@@ -1,4 +1,4 @@
-"""The sites that `make site` has built; `make test-site` builds them first."""
+"""Fixtures for testing the built documentation sites. `make test-site` builds the sites first."""
 
 import shutil
 from pathlib import Path
@@ -17,7 +17,7 @@ def root():
 
 @pytest.fixture(scope="session")
 def sites(tmp_path_factory):
-    """Copies of both sites, in a folder with a space, as a student would save them."""
+    """Copy the trainers' and the students' site into a folder with a space in its name."""
     if not (ROOT / "build/site-students/index.html").is_file():
         pytest.skip("the site is not built; run `make test-site`")
     place = tmp_path_factory.mktemp("sites") / "my course"

@@ -1,4 +1,4 @@
-"""The site in Chromium, opened from a folder: search, menu, copy buttons, print, and a phone."""
+"""The documentation site works offline in Chromium: search, menu, copying, printing and layout."""
 
 import re
 import subprocess
@@ -14,7 +14,7 @@ A4_IN = (8.27, 11.69)
 
 @pytest.fixture
 def visit(tab, sites):
-    """Open a page; afterwards, check that it had no error and needed nothing outside the folder."""
+    """Yield a function that opens a page; fail on browser errors or external requests."""
 
     def open_page(path, copy="site-students", size=PROJECTOR):
         address = f"{sites.as_uri()}/{copy}/{path}"
@@ -68,7 +68,7 @@ def test_start_page_has_a_menu_in_the_order_of_the_index(root, tab, visit):
 
 
 def copy_block(tab, containing):
-    """Press the button of the first block with this text, and return what is copied."""
+    """Click the copy button of the first code block with this text, and return the copied text."""
     return tab.evaluate(f"""(() => {{
         let copied;
         const execute = document.execCommand;
@@ -103,12 +103,14 @@ def copy_block(tab, containing):
     ],
     ids=["prompt-and-output", "here-document", "root-and-continued-lines", "file-with-a-comment"],
 )
-def test_button_copies_what_is_typed(tab, visit, page, containing, copied):
+def test_copy_button_copies_commands_without_prompts_or_output(
+    tab, visit, page, containing, copied
+):
     visit(f"docs/{page}.html")
     assert re.fullmatch(copied, copy_block(tab, containing).rstrip("\n"), re.DOTALL)
 
 
-def test_block_with_only_output_has_no_button(tab, visit):
+def test_code_block_with_only_output_has_no_copy_button(tab, visit):
     visit("docs/tutorial/first-application.html")
     without = list_texts(tab, "div.highlight:not(:has(button))", "node.textContent.trim()")
     assert without == ["logging in with correct-horse\n^C"]

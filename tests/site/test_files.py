@@ -1,4 +1,4 @@
-"""What the built sites contain, and what stops a build."""
+"""The built sites have no broken links, and the students' site has no solutions."""
 
 import html
 import json
@@ -29,12 +29,12 @@ def list_broken_links(site):
 
 
 @pytest.mark.parametrize("copy", ["site", "site-students"])
-def test_every_link_stays_in_the_folder_and_leads_somewhere(sites, copy):
+def test_built_site_has_no_broken_relative_link(sites, copy):
     assert list_broken_links(sites / copy) == []
 
 
 @pytest.mark.parametrize("target", ["gone.html", "page.html#gone", "../outside.html"])
-def test_broken_link_is_seen(tmp_path, target):
+def test_link_checker_reports_a_broken_link(tmp_path, target):
     (tmp_path / "site").mkdir()
     (tmp_path / "outside.html").touch()
     (tmp_path / "site/page.html").write_text(f'<a id="a" href="#a"></a><a href="{target}"></a>')
@@ -96,7 +96,7 @@ def read_indexed_words(site, page):
 
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
 def test_search_index_of_the_students_has_no_word_from_a_solution(root, sites, task):
-    """The index has only stems, so compare how the words begin."""
+    """The search index stores word stems, so the test compares only the start of each word."""
     page = f"docs/workbook/{task.name}"
     shown = (root / f"{page}.md").read_text().partition('<details class="solution">')[0]
     shown = f"{shown} Your trainer has the solution".lower()

@@ -1,6 +1,6 @@
-"""Whatever a decoder is given, only its declared errors come out, and nothing of the input in them.
+"""Decoders raise only their declared errors on any input, and never quote the input.
 
-`make fuzz` runs the same targets for longer, guided by the branches that are taken.
+`make fuzz` runs the same targets for longer, guided by coverage.
 """
 
 import subprocess
@@ -23,11 +23,11 @@ pytestmark = [
 
 EXAMPLES: Final = 40
 BYTES_CHANGED: Final = 100
-"""Of each target's seeds together: more is `make fuzz`'s business."""
+"""How many bytes of each target's sample inputs are mutated; `make fuzz` tries more."""
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_only_declared_errors_come_out(name: str) -> None:
+def test_decoder_raises_only_declared_errors_on_random_input(name: str) -> None:
     target = TARGETS[name]
 
     @settings(max_examples=EXAMPLES, database=None, suppress_health_check=list(HealthCheck))
@@ -38,9 +38,11 @@ def test_only_declared_errors_come_out(name: str) -> None:
     holds()
 
 
-@pytest.mark.parametrize("name", [one.name for one in TARGETS.values() if not one.may_echo])
-def test_no_changed_byte_brings_out_another_error(name: str, seed: int) -> None:
-    """Version numbers, tags and curves are single bytes, which chance alone does not hit."""
+@pytest.mark.parametrize(
+    "name", [target.name for target in TARGETS.values() if not target.may_echo]
+)
+def test_decoder_raises_only_declared_errors_when_one_byte_is_changed(name: str, seed: int) -> None:
+    """Random input rarely hits single-byte fields such as version numbers, tags and curves."""
     target = TARGETS[name]
     places = [(data, at) for data in target.seeds for at in range(len(data))]
     stride = max(1, len(places) // BYTES_CHANGED)
@@ -50,45 +52,45 @@ def test_no_changed_byte_brings_out_another_error(name: str, seed: int) -> None:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_every_target_takes_a_seed(name: str) -> None:
-    """The control: what is refused was understood before it was changed."""
+def test_every_decoder_accepts_at_least_one_sample_input(name: str) -> None:
+    """Mutating the samples would prove little if the decoder already refused the originals."""
     target = TARGETS[name]
-    assert any(target.check(data) for data in target.seeds) or name in NEEDS_MORE
+    assert any(target.check(data) for data in target.seeds) or name in NEEDS_FILES
 
 
-NEEDS_MORE: Final = {"hook-description"}
-"""Takes a description only together with the files that it names."""
+NEEDS_FILES: Final = {"hook-description"}
+"""Targets that accept no sample input by itself, because the input refers to other files."""
 
 
-def _echoes(data: bytes) -> None:
+def _echo_input(data: bytes) -> None:
     raise InvalidRequest(f"cannot read {data.decode()}")
 
 
-def _echoes_in_its_cause(data: bytes) -> None:
+def _echo_input_in_cause(data: bytes) -> None:
     try:
         int(data)
     except ValueError as error:
         raise MalformedMessage from error
 
 
-def _lets_through(data: bytes) -> None:
+def _raise_undeclared_error(data: bytes) -> None:
     data.decode("ascii")
 
 
-@pytest.mark.parametrize("run", [_echoes, _echoes_in_its_cause])
-def test_echo_is_found(run: object) -> None:
+@pytest.mark.parametrize("run", [_echo_input, _echo_input_in_cause])
+def test_fuzz_check_detects_an_error_that_quotes_the_input(run: object) -> None:
     with pytest.raises(EchoedError):
         Target("planted", run, (CANARY,)).check(CANARY)  # type: ignore[arg-type]  # one of the two above
 
 
-def test_undeclared_error_is_found() -> None:
+def test_fuzz_check_detects_an_undeclared_error() -> None:
     with pytest.raises(UnicodeDecodeError):
-        Target("planted", _lets_through, (b"",)).check(b"\xff")
+        Target("planted", _raise_undeclared_error, (b"",)).check(b"\xff")
 
 
 @pytest.mark.long
-def test_no_input_takes_memory_beyond_its_size() -> None:
-    """In a process of its own, whose address space ends soon after what it needs to start."""
+def test_decoders_handle_memory_bombs_within_a_memory_limit() -> None:
+    """The decoders run in a separate process with a tightly limited address space."""
     done = subprocess.run(
         [sys.executable, "-m", "tests.search.fuzz.bombs"],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""How each way of starting a command ends after a signal, or without a place for its output."""
+"""Every entry point exits cleanly after a signal, or when its output cannot be written."""
 
 import os
 import shlex
@@ -44,7 +44,7 @@ def directory(tmp_path, monkeypatch, archive, context):
 
 
 @contextmanager
-def started(script, stdout=subprocess.PIPE):
+def start_script(script, stdout=subprocess.PIPE):
     command = [sys.executable, "-ISc", WITH_SIGINT, script]
     with subprocess.Popen(
         command, stdout=stdout, stderr=subprocess.PIPE, text=True, start_new_session=True
@@ -56,14 +56,14 @@ def started(script, stdout=subprocess.PIPE):
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-def finish(process):
+def wait_for_exit(process):
     out, err = process.communicate(timeout=PATIENCE_S)
     return process.returncode, out, err
 
 
 @pytest.fixture
 def interrupt(manager):
-    """Run a script, and signal it once it waits for a manager or an agent."""
+    """Yield a function that runs a script and signals it while it waits for a manager or agent."""
     waits, has_ended = threading.Event(), threading.Event()
 
     def hold(_request):
@@ -76,10 +76,10 @@ def interrupt(manager):
             hold(connection.recv(100))
 
     def run(script, number):
-        with started(script) as process:
-            assert waits.wait(PATIENCE_S), finish(process)
+        with start_script(script) as process:
+            assert waits.wait(PATIENCE_S), wait_for_exit(process)
             os.killpg(process.pid, number)
-            return finish(process)
+            return wait_for_exit(process)
 
     manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 2, "rollout": "r"}))
     for request in (
@@ -116,18 +116,18 @@ def test_ctrl_c_stops_a_script(interrupt, command):
 
 
 @pytest.mark.parametrize("command", WAITING)
-def test_caller_that_is_no_shell_gets_130(interrupt, command):
+def test_sigint_gives_exit_code_130_when_the_parent_is_not_a_shell(interrupt, command):
     assert interrupt(f"exec {command}", signal.SIGINT)[0] == 130
 
 
 def test_ctrl_c_during_the_first_imports_is_silent():
     Path("resource.py").write_text("import signal; signal.raise_signal(signal.SIGINT)")
-    with started("PYTHONPATH=. strongroom version; exit") as process:
-        assert finish(process) == (130, "", "")
+    with start_script("PYTHONPATH=. strongroom version; exit") as process:
+        assert wait_for_exit(process) == (130, "", "")
 
 
 @pytest.mark.parametrize("words", ["token create --role worker --output", "backup create"])
-def test_sigterm_leaves_no_file(interrupt, words):
+def test_sigterm_leaves_no_partial_output_file(interrupt, words):
     ended = interrupt(f"exec strongroom {words} out/file", signal.SIGTERM)
     assert ended == (-signal.SIGTERM, "", "")
     assert list(Path("out").iterdir()) == []
@@ -144,8 +144,8 @@ sys.exit(main())
 def test_sigterm_in_an_atomic_write_leaves_no_temporary_file(manager):
     manager.on("GET /v1/authorities/control/anchors", (200, {"anchors": []}))
     Path("signalled.py").write_text(SIGNALLED_DURING.format(call="fsync"))
-    with started("exec python signalled.py context export --docker out") as process:
-        assert finish(process)[0] == -signal.SIGTERM
+    with start_script("exec python signalled.py context export --docker out") as process:
+        assert wait_for_exit(process)[0] == -signal.SIGTERM
     assert list(Path("out").iterdir()) == []
 
 
@@ -153,8 +153,8 @@ def test_sigterm_leaves_no_part_of_a_class_export():
     Path("signalled.py").write_text(SIGNALLED_DURING.format(call="fchmod"))
     script = """strongroom lab class add student --file class.key
         exec python signalled.py lab class ctfd --file class.key out/flags"""
-    with started(script) as process:
-        assert finish(process)[0] == -signal.SIGTERM
+    with start_script(script) as process:
+        assert wait_for_exit(process)[0] == -signal.SIGTERM
     assert list(Path("out").iterdir()) == []
 
 
@@ -174,8 +174,8 @@ entry_point.run(command, print, owns_process=True)
 
 
 def test_cleanup_survives_a_second_sigterm_but_cannot_block_for_ever():
-    with started(f"exec python -c {shlex.quote(BLOCKED_CLEANUP)}") as process:
-        assert finish(process) == (-signal.SIGTERM, "cleaned\n", "")
+    with start_script(f"exec python -c {shlex.quote(BLOCKED_CLEANUP)}") as process:
+        assert wait_for_exit(process) == (-signal.SIGTERM, "cleaned\n", "")
 
 
 PRINTING = [
@@ -188,29 +188,29 @@ PRINTING = [
 
 
 @pytest.mark.parametrize("command", PRINTING)
-def test_full_output_is_one_line_and_exit_code_1(command):
-    with started(f"{command} >/dev/full") as process:
-        code, _, err = finish(process)
+def test_stdout_on_a_full_disk_gives_one_error_line_and_exit_code_1(command):
+    with start_script(f"{command} >/dev/full") as process:
+        code, _, err = wait_for_exit(process)
     assert code == 1
     assert err.count("\n") == 1
     assert "standard output" in err
 
 
 @pytest.mark.parametrize("command", PRINTING)
-def test_closed_pipe_is_silent(command):
+def test_closed_stdout_pipe_gives_exit_code_1_without_a_message(command):
     reader, writer = os.pipe()
     os.close(reader)
-    with os.fdopen(writer, "w") as pipe, started(command, pipe) as process:
-        assert finish(process) == (1, None, "")
+    with os.fdopen(writer, "w") as pipe, start_script(command, pipe) as process:
+        assert wait_for_exit(process) == (1, None, "")
 
 
 @pytest.mark.parametrize(
     ("words", "code"), [("nonsense", 2), ("node ls", 3), ("context ls >/dev/full", 1)]
 )
-def test_full_standard_error_leaves_the_exit_code(manager, words, code):
+def test_stderr_on_a_full_disk_does_not_change_the_exit_code(manager, words, code):
     manager.on("GET /v1/nodes", (403, {"code": "permission_denied", "message": "no"}))
-    with started(f"strongroom {words} 2>/dev/full") as process:
-        assert finish(process)[0] == code
+    with start_script(f"strongroom {words} 2>/dev/full") as process:
+        assert wait_for_exit(process)[0] == code
 
 
 @pytest.mark.parametrize("words", ["backup key create", "key unlock add second"])
@@ -220,17 +220,17 @@ def test_interrupted_command_says_that_its_key_may_be_invalid(interrupt, words):
     assert Path("out/key").read_text().startswith("SR")
 
 
-def test_key_that_is_thrown_away_gets_a_warning(manager):
+def test_recovery_key_written_to_dev_null_prints_a_warning(manager):
     manager.on("POST /v1/recovery-keys", (201, {"id": "k"}))
-    with started("strongroom backup key create --output - >/dev/null") as process:
-        assert "nobody has it" in finish(process)[2]
+    with start_script("strongroom backup key create --output - >/dev/null") as process:
+        assert "nobody has it" in wait_for_exit(process)[2]
 
 
-def test_lost_output_does_not_keep_a_new_password_from_its_hook(manager):
+def test_secret_create_still_starts_its_hook_when_stdout_is_full(manager):
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     manager.on("POST /v1/secrets/db/rotation", (202, {"name": "db"}))
     create = "strongroom secret create db --generate password --hook party --detach"
-    with started(f"{create} >/dev/full") as process:
-        assert finish(process)[0] == 1
+    with start_script(f"{create} >/dev/full") as process:
+        assert wait_for_exit(process)[0] == 1
     assert manager.asked[-1].path == "/v1/secrets/db/rotation"

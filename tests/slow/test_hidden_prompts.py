@@ -1,6 +1,7 @@
-"""What is typed or pasted at a hidden prompt, in an interactive bash on a real terminal.
+"""Secrets typed or pasted at a hidden prompt arrive intact and do not leak.
 
-The judges are the manager's requests, the screen, and the shell's history.
+The tests run bash on a pseudo-terminal, and check the manager's requests, the screen and the
+shell's history.
 """
 
 import json
@@ -71,7 +72,7 @@ class Shell:
         os.close(inside)
 
     def send(self, *parts: str | float) -> None:
-        """Send each text; a number is a pause."""
+        """Type each string into the terminal, and sleep for each number of seconds."""
         for part in parts:
             if not isinstance(part, str):
                 time.sleep(part)
@@ -82,7 +83,7 @@ class Shell:
                 unsent = unsent[os.write(self.terminal, unsent) :]
 
     def expect(self, text: str) -> str:
-        """Return what appears before a text."""
+        """Wait until `text` appears on the screen, and return the new output before it."""
         while (at := self.screen.find(text, self._seen)) < 0:
             assert select.select([self.terminal], [], [], PATIENCE_S)[0], self.screen
             self.screen += os.read(self.terminal, 65536).decode(errors="replace")
@@ -137,7 +138,7 @@ PASTES = {
 
 
 @pytest.mark.parametrize("name", LINES)
-def test_a_line_is_stored_whole(shell, manager, name):
+def test_line_entered_at_the_prompt_is_stored_intact_without_echo(shell, manager, name):
     parts, value = LINES[name]
     assert shell.run(CREATE, "\x1b[?2004hValue: ", *parts) == 0
     assert manager.only().body.decode() == value
@@ -147,7 +148,7 @@ def test_a_line_is_stored_whole(shell, manager, name):
 
 @pytest.mark.threat("T-208")
 @pytest.mark.parametrize("name", PASTES)
-def test_several_lines_are_refused_and_reach_no_shell(shell, manager, name):
+def test_multiline_paste_is_refused_and_does_not_reach_the_shell(shell, manager, name):
     assert shell.run(CREATE, "Value: ", *PASTES[name]) == 1
     assert not manager.asked
     assert not shell.has_leaked()
@@ -164,7 +165,9 @@ def test_paste_stays_out_of_the_history(shell, tmp_path):
     assert "canary" in shell.read_history()
 
 
-def test_advice_takes_the_whole_paste(shell, manager, admin, tmp_path):
+def test_command_suggested_after_a_multiline_paste_reads_all_lines_from_a_file(
+    shell, manager, admin, tmp_path
+):
     (tmp_path / "FILE").write_text("canary\ncanary\n")
     paste = f"{START}canary\rcanary\r{END}"
     assert shell.run(CREATE, "Value: ", paste) == 1
@@ -232,26 +235,26 @@ WHOLE = {
 
 
 @pytest.mark.parametrize("name", WHOLE)
-def test_whole_credential_is_taken_whatever_follows(shell, admin, name):
+def test_complete_key_or_token_is_accepted_despite_following_lines(shell, admin, name):
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     assert shell.run(UNLOCK, "Unlock key: ", f"{WHOLE[name]}\ntrue\n") == 0
     assert admin.only().json == {"unlock_key": WHOLE[name].replace(" ", "").strip("'")}
 
 
-def test_rest_of_a_marked_paste_after_a_whole_key_reaches_no_shell(shell, admin):
+def test_text_pasted_after_a_complete_key_does_not_reach_the_shell(shell, admin):
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     paste = f"{START}{KEY}\r", 2 * LINE_PAUSE_S, f"canary\r{END}"
     assert shell.run(UNLOCK, "Unlock key: ", *paste) == 0
     assert not shell.has_leaked()
 
 
-def test_wrapped_key_and_value_that_begins_with_a_key_are_refused(shell, manager, admin):
+def test_multiline_paste_is_refused_for_a_wrapped_key_or_a_secret_value(shell, manager, admin):
     assert shell.run(UNLOCK, "Unlock key: ", f"{START}{KEY[:-1]}\r{KEY[-1]}\r{END}") == 1
     assert shell.run(CREATE, "Value: ", f"{START}{KEY}\rcanary\r{END}") == 1
     assert manager.asked == admin.asked == []
 
 
-def test_only_json_follows_the_prompt(shell):
+def test_format_json_prints_only_json_after_the_prompt(shell):
     shell.send(f"{CREATE} --format json; echo ended\r")
     shell.expect("Value: ")
     shell.send("canary\r")

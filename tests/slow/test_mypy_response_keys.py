@@ -1,4 +1,4 @@
-"""mypy finds a renamed field in every way that a client or a handler can name it."""
+"""mypy rejects clients and handlers that do not match the API's declarations."""
 
 import subprocess
 import sys
@@ -46,10 +46,10 @@ def check_refusals(program: str, tmp_path: Path, cache: Path) -> None:
     assert refused == {number for number, line in lines if "# refused" in line}, output
 
 
-def test_each_use_of_an_undeclared_field_is_refused(tmp_path: Path) -> None:
+def test_mypy_rejects_each_use_of_an_undeclared_api_field(tmp_path: Path) -> None:
     check_refusals(PROGRAM, tmp_path, cache=tmp_path)
 
 
-def test_method_that_differs_from_its_declaration_is_refused(tmp_path: Path) -> None:
+def test_mypy_rejects_a_handler_that_differs_from_its_api_declaration(tmp_path: Path) -> None:
     # Without the cache of `make type`, mypy would read FastAPI and much of the manager again.
     check_refusals(BINDINGS, tmp_path, cache=ROOT / ".mypy_cache")

@@ -1,4 +1,4 @@
-"""Every command that a message, page or script of the product names is taken by its parser."""
+"""Every command quoted in the product's messages, web pages and scripts is valid syntax."""
 
 import re
 from pathlib import Path
@@ -23,7 +23,7 @@ def commands():
     return Commands()
 
 
-def test_the_parsers_take_every_command_that_the_product_names(commands):
+def test_every_command_quoted_in_the_product_parses(commands):
     named = [command for file in shipped_files(ROOT) for command in commands.find(file)]
     refused = [
         f"{command.place}: {line}: {reason}"
@@ -53,7 +53,9 @@ def test_the_parsers_take_every_command_that_the_product_names(commands):
         (".toml", 'text = "Type `strongroom secret where db ?`."', "--version 2", "2"),
     ],
 )
-def test_a_wrong_command_is_found_in_each_form(commands, tmp_path, suffix, text, right, wrong):
+def test_checker_finds_an_invalid_command_in_each_kind_of_source_file(
+    commands, tmp_path, suffix, text, right, wrong
+):
     file = tmp_path / f"message{suffix}"
     for word in (right, wrong):
         file.write_text(text.replace("?", word))

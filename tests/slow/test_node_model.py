@@ -1,4 +1,4 @@
-"""The faults that the model of a node has shown stay fixed."""
+"""Regression tests for bugs that were found by comparing a node with its reference model."""
 
 import subprocess
 import sys
@@ -10,7 +10,7 @@ from tests.search.node_model.regressions import STORIES
 
 
 @pytest.mark.needs_root
-def test_the_node_matches_its_model_where_it_once_did_not():
+def test_node_matches_its_reference_model_in_regression_scenarios():
     command = [sys.executable, "-m", "tests.search.node_model", "--replay", *STORIES]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,6 +1,6 @@
-"""No delivered version is ever without a receipt, wherever the manager that delivers it dies.
+"""A manager stores a receipt for every version that it delivers, whenever it crashes.
 
-First every single step of a story, one after another; then random stories with random deaths.
+One test crashes the manager at each step of a fixed scenario; the other uses random scenarios.
 """
 
 import asyncio
@@ -24,15 +24,15 @@ from strongroom.cluster.store.records.members import Availability
 from tests.property.mortal_manager import NODES, SECRETS, Fuse, World
 from tests.unit.control.lab import AUDITOR
 
-Doing = Callable[[World], Coroutine[None, None, object]]
+Action = Callable[[World], Coroutine[None, None, object]]
 
 
 async def rotate(world: World, name: str) -> None:
     await world.lab.rotate(name, b"another")
 
 
-async def move(world: World, name: str, to: Availability) -> None:
-    """Drain a node or take it back; what an evicted one is told is an error."""
+async def set_availability(world: World, name: str, to: Availability) -> None:
+    """Drain or reactivate a node, ignoring the error if the node was evicted."""
     try:
         await world.lab.nodes.update(world.lab.context(), name, NodeChange(availability=to.value))
     except ClusterError:
@@ -44,25 +44,25 @@ async def evict(world: World, name: str) -> None:
     await world.lab.evictions.evict(world.lab.context(), name, Eviction(rotate=True))
 
 
-def doings() -> dict[str, Doing]:
-    """Return everything that may happen, by name."""
-    doings: dict[str, Doing] = {}
+def build_actions() -> dict[str, Action]:
+    """Return every action that a scenario can contain, by name."""
+    actions: dict[str, Action] = {}
     for name in SECRETS:
-        doings[f"rotate {name}"] = partial(rotate, name=name)
+        actions[f"rotate {name}"] = partial(rotate, name=name)
     for name in NODES:
-        doings[f"deliver {name}"] = partial(World.deliver, name=name)
-        doings[f"issue {name}"] = partial(World.issue, name=name)
-        doings[f"drain {name}"] = partial(move, name=name, to=Availability.DRAIN)
-        doings[f"take {name}"] = partial(move, name=name, to=Availability.ACTIVE)
-        doings[f"evict {name}"] = partial(evict, name=name)
-    return doings
+        actions[f"deliver {name}"] = partial(World.deliver, name=name)
+        actions[f"issue {name}"] = partial(World.issue, name=name)
+        actions[f"drain {name}"] = partial(set_availability, name=name, to=Availability.DRAIN)
+        actions[f"take {name}"] = partial(set_availability, name=name, to=Availability.ACTIVE)
+        actions[f"evict {name}"] = partial(evict, name=name)
+    return actions
 
 
-DOINGS = doings()
+ACTIONS = build_actions()
 
 
-def check(world: World) -> None:
-    """Compare what left a manager with what the records of the living one say."""
+def check_receipts(world: World) -> None:
+    """Assert that the store has a receipt for every version that was sent to a node."""
     view = world.lab.view
     for node_id, secret_id, version in world.delivered:
         held = held_versions(view, NodeId(node_id))
@@ -72,8 +72,8 @@ def check(world: World) -> None:
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 
 
-def check_marks(world: World, evicted: Sequence[str]) -> None:
-    """Every live version that left for an evicted node is marked."""
+def check_exposure_marks(world: World, evicted: Sequence[str]) -> None:
+    """Assert that every live version that was sent to an evicted node is marked as exposed."""
     ids = {world.node_id(name) for name in evicted}
     for node_id, secret_id, version in world.delivered:
         stored = world.lab.view.secrets.get(SecretId(secret_id))
@@ -85,16 +85,18 @@ def check_marks(world: World, evicted: Sequence[str]) -> None:
             assert found.exposed_at is not None
 
 
-async def tell(world: World, story: Sequence[str], deaths: Sequence[int | None]) -> int:
-    """Play a story; the manager of life i dies at step `deaths[i]` and what it was doing is done
-    again. Return how many steps the last life took."""
+async def play_story(world: World, story: Sequence[str], deaths: Sequence[int | None]) -> int:
+    """Run the actions of `story`, and return the number of steps since the manager's last start.
+
+    After its i-th start, the manager crashes at step `deaths[i]`, and the action is retried.
+    """
     left = list(deaths)
     await world.live(Fuse(left.pop(0)) if left else None)
-    for doing in story:
-        while not await world.attempt(DOINGS[doing](world)):
+    for action in story:
+        while not await world.attempt(ACTIONS[action](world)):
             await world.live(Fuse(left.pop(0)) if left else None)
-            check(world)
-        check(world)
+            check_receipts(world)
+        check_receipts(world)
     return len(world.fuse.steps)
 
 
@@ -112,30 +114,32 @@ STORY = (
 
 @pytest.mark.threat("T-34")
 @pytest.mark.parametrize("stride", [4, pytest.param(1, marks=pytest.mark.long)])
-async def test_death_at_every_step_of_a_story(tmp_path: Path, seed: int, stride: int) -> None:
-    """Every fourth at first, beginning where the seed says."""
+async def test_delivered_versions_have_receipts_after_a_manager_crash_at_any_step(
+    tmp_path: Path, seed: int, stride: int
+) -> None:
+    """The short variant crashes at every fourth step, with an offset that the seed chooses."""
     template = await World.found(tmp_path / "template.db", seed)
     clean = template.copied(tmp_path / "clean.db")
-    steps = await tell(clean, STORY, ())
+    steps = await play_story(clean, STORY, ())
     names = list(clean.fuse.steps)
     assert {"transact", "answer", "barrier", "Values", "Snapshot"} <= set(names)
     assert len(clean.delivered) >= 4, "values did leave the manager"
     await clean.die()
     for at in range(seed % stride, steps, stride):
         world = template.copied(tmp_path / "world.db")
-        await tell(world, STORY, (at,))
+        await play_story(world, STORY, (at,))
         assert world.lives == 2, names[at]
-        check_marks(world, ["n1"])
+        check_exposure_marks(world, ["n1"])
         await world.die()
 
 
-STORIES = st.lists(st.sampled_from(sorted(DOINGS)), min_size=3, max_size=10)
+STORIES = st.lists(st.sampled_from(sorted(ACTIONS)), min_size=3, max_size=10)
 DEATHS = st.lists(st.integers(0, 40), max_size=4)
 
 
 @dataclass
 class Template:
-    """A world to copy, founded once for all examples."""
+    """A cluster that is created once and copied for each Hypothesis example."""
 
     world: World
     directory: Path
@@ -150,14 +154,16 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Template:
 @pytest.mark.threat("T-34")
 @settings(max_examples=8)
 @given(story=STORIES, deaths=DEATHS)
-def test_random_stories_with_random_deaths(
+def test_delivered_versions_have_receipts_after_random_manager_crashes(
     template: Template, story: list[str], deaths: list[int]
 ) -> None:
     async def play() -> None:
         with tempfile.TemporaryDirectory() as directory:
             world = template.world.copied(Path(directory) / "world.db")
-            await tell(world, story, deaths)
-            check_marks(world, [doing.split()[1] for doing in story if "evict" in doing])
+            await play_story(world, story, deaths)
+            check_exposure_marks(
+                world, [action.split()[1] for action in story if "evict" in action]
+            )
             await world.die()
 
     asyncio.run(play())

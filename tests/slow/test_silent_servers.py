@@ -1,4 +1,4 @@
-"""Commands whose server is frozen: the kernel accepts their connection, and nothing responds."""
+"""Commands show what they wait for when a server accepts the connection but never responds."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ from tests.unit.cli.fixtures import authority, context_for, files, home
 
 __all__ = ["authority", "files", "home"]
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 EXEC = "agent exec --service web --run-dir"
 NOTICES = {
     "cluster secret ls": "waiting for a manager to respond",
@@ -30,19 +30,19 @@ NOTICES = {
 
 @pytest.fixture
 def frozen():
-    """A listening `control.sock` in the working directory."""
+    """Yield a socket `control.sock` in the working directory, which listens but never responds."""
     with (
         reachable_directory() as directory,
         contextlib.chdir(directory),
         socket.create_server("control.sock", family=socket.AF_UNIX) as server,
     ):
-        server.settimeout(PATIENCE_S)
+        server.settimeout(TIMEOUT_S)
         yield server
 
 
 @contextlib.contextmanager
-def started(line):
-    """Give the process of a command, and the terminal that is its standard error."""
+def start_command(line):
+    """Start a command; yield its process and the terminal that receives its standard error."""
     package, *words = line.split()
     terminal, stderr = pty.openpty()
     module = "strongroom.agent.cli.main" if package == "agent" else "strongroom"
@@ -60,7 +60,7 @@ def started(line):
 
 
 def read_line(terminal):
-    assert select.select([terminal], [], [], PATIENCE_S)[0]
+    assert select.select([terminal], [], [], TIMEOUT_S)[0]
     return os.read(terminal, 4_096).decode()
 
 
@@ -69,18 +69,18 @@ def test_terminal_says_what_a_command_waits_for(frozen, files, authority):
     with contextlib.ExitStack() as stack:
         manager = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         files.save(context_for(authority, (f"127.0.0.1:{manager.getsockname()[1]}",)))
-        running = {line: stack.enter_context(started(line)) for line in NOTICES}
+        running = {line: stack.enter_context(start_command(line)) for line in NOTICES}
         for line, (_, terminal) in running.items():
             assert NOTICES[line] in read_line(terminal), line
 
 
 @pytest.mark.needs_root
 @pytest.mark.long
-def test_exec_waits_for_a_frozen_agent_as_long_as_it_was_told(frozen):
+def test_exec_waits_for_a_frozen_agent_until_its_timeout(frozen):
     with (
-        started(f"{EXEC} . --timeout 1h -- true") as (patient, _),
+        start_command(f"{EXEC} . --timeout 1h -- true") as (patient, _),
         frozen.accept()[0],
-        started(f"{EXEC} . --timeout 12s -- true") as (hasty, _),
+        start_command(f"{EXEC} . --timeout 12s -- true") as (hasty, _),
     ):
-        assert hasty.wait(PATIENCE_S) == TIMED_OUT
+        assert hasty.wait(TIMEOUT_S) == TIMED_OUT
         assert patient.poll() is None

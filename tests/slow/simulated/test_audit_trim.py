@@ -1,4 +1,4 @@
-"""The audit is trimmed while a cluster runs, and a restart finds its store as the audit tells."""
+"""Old audit entries are archived while the cluster runs, and the managers restart cleanly."""
 
 import json
 
@@ -10,40 +10,38 @@ from tests.harness.clusters.running import (
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 
-def _dropped(cluster: RunningCluster) -> bool:
+def _has_dropped_epoch(cluster: RunningCluster) -> bool:
     return any("keys.epoch_dropped" in manager.text() for manager in cluster.managers)
 
 
-def _read_exports(cluster: RunningCluster) -> None:
-    """Each manager vouches for its own files, and one of them tells of the secret."""
+def _check_archives(cluster: RunningCluster) -> None:
+    """Export every manager's audit archives, and check that an entry names the secret."""
     found = []
     for manager in cluster.managers:
-        for name in _archives(manager):
-            done = _audit(manager, "export", "-", "--archive", name)
+        for name in _list_archives(manager):
+            done = _run_audit(manager, "export", "-", "--archive", name)
             found += [json.loads(line) for line in done.splitlines()]
     assert "secret/credential" in {entry["resource"] for entry in found}
 
 
-def _archives(manager: ManagerProcess) -> list[str]:
-    names = _audit(manager, "archives", "-q").split()
+def _list_archives(manager: ManagerProcess) -> list[str]:
+    names = _run_audit(manager, "archives", "-q").split()
     assert names == sorted(path.name for path in manager.base.glob("data/audit/*.links"))
     return names
 
 
-def _audit(manager: ManagerProcess, verb: str, *arguments: str) -> str:
+def _run_audit(manager: ManagerProcess, verb: str, *arguments: str) -> str:
     socket = ("--admin-socket", str(manager.admin_socket))
     return InProcessCommandLine(manager.base / "root").ok("audit", verb, *arguments, *socket)
 
 
-def test_old_key_epoch_goes_and_the_restarted_cluster_is_sound() -> None:
-    """After `key rotate` the links under the old epoch are exported; all managers, started again,
-    are ready and issue what they held."""
+def test_cluster_restarts_cleanly_after_key_rotate_archives_old_audit_entries() -> None:
     with simulated_cluster(managers=3, agents=1) as cluster:
         cluster.create_secret("credential", b"one")
         cluster.create_service("twitter", 20_031, "credential")
         cluster.ok("POST", "/v1/keys/rotate")
-        wait_until(lambda: _dropped(cluster), "the old epoch is destroyed", 90.0)
-        _read_exports(cluster)
+        wait_until(lambda: _has_dropped_epoch(cluster), "the old epoch is destroyed", 90.0)
+        _check_archives(cluster)
         assert cluster.ok("GET", "/v1/audit/verification")["whole"]
         cluster.rotate("credential", b"two")
         for manager in cluster.managers:

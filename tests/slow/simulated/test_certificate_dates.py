@@ -1,4 +1,4 @@
-"""Services' certificates while clocks differ, and no majority of managers can correct that."""
+"""Service certificates stay valid when clocks differ and no majority of managers agrees."""
 
 import contextlib
 import os
@@ -17,28 +17,28 @@ MINUTE, HOUR = 60, 3_600
 
 
 class Site:
-    """A node with the service `web`. `ahead_s` has the error of each member's calendar."""
+    """A cluster whose node runs the service `web`. `ahead_s` maps members to their clock errors."""
 
     def __init__(self, cluster):
         self.cluster, self.agent, self.ahead_s = cluster, cluster.agents[0], {}
         self.true_s = cluster.members.clock.now_s
         cluster.members.clock.now_s = lambda: self.true_s() + self.ahead_s.get(MEMBER.get(), 0)
 
-    def create(self):
+    def create_service(self):
         self.cluster.create_service("web", 27_100, certificate=True)
-        wait_until(self.read, "the service has a certificate")
-        return self.read()
+        wait_until(self.read_certificate, "the service has a certificate")
+        return self.read_certificate()
 
-    def read(self):
+    def read_certificate(self):
         return self.agent.read("web", "tls.crt")
 
     def is_valid(self, later_s=0):
-        """Return OpenSSL's verdict, by the true time."""
+        """Return whether OpenSSL accepts the certificate at the true time plus `later_s`."""
         verify = ("openssl", "verify", "-attime", str(int(self.true_s() + later_s)))
         files = ("-CAfile", "ca.crt", "tls.crt")
         return not subprocess.call((*verify, *files), cwd=self.agent.mount("web"))
 
-    def stays_valid(self, seconds):
+    def assert_stays_valid(self, seconds):
         for _ in range(seconds // 5):
             time.sleep(5)
             assert self.is_valid()
@@ -48,7 +48,7 @@ class Site:
         address = [line["manager"] for line in log if line["event"] == "link.opened"][-1]
         return next(manager.name for manager in self.cluster.managers if manager.api == address)
 
-    def rotate(self):
+    def rotate_authority(self):
         self.cluster.ok("POST", "/v1/authorities/workload/rotate")
 
     def list_steps(self):
@@ -64,15 +64,15 @@ def new_site(managers=1, **settings):
 
 @pytest.fixture(params=["refuses", pytest.param("issues", marks=pytest.mark.long)])
 def _either_release(request, monkeypatch):
-    """Managers up to 0.6.0 issue a certificate whatever the node's time is."""
+    """Run with today's manager, and with one that ignores the node's time, as 0.6.0 did."""
     if request.param == "issues":
         monkeypatch.setattr(ServiceCertificates, "would_fit", lambda *_: True)
 
 
 @pytest.mark.parametrize("first", ["node", "manager"])
-def test_after_a_pause_it_is_valid_soon_after_the_second_clock_is_corrected(first):
+def test_certificate_is_renewed_once_node_and_manager_clocks_both_jump_ahead(first):
     with new_site() as site:
-        site.create()
+        site.create_service()
         order = [site.agent.name, site.find_manager()][:: 1 if first == "node" else -1]
         for later_s in (3 * HOUR, 6 * HOUR):
             site.ahead_s[order[0]] = later_s
@@ -88,41 +88,41 @@ def test_after_a_pause_it_is_valid_soon_after_the_second_clock_is_corrected(firs
 def test_first_and_later_certificates_come_from_the_manager_with_the_right_time(error_s):
     with new_site(managers=2, service_ttl_s=MINUTE) as site:
         site.ahead_s = {site.find_manager(): error_s}
-        site.create()
+        site.create_service()
         assert site.is_valid()
         site.ahead_s = {site.find_manager(): error_s}
-        site.stays_valid(70)
+        site.assert_stays_valid(70)
         assert "session.lost" not in site.agent.text()
 
 
 @pytest.mark.usefixtures("_either_release")
 @pytest.mark.long
-def test_a_rotation_ends_with_valid_certificates_although_a_clock_is_wrong():
+def test_ca_rotation_keeps_certificates_valid_despite_a_wrong_manager_clock():
     with new_site(managers=2) as site:
-        site.create()
+        site.create_service()
         old_authority = site.agent.read("web", "ca.crt")
         site.ahead_s = {site.find_manager(): 20 * MINUTE}
-        site.rotate()
-        site.stays_valid(4 * MINUTE)
+        site.rotate_authority()
+        site.assert_stays_valid(4 * MINUTE)
         assert site.list_steps() == []
         assert old_authority not in site.agent.read("web", "ca.crt")
 
 
 @pytest.mark.parametrize("error_s", [-2 * HOUR, 2 * HOUR])
-def test_a_rotation_waits_for_a_service_that_retains_its_valid_certificate(error_s):
+def test_ca_rotation_waits_until_the_only_managers_clock_is_corrected(error_s):
     with new_site() as site:
-        first = site.create()
+        first = site.create_service()
         site.ahead_s = {site.find_manager(): error_s}
-        site.rotate()
+        site.rotate_authority()
         time.sleep(90)
         site.agent.stop()
         site.agent.start()
         time.sleep(30)
-        assert site.read() == first
+        assert site.read_certificate() == first
         assert site.list_steps() == [1]
         site.ahead_s = {}
         time.sleep(10)
-        assert site.read() != first
+        assert site.read_certificate() != first
         assert site.is_valid()
 
 
@@ -132,17 +132,17 @@ def test_a_rotation_waits_for_a_service_that_retains_its_valid_certificate(error
 )
 def test_a_node_with_a_wrong_clock_gets_its_regular_renewals_and_no_more(managers, error_s):
     with new_site(managers, service_ttl_s=MINUTE) as site:
-        site.create()
+        site.create_service()
         site.ahead_s = {site.agent.name: error_s}
-        site.stays_valid(115)
+        site.assert_stays_valid(115)
         assert site.agent.text().count("certificate.received") <= 4
 
 
 @pytest.mark.long
-def test_a_restarted_agent_still_knows_that_its_own_clock_was_set_back():
-    """By that clock, its certificate is new, and the next one has not begun."""
+def test_certificate_is_renewed_after_agent_restarts_with_its_clock_set_back():
+    """By the wrong clock, the old certificate looks new and its replacement is not yet valid."""
     with new_site(service_ttl_s=10 * MINUTE) as site:
-        site.create()
+        site.create_service()
         issued_s = site.true_s()
         time.sleep(290)
         os.utime(site.agent.mount("web") / "tls.crt", (issued_s, issued_s))  # not by the real clock
@@ -153,19 +153,19 @@ def test_a_restarted_agent_still_knows_that_its_own_clock_was_set_back():
         assert site.is_valid()
 
 
-def test_declined_certificates_stay_within_an_older_managers_limit():
-    """Beyond it, the regular renewals would be refused too."""
+def test_node_with_wrong_clock_stays_below_the_certificate_request_limit():
+    """A node that exceeds an older manager's limit would be refused its regular renewals too."""
     issues = mock.patch.object(ServiceCertificates, "would_fit", return_value=True)
-    with new_site() as site, issues as asked:
-        site.create()
+    with new_site() as site, issues as would_fit:
+        site.create_service()
         site.ahead_s = {site.agent.name: 2 * HOUR}
         time.sleep(6 * MINUTE)
-        assert 1 < asked.call_count < PER_LIFE / 2
+        assert 1 < would_fit.call_count < PER_LIFE / 2
 
 
-def test_without_a_manager_the_agent_reports_it_once_for_each_state_also_after_a_restart():
+def test_offline_agent_logs_overdue_and_expired_certificate_once_each():
     with new_site(service_ttl_s=MINUTE) as site:
-        site.create()
+        site.create_service()
         site.cluster.managers[0].stop()
         site.agent.stop()
         site.agent.start()

@@ -1,4 +1,7 @@
-"""Wrong clocks of managers. OpenSSL keeps the real date here; see `e2e/test_wrong_clock.py`."""
+"""The cluster tolerates wrong clocks on its managers.
+
+OpenSSL still sees the real date in the simulation; `test_wrong_clock.py` covers TLS.
+"""
 
 import asyncio
 import time
@@ -26,7 +29,7 @@ class ShiftedClock(LoopClock):
         self.move_calendar(ahead_s)
 
 
-class Three:
+class ThreeManagers:
     """Three managers, and a service with the secret `key` and its previous version."""
 
     def __init__(self, cluster):
@@ -46,7 +49,7 @@ class Three:
     def error_s(self, name):
         return round(self.members.managers[name].clock.now_s() - self.members.clock.now_s())
 
-    def use(self, name):
+    def use_manager(self, name):
         address = f"127.0.0.1:{self.managers[name].api_port}"
         context = ContextFiles(read_settings(self.admin.shell.env)).chosen(None).name
         self.admin.types(f"context use {context} --manager {address}")
@@ -57,10 +60,10 @@ class Three:
     def has_previous(self):
         return self.members.path("n1", "web", "key.previous").exists()
 
-    def holder(self):
+    def find_duty_holder(self):
         return [event.member for event in self.members.events if event.name == "duty.taken"][-1]
 
-    def problems(self):
+    def list_clock_problems(self):
         findings = self.admin.shell.json("status")["findings"]
         return [found["problem"] for found in findings if found["code"] == "clock_differs"]
 
@@ -68,7 +71,7 @@ class Three:
 @pytest.fixture
 def three():
     with simulated_cluster(managers=3, agents=1, start_s=time.time() - 5 * HOUR_S) as cluster:
-        yield Three(cluster)
+        yield ThreeManagers(cluster)
 
 
 @pytest.mark.parametrize(
@@ -80,26 +83,30 @@ def three():
         ("m2", WEEKS_S, "1209600 s (336.0 hours) ahead of"),
     ],
 )
-def test_overlap_requested_in_the_instant_after_a_jump_lasts_its_time(three, wrong, ahead_s, says):
-    assert three.holder() == "m1"
-    three.use(wrong)
+def test_overlap_started_right_after_a_clock_jump_has_its_full_duration(
+    three, wrong, ahead_s, says
+):
+    assert three.find_duty_holder() == "m1"
+    three.use_manager(wrong)
     three.set_clock(wrong, ahead_s)
     assert three.error_s(wrong) == 0
     three.rotate("30s")
     three.wait(25)
     assert three.has_previous()
-    assert three.holder() != wrong
+    assert three.find_duty_holder() != wrong
     for name in (wrong, "m3"):
-        three.use(name)
-        assert three.problems() == [f"the clock of manager {wrong} is {says} the majority's"]
+        three.use_manager(name)
+        assert three.list_clock_problems() == [
+            f"the clock of manager {wrong} is {says} the majority's"
+        ]
     three.admin.types("status")  # exits with 0
     three.set_clock(wrong, 0)
     three.wait(clocks.COMPARE_S + 2)
     assert not three.has_previous()
-    assert three.problems() == []
+    assert three.list_clock_problems() == []
 
 
-def test_overlap_survives_a_jump_while_another_manager_restarts(three):
+def test_overlap_survives_a_clock_jump_while_another_manager_is_down(three):
     three.rotate("1h")
     three.managers["m3"].stop()
     three.set_clock("m1", WEEKS_S)
@@ -109,7 +116,7 @@ def test_overlap_survives_a_jump_while_another_manager_restarts(three):
 
 
 @pytest.mark.parametrize("wrong", ["m1", "m2"])  # either may win the duties
-def test_overlap_survives_a_power_cut_after_which_a_right_manager_is_late(three, wrong):
+def test_overlap_survives_a_cluster_restart_with_one_wrong_clock(three, wrong):
     three.rotate("1h")
     for manager in three.managers.values():
         manager.stop()
@@ -131,12 +138,15 @@ def test_without_an_agreeing_majority_each_manager_serves_by_its_own_clock(three
     three.set_clock("m3", 2 * HOUR_S)
     three.wait(clocks.COMPARE_S + 2)
     assert [three.error_s(name) for name in three.managers] == [0, HOUR_S, 2 * HOUR_S]
-    three.use("m1")
+    three.use_manager("m1")
     three.rotate("1h")
-    assert ["no majority agrees" in problem for problem in three.problems()] == [True, True]
+    assert ["no majority agrees" in problem for problem in three.list_clock_problems()] == [
+        True,
+        True,
+    ]
 
 
-def test_manager_that_is_gone_for_long_no_longer_counts(three, monkeypatch):
+def test_long_absent_manager_loses_its_vote_on_the_cluster_time(three, monkeypatch):
     monkeypatch.setattr(clocks, "REMEMBER_S", 20)
     three.managers["m3"].stop()
     three.set_clock("m1", HOUR_S)
@@ -152,7 +162,7 @@ def test_request_in_the_instant_after_all_clocks_jumped_gets_the_new_time(three)
     assert three.has_previous()
 
 
-def test_managers_of_earlier_releases_vote_with_their_date_header(three, monkeypatch):
+def test_time_of_older_managers_is_taken_from_their_date_header(three, monkeypatch):
     monkeypatch.setattr(time_requests, "add_time", lambda send, _machine: send)
     monkeypatch.setattr(clocks, "REMEMBER_S", 0)
     three.set_clock("m1", WEEKS_S)
@@ -164,8 +174,8 @@ def test_managers_of_earlier_releases_vote_with_their_date_header(three, monkeyp
 @pytest.mark.control(
     "T-214", without="cluster/manager/timekeeping/time_requests.py::require_identity"
 )
-def test_one_manager_has_one_vote(three, monkeypatch):
-    """m2 has a wrong clock, and also gets the connections for m3."""
+def test_manager_cannot_vote_twice_on_the_cluster_time(three, monkeypatch):
+    """Manager m2 has a wrong clock, and also receives the connections that are meant for m3."""
     ports = {three.managers["m3"].join_port: three.managers["m2"].join_port}
     connect = asyncio.open_connection
     monkeypatch.setattr(
@@ -181,7 +191,7 @@ def test_one_manager_has_one_vote(three, monkeypatch):
     assert three.error_s("m1") == HOUR_S
 
 
-def test_status_announces_the_end_of_the_root_until_its_advice_is_typed(monkeypatch):
+def test_status_warns_of_an_expiring_root_ca_until_ca_rotate(monkeypatch):
     with monkeypatch.context() as founding:
         founding.setattr(ca, "ROOT_LIFE", timedelta(days=365, hours=1))
         with simulated_cluster(start_s=time.time() - 5 * HOUR_S) as cluster:
@@ -194,7 +204,7 @@ def test_status_announces_the_end_of_the_root_until_its_advice_is_typed(monkeypa
             assert "root authority" not in admin.types("status")
 
 
-def test_schedule_and_revocation_resume_after_a_jump_ahead_and_back(site):
+def test_schedule_and_revocation_resume_after_clock_jumps_ahead_and_back(site):
     site.admin.types("secret update db --overlap 3m")
     site.skip(2 * PERIOD_S)
     second = site.node.read("web", "db")
@@ -207,7 +217,7 @@ def test_schedule_and_revocation_resume_after_a_jump_ahead_and_back(site):
     assert site.logs_in()
 
 
-def test_overlap_survives_a_jump_back_and_ahead(site):
+def test_overlap_survives_a_clock_jump_back_and_ahead(site):
     site.admin.types("secret rotate db --generate --overlap 1h --detach")
     site.wait(10)
     site.skip(-2 * HOUR_S)

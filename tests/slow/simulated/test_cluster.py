@@ -1,4 +1,4 @@
-"""The faults of the simulated cluster have an effect, and end."""
+"""Faults injected into the simulated cluster take effect and can be undone."""
 
 from tests.harness.simulation.cluster import simulate
 

@@ -1,7 +1,8 @@
-"""Each delivery rule by each path: a node has the task of `web`, and then a rule begins to apply.
+"""Every delivery rule is enforced in sessions, issue requests, certificates and placement.
 
-Placement stalls meanwhile, so that the other paths must refuse by themselves. The node is scripted,
-because a real agent does not request what it was not assigned.
+A node has the task of `web`, and then a rule begins to apply. Placement is stalled meanwhile, so
+that the other paths must refuse by themselves. The node is scripted, because a real agent requests
+only its assignments.
 """
 
 import asyncio
@@ -50,11 +51,11 @@ class Row(NamedTuple):
     issue: str
     certificate: str
     service_ps: str
-    """The task's error."""
+    """The error that `service ps` shows for the task."""
     old_task: str
-    """What placement does with the task: it stays, or ends for this reason."""
+    """The reason why placement ended the existing task, or "stays"."""
     new_task: bool
-    """Whether placement gives the node another such service."""
+    """Whether placement gives the node a task of a new service with the same secret."""
 
 
 YES, NO = True, False
@@ -81,7 +82,7 @@ TABLE = {
     "reserved damaged": Row("placeholder", DENIED,    DENIED,    RESERVED, "stays",  NO),
     "signed damaged":   Row("nothing",     DENIED,    DENIED,    "",       "stays",  NO),
 }  # fmt: skip
-"""By the methods of `Conditions` that are applied."""
+"""The expected outcomes. Each key names the methods of `Conditions` that set up the case."""
 
 FORMS = {
     "plain": [ReferenceDraft(source="db")],
@@ -104,11 +105,12 @@ CELLS_OF_RULES = {
     "_Waiting": ("waiting", {"old_task"}),
     "_Damaged": ("damaged", {"session", "certificate", "new_task"}),
 }
-"""What changes without each rule. Evicted and waiting nodes also fail to authenticate."""
+"""For each rule, the row of `TABLE` and the columns that change when the rule is removed. Evicted
+and waiting nodes also fail to authenticate."""
 
 
 class ScriptedNode:
-    """Speaks with the identity of `n1`."""
+    """A fake agent that connects to a manager with the certificate of node `n1`."""
 
     def __init__(self, cluster):
         data = cluster.path("n1", "web", "db").parents[2] / "data"
@@ -168,7 +170,10 @@ class ScriptedNode:
 
 
 class Conditions:
-    """The simulated cluster cannot be restored, so the records of a restore are written here."""
+    """Each method puts the cluster into one condition of `TABLE`.
+
+    The simulated cluster cannot be restored, so some methods write a restore's records directly.
+    """
 
     def __init__(self, cluster, node):
         self.cluster, self.send, self.node = cluster, cluster.send, node
@@ -197,7 +202,7 @@ class Conditions:
         await self.send(signing.update_signing_policy("secret", "db", body=change))
 
     async def lost(self):
-        """The node has a signing policy that the restored store lacks."""
+        """Make the node report a signing policy that the restored store lacks."""
         await self._rewrite(self.store.view.cluster[CLUSTER_ID], created_at=0.0)
         self.node.policies = (wire.HeldPolicy("web", ("release",), "earlier"),)
 
@@ -222,8 +227,8 @@ class Conditions:
 
 
 @contextlib.contextmanager
-def placement_stalled(store):
-    """Give the duties to a manager that does nothing."""
+def stall_placement(store):
+    """Stop task placement by assigning the background duties to a nonexistent manager."""
     key = DUTY.encode()
     store.duties[key] = Entry(key, b"stalled", 0, 0)
     yield
@@ -238,7 +243,7 @@ async def create_service(cluster, name, form, *constraints):
     return (await cluster.send(services.create_service(body=draft)))["id"]
 
 
-async def list_on_node(cluster, service):
+async def list_tasks_on_node(cluster, service):
     """Return the running and the ended tasks of a service on `n1`."""
     listed = await cluster.send(services.list_tasks(service))
     return [
@@ -255,7 +260,7 @@ async def create_sources(cluster, form):
         await cluster.send(configs.create_config(name="url", body=text, template_driver="golang"))
 
 
-def observe(case, seed, form="plain"):
+def observe_delivery(case, seed, form="plain"):
     async def story(cluster):
         await create_sources(cluster, form)
         service_id = await create_service(cluster, "web", form)
@@ -264,7 +269,7 @@ def observe(case, seed, form="plain"):
         await cluster.stop_agent("n1")
         node = ScriptedNode(cluster)
         async with contextlib.AsyncExitStack() as stack:
-            with placement_stalled(cluster.store):
+            with stall_placement(cluster.store):
                 await create_service(cluster, "new", form, "node.name==n1")
                 for condition in case.split():
                     await getattr(Conditions(cluster, node), condition)()
@@ -276,12 +281,12 @@ def observe(case, seed, form="plain"):
                 except TimeoutError:
                     session = certificate = "no response"
                 issue = await node.issue()
-                tasks, _ = await list_on_node(cluster, "web")
+                tasks, _ = await list_tasks_on_node(cluster, "web")
             # The grace period begins again when the manager takes the duties back.
             await asyncio.sleep(2 * DOWN_AFTER_S + 10 if case == "waiting" else 10)
-            _, ended = await list_on_node(cluster, "web")
+            _, ended = await list_tasks_on_node(cluster, "web")
             old_task = ended[0]["reason"].partition(";")[0] if ended else "stays"
-            new_task = any(await list_on_node(cluster, "new"))
+            new_task = any(await list_tasks_on_node(cluster, "new"))
         error = "".join(task["error"] for task in tasks)
         return Row(session, issue, certificate, error, old_task, new_task)
 
@@ -290,13 +295,13 @@ def observe(case, seed, form="plain"):
 
 @pytest.mark.parametrize("case", TABLE)
 @pytest.mark.parametrize("form", FORMS)
-def test_each_path_follows_the_table(case, form, seed):
-    assert observe(case, seed, form) == TABLE[case]
+def test_delivery_rules_are_enforced_on_every_delivery_path(case, form, seed):
+    assert observe_delivery(case, seed, form) == TABLE[case]
 
 
 @pytest.mark.parametrize("rule", delivery.RULES, ids=lambda rule: type(rule).__name__)
-def test_table_fails_without_each_rule(rule, seed, monkeypatch):
+def test_removing_any_delivery_rule_changes_the_expected_outcomes(rule, seed, monkeypatch):
     monkeypatch.setattr(delivery, "RULES", [other for other in delivery.RULES if other is not rule])
     case, cells = CELLS_OF_RULES[type(rule).__name__]
-    changed = observe(case, seed)._asdict().items() - TABLE[case]._asdict().items()
+    changed = observe_delivery(case, seed)._asdict().items() - TABLE[case]._asdict().items()
     assert dict(changed).keys() == cells

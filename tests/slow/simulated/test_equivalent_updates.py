@@ -1,4 +1,4 @@
-"""An update without a real difference keeps the rollback. The node's files are the judge."""
+"""A `service update` that changes only spelling or order does not replace the rollback target."""
 
 from tests.harness.simulation.user import admin, cluster
 
@@ -22,7 +22,7 @@ SAME = (
 )
 
 
-def test_spelling_and_order_leave_the_rollback(cluster, admin):
+def test_update_of_only_spelling_or_order_keeps_the_rollback_target(cluster, admin):
     for name in (
         "secret create new",
         "secret create key",
@@ -42,7 +42,7 @@ def test_spelling_and_order_leave_the_rollback(cluster, admin):
     assert lost == []
 
 
-def test_order_decides_which_version_a_template_inserts(cluster, admin):
+def test_order_of_secret_flags_decides_which_version_a_template_inserts(cluster, admin):
     admin.types("secret create key", b"first")
     admin.types("config create site --template", b'{{ secret "key" }}')
     admin.types(f"service update web --config site {PINNED} {PRIMARY}")
@@ -52,14 +52,14 @@ def test_order_decides_which_version_a_template_inserts(cluster, admin):
     assert cluster.agents[0].read("web", "site") == b"second"
 
 
-def test_order_of_placement_preferences_is_a_change(admin):
+def test_reordering_placement_preferences_updates_the_service(admin):
     zone, rack = "spread=node.labels.zone", "spread=node.labels.rack"
     admin.types(f"service update web --placement-pref {zone} --placement-pref {rack}")
     admin.types(f"service update web --placement-pref {rack} --placement-pref {zone}")
     assert admin.inspects("service", "web")["spec"]["placement_prefs"] == [rack, zone]
 
 
-def test_constraint_that_every_deployment_adds_is_stored_once(admin):
+def test_constraint_added_twice_is_stored_once(admin):
     for build in (1, 2):
         admin.types(f"service update web --constraint-add 'node.name == n1' --label build={build}")
     assert admin.inspects("service", "web")["spec"]["constraints"] == ["node.name==n1"]

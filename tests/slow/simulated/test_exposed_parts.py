@@ -1,4 +1,7 @@
-"""After an eviction, the advice on the parts of an imported URL is typed as printed."""
+"""The advice of `status` works when an evicted node had the parts of an imported URL.
+
+`secret import --templates` stores the text around a URL's password as secrets, called parts.
+"""
 
 import pytest
 
@@ -18,7 +21,7 @@ def cluster():
 
 @pytest.fixture
 def admin(cluster):
-    """Has evicted n1, which had the URL, and has replaced the password in it."""
+    """Return an admin who has evicted the node with the URL and then rotated the URL's password."""
     admin = User(admin_shell(cluster, InProcessCommandLine))
     (admin.home / ".env").write_text("PASSWORD=first\nURL=redis://shop:${PASSWORD}@db:6390\n")
     admin.types("secret import .env --service shop --templates")
@@ -32,19 +35,19 @@ def admin(cluster):
 
 
 def list_fixes(admin):
-    """Return the commands of `status` for the exposed secrets, which are one group."""
+    """Return the commands that `status` suggests for the exposed secrets."""
     exposed = admin.shell.json("status").get("exposed")
     (group,) = exposed["groups"] if exposed else [{"fixes": []}]
-    return [one["command"].removeprefix("strongroom ") for one in group["fixes"]]
+    return [fix["command"].removeprefix("strongroom ") for fix in group["fixes"]]
 
 
 def describe_url_file(admin):
     references = admin.inspects("service", "shop")["spec"]["references"]
-    (file,) = (one for one in references if one["target"] == "URL")
+    (file,) = (reference for reference in references if reference["target"] == "URL")
     return {key: file[key] for key in ("mode", "on_lease_loss", "lease_s")}
 
 
-def test_eviction_and_status_warn_against_generating_a_part(admin):
+def test_evict_and_status_warn_against_random_values_for_exposed_url_parts(admin):
     rows = admin.shell.json("node", "evict", "n1", "--rotate")["secrets"]
     details = [row["detail"] for row in rows if row["outcome"] == "must be rotated"]
     lines = [line for line in admin.types("status").splitlines() if "must be rotated" in line]
@@ -53,7 +56,7 @@ def test_eviction_and_status_warn_against_generating_a_part(admin):
         assert "check it for credentials, and never generate it" in advice
 
 
-def test_harmless_parts_move_into_a_template_and_the_warning_ends(cluster, admin):
+def test_inlining_harmless_url_parts_ends_the_exposure_warning(cluster, admin):
     _, show, create, update, remove = list_fixes(admin)
     before, template = describe_url_file(admin), admin.types(show)
     for target, text in PARTS.items():
@@ -70,7 +73,7 @@ def test_harmless_parts_move_into_a_template_and_the_warning_ends(cluster, admin
     assert cluster.agents[1].read("shop", "URL") == b"redis://shop:third@db:6390"
 
 
-def test_update_spares_a_secret_with_the_name_of_a_part(admin):
+def test_suggested_update_keeps_an_unrelated_secret_named_like_a_url_part(admin):
     admin.types("secret create URL.part1 -", b"unrelated")
     admin.types("service update shop --secret-add source=URL.part1,target=own --detach")
     _, _, create, update, _ = list_fixes(admin)
@@ -81,7 +84,7 @@ def test_update_spares_a_secret_with_the_name_of_a_part(admin):
     assert {reference["target"] for reference in references} == {"PASSWORD", "URL", "own"}
 
 
-def test_part_with_a_credential_gets_its_new_text(cluster, admin):
+def test_suggested_rotation_of_an_exposed_url_part_changes_the_rendered_url(cluster, admin):
     (admin.home / "FILE").write_text("redis://other:")
     admin.types(list_fixes(admin)[0])
     assert cluster.agents[1].read("shop", "URL") == b"redis://other:second@db:6390"

@@ -1,4 +1,4 @@
-"""A node is compromised: what it may have had is told, it wipes, and what it held is rotated."""
+"""Evicting a compromised node wipes its files and marks its secrets for rotation."""
 
 import json
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from tests.harness.simulation.processes import InProcessCommandLine, simulated_c
 
 @pytest.fixture
 def cluster() -> Iterator[RunningCluster]:
-    """One manager and two agents; `wide` on both, `narrow` on the first."""
+    """Yield a cluster with the service `wide` on both nodes and `narrow` only on the first."""
     with simulated_cluster(agents=2) as running:
         for name in ("credential", "key", "unused"):
             running.create_secret(name, name.encode())
@@ -21,7 +21,7 @@ def cluster() -> Iterator[RunningCluster]:
         yield running
 
 
-def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster) -> None:
+def test_evict_wipes_the_node_and_marks_its_secrets_for_rotation(cluster: RunningCluster) -> None:
     shell = admin_shell(cluster, InProcessCommandLine)
 
     where = json.loads(shell.ok("secret", "where", "credential", "--format", "json"))
@@ -35,9 +35,9 @@ def test_a_compromised_node_is_evicted_with_what_it_held(cluster: RunningCluster
     assert exposure["live"] == 2
     assert exposure["held"] == 2
 
-    said = shell.ok("node", "evict", "n1", "--rotate")
-    assert "its agent reported that it wiped all files" in said
-    assert "rotating 0, must be rotated 2, nothing to do 0" in said
+    output = shell.ok("node", "evict", "n1", "--rotate")
+    assert "its agent reported that it wiped all files" in output
+    assert "rotating 0, must be rotated 2, nothing to do 0" in output
     stolen, other = cluster.agents
     assert stolen.read("wide", "credential") is None
     assert other.read("wide", "credential") == b"credential"

@@ -1,4 +1,4 @@
-"""A cluster in which nothing happens."""
+"""An idle cluster rarely writes to its store, but still compacts the store's history."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from tests.harness.simulation.cluster import MANAGERS, Cluster, simulate
 from tests.harness.simulation.deliveries import deliver_everywhere
 
 
-def test_idle_cluster_writes_little_and_still_loses_its_history_in_time(seed, monkeypatch) -> None:
+def test_idle_cluster_writes_little_and_still_compacts_its_history(seed, monkeypatch) -> None:
     history_s = 150.0
     monkeypatch.setattr(compaction, "HISTORY_S", history_s * len(MANAGERS))
 

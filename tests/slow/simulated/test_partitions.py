@@ -1,4 +1,4 @@
-"""Managers lose the majority, restart, or are slow."""
+"""Nodes keep their secrets while managers are partitioned, restarting or slow."""
 
 import asyncio
 import contextlib
@@ -26,19 +26,19 @@ from tests.harness.simulation.cluster import MANAGERS, NODES, Cluster, simulate
 from tests.harness.simulation.deliveries import LEASED, deliver_everywhere, files
 
 
-def count(cluster: Cluster, event: str) -> int:
-    return sum(one.name == event for one in cluster.events)
+def count_events(cluster: Cluster, event: str) -> int:
+    return sum(logged.name == event for logged in cluster.events)
 
 
-async def managers_in_use(cluster: Cluster, at: str) -> set[str]:
-    """Return the managers of all nodes, which must be ready."""
+async def list_connected_managers(cluster: Cluster, at: str) -> set[str]:
+    """Assert that all nodes are ready, and return the managers to which they are connected."""
     names = {life.serving().contents.manager_id: name for name, life in cluster.managers.items()}
     shown = [await cluster.send(nodes.inspect_node(node), at) for node in NODES]
     assert {node["state"] for node in shown} == {"ready"}
     return {names[node["manager"]] for node in shown}
 
 
-async def restart_each(cluster: Cluster) -> None:
+async def restart_each_manager(cluster: Cluster) -> None:
     await deliver_everywhere(cluster)
     with cluster.path("n1", "pay", "card").open("rb") as held:
         for name in MANAGERS:
@@ -59,21 +59,21 @@ async def lose_minority(cluster: Cluster, fault: str = "cut_off") -> None:
             for name in lost:
                 faults.enter_context(getattr(cluster, fault)(name))
             await asyncio.sleep(15)
-            assert (await managers_in_use(cluster, serving)).isdisjoint(lost)
+            assert (await list_connected_managers(cluster, serving)).isdisjoint(lost)
             await asyncio.sleep(20)
             assert held.read() == b"one"
         await asyncio.sleep(7)
         assert cluster.managers[own].health() == (True, "")
-        assert (await managers_in_use(cluster, own)).isdisjoint(lost)
+        assert (await list_connected_managers(cluster, own)).isdisjoint(lost)
 
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("fault", ["cut_off", "isolated"])
-def test_nodes_leave_a_minority_with_their_leased_files(seed, size, fault) -> None:
+def test_nodes_fail_over_from_minority_managers_without_losing_leased_files(seed, size, fault):
     simulate(lambda cluster: lose_minority(cluster, fault), seed, size)
 
 
-def test_agent_without_the_capability_is_sent_away(seed, monkeypatch) -> None:
+def test_minority_manager_disconnects_older_agents_so_that_they_fail_over(seed, monkeypatch):
     announced = SimpleNamespace(**vars(connections.wire) | {"MAJORITY": "unknown"})
     monkeypatch.setattr(connections, "wire", announced)
     simulate(lose_minority, seed)
@@ -82,11 +82,11 @@ def test_agent_without_the_capability_is_sent_away(seed, monkeypatch) -> None:
 def test_agent_logs_a_lost_session_only_when_the_reason_changes(seed) -> None:
     async def story(cluster: Cluster) -> None:
         for _ in range(2):
-            before = count(cluster, "session.lost")
+            before = count_events(cluster, "session.lost")
             await cluster.restart("m1", after_s=60)
             await asyncio.sleep(30)
             # The connection ends, and then no new one can be opened.
-            assert count(cluster, "session.lost") - before in {1, 2}
+            assert count_events(cluster, "session.lost") - before in {1, 2}
 
     simulate(story, seed, managers=1, agents=1)
 
@@ -101,18 +101,18 @@ def test_agents_keep_session_and_files_while_there_is_no_majority(seed) -> None:
             await asyncio.sleep(45)
             assert {cluster.path(node, "web", "card").read_bytes() for node in NODES} == {b"one"}
             assert not cluster.path("n1", "pay", "card").exists()
-            assert count(cluster, "session.lost") == 0
+            assert count_events(cluster, "session.lost") == 0
         await asyncio.sleep(3)
         assert files(cluster) == [b"one"] * len(NODES)
-        opened = count(cluster, "link.opened")
+        opened = count_events(cluster, "link.opened")
         await asyncio.sleep(25)
-        assert await managers_in_use(cluster, "m1")
-        assert count(cluster, "link.opened") == opened
+        assert await list_connected_managers(cluster, "m1")
+        assert count_events(cluster, "link.opened") == opened
 
     simulate(story, seed)
 
 
-def test_wrong_record_of_a_connected_node_is_corrected(seed) -> None:
+def test_wrong_stored_status_of_a_connected_node_is_corrected(seed) -> None:
     async def story(cluster: Cluster) -> None:
         store = cluster.managers["m1"].serving().store
         node_id = (await cluster.send(nodes.inspect_node("n1")))["id"]
@@ -161,7 +161,7 @@ def test_manager_without_a_majority_shows_only_its_own_state(seed) -> None:
 def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
     async def story(cluster: Cluster) -> None:
         await deliver_everywhere(cluster)
-        opened = count(cluster, "link.opened")
+        opened = count_events(cluster, "link.opened")
         cluster.store.sync_s = 3.6  # a write in etcd waits for several syncs
         await cluster.send(secrets.create_secret(name="other", body=SecretBytes(b"not idle")))
         await asyncio.sleep(30)
@@ -170,7 +170,7 @@ def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
         await cluster.send(secrets.rotate_secret("card", body=SecretBytes(b"two")))
         await asyncio.sleep(25)
         assert files(cluster) == [b"two"] * len(NODES)
-        assert count(cluster, "link.opened") == opened
+        assert count_events(cluster, "link.opened") == opened
         cluster.store.sync_s = 0.0
         await asyncio.sleep(10)
         assert "slow disk" not in str(await cluster.send(status.read_status()))
@@ -179,7 +179,7 @@ def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
 
 
 def test_leased_file_stays_while_managers_restart_in_turn(seed: int) -> None:
-    simulate(restart_each, seed)
+    simulate(restart_each_manager, seed)
 
 
 @pytest.mark.parametrize("returns", [True, False])

@@ -1,4 +1,4 @@
-"""The commands of a rotation, judged by the logins of two restarted replicas at a real Redis."""
+"""Programs that restart on a password rotation can still log in to a real Redis."""
 
 import math
 import re
@@ -24,25 +24,25 @@ def replicas(stage):
     return [program for place, program in stage.programs.items() if place[1] == "shop"]
 
 
-def assert_in_order(stage, replicas):
+def assert_logins_work(stage, replicas):
     (password,) = {program.password for program in replicas}
     assert stage.redis.accepted_passwords("cache", [password]) == {password}
     assert not any(program.refused for program in replicas)
 
 
-def test_default_timeout_outlasts_slow_restarts_at_once_and_in_turn(stage, replicas):
+def test_default_rotate_timeout_covers_slow_parallel_and_serial_restarts(stage, replicas):
     for program in replicas:
         program.drain_s = 28
     assert stage.run(f"{ROTATE} --timeout 5s").code == 4
     assert stage.run(ROTATE).code == 0
-    assert_in_order(stage, replicas)
+    assert_logins_work(stage, replicas)
     assert stage.run("secret rotate cookie", stdin="typed").code == 0
     assert stage.run("service update shop --update-parallelism 1").code == 0
     assert stage.run(ROTATE).code == 0
-    assert_in_order(stage, replicas)
+    assert_logins_work(stage, replicas)
 
 
-def test_no_login_fails_when_a_manager_or_an_agent_fails_midway(stage, replicas):
+def test_no_login_fails_when_manager_or_agent_fails_during_a_rotation(stage, replicas):
     for program in replicas:
         program.drain_s = 25
     for how, nodes in (("stopped", ["n2", "n3"]), ("stopped", []), ("isolated", [])):
@@ -55,10 +55,10 @@ def test_no_login_fails_when_a_manager_or_an_agent_fails_midway(stage, replicas)
         for member in members:
             stage.repair(member)
         time.sleep(40)
-        assert_in_order(stage, replicas)
+        assert_logins_work(stage, replicas)
 
 
-def test_node_that_returns_late_gets_the_time_for_its_restart(stage, replicas):
+def test_rotation_waits_for_program_restarts_on_nodes_that_return_late(stage, replicas):
     for node in ("n2", "n3"):
         stage.fail(node, "stopped")
     assert stage.run(ROTATE).code == 4
@@ -66,11 +66,13 @@ def test_node_that_returns_late_gets_the_time_for_its_restart(stage, replicas):
     for node in ("n2", "n3"):
         stage.repair(node)
     time.sleep(30)
-    assert_in_order(stage, replicas)
+    assert_logins_work(stage, replicas)
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, replicas, attempts):
+def test_rotate_exits_6_if_a_program_crashes_and_suggested_rollback_works(
+    stage, replicas, attempts
+):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     for _ in range(attempts):
@@ -92,10 +94,10 @@ def test_failed_program_exits_with_6_and_the_printed_way_back_works(stage, repli
         program.crashes_with = lambda _password: False
         program.refused &= {FIRST}  # a rollback waits for no restart
     assert stage.run(ROTATE).code == 0
-    assert_in_order(stage, replicas)
+    assert_logins_work(stage, replicas)
 
 
-def test_reboots_revoke_nothing_until_the_failed_programs_run(stage, replicas):
+def test_old_password_stays_valid_across_reboots_until_crashed_programs_run(stage, replicas):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     assert stage.run(ROTATE).code == 6
@@ -110,11 +112,11 @@ def test_reboots_revoke_nothing_until_the_failed_programs_run(stage, replicas):
         program.crashes_with = lambda _password: False
     time.sleep(30)
     assert not stage.redis.logs_in("cache", FIRST)
-    assert_in_order(stage, replicas)
+    assert_logins_work(stage, replicas)
 
 
 @pytest.mark.parametrize("works", [False, True])
-def test_next_rotation_waits_for_failed_programs_that_their_units_start(stage, replicas, works):
+def test_next_rotation_waits_until_crashed_programs_are_started_again(stage, replicas, works):
     for program in replicas:
         program.crashes_with = lambda password: password != FIRST
     assert stage.run(ROTATE).code == 6
@@ -131,10 +133,10 @@ def test_next_rotation_waits_for_failed_programs_that_their_units_start(stage, r
     assert stage.run(ROTATE).code == (0 if works else 6)
     assert stage.redis.logs_in("cache", FIRST) != works
     if works:
-        assert_in_order(stage, replicas)
+        assert_logins_work(stage, replicas)
 
 
-def test_restart_that_never_ends_only_warns_after_the_patience(stage, replicas):
+def test_rotation_succeeds_with_a_warning_if_a_restart_never_finishes(stage, replicas):
     replicas[0].drain_s = math.inf
     done = stage.run(ROTATE)
     assert done.code == 0

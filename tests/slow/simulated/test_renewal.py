@@ -1,4 +1,4 @@
-"""Node certificates that live a minute: renewed over a second session while secrets rotate."""
+"""A node renews its short-lived certificate without missing a secret rotation."""
 
 import contextlib
 import time
@@ -16,8 +16,9 @@ from tests.harness.simulation.processes import SimulatedCluster, simulated_clust
 
 NODE_TTL_S = 60.0
 AHEAD_S = 200.0
-"""OpenSSL reads the real date, and certificates begin five minutes early. With this lead they are
-valid for it for 100 simulated and 260 real seconds."""
+"""How far the simulated clock starts ahead of the real one. OpenSSL reads the real date and
+certificates are backdated by five minutes, so OpenSSL accepts them for 100 simulated and 260 real
+seconds."""
 
 
 @pytest.fixture
@@ -27,7 +28,7 @@ def cluster() -> Iterator[SimulatedCluster]:
         yield made
 
 
-async def _read_on(address: str, credential: Credential) -> list[wire.FromManager]:
+async def _read_until_closed(address: str, credential: Credential) -> list[wire.FromManager]:
     """Open a session, and read until the manager ends it."""
     received, url = [], f"wss://{address}/v1/session"
     async with connect(url, ssl=credential.context(), proxy=None) as session:
@@ -39,14 +40,13 @@ async def _read_on(address: str, credential: Credential) -> list[wire.FromManage
 
 
 def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: SimulatedCluster) -> None:
-    """Rotations before, during and after a renewal all arrive, each before its command returns; a
-    session under the first certificate is open until that ends, and no longer."""
+    """A session that uses the old certificate also stays open until that certificate expires."""
     (agent,) = cluster.agents
     first = Credential.of_node(agent.data_dir)
     not_after = x509.load_pem_x509_certificate(first.chain_pem).not_valid_after_utc
     cluster.create_secret("renewed", b"0")
     cluster.create_service("renewed", 27_001, "renewed")
-    reading = cluster.members.loop.create_task(_read_on(cluster.managers[0].api, first))
+    reading = cluster.members.loop.create_task(_read_until_closed(cluster.managers[0].api, first))
     number, opened = 0, agent.text().count("link.opened")
     while agent.text().count("identity.renewed") < 1 or number < 20:
         number += 1

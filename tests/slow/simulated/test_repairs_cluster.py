@@ -1,4 +1,4 @@
-"""What `status` offers for managers, keys, backups and people repairs the cause."""
+"""The fixes that `status` suggests for managers, keys, backups and operators work."""
 
 import time
 from dataclasses import replace
@@ -52,7 +52,7 @@ def schedule_backups(cluster, manager, directory):
     cluster.unlock_all()
 
 
-def test_added_managers_let_the_cluster_survive_a_failure(cluster, admin):
+def test_fix_for_too_few_managers_lets_the_cluster_survive_a_failure(cluster, admin):
     (admin.home / "key").write_text(cluster.unlock_key)
     for _ in range(2):
         token = Advice(admin.shell, Code.TOO_FEW_MANAGERS).follow()
@@ -62,7 +62,7 @@ def test_added_managers_let_the_cluster_survive_a_failure(cluster, admin):
     assert_delivers(cluster, admin)
 
 
-def test_locked_manager_counts_for_the_majority_again(cluster, managers, admin):
+def test_fix_for_a_locked_manager_returns_it_to_the_quorum(cluster, managers, admin):
     managers[2].stop()
     managers[2].start()
     Advice(admin.shell, Code.MANAGER_DOWN, on=managers[2]).follow(cluster.unlock_key.encode())
@@ -70,7 +70,7 @@ def test_locked_manager_counts_for_the_majority_again(cluster, managers, admin):
     assert_delivers(cluster, admin)
 
 
-def test_unwritable_store_leads_to_the_locked_managers(cluster, managers, admin):
+def test_advice_for_an_unwritable_store_leads_to_unlocking_a_manager(cluster, managers, admin):
     for manager in managers[1:]:
         manager.stop()
         manager.start()
@@ -80,7 +80,7 @@ def test_unwritable_store_leads_to_the_locked_managers(cluster, managers, admin)
     assert_delivers(cluster, admin)
 
 
-def test_root_key_is_replaced_without_a_lost_manager(cluster, managers, admin):
+def test_fix_for_a_stalled_root_key_rotation_completes_it(cluster, managers, admin):
     store = cluster.members.managers["m1"].serving().store
     before = store.cluster.root_key_at
     time.sleep(5)
@@ -93,14 +93,14 @@ def test_root_key_is_replaced_without_a_lost_manager(cluster, managers, admin):
     assert store.cluster.root_key_at != before
 
 
-def test_replacement_of_an_authority_shows_the_node_that_it_waits_for(cluster, admin):
+def test_advice_for_a_stalled_ca_rotation_shows_the_awaited_node(cluster, admin):
     cluster.agents[0].stop()
     admin.types("ca rotate control --detach")
     assert "n1" in Advice(admin.shell, Code.AUTHORITY_BEING_REPLACED).look()
 
 
 @pytest.mark.long
-def test_root_that_ends_soon_is_replaced_on_the_node(monkeypatch, request):
+def test_fix_for_an_expiring_root_ca_gives_the_node_a_new_root(monkeypatch, request):
     with monkeypatch.context() as shortened:
         shortened.setattr(ca, "ROOT_LIFE", timedelta(days=100))
         cluster, admin = map(request.getfixturevalue, ("cluster", "admin"))
@@ -113,7 +113,7 @@ def test_root_that_ends_soon_is_replaced_on_the_node(monkeypatch, request):
     assert_delivers(cluster, admin)
 
 
-def test_finished_upgrade_turns_the_newest_format_on(monkeypatch, request):
+def test_fix_for_an_unfinished_upgrade_enables_newer_features(monkeypatch, request):
     monkeypatch.setattr(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
     admin = request.getfixturevalue("admin")
     admin.fails(1, line := "secret update db --owner-decides")
@@ -121,13 +121,13 @@ def test_finished_upgrade_turns_the_newest_format_on(monkeypatch, request):
     admin.types(line)
 
 
-def test_due_backup_opens_with_the_new_key(admin, tmp_path):
+def test_backup_suggested_after_adding_an_unlock_key_opens_with_that_key(admin, tmp_path):
     admin.types("key unlock add bob --output bob.key")
     Advice(admin.shell, Code.BACKUP_DUE).follow(DIRECTORY=str(tmp_path))
     assert_opens(admin, *tmp_path.iterdir(), (admin.home / "bob.key").read_text())
 
 
-def test_failed_schedule_is_bridged_by_hand_and_recovers(cluster, admin, tmp_path):
+def test_failed_scheduled_backup_suggests_a_manual_backup_and_is_retried(cluster, admin, tmp_path):
     cluster.agents[0].stop()
     schedule_backups(cluster, cluster.managers[0], missing := cluster.base / "backups")
     advice = Advice(admin.shell, Code.BACKUP_FAILED)
@@ -139,7 +139,7 @@ def test_failed_schedule_is_bridged_by_hand_and_recovers(cluster, admin, tmp_pat
     assert_opens(admin, *missing.iterdir(), cluster.unlock_key)
 
 
-def test_overdue_schedule_is_bridged_by_hand(cluster, managers, admin, tmp_path):
+def test_overdue_scheduled_backup_suggests_a_manual_backup(cluster, managers, admin, tmp_path):
     schedule_backups(cluster, managers[2], admin.home)
     time.sleep(5)
     managers[2].stop()
@@ -148,7 +148,7 @@ def test_overdue_schedule_is_bridged_by_hand(cluster, managers, admin, tmp_path)
     assert_opens(admin, *tmp_path.iterdir(), cluster.unlock_key)
 
 
-def test_operator_whom_a_leaver_added_loses_access(cluster, admin):
+def test_suggested_fix_locks_out_an_operator_added_by_a_removed_admin(cluster, admin):
     friend = enrol(cluster, enrol(cluster, admin, "bob"), "friend")
     admin.types("operator rm bob")
     friend.types("secret ls")
@@ -156,7 +156,7 @@ def test_operator_whom_a_leaver_added_loses_access(cluster, admin):
     friend.fails(3, "secret ls")
 
 
-def test_policy_of_a_removed_team_no_longer_withholds_the_files(cluster, admin):
+def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, admin):
     admin.types("team create release")
     admin.types("secret update db --signed-by release --yes")
     admin.types("team rm release")
@@ -166,7 +166,7 @@ def test_policy_of_a_removed_team_no_longer_withholds_the_files(cluster, admin):
     assert_delivers(cluster, admin)
 
 
-def test_member_signs_for_a_policy_and_the_signature_is_shown_when_they_leave(cluster, admin):
+def test_status_suggests_signing_an_image_and_reports_when_the_signer_leaves(cluster, admin):
     bob, image = enrol(cluster, admin, "bob", "member"), digest("shop")
     bob.shell.env["DOCKER_HOST"] = f"unix://{bob.home}/no-engine"
     SshSigner(bob.home / "key")

@@ -1,4 +1,4 @@
-"""What `status` offers after a restore leads back to working logins and deliveries."""
+"""The fixes that `status` suggests after a restore make logins and deliveries work again."""
 
 import re
 import shutil
@@ -22,7 +22,7 @@ ROTATE = "secret rotate db --generate"
 
 
 def restore(site, *lost_commands):
-    """Create a backup, type the commands, lose the manager's disk, and restore it."""
+    """Create a backup, run `lost_commands`, erase the manager's data, and restore the backup."""
     cluster, manager, backup = site.cluster, site.cluster.managers[0], site.admin.home / "saved"
     for line in (f"backup create {backup}", *lost_commands):
         site.admin.types(line)
@@ -50,18 +50,18 @@ def revert_rotation(site):
     site.admin.types(f"context use {site.admin.types('context ls -q')} --accept-older-store")
 
 
-def admit(site):
+def admit_node(site):
     site.admin.types("node admit n1")
     site.wait(30)
 
 
-def follow_list(advice):
-    """Type the finding's command, and then the first command in its output."""
+def follow_listed_advice(advice):
+    """Run the command that `status` suggests, and then the first command in its output."""
     advice.type(re.search("`(strongroom [^`]*)`", advice.look())[1])
 
 
 @pytest.mark.long
-def test_waiting_node_gets_new_values_again(site):
+def test_fix_for_a_node_awaiting_admission_restores_delivery(site):
     restore(site)
     Advice(site.admin.shell, Code.NODE_AWAITS_ADMISSION).follow(NAME="n1")
     site.wait(30)
@@ -69,7 +69,7 @@ def test_waiting_node_gets_new_values_again(site):
     assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
 
 
-def test_nothing_asks_for_the_admission_of_a_node_that_is_admitted(site):
+def test_advice_to_admit_a_node_disappears_once_it_is_admitted(site):
     def read_advice():
         site.admin.types("backup lost")
         return site.admin.message + site.admin.types("status")
@@ -86,7 +86,7 @@ def test_nothing_asks_for_the_admission_of_a_node_that_is_admitted(site):
 
 
 @pytest.mark.long
-def test_schedule_runs_again_although_no_node_returns(site):
+def test_fix_for_paused_rotations_resumes_the_schedule_without_nodes(site):
     site.admin.types("service rm web")
     site.node.stop()
     restore(site)
@@ -96,10 +96,10 @@ def test_schedule_runs_again_although_no_node_returns(site):
 
 
 @pytest.mark.long
-def test_lost_password_is_replaced_by_one_that_the_store_has(site):
+def test_fix_for_a_password_lost_in_a_restore_gives_all_services_a_valid_value(site):
     restore(site, ROTATE)
-    admit(site)
-    follow_list(Advice(site.admin.shell, Code.LOST_VERSION_HELD))
+    admit_node(site)
+    follow_listed_advice(Advice(site.admin.shell, Code.LOST_VERSION_HELD))
     site.wait(30)
     site.admin.types("service create shop --secret db")
     assert site.node.read("shop", "db") == site.node.read("web", "db")
@@ -107,9 +107,9 @@ def test_lost_password_is_replaced_by_one_that_the_store_has(site):
 
 
 @pytest.mark.long
-def test_lost_password_that_a_reboot_erased_is_replaced_and_then_revoked(site):
+def test_password_lost_in_restore_and_reboot_can_be_replaced_and_revoked(site):
     restore(site, ROTATE)
-    admit(site)
+    admit_node(site)
     lost = site.node.read("web", "db")
     site.node.stop()
     for name in ("run", "secrets"):
@@ -118,41 +118,41 @@ def test_lost_password_that_a_reboot_erased_is_replaced_and_then_revoked(site):
     site.node.start()
     advice = Advice(site.admin.shell, Code.LOST_VERSION_DROPPED)
     assert not site.logs_in()
-    follow_list(advice)
+    follow_listed_advice(advice)
     site.wait(30)
     assert site.logs_in()
 
     advice = Advice(site.admin.shell, Code.LOST_VERSION_UNREVOKED)
     assert "revoke it first" in advice.look()
     site.party.accepted.remove(lost)
-    follow_list(advice)
+    follow_listed_advice(advice)
     advice.wait_until_gone()
     assert site.logs_in()
 
 
 @pytest.mark.long
-def test_password_that_was_revoked_after_the_backup_is_replaced(site):
+def test_fix_replaces_a_password_that_was_revoked_after_the_backup(site):
     restore(site, ROTATE, "service rm web")
-    admit(site)
+    admit_node(site)
     assert not site.logs_in()
     Advice(site.admin.shell, Code.PASSWORD_MAY_BE_REVOKED).follow()
     assert site.logs_in()
 
 
-def test_node_that_a_reused_version_number_blocks_gets_changes_again(site):
+def test_fix_for_a_reused_version_number_unblocks_the_node(site):
     revert_rotation(site)
     site.admin.types("secret rotate db --detach", b"other bytes")
     site.node.start()
     site.wait(10)
-    admit(site)
-    follow_list(Advice(site.admin.shell, Code.NODE_BLOCKED_BY_LOST_VERSIONS))
+    admit_node(site)
+    follow_listed_advice(Advice(site.admin.shell, Code.NODE_BLOCKED_BY_LOST_VERSIONS))
     site.wait(30)
     site.admin.types("service create shop --secret db")
     assert site.node.read("shop", "db") in site.party.accepted
 
 
 @pytest.mark.long
-def test_suspended_right_works_again(site):
+def test_fix_reactivates_a_recovery_key_that_a_restore_suspended(site):
     site.admin.types("backup key create --output recovery.key")
     key = site.admin.home / "recovery.key"
     restore(site)
@@ -162,11 +162,11 @@ def test_suspended_right_works_again(site):
 
 
 @pytest.mark.long
-def test_signing_policy_is_confirmed_and_stays_in_force(site):
+def test_signing_policy_stays_in_force_when_confirmed_after_a_restore(site):
     site.admin.types("team create release")
     site.admin.types("secret create key --signed-by release", b"value")
     restore(site)
-    admit(site)
+    admit_node(site)
     advice = Advice(site.admin.shell, Code.SIGNING_POLICY_UNCONFIRMED)
     advice.follow()
     advice.wait_until_gone()
@@ -174,7 +174,7 @@ def test_signing_policy_is_confirmed_and_stays_in_force(site):
 
 
 @pytest.mark.long
-def test_node_that_is_ahead_of_a_reverted_store_gets_new_values_again(site):
+def test_fix_for_a_node_ahead_of_a_reverted_store_restores_delivery(site):
     revert_rotation(site)
     site.node.start()
     Advice(site.admin.shell, Code.NODE_AHEAD_OF_STORE).follow()

@@ -1,4 +1,4 @@
-"""What `status` offers for a secret repairs it, as the third party behind its hook sees it."""
+"""The fixes that `status` suggests for secrets work, also in the system that a hook updates."""
 
 import re
 
@@ -14,31 +14,31 @@ __all__ = ["site"]  # a fixture
 
 
 def assert_replaced(site):
-    """The node has a new password, and the third party accepts no other."""
+    """Assert that the node has a new password, and that the third party accepts no other."""
     site.wait(10)
     assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
 
 
-def expose(site, secret):
+def expose_secret(site, secret):
     site.cluster.add_agent()
     site.admin.types(f"service create shop --secret {secret} --constraint node.name==n2")
     site.admin.types("node evict n2 --rotate --detach")
 
 
-def test_exposed_password_stops_working_despite_an_overlap(site):
+def test_fix_for_an_exposed_password_revokes_it_despite_an_overlap(site):
     site.admin.types("secret update db --overlap 1h")
     site.party.refuses.add(HookAction.PREPARE)  # so that the eviction's own rotation fails
-    expose(site, "db")
+    expose_secret(site, "db")
     site.wait(120)
     site.party.refuses.clear()
     Advice(site.admin.shell, Code.SECRET_EXPOSED).follow()
     assert_replaced(site)
 
 
-def test_exposed_value_without_a_hook_is_replaced_by_the_operators(site):
+def test_fix_for_an_exposed_secret_without_hook_stores_a_supplied_value(site):
     site.admin.types("secret create key", b"stolen")
     site.admin.types("service update web --secret-add key")
-    expose(site, "key")
+    expose_secret(site, "key")
     (site.admin.home / "new").write_text("reissued")
     Advice(site.admin.shell, Code.SECRET_EXPOSED).follow(FILE="new")
     assert site.node.read("web", "key") == b"reissued"
@@ -50,14 +50,14 @@ def test_expiring_password_is_replaced_through_its_hook(site):
     assert_replaced(site)
 
 
-def test_expired_value_without_a_hook_is_replaced_by_the_operators(site):
+def test_fix_for_an_expired_secret_without_hook_stores_a_supplied_value(site):
     site.admin.types("secret create key --expires 5s", b"old")
     site.admin.types("service update web --secret-add key")
     Advice(site.admin.shell, Code.VERSION_EXPIRED).follow(b"reissued")
     assert site.node.read("web", "key") == b"reissued"
 
 
-def test_expiring_version_that_is_pinned_leads_to_the_pin(site):
+def test_advice_for_an_expiring_pinned_version_shows_the_pinning_service(site):
     site.admin.types("secret create key --expires 1h", b"old")
     site.admin.types("service create shop --secret source=key,version=1")
     site.admin.types("secret rotate key", b"new")
@@ -66,7 +66,7 @@ def test_expiring_version_that_is_pinned_leads_to_the_pin(site):
     assert "shop" in advice.look()
 
 
-def test_damaged_name_of_an_expiring_secret_is_found_by_the_verification(site):
+def test_suggested_verification_finds_a_damaged_secret_name_record(site):
     site.admin.types("secret update db --expires 1h")
     keyring = site.cluster.members.managers["m1"].serving().store.keyring
     key = keyring.engine_key(Kind.NAME.value, name_id(Kind.SECRET, "db"))
@@ -81,7 +81,7 @@ def test_damaged_name_of_an_expiring_secret_is_found_by_the_verification(site):
     assert "name" in done.stdout + done.stderr, done
 
 
-def test_failed_rotation_shows_its_cause_and_is_repeated(site):
+def test_advice_for_a_failed_rotation_shows_the_cause_and_retries_it(site):
     site.party.refuses.add(HookAction.PREPARE)
     site.skip(PERIOD_S)
     advice = Advice(site.admin.shell, Code.ROTATION_FAILED)
@@ -91,7 +91,7 @@ def test_failed_rotation_shows_its_cause_and_is_repeated(site):
     assert_replaced(site)
 
 
-def test_queued_rotation_is_carried_out(site):
+def test_fix_for_a_queued_rotation_runs_it_immediately(site):
     site.admin.types("secret rotate db --generate --overlap 1h")
     site.admin.types("secret rotate db --generate --detach")
     before = site.node.read("web", "db")
@@ -100,7 +100,7 @@ def test_queued_rotation_is_carried_out(site):
     assert before not in site.party.accepted
 
 
-def test_overdue_rotation_shows_what_it_waits_for(site):
+def test_status_explains_that_an_overdue_rotation_waits_for_a_node(site):
     site.node.stop()
     site.wait(30)
     site.skip(PERIOD_S)
@@ -113,14 +113,14 @@ def test_overdue_rotation_shows_what_it_waits_for(site):
     assert_replaced(site)
 
 
-def test_password_that_was_replaced_by_hand_is_revoked(site):
+def test_fix_revokes_the_old_password_after_a_manual_rotation(site):
     site.party.accepted.add(b"by hand")
     site.admin.types("secret rotate db", b"by hand")
     Advice(site.admin.shell, Code.REVOCATION_OWED).follow()
     assert_replaced(site)
 
 
-def test_revocation_that_waits_for_a_node_is_carried_out(site):
+def test_fix_forces_a_revocation_that_waits_for_an_offline_node(site):
     site.node.stop()
     site.wait(30)
     site.admin.types("secret rotate db --generate --detach")
@@ -132,14 +132,14 @@ def test_revocation_that_waits_for_a_node_is_carried_out(site):
     assert_replaced(site)
 
 
-def test_revoked_primary_is_replaced(site):
+def test_fix_for_a_revoked_primary_version_delivers_a_valid_password(site):
     site.admin.types("secret rotate db --generate")
     site.admin.types("secret rollback db")
     Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()
     assert_replaced(site)
 
 
-def test_pin_of_a_revoked_version_is_shown(site):
+def test_advice_for_a_pinned_revoked_version_shows_the_pin(site):
     site.admin.types("service create shop --secret source=db,version=1 --constraint node.name==n1")
     site.admin.types("secret label db team=database")
     site.admin.types("team create shop --grant team=shop:control")
@@ -152,7 +152,7 @@ def test_pin_of_a_revoked_version_is_shown(site):
     assert site.node.read("shop", "db") in site.party.accepted
 
 
-def test_other_passwords_of_the_account_are_shown(site):
+def test_advice_shows_extra_passwords_that_the_hook_reported(site):
     site.party.result = HookResult(other_passwords=("5e884898",))
     site.admin.types("secret rotate db --generate")
     assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()

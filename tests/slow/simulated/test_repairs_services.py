@@ -1,4 +1,4 @@
-"""What `status` offers for a service or a node repairs it, as the node's files show."""
+"""The fixes that `status` suggests for services and nodes restore the right files on the node."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ __all__ = ["admin", "cluster"]  # fixtures
 
 
 class Application:
-    """The program of `web`, whose health endpoint fails unless its database accepts its file."""
+    """A fake application whose health check passes only if its password file is in `accepted`."""
 
     def __init__(self, node):
         self.node, self.accepted, self.url = node, {b"one"}, ""
@@ -96,7 +96,7 @@ def test_bad_update_that_did_not_pause_is_undone(web, admin):
 
 
 @pytest.mark.parametrize("undone", ["nothing", "rotation", "rollout", "update"])
-def test_outage_of_the_database_is_blamed_on_no_check_and_no_rollback(web, admin, undone):
+def test_status_suggests_no_rollback_for_a_database_outage(web, admin, undone):
     if undone == "update":
         attach_wrong_secret(admin, "other")
     elif undone != "nothing":
@@ -110,7 +110,7 @@ def test_outage_of_the_database_is_blamed_on_no_check_and_no_rollback(web, admin
     assert "500" in advice.look()
 
 
-def test_damage_is_not_blamed_on_an_update_that_worked(cluster, admin):
+def test_status_suggests_no_rollback_for_a_damaged_stored_value(cluster, admin):
     admin.types("service update web --certificate")
     keyring = cluster.members.managers["m1"].serving().store.keyring
     value = value_id(admin.inspects("secret", "db")["id"], 1)
@@ -121,7 +121,7 @@ def test_damage_is_not_blamed_on_an_update_that_worked(cluster, admin):
     assert Advice(admin.shell, Code.SERVICE_FAILING).repairs == []
 
 
-def test_new_health_check_that_finds_a_wrong_value_is_not_removed(unchecked, admin):
+def test_status_does_not_suggest_removing_a_new_failing_health_check(unchecked, admin):
     admin.types("secret rotate db", b"two")
     admin.fails(6, f"service update web --health-url {unchecked.url}")
     assert Advice(admin.shell, Code.SERVICE_FAILING).repairs == []
@@ -141,14 +141,14 @@ def test_rollback_of_a_secret_is_offered_only_to_those_who_control_it(cluster, w
     assert_repaired(web, admin)
 
 
-def test_rollout_that_a_failure_paused_is_rolled_back(web, admin):
+def test_fix_for_a_rollout_paused_by_a_failure_rolls_it_back(web, admin):
     admin.fails(6, "secret rotate db", b"wrong")
     assert "already sent to n1" in admin.message
     Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
     assert_repaired(web, admin)
 
 
-def test_rollout_that_an_operator_paused_is_resumed(cluster, admin):
+def test_fix_for_a_manually_paused_rollout_resumes_it(cluster, admin):
     cluster.add_agent()
     admin.types("service update web --replicas 2 --update-parallelism 1 --update-delay 10s")
     started = admin.shell.json("secret", "rotate", "db", "--detach", stdin=b"two")
@@ -157,7 +157,7 @@ def test_rollout_that_an_operator_paused_is_resumed(cluster, admin):
     assert {node.read("web", "db") for node in cluster.agents} == {b"two"}
 
 
-def test_program_that_crashes_with_a_new_value_runs_again(cluster, admin):
+def test_fix_for_a_program_crashing_on_a_new_value_restores_the_old_value(cluster, admin):
     node, service_id = cluster.agents[0], admin.inspects("service", "web")["id"]
     admin.types("service update web --label-add tier=front")
     program = RestartedProgram(node.base / "run", service_id, node.mount("web") / "db", bool)
@@ -173,7 +173,7 @@ def test_program_that_crashes_with_a_new_value_runs_again(cluster, admin):
 @pytest.mark.parametrize(
     "flags", ["--constraint node.name==n7", "--constraint node.labels.disk==ssd", "--replicas 5"]
 )
-def test_service_that_no_node_fits_gets_its_tasks(cluster, admin, flags):
+def test_fix_for_an_unplaceable_service_gets_it_placed(cluster, admin, flags):
     admin.types(f"service create shop --secret db --detach {flags}")
     advice = Advice(admin.shell, Code.SERVICE_LACKS_TASKS)
     advice.follow(NODE="n1")
@@ -181,7 +181,7 @@ def test_service_that_no_node_fits_gets_its_tasks(cluster, admin, flags):
     assert cluster.agents[0].read("shop", "db") == b"one"
 
 
-def test_program_whose_task_moved_away_gets_new_values_again(cluster, admin):
+def test_fix_moves_a_task_back_to_the_node_where_its_program_runs(cluster, admin):
     home, other = cluster.agents[0], cluster.add_agent()
     home.stop()
     wait_until(lambda: other.read("web", "db"), "the task has moved", patience_s=180)

@@ -1,4 +1,4 @@
-"""The store goes back in time, a node only says so, or it looks so and is not."""
+"""Managers detect a store that was reverted to a snapshot, and tolerate nodes that fake one."""
 
 import asyncio
 import contextlib
@@ -50,7 +50,7 @@ def pass_time(site, seconds):
 
 
 def lose_changes(site):
-    """Revert while n1 is away with newer files, and let the store overtake it."""
+    """Revert the store while n1 is offline with newer files, then write past n1's revision."""
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
@@ -59,23 +59,23 @@ def lose_changes(site):
     return snapshot
 
 
-def incarnation(site):
+def read_incarnation(site):
     return site.shell.json("status")["incarnation"]
 
 
-def renew(site, agent):
+def renew_certificate(site, agent):
     """Renew the certificate of an agent that is stopped."""
     pass_time(site, 2)
     data = DataDirectory(agent.data_dir)
     renew_expired(data.fetch_identity(), data)
 
 
-def trust(site, agent):
+def apply_trust_token(site, agent):
     token = site.cluster.managers[0].admin("POST", f"/v1/nodes/{agent.name}/trust", {}).body
     TrustHandover(DataDirectory(agent.data_dir)).request(JoinToken.parse(token["token"]))
 
 
-def lie(site, agent):
+def claim_false_revision(site, agent):
     """Let a node claim a revision that never existed."""
     agent.stop()
     data = DataDirectory(agent.data_dir)
@@ -86,7 +86,7 @@ def lie(site, agent):
 
 
 @pytest.mark.threat("T-26")
-def test_three_managers_notice_it_while_one_is_cut_off_and_other_nodes_go_on():
+def test_revert_is_detected_with_one_manager_isolated_and_spares_other_nodes():
     with new_site(managers=3, agents=2) as site:
         site.type("secret create own -", b"one")
         site.type("service create shop --secret own --constraint node.name==n2")
@@ -105,7 +105,7 @@ def test_three_managers_notice_it_while_one_is_cut_off_and_other_nodes_go_on():
 
 
 @pytest.mark.control("T-26", without="cluster/control/went_back.py::suspend_if_ahead")
-def test_without_the_check_the_last_copy_is_deleted(monkeypatch):
+def test_node_loses_its_newer_files_if_revert_detection_is_disabled(monkeypatch):
     def files_after_a_revert():
         with new_site() as site:
             lose_changes(site)
@@ -118,7 +118,7 @@ def test_without_the_check_the_last_copy_is_deleted(monkeypatch):
     assert files_after_a_revert() == (b"old", None)
 
 
-def test_context_that_is_ahead_gets_a_next_step_while_no_node_reports_it(site):
+def test_client_ahead_of_a_reverted_store_is_advised_to_run_context_use(site):
     site.node.stop()
     snapshot = Snapshot(site.cluster)
     for number in range(30):
@@ -128,7 +128,7 @@ def test_context_that_is_ahead_gets_a_next_step_while_no_node_reports_it(site):
     assert site.type("secret ls -q").split() == ["db"]
 
 
-def test_rotation_before_the_admission_replaces_nothing_and_the_list_says_so(site):
+def test_rotation_before_node_admission_does_not_replace_a_lost_version(site):
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
@@ -154,7 +154,7 @@ def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
     site.store_again()
 
 
-def test_versions_beyond_the_first_message_are_checked_too(site, monkeypatch):
+def test_revert_is_detected_when_held_versions_span_several_messages(site, monkeypatch):
     lose_changes(site)
     monkeypatch.setattr(
         "strongroom.agent.session.session.split_held",
@@ -169,14 +169,14 @@ def test_versions_beyond_the_first_message_are_checked_too(site, monkeypatch):
 
 
 @pytest.mark.parametrize("has_renewed", [False, True])
-def test_node_that_returns_after_the_admission_of_another_waits_too(two_nodes, has_renewed):
+def test_node_returning_late_after_a_revert_needs_its_own_admission(two_nodes, has_renewed):
     site, other = two_nodes, two_nodes.cluster.agents[1]
     snapshot = Snapshot(site.cluster)
     site.change()
     site.type("service create shop --secret key --constraint node.name==n2")
     site.node.stop()
     if has_renewed:
-        renew(site, site.node)
+        renew_certificate(site, site.node)
     site.revert(snapshot)
     site.type("secret rotate db - --detach", b"other bytes")
     wait_until(lambda: site.waits("n2"), "n2 waits")
@@ -184,15 +184,15 @@ def test_node_that_returns_after_the_admission_of_another_waits_too(two_nodes, h
     site.type("node admit n2")
     site.type("backup lost --discard-all --node n2")
     wait_until(lambda: other.read("shop", "key") is None, "n2 follows")
-    begun = incarnation(site)
+    begun = read_incarnation(site)
 
     site.node.start()
     site.type_advice(site.wait_for_claim("certificate" if has_renewed else "version"), "node admit")
-    assert incarnation(site) == begun
+    assert read_incarnation(site) == begun
     site.store_again()
 
 
-def test_value_stored_from_one_node_does_not_replace_the_newer_one_of_a_late_node(two_nodes):
+def test_recovered_value_does_not_overwrite_a_newer_value_on_a_late_node(two_nodes):
     site, late = two_nodes, two_nodes.cluster.agents[1]
     site.type("service create shop --secret db --constraint node.name==n2")
     snapshot = Snapshot(site.cluster)
@@ -234,7 +234,7 @@ def test_lost_value_of_an_exposed_secret_is_not_offered_for_storing_again(two_no
     assert "export" not in site.lost()["db"]["detail"]
 
 
-def test_second_revert_to_a_later_snapshot_is_noticed_as_the_first(site):
+def test_second_revert_to_a_later_snapshot_is_detected_too(site):
     for _ in range(2):
         lose_changes(site)
         site.node.start()
@@ -252,7 +252,7 @@ def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothin
     site.revert(snapshot)
     wait_until(lambda: "n1 obeyed a later incarnation" in site.findings(), "it is reported")
     assert not site.waits()
-    trust(site, site.node)
+    apply_trust_token(site, site.node)
     assert "later incarnation" not in site.wait_for_claim("version")
     site.type("node admit n1")
     pass_time(site, 60)
@@ -260,30 +260,30 @@ def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothin
     assert site.lost().keys() == {"db", "key"}
 
 
-def test_trust_token_admits_a_node_that_is_ahead(site):
+def test_trust_token_admits_a_node_that_is_ahead_of_the_store(site):
     lose_changes(site)
     site.node.start()
     site.wait_for_claim("version")
-    trust(site, site.node)
+    apply_trust_token(site, site.node)
     wait_until(lambda: site.shell.json("node", "inspect", "n1")["state"] == "ready", "it is ready")
     site.store_again()
 
 
-def test_expired_certificate_of_a_lost_renewal_is_noticed(site):
+def test_renewing_a_certificate_issued_after_the_snapshot_reveals_the_revert(site):
     snapshot = Snapshot(site.cluster)
     site.change()
     site.node.stop()
-    renew(site, site.node)
+    renew_certificate(site, site.node)
     site.revert(snapshot)
     with pytest.raises(PermissionDenied, match="strongroom node admit n1"):
-        renew(site, site.node)  # the request of an agent whose certificate has expired
+        renew_certificate(site, site.node)  # the request of an agent whose certificate has expired
     assert "n1 by a certificate" in site.findings()
     site.node.start()
     site.type("node admit n1")
     site.store_again()
 
 
-def test_clock_that_went_back_with_the_snapshot_hides_nothing(site):
+def test_revert_is_detected_although_the_clock_went_back_too(site):
     snapshot = Snapshot(site.cluster)
     site.cluster.members.clock.move_calendar(HOUR)
     site.change()
@@ -328,21 +328,23 @@ def follows_the_schedule(site):
 
 
 @pytest.mark.threat("T-26")
-def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
+def test_node_faking_a_revert_is_suspended_without_affecting_other_nodes(two_nodes):
     site, liar = two_nodes, two_nodes.cluster.agents[1]
     share_a_scheduled_secret(site)
     site.type(
         "service create leased --secret source=db,on-lease-loss=wipe --constraint node.name==n2"
     )
-    before, had = incarnation(site), liar.read("all", "token")
-    lie(site, liar)
+    before, had = read_incarnation(site), liar.read("all", "token")
+    claim_false_revision(site, liar)
 
     assert follows_the_schedule(site)
     versions = site.shell.json("secret", "inspect", "token")["versions"]
-    assert [one["state"] for one in versions].count("active") <= 1, "old versions are retired"
+    assert [version["state"] for version in versions].count("active") <= 1, (
+        "old versions are retired"
+    )
     site.type("secret rotate db - --detach", b"new")
     wait_until(lambda: site.files() == (b"new", None), "the other node has it", patience_s=2)
-    assert incarnation(site) == before
+    assert read_incarnation(site) == before
     assert liar.read("all", "token") == had
     assert liar.read("leased", "db") is None
     assert not site.waits("n1")
@@ -351,17 +353,17 @@ def test_liar_gets_nothing_changes_nothing_and_delays_nobody(two_nodes):
     wait_until(lambda: liar.read("all", "token") is None, "the node wipes")
     assert "claim" not in site.findings()
     names = site.cluster.members.managers["m1"].serving().store.view.names
-    assert not [one for one in names if "ahead" in one]
+    assert not [name for name in names if "ahead" in name]
 
 
 @pytest.mark.control(
     "T-26", without="cluster/control/rules/recovery/nodes_ahead.py::get_open_report"
 )
-def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
+def test_node_faking_a_revert_would_block_rotations_if_managers_waited_for_it(monkeypatch):
     def others_go_on():
         with new_site(agents=2) as site:
             share_a_scheduled_secret(site)
-            lie(site, site.cluster.agents[1])
+            claim_false_revision(site, site.cluster.agents[1])
             site.cluster.agents[1].stop()
             return follows_the_schedule(site)
 
@@ -370,35 +372,35 @@ def test_liar_that_counts_as_awaited_holds_back_the_others(monkeypatch):
     assert not others_go_on()
 
 
-def test_node_that_waits_again_is_admitted_with_its_present_certificate(site):
+def test_node_can_be_admitted_again_after_renewing_its_certificate(site):
     for _ in range(2):
-        lie(site, site.node)
+        claim_false_revision(site, site.node)
         site.type("node admit n1")
         site.node.stop()
-        renew(site, site.node)
+        renew_certificate(site, site.node)
     site.node.start()
     site.type("secret rotate db -", b"new")
     assert site.files()[0] == b"new"
 
 
-def test_liar_does_not_stop_the_rotation_of_an_authority(two_nodes):
-    lie(two_nodes, two_nodes.cluster.agents[1])
+def test_node_faking_a_revert_does_not_block_a_ca_rotation(two_nodes):
+    claim_false_revision(two_nodes, two_nodes.cluster.agents[1])
     two_nodes.cluster.agents[1].stop()
     two_nodes.type("ca rotate workload --detach")
     pass_time(two_nodes, 300)
-    assert not any(one.get("step") for one in two_nodes.shell.json("ca", "ls"))
+    assert not any(authority.get("step") for authority in two_nodes.shell.json("ca", "ls"))
 
 
 # No false alarm.
 
 
-def test_lagging_manager_and_restarts_raise_no_alarm():
+def test_lagging_and_restarted_managers_are_not_mistaken_for_a_revert():
     with new_site(managers=3) as site:
         members = site.cluster.members
         for number in range(3):
             for name in ("m1", "m2", "m3"):
                 members.engine(name).lag_s = 0.0
-            names = {one["id"]: one["name"] for one in site.shell.json("manager", "ls")}
+            names = {row["id"]: row["name"] for row in site.shell.json("manager", "ls")}
             holder = names[site.shell.json("node", "inspect", "n1")["manager"]]
             for name in {"m1", "m2", "m3"} - {holder}:
                 members.engine(name).lag_s = 3.0
@@ -412,14 +414,14 @@ def test_lagging_manager_and_restarts_raise_no_alarm():
         Snapshot(site.cluster)
         site.type("secret rotate db -", b"last")
         assert site.files()[0] == b"last"
-        assert "node.ahead_of_store" not in {one.name for one in members.events}
+        assert "node.ahead_of_store" not in {event.name for event in members.events}
 
 
-def test_certificate_that_a_trust_token_replaced_suspends_nobody(site):
+def test_using_a_replaced_certificate_does_not_suspend_its_node(site):
     stolen = site.node.base / "stolen"
     site.node.stop()
     shutil.copytree(site.node.data_dir, stolen)
-    trust(site, site.node)
+    apply_trust_token(site, site.node)
     site.node.start()
     with pytest.raises(PermissionDenied, match="cannot return"):
         renew_expired(DataDirectory(stolen).fetch_identity(), DataDirectory(stolen))

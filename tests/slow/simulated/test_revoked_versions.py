@@ -1,4 +1,4 @@
-"""No advice leads to a version that a hook has revoked; after a rollback to one, it leads away."""
+"""Messages never suggest a version that a hook has revoked, and help after a rollback to one."""
 
 import re
 import shlex
@@ -10,20 +10,20 @@ from tests.harness.simulation.hooked import site
 __all__ = ["site"]  # a fixture
 
 
-def commands_in(text):
+def find_commands(text):
     return set(re.findall("`strongroom ([^`]*)`", text))
 
 
 @pytest.mark.parametrize("has_hook", [True, False])
-def test_rollback_and_status_name_the_one_command_that_repairs_it(site, has_hook):
+def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has_hook):
     site.admin.types("secret rotate db --generate")
     if not has_hook:
         site.admin.types("secret update db --no-rotate-every --no-hook")
     site.admin.types("secret rollback db")
     assert site.node.read("web", "db") == b"first"
     assert site.logs_in() is False
-    (repair,) = commands_in(site.admin.message)
-    assert commands_in(site.findings()["primary_revoked"]["why"]) == {repair}
+    (repair,) = find_commands(site.admin.message)
+    assert find_commands(site.findings()["primary_revoked"]["why"]) == {repair}
 
     (accepted,) = site.party.accepted
     (site.admin.home / "FILE").write_bytes(accepted)
@@ -41,26 +41,28 @@ def test_refusal_of_a_destroyed_version_does_not_offer_a_revoked_one(site):
     assert "roll back" not in site.admin.message
 
 
-def test_warning_of_a_key_that_is_read_once_offers_no_rollback(site):
+def test_warning_for_a_read_once_secret_suggests_no_rollback_to_a_revoked_key(site):
     site.admin.types("secret label db read-once=key")
     site.admin.types("secret rotate db --generate")
     assert "stored data may depend" in site.admin.message
     assert "rollback" not in site.admin.message
 
 
-def test_paused_rollout_offers_no_way_back_to_a_revoked_version(site):
+def test_paused_rollout_suggests_no_rollback_to_a_revoked_version(site):
     site.admin.types("secret rotate db --generate")
     site.admin.types("secret rollback db")
     site.node.stop()
     site.admin.types("secret rotate db - --canary 1 --detach", b"by hand")
     (rollout,) = (
-        one["id"] for one in site.admin.shell.json("rollout", "ls") if not one["finished_at"]
+        rollout["id"]
+        for rollout in site.admin.shell.json("rollout", "ls")
+        if not rollout["finished_at"]
     )
     site.admin.types(f"rollout pause {rollout}")
     site.admin.fails(6, f"rollout wait {rollout}")
-    offered = [shlex.split(one["command"])[2] for one in site.findings()["rollout_paused"]["fixes"]]
+    offered = [shlex.split(fix["command"])[2] for fix in site.findings()["rollout_paused"]["fixes"]]
     assert offered == ["resume"]
     ways_on = {f"rollout resume {rollout}", "secret rotate db --generate"}
-    assert commands_in(site.admin.message) == ways_on
+    assert find_commands(site.admin.message) == ways_on
     site.admin.types(f"rollout rollback {rollout} --detach")
-    assert "secret rotate db --generate" in commands_in(site.admin.message)
+    assert "secret rotate db --generate" in find_commands(site.admin.message)

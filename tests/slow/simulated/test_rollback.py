@@ -1,4 +1,4 @@
-"""A rollback has reached a node only when its file has changed."""
+"""A secret rollback counts a node as updated only when the node's main file has changed."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.simulation.cluster import simulate
 
 
-def test_the_previous_file_does_not_count_for_a_rollback(seed):
+def test_rollback_does_not_count_a_node_with_the_value_only_in_its_previous_file(seed):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="key", body=SecretBytes(b"one")))
         references = [ReferenceDraft(source="key", previous=True)]

@@ -1,4 +1,4 @@
-"""A schedule with a hook waits for a node, and soon repeats a failed `prepare`."""
+"""A scheduled rotation with a hook waits until a node is online, and is retried after a failure."""
 
 import pytest
 
@@ -22,9 +22,7 @@ def test_hook_is_not_called_until_the_only_node_returns(site):
 
 
 @pytest.mark.parametrize("is_node_late", [False, True])
-def test_reverted_manager_changes_nothing_although_its_store_calls_the_node_ready(
-    site, is_node_late
-):
+def test_reverted_manager_does_not_run_a_due_rotation_hook(site, is_node_late):
     snapshot = Snapshot(site.cluster)
     site.wait(10)
     site.admin.types("secret rotate db --generate")
@@ -45,7 +43,7 @@ def test_reverted_manager_changes_nothing_although_its_store_calls_the_node_read
     assert site.logs_in() is True
 
 
-def test_rotation_follows_within_an_hour_after_the_third_party_was_away(site):
+def test_failed_scheduled_rotation_is_retried_within_an_hour(site):
     site.party.refuses |= {HookAction.PREPARE, HookAction.ROLLBACK}
     site.skip(PERIOD_S)
     assert "within an hour" in site.findings()["rotation_failed"]["fixes"][-1]["when"]
@@ -55,7 +53,7 @@ def test_rotation_follows_within_an_hour_after_the_third_party_was_away(site):
     assert not {"rotation_failed", "revocation_owed"} & site.findings().keys()
 
 
-def test_hook_test_passes_the_hooks_warning_on(site):
+def test_hook_test_command_prints_the_hooks_warning(site):
     site.party.result = HookResult(warning="Redis would not start")
     done = site.admin.shell.run("hook", "test", "party")
     assert done.code == 0

@@ -1,4 +1,4 @@
-"""Each changing command runs twice in a row; `harness/repetition/table.py` has the outcomes."""
+"""Runs each modifying command twice; `harness/repetition/table.py` lists the expected outcomes."""
 
 from contextlib import ExitStack
 
@@ -11,7 +11,7 @@ from tests.harness.simulation.processes import simulated_cluster
 
 
 @pytest.mark.parametrize("scene", SIMULATED)
-def test_second_run_does_what_the_table_says(scene):
+def test_repeating_a_command_has_the_outcome_listed_in_the_repetition_table(scene):
     with simulated_cluster() as cluster, ExitStack() as stack:
         faults = play(SimulatedSite(cluster, stack), SIMULATED[scene])
     assert not faults, "\n".join(faults)

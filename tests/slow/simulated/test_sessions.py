@@ -1,4 +1,4 @@
-"""What passes between an agent and the managers at a rotation, a failover and a lost lease."""
+"""Tests an agent's messages and files during a rotation, failover, lease expiry and eviction."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ DB, API = ReferenceDraft(source="db"), ReferenceDraft(source="api")
 
 @pytest.fixture
 def received(monkeypatch):
-    """The messages that reach n1."""
+    """Record the messages that node n1 receives from managers."""
     messages, receive = [], ClientConnection.recv
 
     async def record(connection, *args, **options):
@@ -30,12 +30,12 @@ def received(monkeypatch):
     return messages
 
 
-def versions_in(messages):
+def list_versions(messages):
     batches = [message.values for message in messages if isinstance(message, wire.Values)]
     return [value.version for batch in batches for value in batch]
 
 
-def manifests_in(messages):
+def list_manifest_types(messages):
     return [kind for kind in map(type, messages) if kind in {wire.Snapshot, wire.Delta}]
 
 
@@ -45,10 +45,10 @@ async def deliver(cluster, *references):
     draft = ServiceDraft(name="red", references=references, constraints=["node.name==n1"])
     await cluster.send(services.create_service(body=draft))
     await asyncio.sleep(20)  # placement may not know yet of a manager that has just joined
-    assert files(cluster) == {reference.source: b"one" for reference in references}
+    assert read_files(cluster) == {reference.source: b"one" for reference in references}
 
 
-def files(cluster):
+def read_files(cluster):
     paths = cluster.path("n1", "red", "").glob("[a-z]*")
     return {path.name: path.read_bytes() for path in paths if path.is_file()}
 
@@ -59,27 +59,27 @@ def test_a_rotation_sends_one_value_and_a_failover_none(seed, received):
         received.clear()
         await cluster.send(secrets.rotate_secret("db", body=SecretBytes(b"two")))
         await asyncio.sleep(1)
-        assert versions_in(received) == [2]
-        assert manifests_in(received) == [wire.Delta]
+        assert list_versions(received) == [2]
+        assert list_manifest_types(received) == [wire.Delta]
 
         received.clear()
         await cluster.stop_manager(await cluster.manager_of("n1"))
         await asyncio.sleep(2)
-        assert versions_in(received) == []
-        assert manifests_in(received) == [wire.Snapshot]
-        assert files(cluster) == {"db": b"two", "api": b"one"}
+        assert list_versions(received) == []
+        assert list_manifest_types(received) == [wire.Snapshot]
+        assert read_files(cluster) == {"db": b"two", "api": b"one"}
 
     simulate(story, seed, agents=1)
 
 
-def test_each_file_goes_with_its_own_lease_despite_a_restart_and_comes_back(seed):
+def test_each_file_is_wiped_when_its_own_lease_expires_and_later_restored(seed):
     leases = {"short": 30.0, "node": None, "long": 80.0}
     leased = [ReferenceDraft(source=s, on_lease_loss="wipe", lease_s=t) for s, t in leases.items()]
 
     async def story(cluster):
         async def files_at(second):
             await asyncio.sleep(cut_s + second - cluster.loop.time())
-            return files(cluster).keys()
+            return read_files(cluster).keys()
 
         await deliver(cluster, API, *leased)
         cut_s = cluster.loop.time()  # the last lease is up to 10 s older
@@ -96,17 +96,17 @@ def test_each_file_goes_with_its_own_lease_despite_a_restart_and_comes_back(seed
     simulate(story, seed, managers=2, agents=1)
 
 
-def test_an_evicted_node_wipes_and_asks_again_only_after_a_minute(seed, received):
+def test_evicted_node_wipes_its_files_and_reconnects_only_after_a_minute(seed, received):
     async def story(cluster):
         await deliver(cluster, DB)
         await cluster.send(nodes.remove_node("n1"))
         await asyncio.sleep(2)
-        assert files(cluster) == {}
+        assert read_files(cluster) == {}
         received.clear()
         await asyncio.sleep(55)
         assert received == []
         await asyncio.sleep(10)
         assert [refusal.code for refusal in received] == ["evicted"]
-        assert files(cluster) == {}
+        assert read_files(cluster) == {}
 
     simulate(story, seed, managers=2, agents=1)

@@ -1,4 +1,4 @@
-"""What the managers do when a node has been silent for long enough."""
+"""Managers report a node that stops responding, and eventually move its tasks."""
 
 from collections.abc import Iterator
 
@@ -15,23 +15,22 @@ def cluster() -> Iterator[SimulatedCluster]:
         yield running
 
 
-def _nodes_of(cluster: SimulatedCluster, service: str) -> set[str]:
+def _list_nodes(cluster: SimulatedCluster, service: str) -> set[str]:
     return {task["node"] for task in cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]}
 
 
-def test_the_tasks_of_a_node_that_is_down_move_after_patience(cluster: SimulatedCluster) -> None:
-    """Its agent stopped: at first nothing moves, for it may come back; then the other node serves.
-    When it is back, it gives up what moved."""
+def test_tasks_of_a_down_node_move_after_a_grace_period(cluster: SimulatedCluster) -> None:
+    """The node may come back, so nothing moves at first. A late return deletes its files."""
     cluster.create_secret("moving", b"value")
     cluster.create_service("moves", 21_090, "moving")
     (before,) = [a for a in cluster.agents if a.running and a.read("moves", "moving")]
     before.stop()
-    assert _nodes_of(cluster, "moves") == {before.name}
+    assert _list_nodes(cluster, "moves") == {before.name}
     wait_until(lambda: cluster.node(before.name)["state"] == "down", "the node is down")
     wait_until(
-        lambda: before.name not in _nodes_of(cluster, "moves"), "its task moved", patience_s=120
+        lambda: before.name not in _list_nodes(cluster, "moves"), "its task moved", patience_s=120
     )
-    (after,) = _nodes_of(cluster, "moves")
+    (after,) = _list_nodes(cluster, "moves")
     (other,) = [agent for agent in cluster.agents if agent.name == after]
     wait_until(lambda: other.read("moves", "moving") == b"value", "the other node serves")
     before.start()
@@ -39,12 +38,13 @@ def test_the_tasks_of_a_node_that_is_down_move_after_patience(cluster: Simulated
 
 
 @pytest.mark.threat("T-112")
-def test_status_names_a_node_that_acknowledges_nothing_until_it_does(
-    cluster: SimulatedCluster,
-) -> None:
+def test_status_reports_a_node_until_it_acknowledges_its_updates(cluster: SimulatedCluster):
     def is_named() -> bool:
         findings = cluster.ok("GET", "/v1/status")["findings"]
-        return any("acknowledge nothing" in one["why"] and "n1" in one["why"] for one in findings)
+        return any(
+            "acknowledge nothing" in finding["why"] and "n1" in finding["why"]
+            for finding in findings
+        )
 
     agent = cluster.agents[0]
     cluster.create_secret("key", b"first")

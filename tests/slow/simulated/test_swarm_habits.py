@@ -1,4 +1,4 @@
-"""What a user of Docker Swarm types, judged by the files on the node."""
+"""Flags and commands that Docker Swarm users know deliver the expected files."""
 
 import re
 import stat
@@ -12,12 +12,12 @@ from tests.harness.simulation.user import admin, cluster, socket_of
 __all__ = ["admin", "cluster"]  # fixtures
 
 
-def files(cluster, service):
+def read_files(cluster, service):
     return {file.name: file.read_bytes() for file in cluster.agents[0].mount(service).glob("[!.]*")}
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
-def test_a_removal_takes_the_source_or_else_the_file(cluster, admin, kind):
+def test_secret_rm_and_config_rm_flags_match_the_source_before_the_target(cluster, admin, kind):
     admin.types(f"{kind} create key", b"old")
     admin.types(f"{kind} create next", b"new")
     both = f"--{kind} source=key,target=before --{kind} source=next,target=/run/secrets/key"
@@ -30,17 +30,17 @@ def test_a_removal_takes_the_source_or_else_the_file(cluster, admin, kind):
     }.items():
         admin.types(f"service update shop {both}")
         admin.types("service update shop" + "".join(f" --{kind}-rm {n}" for n in names.split()))
-        assert files(cluster, "shop") == expected, names
+        assert read_files(cluster, "shop") == expected, names
 
 
-def test_no_other_path_is_a_target(cluster, admin):
+def test_target_must_be_a_file_directly_in_run_secrets(cluster, admin):
     for target in ("/etc/site.conf", "/run/secrets/", "/run/secrets/../x", "/run/secrets/a/b"):
         admin.fails(1, f"service update web --secret-add source=db,target={target}")
         assert "subpath" in admin.message
-    assert files(cluster, "web") == {"db": b"one"}
+    assert read_files(cluster, "web") == {"db": b"one"}
 
 
-def test_a_swap_names_the_settings_that_the_file_loses(cluster, admin):
+def test_swapping_a_secret_warns_about_lost_file_settings(cluster, admin):
     admin.types("secret create next", b"two")
     admin.types("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
     (before,) = admin.inspects("service", "web")["spec"]["references"]
@@ -54,7 +54,7 @@ def test_a_swap_names_the_settings_that_the_file_loses(cluster, admin):
         assert "loses" not in admin.message
 
 
-def test_the_table_of_commands_can_be_typed(cluster, admin):
+def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin):
     commands = re.findall(r"`strongroom ([^`]+)`", section(PAGES, "swarm#commands"))
     assert len(commands) > 10
     for command in commands:

@@ -1,4 +1,4 @@
-"""Every list and `inspect` fits a terminal, and stays as released for programs."""
+"""The output of list and `inspect` commands fits a terminal, and is unchanged in a pipe."""
 
 import argparse
 import asyncio
@@ -68,9 +68,10 @@ OTHER_VERBS = (
     "import label logs pause prune resume rm rollback rotate set sign status test trust ui update "
     "wait withdraw"
 )
-"""They change something or have a layout of their own."""
+"""Verbs that are not tested here, because they modify the cluster or have a special layout."""
 UNTRIED = {"key unlock verify", "sign-on show"}
-"""One prints a sentence. The other needs a provider, and prints as `context show` does."""
+"""Read commands that are not tested here. `key unlock verify` prints only a sentence. `sign-on
+show` needs an identity provider, and has the layout of `context show`."""
 SET_UP = (
     "secret import .env --service shop",
     "secret create db --generate password --rotate-every 30d --label team=shop",
@@ -106,7 +107,7 @@ class Shell(InProcessCommandLine):
 
 @pytest.fixture(scope="module")
 def shell() -> Iterator[Shell]:
-    """A cluster with an imported file of 40 entries, which the evicted node n1 has had."""
+    """Yield an admin's shell for a cluster with 40 imported secrets and the evicted node n1."""
     with simulated_cluster(agents=1) as cluster:
         shell = admin_shell(cluster, Shell)
         shell.env = {key: shell.env[key] for key in ("HOME", "XDG_CONFIG_HOME")}
@@ -115,7 +116,9 @@ def shell() -> Iterator[Shell]:
         cluster.add_agent(name=NODE)
         for line in SET_UP[1:]:
             shell.ok(*line.split())
-        (paused,) = (one["id"] for one in shell.json("rollout", "ls") if one["spec_number"] == 2)
+        (paused,) = (
+            rollout["id"] for rollout in shell.json("rollout", "ls") if rollout["spec_number"] == 2
+        )
         shell.ok("rollout", "pause", paused)
         shell.ok("node", "evict", "n1", "--rotate")
         shell.arguments = {
@@ -127,35 +130,35 @@ def shell() -> Iterator[Shell]:
         yield shell
 
 
-def with_format(parser: argparse.ArgumentParser, words: str) -> Iterator[str]:
+def list_commands_with_format(parser: argparse.ArgumentParser, words: str) -> Iterator[str]:
     if "--format" in parser._option_string_actions:
         yield words
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for verb, below in action.choices.items():
-                yield from with_format(below, f"{words} {verb}")
+                yield from list_commands_with_format(below, f"{words} {verb}")
 
 
-def test_every_command_that_prints_a_list_or_an_object_is_tried() -> None:
+def test_layout_tests_cover_every_list_and_inspect_command() -> None:
     commands = set()
     for name in COMMANDS:
         parser = Parser(prog=name)
         command_module(name).add_commands(parser)
-        commands |= set(with_format(parser, name))
-    assert {one for one in commands if one.split()[-1] not in OTHER_VERBS.split()} == {
+        commands |= set(list_commands_with_format(parser, name))
+    assert {command for command in commands if command.split()[-1] not in OTHER_VERBS.split()} == {
         *READS,
         *UNTRIED,
     }
 
 
 @pytest.mark.parametrize("width", [80, 120])
-def test_every_line_fits_and_shows_no_raw_field(shell: Shell, width: int) -> None:
+def test_terminal_output_fits_the_width_and_has_no_unformatted_value(shell: Shell, width: int):
     raw = re.compile(r"\dT\d\d:|spiffe://| \d+\.0$|: -$")
-    lines = [(one, line) for one in READS for line in shell.screen(one, width=width)]
-    assert [one for one in lines if len(one[1]) > width or raw.search(one[1])] == []
+    lines = [(command, line) for command in READS for line in shell.screen(command, width=width)]
+    assert [entry for entry in lines if len(entry[1]) > width or raw.search(entry[1])] == []
 
 
-def test_an_explicit_format_gives_what_a_pipe_gets(shell: Shell) -> None:
+def test_format_table_on_a_terminal_matches_piped_output(shell: Shell) -> None:
     # These write to the audit log, and report that write or its id.
     for command in READS.keys() - {"audit verify", "node evict"}:
         piped = shell.ok(*shell.words(command))
@@ -163,7 +166,7 @@ def test_an_explicit_format_gives_what_a_pipe_gets(shell: Shell) -> None:
         assert shell.screen(command, "--format", "table") == piped.splitlines(), command
 
 
-def test_a_pipe_gets_the_released_layout(shell: Shell) -> None:
+def test_piped_output_keeps_the_layout_of_earlier_releases(shell: Shell) -> None:
     heading, shop, _ = shell.ok("service", "ls").splitlines()
     assert " ".join(heading.split()) == "NAME TASKS SECRETS CONFIGS CONSTRAINTS SPEC UPDATED"
     assert re.fullmatch(r"shop  1/1 +([\w-]+,){39}[\w-]+  - +- +1 +[\d-]{10}T[\d:.]{12}Z", shop)
@@ -172,7 +175,7 @@ def test_a_pipe_gets_the_released_layout(shell: Shell) -> None:
     assert shell.screen("service ls", "-q") == ["shop", "web"]
 
 
-def test_a_pipe_gets_no_field_that_the_release_lacked(shell: Shell) -> None:
+def test_piped_output_omits_fields_that_earlier_releases_lacked(shell: Shell) -> None:
     assert "imported" in shell.json("secret", "inspect", "db")["versions"][0]
     assert re.search(r"^  NUMBER .* EXPOSED BY$", shell.ok("secret", "inspect", "db"), re.MULTILINE)
     create = "service create lonely --constraint node.labels.a==b --detach"
@@ -184,14 +187,14 @@ def test_a_pipe_gets_no_field_that_the_release_lacked(shell: Shell) -> None:
         shell.ok("service", "rm", "lonely")
 
 
-def test_a_wait_is_shown_within_the_screen_and_removed(shell: Shell) -> None:
+def test_progress_message_fits_the_terminal_and_is_erased(shell: Shell) -> None:
     with on_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
         assert main(["audit", "verify"]) == 0
     assert screen.getvalue().startswith("\r\x1b[Jwaiting for the manager to ve\r\x1b[J")
 
 
 @pytest.mark.parametrize("command", ["node exposure", "node evict", "secret ls", "service inspect"])
-def test_no_secret_is_left_out(shell: Shell, command: str) -> None:
+def test_narrow_terminal_still_shows_every_secret_name(shell: Shell, command: str) -> None:
     words = " ".join(shell.screen(command, width=40)).split()
     assert {f"shop-payment-password-{n}" for n in range(40)} <= set(words)
 
@@ -212,5 +215,5 @@ def test_no_secret_is_left_out(shell: Shell, command: str) -> None:
         ("node exposure", r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"),
     ],
 )
-def test_a_terminal_shows_what_matters(shell: Shell, command: str, pattern: str) -> None:
+def test_terminal_output_has_readable_summaries_and_dates(shell: Shell, command: str, pattern: str):
     assert re.search(pattern, "\n".join(shell.screen(command)), re.MULTILINE)

@@ -66,12 +66,12 @@ def run_frozen(trial, line, managers, after_s):
         isolated.clear()
 
 
-def ask_m1_first(trial):
+def prefer_m1(trial):
     context = trial.types("context ls -q").strip()
     trial.types(f"context use {context} --manager {trial.cluster.managers[0].api}")
 
 
-def test_the_table_has_every_command_with_a_timeout():
+def test_timeout_tests_cover_every_command_with_a_timeout_flag():
     offered = {
         tuple(parser.prog.split()[1:])
         for command in operator_parsers()
@@ -92,7 +92,9 @@ def test_the_table_has_every_command_with_a_timeout():
         if count == 3 or not line.startswith("manager")
     ],
 )
-def test_wait_ends_although_every_manager_is_frozen(prepare, monkeypatch, line, managers):
+def test_command_obeys_its_timeout_when_all_managers_are_frozen(
+    prepare, monkeypatch, line, managers
+):
     change, *earlier = WAITS[line]
     trial = prepare(f"{change} none unchecked", managers)
     # Whatever a command waits for does not happen: the node, the hook and etcd are slow.
@@ -106,15 +108,15 @@ def test_wait_ends_although_every_manager_is_frozen(prepare, monkeypatch, line, 
     assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
 
 
-def test_watch_of_a_restart_ends_although_the_manager_is_frozen(prepare):
+def test_update_warns_at_its_timeout_if_manager_freezes_after_a_program_restart(prepare):
     done = run_frozen(prepare("rotate none unchecked"), UPDATE, {"m1"}, after_s=4)
     assert done.code == 0
     assert "not yet proven" in done.stderr
 
 
-def test_another_manager_reports_for_a_frozen_one(prepare, monkeypatch):
+def test_rotation_progress_comes_from_another_manager_if_the_first_freezes(prepare, monkeypatch):
     trial = prepare("hook none unchecked", 3)
-    ask_m1_first(trial)
+    prefer_m1(trial)
     monkeypatch.setattr(HOOK_CALL, hang)
     done = run_frozen(trial, "secret rotate web-v --generate", {"m1"}, after_s=1)
     assert done.code == 4, done
@@ -136,7 +138,7 @@ def test_rollouts_of_an_import_share_the_timeout(prepare):
     assert run_until_timeout(trial, "secret import new.env --rotate").code == 4
 
 
-def test_write_outlasts_the_timeout(prepare):
+def test_slow_write_completes_although_the_timeout_is_zero(prepare):
     trial = prepare("rotate none unchecked")
     engine = trial.cluster.members.engine("m1")
     engine.switch(cut_off=True)
@@ -146,9 +148,11 @@ def test_write_outlasts_the_timeout(prepare):
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
-def test_write_passes_a_frozen_etcd_and_takes_effect_once(prepare, monkeypatch, is_applied):
+def test_write_fails_over_from_a_frozen_etcd_and_takes_effect_once(
+    prepare, monkeypatch, is_applied
+):
     trial = prepare("rotate none unchecked", 3)
-    ask_m1_first(trial)
+    prefer_m1(trial)
     engine = trial.cluster.members.engine("m1")
     monkeypatch.setattr(engine, "status", hang)
     engine.late_writes.append(0.1 if is_applied else 12)

@@ -1,4 +1,7 @@
-"""The table of changes, troubles and views, of which the gate runs a sample, and its edges."""
+"""Exit codes, `status` and metrics report correctly whether a program works after a change.
+
+Each row combines a change, a fault and a health check. The gate runs a sample of the rows.
+"""
 
 import json
 import re
@@ -34,7 +37,7 @@ IN_GATE = {
     "row",
     [pytest.param(row, marks=() if row in IN_GATE else pytest.mark.long) for row in map(str, ROWS)],
 )
-def test_every_view_agrees_with_the_program(prepare, row):
+def test_commands_and_metrics_report_the_programs_real_state_after_a_change(prepare, row):
     trial = prepare(row)
     trial.judge()
     assert monitoring_agrees(trial.cluster, trial.shell)
@@ -48,7 +51,7 @@ def time_command(trial, line):
 @pytest.mark.parametrize(
     "row", ["rotate none process", "hook none process", "update none unchecked"]
 )
-def test_timeout_during_the_watch_only_warns(prepare, row):
+def test_timeout_while_watching_a_restarted_program_only_warns(prepare, row):
     trial = prepare(row)
     done, took_s = time_command(trial, f"{CHANGES[trial.row.change]} --timeout 6s")
     assert done.code == 0
@@ -61,7 +64,7 @@ def test_timeout_during_the_watch_only_warns(prepare, row):
 
 @pytest.mark.threat("T-198")
 @pytest.mark.parametrize("change", ["hook", "urgent-hook"])
-def test_only_a_routine_revocation_waits_for_the_proof(prepare, change):
+def test_revocation_waits_for_a_stable_restart_unless_rotation_is_urgent(prepare, change):
     trial = prepare(f"{change} none process")
     trial.types(f"{CHANGES[change]} --detach")
     time.sleep(6)
@@ -72,7 +75,7 @@ def test_only_a_routine_revocation_waits_for_the_proof(prepare, change):
 @pytest.mark.parametrize(
     "change", ["update", "urgent", "urgent-hook", "secret-rollback", "service-rollback"]
 )
-def test_the_named_repair_works(prepare, change):
+def test_fix_suggested_after_a_crash_makes_the_program_run_again(prepare, change):
     trial = prepare(f"{change} crash unchecked")
     done = trial.run(CHANGES[change])
     assert done.code == 6
@@ -85,7 +88,7 @@ def test_the_named_repair_works(prepare, change):
 
 
 @pytest.mark.long
-def test_no_repair_returns_to_an_exposed_secret(prepare):
+def test_service_rollback_to_an_exposed_secret_is_not_suggested(prepare):
     trial = prepare("update crash unchecked")
     trial.cluster.add_agent()
     trial.types("service create other --secret web-v --constraint node.name==n2")
@@ -96,7 +99,9 @@ def test_no_repair_returns_to_an_exposed_secret(prepare):
     assert "service rollback web" not in done.stderr + trial.types("status --format json")
 
 
-def test_retry_needs_no_rollout_and_succeeds_once_the_cause_is_gone(prepare, monkeypatch):
+def test_repeated_update_fails_until_the_program_runs_even_if_rollout_is_pruned(
+    prepare, monkeypatch
+):
     monkeypatch.setattr(rollouts, "MAX_FINISHED_ROLLOUTS", 1)
     trial = prepare("update crash unchecked")
     trial.types(f"{CHANGES['update']} --detach")
@@ -150,14 +155,14 @@ def test_import_without_a_service_waits_only_with_a_timeout(prepare):
 
 
 @pytest.mark.long
-def test_import_outlasts_the_retention_of_its_rollouts(prepare):
+def test_large_import_succeeds_although_its_early_rollouts_are_pruned(prepare):
     trial = prepare("import none unchecked")
     trial.program.drain_s = 28
     for value in ("old", "new"):
         names = ("V", *(f"K{number}" for number in range(199)))
         (trial.shell.home / "many.env").write_text("".join(f"{name}={value}\n" for name in names))
-        said = trial.types("secret import many.env --prefix web- --rotate --timeout 2m")
-    assert said.count(" rotated") == 200
+        output = trial.types("secret import many.env --prefix web- --rotate --timeout 2m")
+    assert output.count(" rotated") == 200
     assert trial.ask_program() == "new"
     assert len(trial.shell.json("rollout", "ls")) < 100
 
@@ -179,7 +184,7 @@ def test_every_manager_reports_an_invalid_certificate_until_the_clock_is_set(pre
     assert count_reports() == 0
 
 
-def test_check_fails_for_a_locked_manager(prepare):
+def test_status_check_fails_for_a_locked_manager(prepare):
     trial = prepare("rotate none unchecked")
     (manager,) = trial.cluster.managers
     line = f"status --admin-socket {manager.admin_socket}"
@@ -190,7 +195,7 @@ def test_check_fails_for_a_locked_manager(prepare):
     assert trial.run(f"{line} --check").code == 1
 
 
-def test_advice_on_a_label_in_use_takes_no_files(prepare):
+def test_advice_to_relabel_a_node_does_not_remove_another_services_files(prepare):
     trial = prepare("rotate none unchecked")
     trial.types("node update n1 --label-add team=red")
     trial.types("service update web --constraint node.labels.team==red")

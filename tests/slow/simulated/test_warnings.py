@@ -1,4 +1,4 @@
-"""A command that does less than was typed, or something dangerous, says so."""
+"""Commands warn when a flag has no effect or an action is dangerous."""
 
 import contextlib
 import json
@@ -10,18 +10,18 @@ from tests.harness.simulation.user import admin, cluster
 __all__ = ["admin", "cluster"]
 
 
-def test_a_removal_from_a_team_takes_what_is_printed_or_names_what_exists(admin):
+def test_team_update_removes_exact_entries_and_reports_unmatched_entries(admin):
     admin.types("operator add alice --role member")
     entries = "--member alice:use --group 'Dev Ops:view' --grant env=shared:use"
     admin.types(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
     before = admin.inspects("team", "blue")
-    for flag, told in {
+    for flag, message in {
         "--no-member Alice": "no member Alice; it has alice:use",
         "--no-group 'Dev Ops:use'": "no group Dev Ops:use; it has Dev Ops:view",
         "--no-grant env=shared:view": "no grant env=shared:view; it has env=shared:use, a=b",
     }.items():
         admin.types(f"team update blue {flag} --format json")
-        assert told in admin.message
+        assert message in admin.message
     admin.fails(1, "team update blue --no-member alice:view")
     assert "it has alice:use" in admin.message
     assert admin.inspects("team", "blue") == before
@@ -36,7 +36,7 @@ def test_a_removal_from_a_team_takes_what_is_printed_or_names_what_exists(admin)
     assert admin.inspects("team", "blue")["grants"] == {"a=b": "use"}
 
 
-def test_a_rollback_to_an_exposed_version_is_never_silent(cluster, admin):
+def test_rollback_to_an_exposed_version_prints_a_warning(cluster, admin):
     def at_terminal(*words):
         with on_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
             assert main(list(words)) == 0
@@ -51,9 +51,9 @@ def test_a_rollback_to_an_exposed_version_is_never_silent(cluster, admin):
     admin.types(f"rollout pause {rollout}")
     exposed = "whose value an evicted node or a former manager had"
     findings = json.loads(admin.shell.run("status", "--format", "json").stdout)["findings"]
-    (paused,) = (one for one in findings if one["code"] == "rollout_paused")
+    (paused,) = (finding for finding in findings if finding["code"] == "rollout_paused")
     assert exposed in json.dumps(paused["fixes"][-1])
     assert f"version 1 primary again, {exposed}" in at_terminal("rollout", "inspect", rollout)
-    told = at_terminal("rollout", "rollback", rollout)
-    assert f"version 1 primary again, {exposed}" in told
-    assert "taken back by operator/admin" in told
+    message = at_terminal("rollout", "rollback", rollout)
+    assert f"version 1 primary again, {exposed}" in message
+    assert "taken back by operator/admin" in message

@@ -1,4 +1,4 @@
-"""The checkout, as the rules read it."""
+"""Provides the `root` fixture, which is the path of the repository."""
 
 from tests.rules.fixtures import root
 

@@ -1,4 +1,4 @@
-"""`.ci/run` and `make test-all`, in a copy whose make targets are a line of shell each."""
+"""Tests `.ci/run` and `make test-all` with a stub Makefile."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ def run(tmp_path):
     (tmp_path / ".gitignore").write_text("/Makefile\n/begun\n/build\n")
 
     def run(command, recipes):
-        """Return the exit code, the last line, and the targets that were begun."""
+        """Run a command; return its exit code, its last line, and the started make targets."""
         (tmp_path / "begun").write_text("")
         rules = {"%": "true", **recipes}
         (tmp_path / "Makefile").write_text(
@@ -39,27 +39,29 @@ def run(tmp_path):
     return run
 
 
-def summary(words):
+def build_summary_recipe(words):
     return f"echo '===== {words} in 61.20s (0:01:01) ====='"
 
 
 def test_last_line_counts_the_tests_of_all_steps(run):
     recipes = {
-        "test-release": summary("70 passed, 3 deselected"),
-        "e2e": summary("5 passed, 1 xfailed"),
+        "test-release": build_summary_recipe("70 passed, 3 deselected"),
+        "e2e": build_summary_recipe("5 passed, 1 xfailed"),
     }
     assert run(".ci/run", recipes)[:2] == (0, "75 passed, 0 failed")
 
 
 def test_failed_unit_test_is_reported_before_any_slow_part_begins(run):
-    code, last, begun = run(".ci/run", {"test": summary("2 failed, 7 passed, 1 error") + "; false"})
+    code, last, begun = run(
+        ".ci/run", {"test": build_summary_recipe("2 failed, 7 passed, 1 error") + "; false"}
+    )
     assert code == 2
     assert last == "7 passed, 3 failed"
     assert begun[-1] == "test"
     assert {"lint", "type"} <= set(begun)
 
 
-def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
+def test_first_failure_interrupts_the_parallel_ci_jobs(run, tmp_path):
     endless = "trap 'touch $@.cleaned; exit' INT; touch $@.runs; while :; do sleep 0.1; done"
     failing = "until test -e e2e.runs -a -e test.runs; do sleep 0.1; done; false"
     lane = f'test -z "$(ARGS)" || {{ {endless}; }}'
@@ -72,7 +74,7 @@ def test_first_failure_interrupts_the_other_lanes(run, tmp_path):
 
 
 def test_all_parts_run_also_after_one_has_failed(run):
-    recipes = {"part-static": "false", "part-release": summary("4 passed")}
+    recipes = {"part-static": "false", "part-release": build_summary_recipe("4 passed")}
     code, last, begun = run("tools/test_all.sh", recipes)
     assert code == 1
     assert last == "4 passed, 1 failed"
@@ -86,7 +88,7 @@ def commit(checkout):
 
 def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
     commit(tmp_path)
-    recipes = {"part-static": "false", "part-quick": summary("4 passed")}
+    recipes = {"part-static": "false", "part-quick": build_summary_recipe("4 passed")}
     run("tools/test_all.sh static quick", recipes)
     code, last, begun = run("tools/test_all.sh", {})
     assert code == 0
@@ -100,7 +102,7 @@ def test_second_run_repeats_only_what_has_not_passed(run, tmp_path):
 @pytest.mark.parametrize(
     "change", ["edit", "new file", "commit", "EVENTS=one", "MINUTES=1", "edit meanwhile"]
 )
-def test_part_that_passed_on_something_else_runs_again(run, tmp_path, change):
+def test_passed_part_runs_again_if_the_source_or_its_settings_differ(run, tmp_path, change):
     commit(tmp_path)
     narrowing = f"env {change} " if "=" in change else ""
     recipes = {"part-static": "touch new"} if change == "edit meanwhile" else {}
@@ -115,7 +117,7 @@ def test_part_that_passed_on_something_else_runs_again(run, tmp_path, change):
     assert run("tools/test_all.sh", {})[2] == PARTS
 
 
-def test_parts_run_singly(run):
+def test_naming_a_part_runs_only_that_part(run):
     assert run("tools/test_all.sh release", {}) == (0, "0 passed, 0 failed", ["part-release"])
 
 

@@ -1,4 +1,4 @@
-"""Each contract of import-linter can fail: it names an import that is planted against it."""
+"""Each import-linter contract reports a forbidden import that is added on purpose."""
 
 import os
 import re
@@ -47,9 +47,9 @@ VIOLATIONS = [
 
 @pytest.fixture(scope="module")
 def reports(tmp_path_factory):
-    """Return what the linter says of a copy with all violations, by broken contract.
+    """Lint a copy of the source with all violations; return each broken contract's report.
 
-    They are imports for types only, which count as any other.
+    The added imports are under `TYPE_CHECKING`, which the contracts must not exempt.
     """
     place = tmp_path_factory.mktemp("contracts")
     plant_tree((), place)
@@ -68,7 +68,7 @@ def reports(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("contract", "importer", "imported"), VIOLATIONS)
-def test_contract_names_a_planted_import(reports, contract, importer, imported):
+def test_import_contract_reports_a_forbidden_import(reports, contract, importer, imported):
     report = "".join(text for name, text in reports.items() if name.startswith(contract))
     assert f"strongroom.{importer} -> {imported} " in report, reports
 
@@ -76,12 +76,16 @@ def test_contract_names_a_planted_import(reports, contract, importer, imported):
 @pytest.mark.parametrize(
     ("contract", "package"), [("The manager's layers", "cluster"), ("The agent's layers", "agent")]
 )
-def test_package_without_a_layer_is_named(reports, contract, package):
+def test_layers_contract_reports_a_module_that_is_in_no_layer(reports, contract, package):
     report = "".join(text for name, text in reports.items() if name.startswith(contract))
     assert f"strongroom.{package}.unlisted" in report, reports
 
 
-def test_every_contract_has_a_planted_import(root):
+def test_every_import_contract_is_tested_with_a_violation(root):
     linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
     planted = tuple(contract for contract, _, _ in VIOLATIONS)
-    assert [one["name"] for one in linter["contracts"] if not one["name"].startswith(planted)] == []
+    assert [
+        contract["name"]
+        for contract in linter["contracts"]
+        if not contract["name"].startswith(planted)
+    ] == []

@@ -1,4 +1,4 @@
-"""The suite's own rules hold: skips fail in CI, few tests run twice, and a seed replays a run."""
+"""Skipped tests fail in CI, only tests of real processes are retried, and SEED replays a run."""
 
 import contextlib
 import os
@@ -30,8 +30,8 @@ OTHERS = {
 }
 
 
-def run(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
-    """Run a file for each of them under our conftest; return pytest's exit code and output."""
+def run_pytest(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
+    """Run the sample tests with the project's conftest; return pytest's exit code and output."""
     for name, source in {**SKIPS, **OTHERS}.items():
         (directory / f"test_{name}.py").write_text(source)
     ours = {"CI", "SEED", "PYTEST_ADDOPTS"}
@@ -51,39 +51,39 @@ def run(root: Path, directory: Path, **environment: str) -> tuple[int, str]:
 
 
 @pytest.fixture(scope="module")
-def by_person(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
-    return run(root, tmp_path_factory.mktemp("person"), SEED="7")
+def local_run(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
+    return run_pytest(root, tmp_path_factory.mktemp("person"), SEED="7")
 
 
 @pytest.fixture(scope="module")
 def in_ci(root: Path, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, str]:
-    return run(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true")
+    return run_pytest(root, tmp_path_factory.mktemp("ci"), SEED="7", CI="true")
 
 
-def outcomes(output: str, name: str) -> set[str]:
-    """Return the words before a file's lines in the summary."""
+def find_outcomes(output: str, name: str) -> set[str]:
+    """Return the outcomes, such as SKIPPED, that pytest's summary lists for a sample test file."""
     return set(re.findall(rf"^([A-Z]+)(?: \[1\])? test_{name}\.py\b", output, re.MULTILINE))
 
 
 @pytest.mark.parametrize("kind", SKIPS)
-def test_skip_passes_for_a_person_and_fails_in_ci(
-    by_person: tuple[int, str], in_ci: tuple[int, str], kind: str
+def test_skipped_test_passes_locally_and_fails_in_ci(
+    local_run: tuple[int, str], in_ci: tuple[int, str], kind: str
 ) -> None:
-    code, output = by_person
+    code, output = local_run
     assert code == pytest.ExitCode.OK, output
-    assert outcomes(output, kind) == {"SKIPPED"}, output
+    assert find_outcomes(output, kind) == {"SKIPPED"}, output
     code, output = in_ci
     assert code == pytest.ExitCode.TESTS_FAILED, output
-    assert outcomes(output, kind) in ({"FAILED"}, {"ERROR"}), output
+    assert find_outcomes(output, kind) in ({"FAILED"}, {"ERROR"}), output
     assert output.count("skipped in CI, where skips fail") >= len(SKIPS)
 
 
-def test_expected_failure_is_no_skip(in_ci: tuple[int, str]) -> None:
-    assert outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
+def test_xfail_is_not_treated_as_a_skip_in_ci(in_ci: tuple[int, str]) -> None:
+    assert find_outcomes(in_ci[1], "expected") == {"XFAIL"}, in_ci[1]
 
 
-def test_last_line_names_what_skipped_tests_lack(by_person: tuple[int, str]) -> None:
-    last = by_person[1].splitlines()[-1]
+def test_last_line_names_what_skipped_tests_lack(local_run: tuple[int, str]) -> None:
+    last = local_run[1].splitlines()[-1]
     assert last.startswith("3 skipped: tests of mounts and isolation need root's right to mount (")
     assert ("(run with sudo)" in last) == (os.geteuid() != 0)
     assert last.endswith(
@@ -92,12 +92,12 @@ def test_last_line_names_what_skipped_tests_lack(by_person: tuple[int, str]) -> 
     )
 
 
-def test_seed_replays_the_draws(
-    root: Path, tmp_path: Path, by_person: tuple[int, str], in_ci: tuple[int, str]
+def test_same_seed_gives_the_same_random_values(
+    root: Path, tmp_path: Path, local_run: tuple[int, str], in_ci: tuple[int, str]
 ) -> None:
     first, again, other = (
         [line for line in output.splitlines() if line.startswith("drew")]
-        for _, output in (by_person, in_ci, run(root, tmp_path, SEED="8"))
+        for _, output in (local_run, in_ci, run_pytest(root, tmp_path, SEED="8"))
     )
     assert len(first) == 1
     assert first == again != other
@@ -105,7 +105,7 @@ def test_seed_replays_the_draws(
 
 def test_workers_use_the_seed_that_is_printed(root: Path, tmp_path: Path) -> None:
     (tmp_path / "test_seed.py").write_text("def test_it(seed):\n    print('used', seed)\n")
-    _, output = run(root, tmp_path, PYTEST_ADDOPTS="-n 1")
+    _, output = run_pytest(root, tmp_path, PYTEST_ADDOPTS="-n 1")
     (printed,) = re.findall(r"^SEED=(\d+)", output, re.MULTILINE)
     assert f"used {printed}\n" in output
 
@@ -115,7 +115,7 @@ def test_failure_names_its_seed(in_ci: tuple[int, str]) -> None:
 
 
 def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> None:
-    """With the options of `.ci/run`, on tests that fail only the first time."""
+    """Runs pytest with the options of `.ci/run` on sample tests that fail only the first time."""
     (options,) = re.findall(r'reruns="(.*)"', (root / ".ci/steps.sh").read_text())
     repeatable = ("unit", "property", "simulated", "rules", "vectors", "slow", "servers", "search")
     expected = dict.fromkeys(repeatable, "FAILED") | {"processes": "PASSED"}
@@ -136,13 +136,13 @@ def test_ci_reruns_only_tests_of_real_processes(root: Path, tmp_path: Path) -> N
     assert {suite: outcome for outcome, suite in found} == expected, output
 
 
-def test_modules_of_preloaded_programs_are_there() -> None:
-    """What cannot be imported is left out without a word, and each start of a program pays."""
+def test_every_module_in_the_preload_list_exists() -> None:
+    """Preloading silently skips a missing module, which would slow down every program start."""
     assert [name for name in MODULES if find_spec(name) is None] == []
 
 
 def test_concurrent_runs_get_different_ports() -> None:
-    """By chance alone, three runs would share dozens of these ports."""
+    """Without coordination, three runs that each pick 460 ports would share dozens of them."""
     program = (
         "import runpy, sys; ports = runpy.run_path(sys.argv[1]); "
         "labs = [ports['lab_ports']() for _ in range(10)]; "

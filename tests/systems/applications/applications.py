@@ -1,4 +1,4 @@
-"""Four applications as their packages install them, with the settings that an owner would write.
+"""Configures and runs WordPress, Gitea, Prosody and Redmine from their unmodified packages.
 
 Each has a service and a database account. `tools/setup_applications.sh` gets the packages.
 """
@@ -48,14 +48,14 @@ def read_needs(title):
 
 
 class Application:
-    """One application under `exec`, in a mount namespace where its package is installed."""
+    """An application that runs under `strongroom-agent exec`, in its own mount namespace."""
 
     command = ()
     flags = ()
-    """Of `exec`."""
+    """Extra flags for `strongroom-agent exec`."""
     directory = "/"
     health_path = ""
-    """For a program that takes longer to start than a rotation waits without a health check."""
+    """The health check's URL path, which makes a rotation wait for a program that starts slowly."""
 
     def __init__(self, account, uid, root, agent, shell):
         self.account, self.uid, self.root, self.agent, self.shell = account, uid, root, agent, shell
@@ -79,17 +79,17 @@ class Application:
         raise NotImplementedError
 
     def prepare(self):
-        """Do what comes before the first start."""
+        """Run the setup steps that the application needs before its first start."""
 
     def install(self):
-        """Do what comes after the first start."""
+        """Run the setup steps that need the application to be running."""
 
     def request(self):
-        """Ask for something that is in the database."""
+        """Send the application a request that makes it query its database."""
         raise NotImplementedError
 
     def start(self):
-        argv = self._under_exec(*self.restart_flags, "--", *self.command)
+        argv = self._build_exec_command(*self.restart_flags, "--", *self.command)
         self.program = Process(
             self.name, argv, self.agent.base / f"{self.name}.log", self.shell.env
         )
@@ -101,7 +101,7 @@ class Application:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
     def run_job(self, *words):
-        argv = self._under_exec("--job", "--", *words)
+        argv = self._build_exec_command("--job", "--", *words)
         done = subprocess.run(
             argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=900, check=False
         )
@@ -113,13 +113,13 @@ class Application:
         file.write_text(text)
         file.chmod(0o644)
 
-    def own(self, *directories):
+    def chown_directories(self, *directories):
         places = [self.root / directory.lstrip("/") for directory in directories]
         for place in places:
             place.mkdir(exist_ok=True)
         subprocess.run(["chown", "-hR", f"{self.uid}:{self.uid}", *places], check=True)
 
-    def _under_exec(self, *words):
+    def _build_exec_command(self, *words):
         namespace = ("unshare", "--mount", "--propagation=slave", "--kill-child")
         namespace += ("sh", "-ec", _AS_IF_INSTALLED, "sh")
         agent = (SCRIPTS / "strongroom-agent", "exec", "--run-dir", self.agent.run_dir)
@@ -128,12 +128,12 @@ class Application:
 
 
 class WordPress(Application):
-    """Under Apache with mod_php, whose processes each remember the paths that they resolved."""
+    """WordPress under Apache with mod_php, whose processes each cache resolved file paths."""
 
     command = ("apache2", "-DFOREGROUND", "-f", "/etc/apache2/wordpress.conf")
 
     def configure(self):
-        self.own("/var/lib/apache2")
+        self.chown_directories("/var/lib/apache2")
         self.write(
             "/etc/apache2/wordpress.conf",
             f"""
@@ -186,7 +186,7 @@ class Gitea(Application):
     health_path = "/api/healthz"
 
     def configure(self):
-        self.own("/var/lib/gitea")
+        self.chown_directories("/var/lib/gitea")
         # Gitea would write into this file each key that it lacks.
         jwt_secret = secrets.token_urlsafe(32)
         settings = f"""
@@ -230,7 +230,9 @@ class Redmine(Application):
         return ("puma", "--bind", f"tcp://127.0.0.1:{self.port}")
 
     def configure(self):
-        self.own("/var/lib/redmine", "/var/log/redmine", "/var/cache/redmine", "/etc/redmine")
+        self.chown_directories(
+            "/var/lib/redmine", "/var/log/redmine", "/var/cache/redmine", "/etc/redmine"
+        )
         self.write(
             "/etc/redmine/default/database.yml",
             f"""
@@ -254,7 +256,7 @@ class Redmine(Application):
 
 
 class Prosody(Application):
-    """Its request is the login of a user, whose account is in the database."""
+    """The Prosody XMPP server, tested by logging in a user whose account is in the database."""
 
     command = ("prosody", "-F")
     flags = ("--secrets-as-env",)
@@ -273,7 +275,7 @@ class Prosody(Application):
         create += " -subj /CN=localhost -addext subjectAltName=DNS:localhost"
         subprocess.run(create.split(), cwd=certificates, capture_output=True, check=True)
         self._tls = ssl.create_default_context(cafile=certificates / "localhost.crt")
-        self.own("/etc/prosody", "/var/lib/prosody")
+        self.chown_directories("/etc/prosody", "/var/lib/prosody")
         self.write(
             "/etc/prosody/prosody.cfg.lua",
             f"""

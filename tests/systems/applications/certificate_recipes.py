@@ -24,8 +24,8 @@ PAUSE_S = {"red": 0.5, "blue": 2}
 _HTTP = {"red": "hello red", "blue": "The requested URL returned error: 403"}
 _SQL = {"red": "red", "blue": 'certificate authentication failed for user "red"'}
 RESPONSES = {"nginx": _HTTP, "haproxy": _HTTP, "log-in-to-postgresql": _SQL, "jdbc": _SQL}
-"""For each section of the page: red's whole response, and a part of blue's. Blue must be refused
-for its name, because a broken client would fail too."""
+"""For each recipe, the full response to service red and part of the error for service blue. The
+error is checked because a broken client would fail too."""
 
 
 def require_programs():
@@ -35,7 +35,7 @@ def require_programs():
 
 
 def save_files(machine, hosts):
-    """Give a machine its own /etc/hosts with this line, and the page's files."""
+    """Write `hosts` to the machine's /etc/hosts, and the manual's configuration files to /srv."""
     machine.ok("cat > /run/hosts && mount --bind /run/hosts /etc/hosts", f"{hosts}\n".encode())
     machine.ok("mount -t tmpfs -o mode=755 tmpfs /srv")
     blocks = re.findall(
@@ -54,7 +54,7 @@ def install_java_application(machine):
 
 
 def type_recipes(machine):
-    """Type the commands, and compare what the page shows of their output. Return the servers."""
+    """Run the manual's commands, check their documented output, and return the started servers."""
     text = re.sub(r"\\\n\s*", "", section(PAGES, RECIPES))
     servers = []
     for command in commands_of(RECIPES):
@@ -85,7 +85,7 @@ def _start_server(machine, command):
 
 
 def get_request(recipe):
-    """Return the command with which red sends a recipe's request."""
+    """Return the manual's command that sends a recipe's request as the service red."""
     commands = commands_of("certificates#" + recipe)
     (request,) = [command for command in commands if "--service red --job" in command]
     return request

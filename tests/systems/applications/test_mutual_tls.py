@@ -1,4 +1,4 @@
-"""The manual's recipes for mutual TLS, through renewals, each `ca rotate` and a killed manager.
+"""The manual's mutual TLS recipes keep working through renewals, CA rotations and a failover.
 
 The servers run on one node and the steady clients on another, so that the two sides get new
 certificates and authorities at different moments.
@@ -26,7 +26,8 @@ from tests.systems.applications import certificate_recipes as recipes
 pytestmark = pytest.mark.needs_root
 
 LIFETIME = "60s"
-"""A fifth of it is left at the latest renewal, which must cover the change to another manager."""
+"""The lifetime of service certificates. A renewal may begin when only a fifth is left, which must
+be enough for a failover."""
 FILES = "/run/strongroom-agent/secrets"
 EXPECTED = {"red": "admitted", "blue": "refused"}
 
@@ -57,8 +58,8 @@ class Story:
             for service in EXPECTED
         ]
 
-    def judge(self, step):
-        """Wait for further requests; return the unexpected results since the step before."""
+    def find_unexpected_results(self, step):
+        """Wait for more requests; return the unexpected results since the last call."""
         enough = {client: len(client.read_results()) + 2 for client in self.clients}
         wait_until(
             lambda: all(len(client.read_results()) >= count for client, count in enough.items()),
@@ -72,7 +73,7 @@ class Story:
                 unexpected[client.name] = others
         return unexpected
 
-    def outlive_certificates(self):
+    def wait_for_expiry(self):
         """Wait until every current certificate has expired, so that only renewed ones work."""
         last_expiry = max(
             x509.load_pem_x509_certificate(
@@ -100,7 +101,7 @@ class Story:
         (manager,) = machine.started.values()
         manager.kill()
 
-    def name_clients(self, service):
+    def list_client_names(self, service):
         return {client.name for client in self.clients if client.service == service}
 
 
@@ -118,26 +119,26 @@ def story():
                     sys.stderr.write(f"--- {machine.name}: {command}\n{process.text()[-4000:]}\n")
 
 
-def test_red_is_always_admitted_and_blue_never(story):
-    assert story.judge("start") == {}
+def test_mutual_tls_admits_only_the_allowed_service_through_ca_rotations(story):
+    assert story.find_unexpected_results("start") == {}
     check_host_names_are_verified(story)
     check_serial_leads_to_node(story)
 
-    story.outlive_certificates()
-    assert story.judge("renewals") == {}
+    story.wait_for_expiry()
+    assert story.find_unexpected_results("renewals") == {}
     for role in ("workload", "control", "root"):
         story.rotate(role)
-        assert story.judge(f"ca rotate {role}") == {}
+        assert story.find_unexpected_results(f"ca rotate {role}") == {}
     story.kill_manager()
-    story.outlive_certificates()
-    assert story.judge("a killed manager") == {}
+    story.wait_for_expiry()
+    assert story.find_unexpected_results("a killed manager") == {}
 
     check_blue_is_admitted_without_name_checks(story)
     check_red_fails_without_reloads(story)
 
 
 def check_host_names_are_verified(story):
-    """The same servers, under a name that their certificates lack."""
+    """Check that clients refuse a server under a host name that its certificate lacks."""
     node = story.client_node
     for recipe in ("nginx", "haproxy", "log-in-to-postgresql"):
         request = recipes.get_request(recipe)
@@ -159,7 +160,7 @@ def check_serial_leads_to_node(story):
 
 
 def check_blue_is_admitted_without_name_checks(story):
-    """The first control: the judge notices each server that accepts any valid certificate."""
+    """Prove that the test would notice a server that accepts any valid client certificate."""
     node = story.server_node
     node.ok("sed -i /_s_dn/d /srv/nginx.conf /srv/haproxy.cfg")
     node.ok("sed -i 's/cert$/trust clientcert=verify-ca/' /srv/db/pg_hba.conf")
@@ -169,11 +170,11 @@ def check_blue_is_admitted_without_name_checks(story):
         lambda: all(client.read_results()[-1] == "admitted" for client in story.clients),
         "the servers have reloaded",
     )
-    assert story.judge("no name checks").keys() == story.name_clients("blue")
+    assert story.find_unexpected_results("no name checks").keys() == story.list_client_names("blue")
 
 
 def check_red_fails_without_reloads(story):
-    """The second control: the judge notices each server that keeps its old files."""
+    """Prove that the test would notice a server that does not reload its certificates."""
     for service in ("red", "db"):
         story.admin.ok(f"strongroom service update {service} --on-change-rm")
     story.admin.ok("strongroom ca rotate workload --detach")
@@ -181,4 +182,4 @@ def check_red_fails_without_reloads(story):
         lambda: all(client.read_results()[-1] != "admitted" for client in story.clients),
         "the servers' files are outdated",
     )
-    assert story.judge("no reloads").keys() >= story.name_clients("red")
+    assert story.find_unexpected_results("no reloads").keys() >= story.list_client_names("red")

@@ -1,4 +1,4 @@
-"""Programs that follow their files have the current value after each of 500 changes."""
+"""Programs that watch their secret files see the current value after each of 500 changes."""
 
 import pytest
 
@@ -9,5 +9,5 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("styles", [STYLES, CHOKIDAR_ALONE], ids=["all", "chokidar"])
-def test_every_reader_ends_with_the_current_value(styles, seed):
+def test_every_kind_of_file_watcher_sees_the_latest_secret_value(styles, seed):
     assert count_faults(find_misses(mounts=28, rounds=18, seed=seed, styles=styles)) == {}

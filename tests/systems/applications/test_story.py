@@ -1,4 +1,4 @@
-"""Real applications through three rotations, a killed manager and a restarted agent.
+"""Real applications keep working through rotations, a manager crash and an agent restart.
 
 No request fails, except while an application that the manual says to restart is not listening.
 """
@@ -21,11 +21,11 @@ from tests.systems.applications.applications import APPLICATIONS, GITEA, PACKAGE
 pytestmark = pytest.mark.needs_root
 
 PAUSE_S = 0.5
-PATIENCE_S = 600
+TIMEOUT_S = 600
 
 
 class Story(Trial):
-    """The trial of logins, with applications as its programs and their requests as its judges."""
+    """Rotates the database passwords of real applications while sending them requests."""
 
     def set_up(self, root):
         self.agent = self.cluster.add_agent()
@@ -36,7 +36,9 @@ class Story(Trial):
             application = kind(account, uid, root, self.agent, self.shell)
             self.applications.append(application)
             name = application.name
-            self.sql(f"CREATE DATABASE {name}; GRANT ALL ON {name}.* TO {account.name}@localhost")
+            self.run_sql(
+                f"CREATE DATABASE {name}; GRANT ALL ON {name}.* TO {account.name}@localhost"
+            )
             self.shell.ok(
                 "secret", "create", account.name, "-", stdin=first_value(account.name).encode()
             )
@@ -48,8 +50,8 @@ class Story(Trial):
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._start, self.applications))
         self.visitors = {
-            one: self.stack.enter_context(Visitor(one.request, PAUSE_S))
-            for one in self.applications
+            application: self.stack.enter_context(Visitor(application.request, PAUSE_S))
+            for application in self.applications
         }
         self.judged = dict.fromkeys(self.applications, 0)
 
@@ -59,7 +61,7 @@ class Story(Trial):
         application.prepare()
         application.start()
         self.stack.callback(self._stop, application.program)
-        wait_until(application.is_listening, f"{application.name} listens", PATIENCE_S)
+        wait_until(application.is_listening, f"{application.name} listens", TIMEOUT_S)
         application.install()
         assert application.request() == OK
 
@@ -68,7 +70,7 @@ class Story(Trial):
         if sys.exception():
             sys.stderr.write(f"--- {program.name}\n{program.text()[-4000:]}\n")
 
-    def sql(self, statements):
+    def run_sql(self, statements):
         client = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{self.accounts[0].port}", "-uroot"]
         subprocess.run([*client, "-e", statements], check=True)
 
@@ -80,31 +82,31 @@ class Story(Trial):
                 self._kill_manager_at_delivery(before)
             list(commands)
         self._await_revocations(before)
-        self.judge("rotation", restarts=True)
+        self.check_requests("rotation", restarts=True)
         self.end_sessions()
-        self.judge("new sessions")
+        self.check_requests("new sessions")
 
     def _rotate(self, account):
         command = self.shell.start("secret", "rotate", account.name, "--generate")
         self.stack.callback(command.kill)
-        assert command.wait(PATIENCE_S) == 0, command.text()
+        assert command.wait(TIMEOUT_S) == 0, command.text()
 
     def restart_agent(self):
         self.agent.kill()
-        self.judge("without an agent")
+        self.check_requests("without an agent")
         self.agent.start()
         self.cluster.create_secret("later", b"shows that the agent is back")
         self.cluster.create_service("later", 23_500, "later")
-        self.judge("a new agent")
+        self.check_requests("a new agent")
 
     def end_sessions(self):
         """Make each application log in again: an open session would hide an outdated password."""
         for application, visitor in self.visitors.items():
             with visitor.between_requests:
-                self.sql(f"KILL USER {application.account.name}")
+                self.run_sql(f"KILL USER {application.account.name}")
 
-    def judge(self, step, *, restarts=False):
-        """Wait for further requests, and judge all since the step before."""
+    def check_requests(self, step, *, restarts=False):
+        """Wait for more requests, and assert that none failed unexpectedly since the last call."""
         for application, results in self.take_results().items():
             runs = [result for result, _ in groupby(results)]
             failed = len(results) - results.count(OK)
@@ -115,15 +117,23 @@ class Story(Trial):
             assert runs in allowed, (step, application.name)
 
     def take_results(self):
-        enough = {one: len(visitor.results) + 5 for one, visitor in self.visitors.items()}
+        enough = {
+            application: len(visitor.results) + 5 for application, visitor in self.visitors.items()
+        }
         wait_until(
-            lambda: all(len(self.visitors[one].results) >= enough[one] for one in enough),
+            lambda: all(
+                len(self.visitors[application].results) >= enough[application]
+                for application in enough
+            ),
             "each application has had five more requests",
-            PATIENCE_S,
+            TIMEOUT_S,
         )
-        taken = {one: self.visitors[one].results[start:] for one, start in self.judged.items()}
-        for one, results in taken.items():
-            self.judged[one] += len(results)
+        taken = {
+            application: self.visitors[application].results[start:]
+            for application, start in self.judged.items()
+        }
+        for application, results in taken.items():
+            self.judged[application] += len(results)
         return taken
 
 
@@ -140,19 +150,19 @@ def new_story():
             yield story
 
 
-def test_no_request_fails_and_each_old_password_is_refused():
+def test_applications_serve_requests_while_database_passwords_are_rotated():
     with new_story() as story:
-        story.judge("start")
+        story.check_requests("start")
         first_set = (story.agent.mount("wordpress") / "..data").resolve()
         story.rotate_all()
         story.rotate_all(kill_manager=True)
         story.restart_agent()
         story.rotate_all()
-        wait_until(lambda: not first_set.exists(), "the first files are erased", PATIENCE_S)
-        story.judge("erased files")
+        wait_until(lambda: not first_set.exists(), "the first files are erased", TIMEOUT_S)
+        story.check_requests("erased files")
 
         # The control: no request succeeds without a login at the database.
         for account in story.accounts:
-            story.sql(f"ALTER USER {account.name}@localhost ACCOUNT LOCK")
+            story.run_sql(f"ALTER USER {account.name}@localhost ACCOUNT LOCK")
         story.end_sessions()
         assert OK not in [results[-1] for results in story.take_results().values()]

@@ -1,4 +1,4 @@
-"""`compose adopt` on a running stack: PostgreSQL, a client with a URL, and compose's `secrets:`."""
+"""Tests `compose adopt` on a running project with PostgreSQL and its clients."""
 
 import json
 import os
@@ -85,7 +85,7 @@ def _make_image(machine, name, script, command):
 
 
 class Shop:
-    """The project's directory, with compose 2 on the path."""
+    """Runs commands in the directory of a sample Compose project."""
 
     def __init__(self, machine, name="shop"):
         self.machine, self.directory = machine, machine.directory / name
@@ -114,7 +114,7 @@ class Shop:
         return {path.name: path.read_text() for path in self.directory.iterdir()}
 
     def follow(self, steps):
-        """Type the commands of these steps as printed; return the last one's JSON."""
+        """Run the commands quoted in `steps`, and return the JSON output of the last command."""
         script = " >&2\n".join(step.split("`")[1] for step in steps)
         script = script.replace("KEY_FILE", str(self.machine.unlock_key))
         return self.ok(script.replace("BACKUP", f"../{self.directory.name}.last") + " --json")
@@ -165,7 +165,7 @@ def _change_the_password_as_advised(shop):
     wait_until(lambda: shop.ok("docker-compose logs web").count("logged in") == 2, "a new login")
 
 
-def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
+def test_adopt_moves_secrets_of_a_running_project_and_removes_the_plaintext(shop):
     remove = f"{ADOPT} --remove-originals --unlock-key-file {shop.machine.unlock_key} --backup"
     shop.up()
     shop.ok("strongroom backup create ../early.backup")
@@ -173,8 +173,10 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     plan = json.loads(shop.ok(f"{ADOPT} --json"))
     ways = {row["service"]: row["way"] for row in plan["moved"]}
     assert ways == {"db": "file", "web": "wrapper", "worker": "secrets"}
-    assert [one["service"] for one in plan["left"] if "no /bin/sh" in one["reason"]] == ["legacy"]
-    places = {one["where"] for one in plan["on_disk"] if one["secrets"]}
+    assert [entry["service"] for entry in plan["left"] if "no /bin/sh" in entry["reason"]] == [
+        "legacy"
+    ]
+    places = {place["where"] for place in plan["on_disk"] if place["secrets"]}
     assert places == {
         "compose.yaml",
         ".env",
@@ -202,7 +204,7 @@ def test_a_running_stack_is_adopted_and_loses_its_originals(shop):
     shop.ok("strongroom secret rollback shop-token")
 
     removed = json.loads(shop.follow(applied["next_steps"][-2:]))
-    left = [(one["where"], one["secrets"]) for one in removed["on_disk"] if one["secrets"]]
+    left = [(place["where"], place["secrets"]) for place in removed["on_disk"] if place["secrets"]]
     assert left == [(".env", ["legacy.API_KEY"])]
     files = shop.files()
     assert sorted(files) == [".env", "compose.override.yaml", "compose.yaml", "web.env"]
@@ -245,7 +247,7 @@ services:
 """
 
 
-def test_an_adopted_stack_logs_in_after_a_merge_and_an_image_update(machine):
+def test_adopted_project_logs_in_after_merging_secrets_and_updating_an_image(machine):
     def await_logins(name, count):
         def have_logged_in():
             logs = (machine.ok(f"docker logs wiki-{service}-1") for service in ("web", "job"))
@@ -284,7 +286,7 @@ def test_an_adopted_stack_logs_in_after_a_merge_and_an_image_update(machine):
 
 
 @pytest.mark.parametrize("compose", ["docker-compose", "compose/usr/bin/docker-compose"])
-def test_the_guard_stops_a_service_of_a_profile_that_is_started_by_name(compose):
+def test_adopted_service_in_a_profile_cannot_start_without_the_override_file(compose):
     program = str(TOOLS.resolve() / compose) if "/" in compose else compose
     job = {"image": os.environ["BASE_IMAGE"], "command": "true", "network_mode": "none"}
     text = json.dumps({"services": {"job": {**job, "profiles": ["rare"]}}})

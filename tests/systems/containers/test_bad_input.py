@@ -1,4 +1,4 @@
-"""What goes wrong by hand: a manager left out, a token used twice, a volume on a disk."""
+"""The container lab refuses setup mistakes, such as a missing manager or a reused join token."""
 
 import os
 import re
@@ -20,7 +20,7 @@ SERVICE = (
 
 @pytest.fixture
 def without_m3(lab: ContainerLab) -> Iterator[tuple[str, ...]]:
-    """Return the docker-compose command of a lab whose file has lost a manager."""
+    """Start a lab whose Compose file lacks manager m3; yield its docker-compose command."""
     context = Path(os.environ["STRONGROOM_LAB"])
     text = (context / "docker-compose.yml").read_text()
     lost = re.sub(r"\n  m3:\n(?:    .*\n)+", "\n", text).replace("[m1, m2, m3", "[m1, m2")
@@ -34,86 +34,84 @@ def without_m3(lab: ContainerLab) -> Iterator[tuple[str, ...]]:
         lab.engine.run(*compose, "down", "--volumes", "--timeout", "0")
 
 
-def test_bootstrap_founds_nothing_while_a_manager_is_missing(
+def test_bootstrap_creates_no_cluster_while_a_manager_is_missing(
     lab: ContainerLab, without_m3: tuple[str, ...]
 ) -> None:
 
-    def state(manager: str) -> str:
+    def read_state(manager: str) -> str:
         words = ("exec", "-T", manager, "strongroom", "status", "--admin-socket", "-q")
         return lab.engine.run(*without_m3, *words, check=False).strip()
 
     lab.wait_until(
-        "both are up", lambda: [state(manager) for manager in LEFT] == ["empty", "empty"]
+        "both are up", lambda: [read_state(manager) for manager in LEFT] == ["empty", "empty"]
     )
     program = ("python3", "/opt/strongroom/lab/bootstrap.py", "--patience", "1")
-    said = lab.engine.run(
+    output = lab.engine.run(
         *without_m3, "run", "--rm", "--no-deps", "bootstrap", *program, check=False
     )
-    assert "manager m3 does not answer on its admin socket; nothing was changed" in said
-    assert [state(manager) for manager in LEFT] == ["empty", "empty"]
+    assert "manager m3 does not answer on its admin socket; nothing was changed" in output
+    assert [read_state(manager) for manager in LEFT] == ["empty", "empty"]
 
 
-def worker_token(lab: ContainerLab) -> bytes:
+def create_worker_token(lab: ContainerLab) -> bytes:
     """Return a token that admits one node."""
     done = lab.shell.look("strongroom", "token", "create", "--role", "worker")
     return done.stdout.strip().encode()
 
 
-def agent(lab: ContainerLab, *words: str, stdin: bytes) -> str:
-    """Return what a command says in a fresh container of an agent."""
+def run_in_agent_image(lab: ContainerLab, *words: str, stdin: bytes) -> str:
+    """Run a command in a new container of the agent image, and return its output."""
     run = ("docker", "run", "--rm", "--interactive", "--network", "strongroom_control")
     return lab.engine.run(*run, "strongroom-agent", *words, stdin=stdin, check=False)
 
 
-def test_token_admits_once(lab: ContainerLab) -> None:
-    token = worker_token(lab)
-    first = agent(lab, *JOIN, "extra1", stdin=token)
+def test_join_token_cannot_be_used_twice(lab: ContainerLab) -> None:
+    token = create_worker_token(lab)
+    first = run_in_agent_image(lab, *JOIN, "extra1", stdin=token)
     assert "not accepted" not in first
-    second = agent(lab, *JOIN, "extra2", stdin=token)
+    second = run_in_agent_image(lab, *JOIN, "extra2", stdin=token)
     assert "the join token is not accepted" in second
-    assert node_states(lab).keys() == {"node1", "node2", "extra1"}
+    assert read_node_states(lab).keys() == {"node1", "node2", "extra1"}
     lab.shell.run("strongroom", "node", "rm", "extra1")
 
 
-def test_node_with_a_spent_token_says_what_to_do(lab: ContainerLab) -> None:
-    token = worker_token(lab)
-    agent(lab, *JOIN, "extra3", stdin=token)
+def test_node_with_a_used_join_token_suggests_rerunning_bootstrap(lab: ContainerLab) -> None:
+    token = create_worker_token(lab)
+    run_in_agent_image(lab, *JOIN, "extra3", stdin=token)
     keep = "umask 077; cat > /tmp/token; exec join-and-run extra4 /tmp/token m1:7444"
-    said = agent(lab, "sh", "-c", keep, stdin=token)
-    assert "the join token is not accepted" in said
-    assert "extra4: not joined; start the service bootstrap again" in said
+    output = run_in_agent_image(lab, "sh", "-c", keep, stdin=token)
+    assert "the join token is not accepted" in output
+    assert "extra4: not joined; start the service bootstrap again" in output
     lab.shell.run("strongroom", "node", "rm", "extra3")
 
 
 def test_volume_on_a_disk_gets_no_secret(lab: ContainerLab) -> None:
-    with node_with_plain_volume(lab) as volume:
+    with start_node_with_disk_volume(lab) as volume:
         assert lab.shell.look(*SERVICE, "--timeout", "2s").code != 0
 
-        def told() -> bool:
+        def has_error() -> bool:
             (task,) = lab.shell.ask("strongroom", "service", "ps", "plain")
             return "not a tmpfs" in task["error"]
 
-        lab.wait_until("the task says what is wrong", told)
+        lab.wait_until("the task says what is wrong", has_error)
         assert list(volume.iterdir()) == []
 
 
-def test_second_cluster_on_the_same_ports_is_refused_and_the_first_goes_on(
-    lab: ContainerLab,
-) -> None:
-    """Containers have addresses of their own; here a second manager shares that of m1."""
+def test_second_manager_on_the_same_ports_fails_without_harming_the_first(lab: ContainerLab):
+    """The second manager joins m1's network namespace, so that their ports collide."""
     cluster = lab.status()["cluster_id"]
     network = ("--network", f"container:{lab.engine.container('m1')}")
     run = ("docker", "run", "--rm", *network, "--tmpfs", "/run/strongroom:uid=64010,mode=0700")
     program = ("strongroom", "manager", "run", "--name", "other", "--advertise", "m1")
-    said = lab.engine.run(*run, "strongroom-manager", *program, check=False)
-    assert "0.0.0.0:7443 cannot be used: address already in use" in said
+    output = lab.engine.run(*run, "strongroom-manager", *program, check=False)
+    assert "0.0.0.0:7443 cannot be used: address already in use" in output
     assert lab.status()["cluster_id"] == cluster
     assert sorted(lab.managers_in_state("ready")) == ["m1", "m2", "m3"]
 
 
 @contextmanager
-def node_with_plain_volume(lab: ContainerLab) -> Iterator[Path]:
-    """Yield where a volume is on the disk that a further node, plain1, was given for a service."""
+def start_node_with_disk_volume(lab: ContainerLab) -> Iterator[Path]:
+    """Start the node plain1 with a disk-backed volume for a service; yield the volume's path."""
     name = "strongroom-plain"
     mount = ("--mount", f"type=volume,source={name},target=/run/volumes/plain")
     own = ("docker", "run", "--rm", "--user", "0", *mount, "strongroom-app")
@@ -126,8 +124,8 @@ def node_with_plain_volume(lab: ContainerLab) -> Iterator[Path]:
     try:
         bring = "umask 077; cat > /tmp/.token; mv /tmp/.token /tmp/token"
         into = ("docker", "exec", "--interactive", name, "sh", "-c", bring)
-        lab.engine.run(*into, stdin=worker_token(lab))
-        lab.wait_until("plain1 is ready", lambda: node_states(lab).get("plain1") == "ready")
+        lab.engine.run(*into, stdin=create_worker_token(lab))
+        lab.wait_until("plain1 is ready", lambda: read_node_states(lab).get("plain1") == "ready")
         yield lab.layout.state / "volumes" / name / "_data"
     finally:
         lab.shell.attempt("strongroom", "service", "rm", "plain")
@@ -136,6 +134,6 @@ def node_with_plain_volume(lab: ContainerLab) -> Iterator[Path]:
         lab.engine.run("docker", "volume", "rm", "--force", name, check=False)
 
 
-def node_states(lab: ContainerLab) -> dict[str, str]:
+def read_node_states(lab: ContainerLab) -> dict[str, str]:
     """Return the state of each node, by name."""
     return {node["name"]: node["state"] for node in lab.shell.ask("strongroom", "node", "ls")}

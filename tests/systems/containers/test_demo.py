@@ -1,4 +1,4 @@
-"""The demo and plain `up` after interruptions. tutorial.py has their ordinary course."""
+"""The Compose demo recovers from interruptions. `tutorial.py` covers its normal run."""
 
 from collections.abc import Iterator
 
@@ -37,7 +37,7 @@ def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() ->
     assert tutorial.read_advice() == [DEMO]
 
 
-def test_advice_after_restart_and_stop_is_true() -> None:
+def test_lab_prints_working_advice_after_compose_restart_and_stop() -> None:
     def advice_after(script: str) -> list[str]:
         ok(script, directory=LAB)
         return tutorial.read_advice()

@@ -1,4 +1,4 @@
-"""Debian's `docker` command, unchanged, on a cluster: the page docs/how-to/clients.md#docker."""
+"""The unmodified Docker CLI manages a cluster, as docs/how-to/clients.md#docker describes."""
 
 import json
 import subprocess
@@ -10,7 +10,7 @@ from tests.harness.containers.machine import DOCKER
 from tests.harness.documentation.how_to_pages import commands_of
 
 
-def test_the_pages_commands_and_what_users_know():
+def test_docker_cli_runs_the_documented_and_common_swarm_commands():
     with operator_with_docker() as (cluster, ada):
         programs = ada.home / "bin"
         programs.mkdir()

@@ -1,4 +1,4 @@
-"""`docker service` of Debian's command, unchanged, down to the bytes in the nodes' files."""
+"""`docker service` commands of the unmodified Docker CLI change the files on the nodes."""
 
 import json
 import stat
@@ -14,7 +14,7 @@ RED = {"team": "red"}
 
 
 class Operator:
-    """An operator who has loaded the client bundle."""
+    """Runs Docker commands as a new operator, using the files of `context export --docker`."""
 
     def __init__(self, cluster, name, **rights):
         self.shell = CommandLine(cluster.base / name)
@@ -52,22 +52,22 @@ def deployer(cluster):
     return Operator(cluster, "dev", role="deployer", labels=RED)
 
 
-def files(cluster, service, target):
+def read_files(cluster, service, target):
     return [agent.read(service, target) for agent in cluster.agents]
 
 
-def spec(cluster, service):
+def fetch_spec(cluster, service):
     return cluster.ok("GET", f"/v1/services/{service}")["spec"]
 
 
-def test_a_deployer_swaps_scales_rolls_back_and_removes(cluster, deployer):
+def test_deployer_can_update_scale_roll_back_and_remove_a_service(cluster, deployer):
     """Without --detach, the files are in place when the command ends."""
     cluster.create_service("web", 24_401, "old", labels=RED, constraints=["node.name==n1"])
     deployer("service update --secret-rm old --secret-add source=new,target=old web")
-    assert files(cluster, "web", "old") == [b"new\r\n", None]
+    assert read_files(cluster, "web", "old") == [b"new\r\n", None]
     deployer("service update --detach --label-add team=red web")  # no change, so no new spec
     deployer("service rollback web")
-    assert files(cluster, "web", "old") == [b"old\r\n", None]
+    assert read_files(cluster, "web", "old") == [b"old\r\n", None]
     audit = cluster.ok("GET", "/v1/audit?resource=secret/new&caller=operator/dev")
     assert [entry["detail"] for entry in audit["entries"]] == [
         "attached: secret/new; detached: secret/old",
@@ -76,29 +76,29 @@ def test_a_deployer_swaps_scales_rolls_back_and_removes(cluster, deployer):
 
     assert "wait for a node" in deployer("service scale web=2", code=1)
     deployer("service update --constraint-rm node.name==n1 --config-add site --label-add a=b web")
-    assert files(cluster, "web", "site") == [b"site", b"site"]
-    assert spec(cluster, "web")["labels"] == {**RED, "a": "b"}
+    assert read_files(cluster, "web", "site") == [b"site", b"site"]
+    assert fetch_spec(cluster, "web")["labels"] == {**RED, "a": "b"}
     assert deployer("service ps --format '{{.Name}} {{.Node}}' web") == "web.1 n1\nweb.2 n2"
 
     deployer("service update -d --secret-add source=new,target=/run/secrets/key,mode=0400 web")
-    wait_until(lambda: files(cluster, "web", "key") == [b"new\r\n"] * 2, "the file arrives")
+    wait_until(lambda: read_files(cluster, "web", "key") == [b"new\r\n"] * 2, "the file arrives")
     for target, mode in (("key", 0o400), ("site", 0o440)):
         found = (cluster.agents[0].mount("web") / target).stat()
         assert found.st_uid == 24_401
         assert found.st_gid == 24_401
         assert stat.S_IMODE(found.st_mode) == mode
     deployer("service update --rollback -d web")
-    wait_until(lambda: files(cluster, "web", "key") == [None, None], "the file goes")
+    wait_until(lambda: read_files(cluster, "web", "key") == [None, None], "the file goes")
     deployer("service scale web=0")
-    wait_until(lambda: files(cluster, "web", "old") == [None, None], "no node has it")
+    wait_until(lambda: read_files(cluster, "web", "old") == [None, None], "no node has it")
     deployer("service update --replicas 2 --config-rm site web")
-    assert files(cluster, "web", "old") == [b"old\r\n"] * 2
-    assert files(cluster, "web", "site") == [None] * 2
+    assert read_files(cluster, "web", "old") == [b"old\r\n"] * 2
+    assert read_files(cluster, "web", "site") == [None] * 2
     deployer("service rm web")
-    wait_until(lambda: files(cluster, "web", "old") == [None, None], "no node has it")
+    wait_until(lambda: read_files(cluster, "web", "old") == [None, None], "no node has it")
 
 
-def test_what_docker_cannot_express_is_kept(cluster, admin):
+def test_docker_service_update_keeps_settings_that_docker_does_not_know(cluster, admin):
     references = [
         {"source": "site", "config": True},
         {"source": "pinned", "version": 1, "uid": 24_402},
@@ -112,30 +112,30 @@ def test_what_docker_cannot_express_is_kept(cluster, admin):
         **{"global": True},
     )  # fmt: skip
     cluster.rotate("pinned", b"second")
-    expected = spec(cluster, "full")
+    expected = fetch_spec(cluster, "full")
     admin("service update --secret-rm old --secret-add source=new,target=old full")
     expected["references"][2]["source"] = "new"
-    assert spec(cluster, "full") == expected
-    assert files(cluster, "full", "pinned") == [b"pinned\r\n"] * 2
-    assert files(cluster, "full", "old") == [b"new\r\n"] * 2
+    assert fetch_spec(cluster, "full") == expected
+    assert read_files(cluster, "full", "pinned") == [b"pinned\r\n"] * 2
+    assert read_files(cluster, "full", "old") == [b"new\r\n"] * 2
     admin("service update -d --update-parallelism 2 full")
     expected["update"]["parallelism"] = 2
-    assert spec(cluster, "full") == expected
+    assert fetch_spec(cluster, "full") == expected
     assert "pinned" in admin("service inspect --pretty full")
 
 
-def test_a_failing_update_fails_the_command(cluster, admin):
+def test_docker_service_update_fails_when_the_health_check_fails(cluster, admin):
     health = {"command": ["/bin/grep", "-q", "old", "/run/secrets/old"], "retries": 1}
     update = {"parallelism": 1, "patience_s": 2}
     cluster.create_service("picky", 24_403, "old", replicas=2, health=health, update=update)
     swap = "service update --secret-rm old --secret-add source=new,target=old picky"
     assert "service update paused" in admin(swap, code=1)
-    assert sorted(files(cluster, "picky", "old")) == [b"new\r\n", b"old\r\n"]
+    assert sorted(read_files(cluster, "picky", "old")) == [b"new\r\n", b"old\r\n"]
     admin("service rollback picky")
-    assert files(cluster, "picky", "old") == [b"old\r\n"] * 2
+    assert read_files(cluster, "picky", "old") == [b"old\r\n"] * 2
 
 
-def test_a_change_without_a_meaning_is_refused(cluster, admin):
+def test_docker_service_update_refuses_unsupported_flags(cluster, admin):
     cluster.create_service("plain", 24_404, "old")
     for flags in (
         "--image nginx --no-resolve-image", "--env-add PASSWORD=hunter2", "--publish-add 80:80",
@@ -144,13 +144,13 @@ def test_a_change_without_a_meaning_is_refused(cluster, admin):
         "--update-order start-first", "--rollback-parallelism 2", "--container-label-add a=b",
         "--replicas-max-per-node 1", "--endpoint-mode dnsrr", "--log-driver none",
     ):  # fmt: skip
-        said = admin(f"service update -d --secret-add new {flags} plain", code=1)
-        assert "cannot be set here" in said, flags
-        assert "hunter2" not in said
+        output = admin(f"service update -d --secret-add new {flags} plain", code=1)
+        assert "cannot be set here" in output, flags
+        assert "hunter2" not in output
     assert cluster.ok("GET", "/v1/services/plain")["spec_number"] == 1
 
 
-def test_filters_and_id_prefixes(cluster, admin):
+def test_docker_commands_accept_filters_and_id_prefixes(cluster, admin):
     cluster.create_service("listed", 24_405, "old", replicas=2, labels={"tier": "x"})
     service = admin("service ls -q --filter name=listed")
     node = cluster.node("n2")["id"]
@@ -159,8 +159,14 @@ def test_filters_and_id_prefixes(cluster, admin):
     def tasks(words):
         return admin(f"{words} --format '{{{{.Name}}}}'").split()
 
-    for one in ("node=n2", f"node={node}", f"node={node[:8]}", f"id={task[:12]}", "name=listed.2"):
-        assert tasks(f"service ps --filter {one} {service}") == ["listed.2"]
+    for condition in (
+        "node=n2",
+        f"node={node}",
+        f"node={node[:8]}",
+        f"id={task[:12]}",
+        "name=listed.2",
+    ):
+        assert tasks(f"service ps --filter {condition} {service}") == ["listed.2"]
     assert tasks("service ps --filter name=zzz listed") == []
     assert tasks(f"node ps --filter label=tier=x {node[:8]}") == ["listed.2"]
     assert "nothing found" in admin("stack ps no-such-stack", code=1).lower()

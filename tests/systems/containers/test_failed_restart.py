@@ -1,4 +1,4 @@
-"""A value that ends a container with `on-change-restart` fails its rotation, in a real engine."""
+"""A rotation fails if the new value crashes a Docker container that has `on-change-restart`."""
 
 import json
 import os
@@ -11,7 +11,7 @@ PROGRAM = "cat /run/secrets/pw; echo; grep -q bad /run/secrets/pw && sleep 2 && 
 
 
 @pytest.mark.parametrize("policy", ["always", "no"])
-def test_rotation_exits_with_6_and_the_next_one_succeeds(machine, policy):
+def test_rotate_exits_6_if_the_container_crashes_and_next_rotation_succeeds(machine, policy):
     name = f"restart-{policy}"
     machine.ok(f"strongroom secret create {name} -", "first")
     machine.ok(
@@ -33,7 +33,10 @@ def test_rotation_exits_with_6_and_the_next_one_succeeds(machine, policy):
 
 
 def assert_views_agree_after_an_urgent_rotation(machine, name):
-    """The row "urgent crash unchecked" of the table in `harness.clusters.verdicts`."""
+    """Check that the exit code, `service ps`, `service ls` and `status` all report a crash.
+
+    This repeats the row "urgent crash unchecked" of `harness.clusters.verdicts` in real Docker.
+    """
     done = machine.run(f"printf bad-again | strongroom secret rotate {name} - --overlap 0s")
     wait_until(lambda: machine.ok(f"docker logs {name}").count("bad-again") > 1, "it has crashed")
     assert done.returncode == 6

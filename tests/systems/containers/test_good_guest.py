@@ -1,6 +1,7 @@
-"""In no state of the small cluster does Docker wait for it on behalf of another project.
+"""The small cluster never slows Docker down for other projects, even when locked or stopped.
 
-The tests share one cluster, and run in their order.
+While the agent is stopped, a stand-in container responds to Docker's volume plugin requests. The
+tests share one cluster, and run in their order.
 """
 
 import json
@@ -38,7 +39,7 @@ def cluster():
     end()
 
 
-def stop():
+def stop_cluster():
     return maintain(*typed("small-cluster#stop"))
 
 
@@ -46,27 +47,27 @@ def wait_until_stand_in_has_gone():
     wait_until(lambda: STAND_IN not in guest.list_containers(), "the stand-in has gone")
 
 
-def test_running_cluster_delays_nobody():
+def test_running_cluster_does_not_slow_down_docker():
     neighbour.assert_undisturbed()
 
 
-def test_locked_cluster_delays_nobody():
+def test_locked_cluster_does_not_slow_down_docker():
     guest.wait_until_locked()
     neighbour.assert_undisturbed()
     maintain(START)
     guest.wait_for_secret()
 
 
-def test_compose_command_that_leaves_the_agent_running_leaves_no_stand_in():
+def test_no_stand_in_plugin_remains_while_the_agent_keeps_running():
     assert STAND_IN not in maintain("./small-cluster compose stop operator")
     wait_until_stand_in_has_gone()
 
 
-def test_stop_names_a_stand_in_that_has_no_rights_and_is_outside_the_project():
+def test_stop_starts_an_unprivileged_stand_in_plugin_outside_the_project():
     maintain("docker volume create --driver strongroom --opt service=app unused")
     with expect_no_retry():
-        assert STAND_IN in stop()
-        assert STAND_IN in stop()
+        assert STAND_IN in stop_cluster()
+        assert STAND_IN in stop_cluster()
     assert guest.read_secret() == VALUE
     assert containers_of(CLUSTER) == set()
     (stand_in,) = json.loads(maintain(f"docker inspect {STAND_IN}"))
@@ -90,8 +91,8 @@ def test_no_container_starts_with_an_empty_volume_while_the_cluster_is_stopped()
     wait_until_stand_in_has_gone()
 
 
-def test_stopped_cluster_delays_nobody():
-    stop()
+def test_stopped_cluster_does_not_slow_down_docker():
+    stop_cluster()
     neighbour.assert_undisturbed()
     assert maintain("docker ps --quiet") == ""
     assert STAND_IN not in guest.list_containers()
@@ -104,18 +105,18 @@ def test_stopped_cluster_delays_nobody():
     guest.wait_for_secret()
 
 
-def test_judge_notices_a_killed_agent_and_stop_ends_the_delay():
+def test_killed_agent_slows_down_docker_until_small_cluster_stop():
     maintain(f"docker kill {container('agent', CLUSTER)}")
     with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
         neighbour.time_command("docker volume ls")
     with expect_no_retry():
-        stop()
+        stop_cluster()
         neighbour.use_docker()
     assert "small-cluster start" in attempt(f"{RUN} --rm {IMAGE} true").stderr
 
 
 @pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
-def test_stand_in_that_denies_a_volume_lets_a_container_start_without_its_secret():
+def test_container_would_start_without_secret_if_stand_in_plugin_hid_its_volume():
     list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
     assert attempt(list_files).returncode != 0
     maintain(f"docker kill --signal HUP {STAND_IN}")
@@ -125,7 +126,7 @@ def test_stand_in_that_denies_a_volume_lets_a_container_start_without_its_secret
 
 
 @pytest.mark.parametrize("remedy", [START, "./small-cluster stop"])
-def test_start_and_stop_both_help_a_paused_agent(remedy):
+def test_start_and_stop_both_unblock_docker_when_the_agent_is_paused(remedy):
     maintain(f"docker pause {container('agent', CLUSTER)}", remedy)
     with expect_no_retry():
         assert "app" in maintain("timeout 50 docker volume ls --quiet").split()
@@ -134,7 +135,7 @@ def test_start_and_stop_both_help_a_paused_agent(remedy):
 def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_is_quick():
     maintain("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
     ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
-    printed = stop()
+    printed = stop_cluster()
     assert "small-cluster start --key FILE" in printed
     assert "restart Docker" in printed
     ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)
@@ -145,7 +146,7 @@ def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_i
     assert guest.read_secret() == VALUE
 
 
-def test_restore_delays_nobody_and_down_keeps_the_applications_files():
+def test_restore_does_not_slow_down_docker_and_down_keeps_delivered_files():
     maintain("strongroom backup create /mnt/backups")
     with expect_no_retry(), ThreadPoolExecutor() as pool:
         assert STAND_IN in maintain("./small-cluster compose down --volumes --remove-orphans")

@@ -1,4 +1,4 @@
-"""No container runs without its password, and the agent starts those that it refused.
+"""A container cannot start without its secret; the agent starts it once the secret arrives.
 
 The program would run happily without its file. It prints what it read, so a container's log has
 each of its starts.
@@ -45,19 +45,19 @@ def shop(machine):
     return machine
 
 
-def running(machine) -> set[str]:
+def list_running(machine) -> set[str]:
     return set(machine.ok("docker ps --filter status=running --format '{{.Names}}'").split())
 
 
-def starts(machine, container: str) -> list[str]:
+def list_starts(machine, container: str) -> list[str]:
     return machine.ok(f"docker logs {container} 2>/dev/null").split()
 
 
-def findings(machine) -> str:
-    return "\n".join(one["why"] for one in machine.json("status")["findings"])
+def read_findings(machine) -> str:
+    return "\n".join(finding["why"] for finding in machine.json("status")["findings"])
 
 
-def run(machine, name: str, volume: str, **options: str):
+def run_container(machine, name: str, volume: str, **options: str):
     given = " ".join(f"--opt {key.replace('_', '-')}={value}" for key, value in options.items())
     return machine.run(
         f"docker volume create --driver strongroom {given} {volume}\n"
@@ -65,10 +65,10 @@ def run(machine, name: str, volume: str, **options: str):
     )
 
 
-def test_refused_containers_start_after_each_unlock_and_no_others(shop):
+def test_unlock_starts_only_the_containers_that_were_waiting_for_secrets(shop):
     shop.ok(f"docker create --name created -v shop_db:/run/secrets {IMAGE} {PROGRAM}")
     shop.power_cut()
-    assert running(shop) == {"unrelated"}
+    assert list_running(shop) == {"unrelated"}
     assert "`strongroom unlock`" in shop.state("db")["Error"]
     assert shop.run(f"{COMPOSE} run -d --no-deps --name once db").returncode != 0
     assert "is held" in shop.state("once")["Error"]
@@ -76,29 +76,29 @@ def test_refused_containers_start_after_each_unlock_and_no_others(shop):
     shop.stop_agent("KILL")
     shop.start_agent()
     shop.unlock()
-    wait_until(lambda: running(shop) >= RECOVERED, "the held containers")
+    wait_until(lambda: list_running(shop) >= RECOVERED, "the held containers")
 
     shop.power_cut()
-    assert running(shop) == {"unrelated"}
+    assert list_running(shop) == {"unrelated"}
     # The engine records nothing of this, as the manual says.
     before = shop.ok("docker inspect both")
     shop.ok(f"{COMPOSE} stop both; docker stop both")
     assert sorted(shop.ok("docker inspect both")) == sorted(before)
     shop.unlock()
-    wait_until(lambda: running(shop) >= RECOVERED, "the held containers again")
-    wait_until(lambda: "held" not in findings(shop), "a status without them")
+    wait_until(lambda: list_running(shop) >= RECOVERED, "the held containers again")
+    wait_until(lambda: "held" not in read_findings(shop), "a status without them")
 
-    assert running(shop) == RECOVERED
-    wait_until(lambda: len(starts(shop, "both")) == 3, "its output")
-    assert starts(shop, "db") == starts(shop, "both") == ["[hunter2]"] * 3
-    assert starts(shop, "stopped") == ["[hunter2]"]
-    assert starts(shop, "created") == starts(shop, "once") == []
+    assert list_running(shop) == RECOVERED
+    wait_until(lambda: len(list_starts(shop, "both")) == 3, "its output")
+    assert list_starts(shop, "db") == list_starts(shop, "both") == ["[hunter2]"] * 3
+    assert list_starts(shop, "stopped") == ["[hunter2]"]
+    assert list_starts(shop, "created") == list_starts(shop, "once") == []
 
 
-def test_misspelt_service_is_refused_and_shown_until_it_exists(shop):
-    refused = run(shop, "typo", "typo", service="cachet", wait="0")
+def test_container_of_an_unknown_service_is_held_until_the_service_exists(shop):
+    refused = run_container(shop, "typo", "typo", service="cachet", wait="0")
     assert "service cachet does not exist or is not placed on this node" in refused.stderr
-    wait_until(lambda: "container typo on node n1 is held" in findings(shop), "the finding")
+    wait_until(lambda: "container typo on node n1 is held" in read_findings(shop), "the finding")
     assert "container typo on node n1 is held" in shop.run("strongroom service ps cachet").stderr
 
     shop.ok("strongroom service create cachet --secret pw --constraint node.name==n2 --detach")
@@ -106,14 +106,14 @@ def test_misspelt_service_is_refused_and_shown_until_it_exists(shop):
     (row,) = shop.json("service ps cachet")
     assert row["node"] == "n1"
     assert row["held"][0]["container"] == "typo"
-    assert starts(shop, "typo") == []
+    assert list_starts(shop, "typo") == []
 
     shop.ok("strongroom service rm cachet; strongroom service create cachet --secret pw")
-    wait_until(lambda: starts(shop, "typo") == ["[hunter2]"], "its start")
+    wait_until(lambda: list_starts(shop, "typo") == ["[hunter2]"], "its start")
 
 
 def test_restart_policy_starts_nothing_with_a_wiped_volume(shop):
-    before = starts(shop, "db")
+    before = list_starts(shop, "db")
     shop.ok("strongroom service rm db")
     wait_until(lambda: shop.run("docker exec db cat /run/secrets/pw").returncode, "the wipe")
     shop.stop_manager()
@@ -122,14 +122,14 @@ def test_restart_policy_starts_nothing_with_a_wiped_volume(shop):
     shop.start_manager()
     shop.unlock()
     shop.ok("strongroom service create db --secret pw")
-    wait_until(lambda: starts(shop, "db") == [*before, "[hunter2]"], "its start")
+    wait_until(lambda: list_starts(shop, "db") == [*before, "[hunter2]"], "its start")
 
 
-def test_without_the_engines_socket_status_and_refusal_name_the_command(shop):
+def test_agent_without_docker_socket_suggests_docker_compose_up(shop):
     shop.stop_agent()
     shop.start_agent(flags=())
-    wait_until(lambda: "`docker compose up -d`" in findings(shop), "the warning")
-    assert "`docker compose up -d`" in run(shop, "late", "late", wait="0").stderr
-    assert run(shop, "empty", "empty", wait="0", allow_empty="true").returncode == 0
-    wait_until(lambda: starts(shop, "empty") == ["[]"], "the start that was allowed")
-    assert starts(shop, "late") == []
+    wait_until(lambda: "`docker compose up -d`" in read_findings(shop), "the warning")
+    assert "`docker compose up -d`" in run_container(shop, "late", "late", wait="0").stderr
+    assert run_container(shop, "empty", "empty", wait="0", allow_empty="true").returncode == 0
+    wait_until(lambda: list_starts(shop, "empty") == ["[]"], "the start that was allowed")
+    assert list_starts(shop, "late") == []

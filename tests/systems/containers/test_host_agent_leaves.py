@@ -1,6 +1,6 @@
-"""The agent of `setup --docker` is stopped or uninstalled, and the manual keeps Docker fast.
+"""The manual's steps keep Docker fast after the host's agent is stopped or uninstalled.
 
-systemd and Docker are real. The judges are Docker's log and the mount table.
+The tests use real systemd and Docker, and check Docker's log and the mount table.
 """
 
 import re
@@ -30,7 +30,7 @@ def venv(tmp_path_factory):
 
 @pytest.fixture
 def host(venv):
-    """Give a machine on which the container `app` has a secret, and `data` is somebody's volume."""
+    """Yield a machine with a container `app` that has a secret, and an unrelated volume `data`."""
     with booted_engine(venv) as host:
         host.ok(f"docker run --rm -v data:/data {CONTAINER} touch /data/precious")
         host.ok(f"{SETUP} --unlock person --docker")
@@ -73,7 +73,7 @@ def assert_only_neighbours_remain(host, *volumes):
         host.ok(f"docker run --rm -v {volume}:/data {CONTAINER} test -e /data/precious")
 
 
-def test_the_uninstall_leaves_no_value_and_no_delay(host):
+def test_uninstall_leaves_no_secret_mount_and_does_not_slow_down_docker(host):
     commands = commands_of("install#uninstall")
     host.ok(f"{CREATE_VOLUME} unused && docker stop app")
     refusal = host.run(commands[0]).stderr.decode()
@@ -83,7 +83,7 @@ def test_the_uninstall_leaves_no_value_and_no_delay(host):
     assert_only_neighbours_remain(host, "data")
 
 
-def test_removing_only_the_units_names_a_cure_that_works(host):
+def test_setup_remove_points_to_working_docker_cleanup_steps(host):
     assert "install.md#uninstall" in host.ok("sudo strongroom setup --remove --dry-run 2>&1")
     assert CURE.replace("#", ".md#") in host.ok("sudo strongroom setup --remove 2>&1")
     list_containers, *commands = commands_of(CURE)
@@ -94,7 +94,7 @@ def test_removing_only_the_units_names_a_cure_that_works(host):
     assert_only_neighbours_remain(host, "data")
 
 
-def test_the_cure_removes_a_dead_socket_and_spares_a_name_that_was_reused(host):
+def test_cleanup_removes_a_stale_socket_and_keeps_a_reused_volume_name(host):
     host.ok(f"{CREATE_VOLUME} reused && docker rm -f app")
     # Up to 0.7.0, the unit left its socket behind, as a killed agent in a container does.
     socket = "/run/docker/plugins/strongroom.sock"
@@ -111,7 +111,7 @@ def test_the_cure_removes_a_dead_socket_and_spares_a_name_that_was_reused(host):
     assert_only_neighbours_remain(host, "data", "reused")
 
 
-def test_both_remedies_for_a_stopped_agent_end_the_delay(host):
+def test_both_documented_fixes_for_a_stopped_agent_make_docker_fast_again(host):
     commands = commands_of("troubleshoot#docker-is-slow-while-the-agent-is-stopped")
     start_again, keep_stopped = commands[:2], commands[2:]
     assert not find_retries(host, "sudo systemctl stop strongroom-agent", NEIGHBOUR)

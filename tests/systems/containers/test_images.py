@@ -1,4 +1,4 @@
-"""What the builder gets from a checkout, and whether the images have all that they need."""
+"""Docker's build context contains no keys, and the built images contain all that they need."""
 
 import os
 import re
@@ -44,8 +44,8 @@ def run(*words: str, directory: str = ".") -> str:
 
 
 @pytest.mark.threat("T-127")
-def test_builder_gets_the_source_and_no_key() -> None:
-    """docker-compose 1.29 reads .dockerignore with code of its own."""
+def test_build_context_contains_the_source_but_no_key_files() -> None:
+    """Both builders are tested, because docker-compose 1.29 has its own .dockerignore parser."""
     checkout = Path(os.environ["STRONGROOM_LAB"])
     copy = checkout.with_name("with-keys")
     shutil.copytree(checkout, copy, symlinks=True, ignore=shutil.ignore_patterns("*.whl", "etcd"))
@@ -88,7 +88,7 @@ def test_commands_in_the_images_start_from_bytecode() -> None:
 
 
 def test_agent_finds_every_import_in_its_image_and_serves_metrics(lab: ContainerLab) -> None:
-    """Imports inside functions too, which only one verb or flag reaches."""
+    """Imports inside functions are checked too, because only some commands or flags run them."""
     in_image = ("docker", "run", "--rm", "strongroom-agent")
     assert run(*in_image, "python3", "-c", TRY_EVERYTHING) == "imported\n"
     token = lab.shell.look("strongroom", "token", "create", "--role", "worker").stdout.encode()
@@ -99,6 +99,6 @@ def test_agent_finds_every_import_in_its_image_and_serves_metrics(lab: Container
     )
     place = ("--network", "strongroom_control", "--tmpfs", "/run/strongroom-agent:uid=64000")
     words = ("docker", "run", "--rm", "-i", *place, "strongroom-agent", "sh", "-c", script, METRICS)
-    said = lab.engine.run(*words, stdin=token)
+    output = lab.engine.run(*words, stdin=token)
     lab.shell.attempt("strongroom", "node", "rm", "measured")
-    assert "# TYPE strongroom_agent_" in said
+    assert "# TYPE strongroom_agent_" in output

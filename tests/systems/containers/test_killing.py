@@ -1,4 +1,4 @@
-"""Any container may be killed: what goes on without it, and what its return brings."""
+"""The lab keeps working when any container is killed, and recovers when the container restarts."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from strongroom.lab.steps import unlocking
 from strongroom.lab.steps.placing import make_value
 
 
-def start(lab: ContainerLab, name: str) -> None:
+def start_container(lab: ContainerLab, name: str) -> None:
     lab.processes.start(name, ())
     lab.wait_until(f"{name} runs", lambda: name in lab.processes)
 
@@ -22,33 +22,33 @@ def rotate(lab: ContainerLab, service: Service, label: str, *more: str) -> str:
     return lab.digest_of(lab.value_file(new))
 
 
-def give_back_key(lab: ContainerLab, manager: str) -> None:
-    """Unlock: after the story the key is with its owner alone."""
+def unlock_manager(lab: ContainerLab, manager: str) -> None:
+    """Unlock a manager with the operator's key file, the only remaining copy of the key."""
     lab.shell.run(*unlocking.unlock_words(lab, manager), "--key-file", str(lab.layout.unlock_key))
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2", "m3"])
-def test_killed_manager_is_not_missed_and_comes_back_locked(
+def test_rotation_works_without_a_killed_manager_which_restarts_locked(
     lab: ContainerLab, manager: str
 ) -> None:
     lab.processes.kill(manager)
     digest = rotate(lab, RED, f"without-{manager}")
     assert lab.digest_in_place(RED) == digest
-    start(lab, manager)
+    start_container(lab, manager)
     lab.wait_for_admin(manager)
     words = ("strongroom", "status", "--admin-socket", str(lab.layout.admin_socket(manager)), "-q")
     # No volume holds the key any more: the engine was down since it was made.
     assert lab.shell.look(*words).stdout.strip() == "locked"
-    give_back_key(lab, manager)
+    unlock_manager(lab, manager)
     unlocking.show_all_ready(lab)
 
 
-def test_services_read_on_without_their_agent_and_follow_when_it_returns(lab: ContainerLab) -> None:
+def test_service_keeps_its_secret_while_agent_is_down_and_is_updated_afterwards(lab: ContainerLab):
     before = lab.digest_in_place(RED)
     lab.processes.kill(RED.node)
     assert lab.digest_in_place(RED) == before != ""
     digest = rotate(lab, RED, "without-agent", "--detach")
-    start(lab, RED.node)
+    start_container(lab, RED.node)
     lab.wait_until("red has the new version", lambda: lab.digest_in_place(RED) == digest)
 
 
@@ -58,35 +58,33 @@ def test_agent_and_service_that_both_died_find_their_secret_again(lab: Container
         lab.processes.kill(name)
     # Nobody holds the volume: it is gone from memory, and its agent fills a new one.
     for name in (TWITTER.node, TWITTER.name):
-        start(lab, name)
+        start_container(lab, name)
     wait_for_secret(lab, TWITTER)
     assert lab.digest_in_place(TWITTER) == before
 
 
 @pytest.mark.parametrize("service", [RED, BLUE], ids=lambda service: service.name)
-def test_killed_service_reads_its_secret_when_it_returns(
-    lab: ContainerLab, service: Service
-) -> None:
+def test_killed_service_reads_its_secret_when_it_returns(lab: ContainerLab, service: Service):
     before = lab.digest_in_place(service)
     lab.processes.kill(service.name)
-    start(lab, service.name)
+    start_container(lab, service.name)
     assert lab.digest_in_place(service) == before != ""
 
 
-def test_killed_operator_is_operator_again(lab: ContainerLab) -> None:
+def test_operator_container_keeps_its_access_after_a_kill(lab: ContainerLab) -> None:
     lab.processes.kill("operator")
-    start(lab, "operator")
+    start_container(lab, "operator")
     assert len(lab.managers_in_state("ready")) == 3
 
 
-def test_third_party_that_died_has_forgotten_its_credentials(lab: ContainerLab) -> None:
-    """Its ledger is in memory, so it refuses what it issued until a new one is rotated in."""
+def test_restarted_third_party_refuses_calls_until_the_credential_is_rotated(lab: ContainerLab):
+    """The lab's mock third party stores the credentials that it issued only in memory."""
     lab.processes.kill("third-party")
-    start(lab, "third-party")
+    start_container(lab, "third-party")
     usage = lab.third_party("usage", "")
     lab.wait_until("the third party answers", lambda: lab.shell.look(*usage).code == 0)
     # It ends when it cannot connect, as a program may that somebody else starts again.
-    start(lab, TWITTER.name)
+    start_container(lab, TWITTER.name)
     lab.wait_until("it refuses", lambda: lab.usage()["refused"] > 0)
     new = lab.value_file("twitter-credential.after")
     lab.shell.run(*lab.third_party("issue", "", str(new)))
@@ -99,5 +97,7 @@ def test_bootstrap_started_again_changes_nothing(lab: ContainerLab) -> None:
     lab.engine.run("docker", "start", "--attach", lab.engine.container("bootstrap"))
     assert lab.engine.inspect("bootstrap")["State"]["ExitCode"] == 0
     assert lab.status()["cluster_id"] == cluster
-    assert [one["id"] for one in lab.status()["managers"]] == [one["id"] for one in managers]
+    assert [manager["id"] for manager in lab.status()["managers"]] == [
+        manager["id"] for manager in managers
+    ]
     assert [lab.digest_in_place(service) != "" for service in SERVICES] == [True, True, True]

@@ -1,4 +1,4 @@
-"""The lab image, started as the README says: tour, tasks and `dev`, and who reaches its page."""
+"""The lab image runs the tour, the exercises and `strongroom dev` as the README describes."""
 
 import json
 import os
@@ -19,8 +19,8 @@ from tests.harness.clusters.dev import Terminal, User
 from tests.harness.documentation.how_to_pages import ROOT, commands_of
 from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
 
-PATIENCE_S = 600
-PROMPT_PATIENCE_S = 180
+TIMEOUT_S = 600
+PROMPT_TIMEOUT_S = 180
 ENVIRONMENT = os.environ | {"COMPOSE_PROJECT_NAME": "laptop"}
 RUN = ("docker-compose", "run", "--rm", "-T", "lab")
 FETCH = """
@@ -53,8 +53,9 @@ async def main():
     await asyncio.to_thread(sys.stdin.read)
 asyncio.run(main())
 """
-"""Forwards from the other machine to the board until its input ends. Student and trainer share one
-engine here, and without Docker's userland proxy no container reaches another's published port."""
+"""A TCP proxy from the second machine to the trainer's board, which runs until its input ends.
+Student and trainer share one Docker engine here, and without the userland proxy no container
+reaches another's published port."""
 ROOM = f"""
 ip netns add room
 ip link add to-room type veth peer name eth0 netns room
@@ -70,7 +71,7 @@ BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, _, START_BOARD, RUN_LESSON, COMPOSE_L
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
 COMPOSE_LAB = COMPOSE_LESSON.replace("lesson", "lab")
 UNPRIVILEGED = ("Uid:\t64020", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1")
-"""Lines of a process's status."""
+"""The lines that /proc/PID/status must contain for an unprivileged process."""
 
 
 def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -80,7 +81,7 @@ def attempt(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         env=ENVIRONMENT,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
 
@@ -92,7 +93,7 @@ def run(*words: str, stdin: str = "") -> str:
 
 
 def fetch(address: str, port: int, path: str, **headers: str) -> dict[str, Any]:
-    """Send a request from the engine's machine."""
+    """Send an HTTP GET request from the Docker host; return its status, cookie and body."""
     words = ("on-host", "python", "-ISc", FETCH, address, str(port), path, json.dumps(headers))
     return json.loads(run(*words))
 
@@ -136,7 +137,7 @@ def _image() -> Iterator[None]:
 
 
 def split_command(command: str) -> list[str]:
-    """Return the words of a command of the manual; the engine's compose has a hyphen."""
+    """Split a command from the manual into words, using `docker-compose` for `docker compose`."""
     return command.replace("docker compose", "docker-compose").split()
 
 
@@ -156,12 +157,12 @@ def open_terminal(place: Path, command: str) -> Iterator[Terminal]:
 def enter(terminal: Terminal, line: str, prompt: str) -> str:
     terminal.type(f"{line}\n")
     # Docker sets the window's size after the start, and bash then prints its last prompt again.
-    terminal.read_until("\n", PROMPT_PATIENCE_S)
-    return terminal.read_until(prompt, PROMPT_PATIENCE_S)
+    terminal.read_until("\n", PROMPT_TIMEOUT_S)
+    return terminal.read_until(prompt, PROMPT_TIMEOUT_S)
 
 
 @pytest.mark.threat("T-129")
-def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> None:
+def test_readme_command_runs_an_exercise_and_dev_with_a_local_only_web_page(tmp_path: Path) -> None:
     demo, command = re.findall(
         r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
     )
@@ -171,7 +172,7 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
     (in_tutorial,) = commands_of("../tutorial/lab#run-the-lab-in-docker")
     assert in_tutorial.replace(" --build", "") == command
     with open_terminal(tmp_path, command) as terminal:
-        assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_PATIENCE_S)
+        assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_TIMEOUT_S)
         (container,) = list_containers()
         (found,) = json.loads(run("docker", "inspect", container))
         assert not found["HostConfig"]["Privileged"]
@@ -206,25 +207,25 @@ def test_readme_command_gives_a_task_and_dev_with_their_page(tmp_path: Path) -> 
         assert "db-password" in listed["body"]
         enter(terminal, "exit", "lab# ")
         terminal.type("exit\n")
-        assert terminal.process.wait(PATIENCE_S) == 0
+        assert terminal.process.wait(TIMEOUT_S) == 0
         assert list_containers() == []
 
 
 @pytest.mark.control("T-129", without="./docker-compose.yml")
-def test_page_on_a_port_without_an_address_is_open_to_the_network(tmp_path: Path) -> None:
+def test_web_page_is_exposed_if_its_port_is_published_on_all_addresses(tmp_path: Path) -> None:
     wide = {"services": {"lab": {"ports": ["8001:8000"]}}}
     (Path(os.environ["STRONGROOM_LAB"]) / "wide.yml").write_text(yaml.safe_dump(wide))
     files = "-f docker-compose.yml -f wide.yml"
     command = f"docker compose {files} run --rm --service-ports lab strongroom dev"
     with open_terminal(tmp_path, command) as terminal:
-        host, path = find_page(terminal.read_until("(strongroom dev) ", PROMPT_PATIENCE_S))
+        host, path = find_page(terminal.read_until("(strongroom dev) ", PROMPT_TIMEOUT_S))
         assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
         assert fetch(find_other_address(), 8001, path, Host=host)["status"] == 200
 
 
 @pytest.fixture(scope="module")
 def room() -> Iterator[tuple[str, ...]]:
-    """Connect a second machine to the engine's; yield what runs a program there.
+    """Connect a second machine to the Docker host; yield the prefix that runs a command there.
 
     Like a laptop in a classroom, it has no route to the networks of the engine's containers.
     """
@@ -237,7 +238,7 @@ def room() -> Iterator[tuple[str, ...]]:
 
 @pytest.mark.threat("T-171")
 @pytest.mark.control("T-171", without="./docker-compose.yml")
-def test_only_the_service_class_reaches_another_machine(room: tuple[str, ...]) -> None:
+def test_class_container_reaches_another_machine_but_lab_container_does_not(room: tuple[str, ...]):
     listen = ("--listen", OTHER_MACHINE, "--file", "/tmp/room.key")
     # The board ends when its input does.
     until_eof = ("sh", "-c", '"$@" & cat; kill $!', "sh")
@@ -252,7 +253,7 @@ def test_only_the_service_class_reaches_another_machine(room: tuple[str, ...]) -
 
 @pytest.fixture
 def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
-    """Start a new class's board; yield the line with which a container joins it."""
+    """Start the trainer's progress board; yield the command that students run to join."""
     start_board = f"{START_BOARD.replace(OTHER_MACHINE, THIS_MACHINE)} --file {tmp_path.name}.key"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (
@@ -260,7 +261,7 @@ def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
         open_terminal(tmp_path, start_board) as trainer,
     ):
         forwarder.stdout.readline()
-        printed = trainer.read_until("Solutions are off", PROMPT_PATIENCE_S)
+        printed = trainer.read_until("Solutions are off", PROMPT_TIMEOUT_S)
         (board,) = json.loads(run("docker", "inspect", *list_containers()))
         assert board["HostConfig"]["CapDrop"] == ["ALL"]
         assert board["HostConfig"]["CapAdd"] is None
@@ -270,7 +271,7 @@ def join(tmp_path: Path, room: tuple[str, ...]) -> Iterator[str]:
 
 
 def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
-    """Solve a task, and look at its page and at the board."""
+    """Solve an exercise, and check that its web page and the trainer's board show the result."""
     solved_before = fetch(find_other_address(), 8080, "/")["body"].count(">solved<")
     host, path = find_page(enter(student, f"strongroom lab task {name}", "task$ "))
     assert fetch(find_other_address(), 8000, path, Host=host)["status"] == "refused"
@@ -283,7 +284,7 @@ def solve_in_class(student: Terminal, name: str, prompt: str = "lab$ ") -> None:
     enter(student, "exit", prompt)
 
 
-def without_terminal(command: str) -> list[str]:
+def remove_terminal_flags(command: str) -> list[str]:
     return split_command(command.replace(" -it ", " -i ").replace("--service-ports", "-T"))
 
 
@@ -297,18 +298,20 @@ def without_terminal(command: str) -> list[str]:
     ids=["docker-run", "lesson", "class"],
 )
 def test_class_runs_as_the_manual_says(tmp_path, join, start, prompt, task) -> None:
-    run(*without_terminal(start), *join.split())  # the volume keeps the key for the next container
+    run(
+        *remove_terminal_flags(start), *join.split()
+    )  # the volume keeps the key for the next container
     with open_terminal(tmp_path, start) as student:
-        student.read_until(prompt, PROMPT_PATIENCE_S)
+        student.read_until(prompt, PROMPT_TIMEOUT_S)
         solve_in_class(student, task, prompt)
 
 
 @pytest.mark.threat("T-171")
 @pytest.mark.usefixtures("room")
 @pytest.mark.parametrize("start", [RUN_LESSON, COMPOSE_LESSON], ids=["docker-run", "compose"])
-def test_lesson_has_no_root_and_no_capability(tmp_path: Path, start: str) -> None:
+def test_lesson_container_has_no_root_and_no_capabilities(tmp_path: Path, start: str) -> None:
     with open_terminal(tmp_path, start) as student:
-        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        student.read_until("lab$ ", PROMPT_TIMEOUT_S)
         status = enter(student, "cat /proc/self/status", "lab$ ")
         (found,) = json.loads(run("docker", "inspect", *list_containers()))
     for line in (*UNPRIVILEGED, "Seccomp:\t2"):
@@ -319,9 +322,9 @@ def test_lesson_has_no_root_and_no_capability(tmp_path: Path, start: str) -> Non
 
 @pytest.mark.control("T-171", without="./docker-compose.yml")
 @pytest.mark.usefixtures("room")
-def test_lesson_without_its_options_can_gain_privileges() -> None:
+def test_lesson_container_can_gain_privileges_without_its_security_options() -> None:
     read = ("cat", "/proc/self/status")
-    guarded = run(*without_terminal(COMPOSE_LESSON), *read)
+    guarded = run(*remove_terminal_flags(COMPOSE_LESSON), *read)
     assert [line in guarded for line in UNPRIVILEGED] == [True, True, True]
     bare = run("docker", "run", "--rm", "strongroom-lesson", *read)
     assert [line in bare for line in UNPRIVILEGED] == [True, False, False]
@@ -338,7 +341,7 @@ def test_both_lessons_run_from_the_image_file(tmp_path, join, monkeypatch) -> No
     run("on-host", "rm", "lesson.tar")
     assert "What was observed" in run(*CHECK.split())
     with open_terminal(tmp_path, RUN_LESSON) as student:
-        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        student.read_until("lab$ ", PROMPT_TIMEOUT_S)
         enter(student, join, "lab$ ")
         for name in tasks:
             solve_in_class(student, name)
@@ -347,7 +350,7 @@ def test_both_lessons_run_from_the_image_file(tmp_path, join, monkeypatch) -> No
         cookie = fetch("127.0.0.1", 8000, path, Host=host)["cookie"]
         assert "twitter" in fetch("127.0.0.1", 8000, "/picture", Host=host, Cookie=cookie)["body"]
         student.type("\x03")
-        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        student.read_until("lab$ ", PROMPT_TIMEOUT_S)
         assert "code 0" in enter(student, f"{scenario} --auto; echo code $?", "lab$ ")
 
 
@@ -360,31 +363,31 @@ def test_homework_works_in_the_students_container(tmp_path: Path) -> None:
     *_, rotate = commands_of("../tutorial/first-application#rotate-the-password")
     dev = "(strongroom dev) $ "
     with open_terminal(tmp_path, RUN_LESSON) as student:
-        student.read_until("lab$ ", PROMPT_PATIENCE_S)
+        student.read_until("lab$ ", PROMPT_TIMEOUT_S)
         exports = re.findall(r"export [^\r\n]*", enter(student, "strongroom dev", dev))
         for command in prepare:
             enter(student, command, dev)
         enter(student, start, "logging in with hunter2")
-        run(*without_terminal(SECOND_TERMINAL), stdin="\n".join([*exports, rotate]))
-        student.read_until("logging in with correct-horse", PROMPT_PATIENCE_S)
+        run(*remove_terminal_flags(SECOND_TERMINAL), stdin="\n".join([*exports, rotate]))
+        student.read_until("logging in with correct-horse", PROMPT_TIMEOUT_S)
 
 
 def type_in_second_terminal(place: Path, docker_exec: str, *lines: str) -> None:
     """Enter a container, and type lines that must all succeed."""
     with closing(Terminal(User(place, place), *docker_exec.split(), env=ENVIRONMENT)) as terminal:
-        terminal.read_until(":/lab", PROMPT_PATIENCE_S)
+        terminal.read_until(":/lab", PROMPT_TIMEOUT_S)
         terminal.type("\n".join(["set -e", *lines, "echo $((6 * 7))x; exit\n"]))
-        terminal.read_until("42x", PROMPT_PATIENCE_S)
-        assert terminal.process.wait(PATIENCE_S) == 0
+        terminal.read_until("42x", PROMPT_TIMEOUT_S)
+        assert terminal.process.wait(TIMEOUT_S) == 0
 
 
 @pytest.mark.usefixtures("room")
 @pytest.mark.parametrize(
     "start", [COMPOSE_LAB, COMPOSE_LESSON, RUN_LESSON], ids=["lab", "lesson", "docker-run"]
 )
-def test_second_terminal_reaches_dev_by_the_printed_lines(tmp_path: Path, start: str) -> None:
+def test_printed_commands_connect_a_second_terminal_to_the_dev_cluster(tmp_path: Path, start: str):
     with open_terminal(tmp_path, start) as first:
-        first.read_until("Strongroom's repository", PROMPT_PATIENCE_S)
+        first.read_until("Strongroom's repository", PROMPT_TIMEOUT_S)
         shown = enter(first, "strongroom dev", "(strongroom dev) ")
         type_in_second_terminal(
             tmp_path,
@@ -396,21 +399,21 @@ def test_second_terminal_reaches_dev_by_the_printed_lines(tmp_path: Path, start:
         enter(first, "cat $STRONGROOM_DEV/secrets/web/db", "from-the-second")
 
 
-def test_second_terminal_reaches_the_tour_by_the_printed_commands(tmp_path: Path) -> None:
+def test_printed_commands_connect_a_second_terminal_to_the_tour(tmp_path: Path) -> None:
     with open_terminal(tmp_path, f"{COMPOSE_LAB} strongroom lab --scenario failover") as first:
         first.type("\n" * 50)
-        first.read_until("The lab stays up", PATIENCE_S)
-        shown = " ".join(first.read_until("Logs", PROMPT_PATIENCE_S).split())
+        first.read_until("The lab stays up", TIMEOUT_S)
+        shown = " ".join(first.read_until("Logs", PROMPT_TIMEOUT_S).split())
         type_in_second_terminal(tmp_path, *re.findall(r"`(.*?)`", shown))
 
 
-def test_only_the_compose_file_takes_the_page_off_loopback() -> None:
+def test_lab_image_does_not_set_the_web_pages_listen_address() -> None:
     variables = run("docker", "image", "inspect", "--format", "{{.Config.Env}}", "strongroom-lab")
     assert "STRONGROOM_UI" not in variables
     assert "PATH=" in variables
 
 
 @pytest.mark.parametrize("scenario", ["tour", "hostile-app"])
-def test_scenario_shows_everything(scenario: str) -> None:
-    """Exit code 0: no claim differs, and none is left out for lack of a capability."""
+def test_lab_scenario_passes_all_its_checks_in_the_image(scenario: str) -> None:
+    """A scenario exits with 0 only if no check failed or was skipped for a missing capability."""
     assert "  OK  " in run(*RUN, "strongroom", "lab", "--auto", "--scenario", scenario)

@@ -1,4 +1,4 @@
-"""No login of an adopted container fails through rotations."""
+"""Containers migrated by `compose adopt` can always log in while their passwords rotate."""
 
 import os
 import subprocess

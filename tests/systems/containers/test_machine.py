@@ -1,4 +1,4 @@
-"""The machine of the other tests: its power cut really empties the memory and locks the manager."""
+"""The `machine` fixture's simulated power cut erases delivered secrets and locks the manager."""
 
 import os
 
@@ -7,7 +7,7 @@ from tests.harness.clusters.running import wait_until
 READ = f"docker run --rm -v web:/run/secrets {os.environ['BASE_IMAGE']} cat /run/secrets/key"
 
 
-def test_a_power_cut_takes_the_files_until_the_manager_is_unlocked(machine):
+def test_secret_is_unavailable_after_a_power_cut_until_the_manager_is_unlocked(machine):
     machine.ok("strongroom secret create key -", "first-value")
     machine.ok("strongroom service create web --secret key")
     machine.ok("docker volume create --driver strongroom --opt wait=1 web")

@@ -1,4 +1,4 @@
-"""From a clone to a project without passwords by the printed commands, and then without a person.
+"""A user starts the small cluster, adopts a project, and sets up unlocking from a USB stick.
 
 The clone, the project and the key's USB stick have spaces in their paths. The tests share one
 cluster, and run in their order.
@@ -57,7 +57,7 @@ FIND_NEIGHBOUR = "find / ( -path /proc -o -path /sys ) -prune -o -name neighbour
 
 
 class Stick:
-    """As on a desktop, its mount point exists only while it is plugged in."""
+    """A simulated USB stick with the unlock key, whose mount point exists only while plugged in."""
 
     def __init__(self) -> None:
         self.content = Path(os.environ["STRONGROOM_MEMORY"]) / "stick"
@@ -68,14 +68,14 @@ class Stick:
 
     def plug_in(self) -> None:
         point = shlex.quote(MOUNT_POINT)
-        self._in_both_roots(f"mkdir -p {point}", f"mount --bind {self.content} {point}")
+        self._run_in_both_roots(f"mkdir -p {point}", f"mount --bind {self.content} {point}")
 
     def pull_out(self) -> None:
-        self._in_both_roots(f"umount {shlex.quote(MOUNT_POINT)}")
+        self._run_in_both_roots(f"umount {shlex.quote(MOUNT_POINT)}")
         (ROOT / MOUNT_POINT.lstrip("/")).rmdir()
 
-    def _in_both_roots(self, *commands: str) -> None:
-        """The engine and the reader each have a root directory of their own."""
+    def _run_in_both_roots(self, *commands: str) -> None:
+        """Run commands in both Docker's and the user's root directory, which are separate here."""
         for command in commands:
             ok(f"{command}; nsenter --target 1 --mount --root {command}", as_root=True)
 
@@ -125,7 +125,7 @@ def assert_stays_locked() -> None:
     assert read_state() == "locked"
 
 
-def test_printed_commands_lead_to_a_project_without_passwords(stick: Stick) -> None:
+def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Stick) -> None:
     def type_in(line: str, directory: Path) -> list[str]:
         done = enter("\n".join([*exports, line]), directory=directory)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
@@ -149,8 +149,8 @@ def test_printed_commands_lead_to_a_project_without_passwords(stick: Stick) -> N
     assert read_method() == "operator"
 
 
-def test_file_that_its_owner_cannot_reach_is_not_chosen(stick: Stick) -> None:
-    """The reader is in no group, so root stands for a user who may read another's key."""
+def test_unlock_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> None:
+    """The test user is in no group, so root plays a user who may read another user's key."""
     ok(
         f"install -d -m 0700 /srv/closed; install -o {READER} -m 0600 {KEY} /srv/closed/k",
         as_root=True,
@@ -167,7 +167,7 @@ def test_file_that_its_owner_cannot_reach_is_not_chosen(stick: Stick) -> None:
 
 @pytest.mark.threat("T-206")
 @pytest.mark.control("T-206", without="packaging/small-cluster/unlock.yml")
-def test_key_stays_on_the_stick_and_the_manager_sees_nothing_of_it(stick: Stick) -> None:
+def test_unlock_key_stays_on_the_usb_stick_which_the_manager_cannot_see(stick: Stick) -> None:
     maintain(f"{START} --unlock file; {START}")
     assert read_method() == "file"
     assert owner_and_mode(stick.key) == (READER, 0o600)
@@ -183,7 +183,7 @@ def test_key_stays_on_the_stick_and_the_manager_sees_nothing_of_it(stick: Stick)
     assert "neighbour" in enter(f"docker run --rm {mounted} strongroom-manager {find}").stdout
 
 
-def test_late_stick_unlocks_the_manager_and_so_can_a_person(stick: Stick) -> None:
+def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: Stick) -> None:
     stick.pull_out()
     Machine().power_cut()
     assert_stays_locked()
@@ -201,7 +201,7 @@ def test_late_stick_unlocks_the_manager_and_so_can_a_person(stick: Stick) -> Non
     stick.plug_in()
 
 
-def test_choice_outlives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) -> None:
+def test_automatic_unlock_survives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) -> None:
     def read_images() -> set[str]:
         containers = " ".join(container(service, CLUSTER) for service in ("m1", "unlocker"))
         return set(ok(f"docker inspect --format '{{{{.Image}}}}' {containers}").split())
@@ -215,7 +215,7 @@ def test_choice_outlives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) ->
     wait_for_login()
 
 
-def test_replaced_key_is_reported_until_its_file_is_chosen(stick: Stick) -> None:
+def test_status_reports_a_rotated_unlock_key_until_unlock_file_is_set_again(stick: Stick) -> None:
     maintain(f"strongroom key unlock rotate first --output {KEY}.new; mv {KEY}.new {KEY}")
     status = "strongroom status --format json || true"
     assert "unlock_key_invalid" in maintain(status)
@@ -223,7 +223,7 @@ def test_replaced_key_is_reported_until_its_file_is_chosen(stick: Stick) -> None
     assert "unlock_key_invalid" not in maintain(status)
 
 
-def test_choice_is_taken_back(stick: Stick) -> None:
+def test_unlock_person_turns_automatic_unlock_off(stick: Stick) -> None:
     maintain(f"{START} --unlock person; {START}")
     assert read_method() == "operator"
     Machine().power_cut()

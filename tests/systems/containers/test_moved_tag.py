@@ -1,6 +1,6 @@
-"""docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab, typed word for word into the lab.
+"""Runs the commands of docs/how-to/signed-images.md#try-a-moved-tag-in-the-lab unchanged.
 
-It is the last user of the lab: the page ends with a restart of the engine.
+No later test can use the running lab, because the commands end by restarting Docker.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The web page in containers: the machine's browser reaches it, and no other container does."""
+"""The containerised web page is reachable from the host, but not from other containers."""
 
 import re
 from pathlib import Path
@@ -8,7 +8,7 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.containers.browser import ADDRESS, OPEN
 
 
-def test_page_is_for_the_machine_alone(lab: ContainerLab) -> None:
+def test_web_page_is_reachable_from_the_host_but_not_from_a_manager_container(lab: ContainerLab):
     lab.engine.run("docker-compose", "up", "--detach", "page")
     address = wait_until(
         lambda: re.search(ADDRESS, lab.engine.logs("page")),

@@ -1,4 +1,4 @@
-"""Signed images in a real engine, with signatures of the real `ssh-keygen`.
+"""Only signed images get protected secrets, tested with real Docker and `ssh-keygen`.
 
 The tests share a cluster and build on each other. The program logs the password that it finds, and
 runs without one too.
@@ -30,7 +30,7 @@ UP = "docker-compose -p shop up -d"
 
 @pytest.fixture(scope="module")
 def site(machine: Machine) -> Machine:
-    """Return a machine whose service `web` takes what team `release` signed: image `good`."""
+    """Return a machine whose service needs a signature, which only the image `good` has."""
     command = shlex.quote(f"CMD {list(PROGRAM)}".replace('"', '\\"').replace("'", '"'))
     for image, program in (("good", "true"), ("bad", "true"), ("planted", "mkdir /run/secrets")):
         machine.ok(
@@ -57,26 +57,26 @@ def sign(site: Machine, image: str) -> None:
     site.ok(f"strongroom --context alice image sign {image} --ssh-key alice")
 
 
-def image_id(site: Machine, image: str) -> str:
+def read_image_id(site: Machine, image: str) -> str:
     return site.ok(f"docker image inspect --format '{{{{.Id}}}}' {image}").strip()
 
 
-def read(site: Machine, container: str, name: str = "key") -> str:
+def read_file(site: Machine, container: str, name: str = "key") -> str:
     """Return a file as a running container sees it."""
     return site.ok(f"docker exec {container} sh -c 'cat /run/secrets/{name} || true'")
 
 
-def starts(site: Machine, container: str) -> list[str]:
-    """Return what the program found at each of its starts."""
+def list_starts(site: Machine, container: str) -> list[str]:
+    """Return the password line that the container logged at each of its starts."""
     return site.ok(f"docker logs {container}").split()
 
 
 def assert_refused(site: Machine, script: str, image: str = "bad") -> None:
     done = site.run(script)
-    told = done.stdout + done.stderr
-    assert done.returncode != 0, told
-    assert f"image {image_id(site, image)} of container" in told
-    assert "signed by team release; use `strongroom image sign`, or `docker rm -f" in told
+    output = done.stdout + done.stderr
+    assert done.returncode != 0, output
+    assert f"image {read_image_id(site, image)} of container" in output
+    assert "signed by team release; use `strongroom image sign`, or `docker rm -f" in output
 
 
 @pytest.mark.threat("T-117")
@@ -86,16 +86,16 @@ def test_signed_image_runs_and_no_other_gets_the_volume(site: Machine) -> None:
     assert_refused(site, f"{RUN} --name other {VOLUME} bad")
     for command in ("start other", "restart other", "cp -L other:/run/secrets/key copied"):
         assert_refused(site, f"docker {command}")
-    assert starts(site, "other") == []
+    assert list_starts(site, "other") == []
     site.ok("docker rm other")
     assert_refused(site, "docker run --rm --volumes-from web bad cat /run/secrets/key")
     assert_refused(site, f"docker run --rm {VOLUME} planted cat /run/secrets/key", "planted")
-    assert starts(site, "web") == ["password=first"]
-    assert read(site, "web") == "first"
+    assert list_starts(site, "web") == ["password=first"]
+    assert read_file(site, "web") == "first"
 
 
-def test_whoever_may_use_docker_still_reads_the_value(site: Machine) -> None:
-    """The limits that the manual and the threat model state."""
+def test_user_with_docker_access_can_bypass_the_signing_policy(site: Machine) -> None:
+    """The manual and the threat model document these ways to read a secret."""
     path = site.ok("docker volume inspect --format '{{.Mountpoint}}' web").strip()
     for script in (
         "docker exec web cat /run/secrets/key",
@@ -106,7 +106,7 @@ def test_whoever_may_use_docker_still_reads_the_value(site: Machine) -> None:
         assert site.ok(script) == "first"
 
 
-def test_moved_tag_is_refused_and_the_old_one_comes_back(site: Machine) -> None:
+def test_tag_moved_to_an_unsigned_image_is_refused_until_it_is_moved_back(site: Machine) -> None:
     (site.directory / "docker-compose.yml").write_text(COMPOSE)
     site.ok(f"docker tag good shop; {UP}; docker tag bad shop")
     assert site.run("strongroom image check shop --service web").returncode == 1
@@ -116,12 +116,12 @@ def test_moved_tag_is_refused_and_the_old_one_comes_back(site: Machine) -> None:
     site.ok("docker-compose -p shop down --volumes")
 
 
-def test_withdrawal_wipes_and_signing_again_refills(site: Machine) -> None:
+def test_withdrawing_a_signature_wipes_the_volume_and_signing_refills_it(site: Machine) -> None:
     preview = "strongroom image withdraw good --dry-run"
     web = site.ok("docker ps -q --filter name=^web$").strip()
     wait_until(lambda: web in site.ok(preview), "the preview names the container")
     site.ok("strongroom image withdraw good --yes")
-    wait_until(lambda: read(site, "web") == "", "the wipe")
+    wait_until(lambda: read_file(site, "web") == "", "the wipe")
     for command in ("service ps web", "status"):
         wait_until(
             lambda c=command: "of container web is no" in site.run(f"strongroom {c}").stdout,
@@ -131,8 +131,8 @@ def test_withdrawal_wipes_and_signing_again_refills(site: Machine) -> None:
     site.ok(f"kill -KILL {site.state('web')['Pid']}")
     wait_until(lambda: "is no longer signed" in site.state("web")["Error"], "the refusal")
     sign(site, "good")
-    wait_until(lambda: len(starts(site, "web")) == 2, "the held container")
-    assert starts(site, "web") == ["password=first"] * 2
+    wait_until(lambda: len(list_starts(site, "web")) == 2, "the held container")
+    assert list_starts(site, "web") == ["password=first"] * 2
 
 
 def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: Machine) -> None:
@@ -145,29 +145,29 @@ def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: 
         f"{RUN} --name job --restart always -v job:/run/secrets bad sh -c"
         " 'echo started; while sleep 0.01; do cat /run/secrets/strict 2>/dev/null; done'"
     )
-    assert read(site, "job") == "open"
+    assert read_file(site, "job") == "open"
     site.run("strongroom service update job --secret-add strict")
-    wait_until(lambda: read(site, "job") == "", "the wipe")
-    assert starts(site, "job") == ["started"]
+    wait_until(lambda: read_file(site, "job") == "", "the wipe")
+    assert list_starts(site, "job") == ["started"]
 
 
 def test_after_a_power_cut_only_the_signed_container_starts(site: Machine) -> None:
-    """`web` has `allow-empty`, which has no effect under a policy."""
+    """The volume `web` has the option `allow-empty`, which a signing policy overrides."""
     site.power_cut()
     for container in ("web", "job"):
         wait_until(lambda c=container: "is held" in site.state(c)["Error"], "the refusal")
     site.unlock()
-    wait_until(lambda: len(starts(site, "web")) == 3, "the held container")
-    assert starts(site, "web") == ["password=first"] * 3
+    wait_until(lambda: len(list_starts(site, "web")) == 3, "the held container")
+    assert list_starts(site, "web") == ["password=first"] * 3
     wait_until(lambda: "is not signed" in site.run("strongroom service ps job").stdout, "a report")
-    assert starts(site, "job") == ["started"]
+    assert list_starts(site, "job") == ["started"]
     site.ok("docker rm -f job")
 
 
 def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) -> None:
     site.ok("strongroom team update release --no-member alice")
     site.ok("printf second | strongroom secret rotate key -")
-    assert read(site, "web") == "second"
+    assert read_file(site, "web") == "second"
     site.stop_manager()
     site.ok("find /var/lib/strongroom /var/lib/home -mindepth 1 -delete")
     site.start_manager()
@@ -176,17 +176,17 @@ def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) ->
         f" --unlock-key-file {site.unlock_key}"
     )
     wait_until(lambda: site.run(f"strongroom node admit {NODE}").returncode == 0, "the node")
-    assert read(site, "web") == "second"
+    assert read_file(site, "web") == "second"
     site.ok("strongroom backup lost --discard key")
-    wait_until(lambda: read(site, "web") != "second", "the files of the backup")
-    assert read(site, "web") == "first"
+    wait_until(lambda: read_file(site, "web") != "second", "the files of the backup")
+    assert read_file(site, "web") == "first"
     site.ok("printf third | strongroom secret rotate key -")
-    assert read(site, "web") == "third"
+    assert read_file(site, "web") == "third"
     assert_refused(site, f"docker run --rm {VOLUME} good true", "good")
-    assert read(site, "web") == "third"
+    assert read_file(site, "web") == "third"
 
 
-def test_a_policy_that_the_backup_lacks_holds_on_its_node(site: Machine) -> None:
+def test_node_enforces_a_signing_policy_that_the_restored_backup_lacks(site: Machine) -> None:
     site.ok(
         "strongroom service update web --signed-by-rm release --yes\n"
         "strongroom backup create without-policy.backup\n"

@@ -1,4 +1,4 @@
-"""docs/how-to/signed-images.md, typed beside a real engine and judged by the container's file."""
+"""Runs the commands of docs/how-to/signed-images.md in Docker, and checks the delivered secret."""
 
 import os
 
@@ -30,7 +30,7 @@ def has_password(machine):
 
 
 def wait_for_preview(machine, command):
-    """Wait until the node's report has reached the managers; return the preview's line."""
+    """Wait until `command --dry-run` says that the container loses its files; return that line."""
     container = machine.ok("docker ps -q --filter name=shop-db").strip()
     line = f"service db: container {container} on n1 loses its files"
     wait_until(lambda: line in machine.ok(f"{command} --dry-run"), line)
@@ -64,7 +64,7 @@ def type_section(machine, section):
             machine.ok(command.replace("docker compose", "docker-compose"))
 
 
-def test_the_page_signs_updates_and_withdraws(machine):
+def test_documented_commands_sign_update_and_withdraw_an_image(machine):
     (machine.directory / "docker-compose.yml").write_text(COMPOSE)
     move_tag(machine, "first")
     machine.ok(

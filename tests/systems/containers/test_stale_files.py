@@ -1,4 +1,4 @@
-"""Containers that do not read their volume's files, in a real engine: compose's `secrets:`."""
+"""The agent reports a container in which Compose's `secrets:` hides a delivered file."""
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.containers.machine import engine_version
@@ -29,7 +29,7 @@ secrets:
 """
 
 
-def test_file_of_composes_own_secrets_is_reported_and_causes_no_restart_loop(machine):
+def test_file_hidden_by_compose_secrets_is_reported_without_a_restart_loop(machine):
     machine.ok("strongroom secret create pw -", "first")
     machine.ok("strongroom service create shop --secret pw")
     (machine.directory / "on-disk").write_text("from the disk")

@@ -48,7 +48,7 @@ case "$*" in $LAST) kill -KILL $SCRIPT ;; esac
 
 @pytest.fixture(autouse=True)
 def clean_engine(images):
-    """Remove the names of our images. Their layers stay under other names, for quick builds."""
+    """Untag the Strongroom images during a test, but keep their layers so that builds stay fast."""
     prepare()
     remove_cluster()
     ok("mkdir ~/.config ~/.cache")
@@ -80,7 +80,7 @@ def reply_on_a_terminal(command, reply):
 
 
 def assert_nothing_is_left(before, printed):
-    """Restart Docker, remove the image as `printed` advises, and compare the machine."""
+    """Restart Docker, remove the image as `printed` advises, and assert that nothing is left."""
     assert list_mounts() == set()
     neighbour.assert_undisturbed()
     maintain(*re.findall(r"`(docker image rm .*?)`", printed))
@@ -123,7 +123,7 @@ def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
 
 
 @pytest.mark.threat("T-221")
-def test_uninstall_refuses_asks_and_can_be_interrupted_at_each_step():
+def test_uninstall_needs_unused_volumes_and_confirmation_and_is_resumable():
     ok(f"mkdir ~/trap; echo {shlex.quote(INTERRUPTING_DOCKER)} >~/trap/docker; chmod +x ~/trap/*")
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")
@@ -159,7 +159,7 @@ def test_uninstall_refuses_asks_and_can_be_interrupted_at_each_step():
 
 
 @pytest.mark.control("T-221", without="packaging/small-cluster/remove-mounts.sh")
-def test_uninstall_cures_a_machine_on_which_the_cluster_was_deleted_by_hand():
+def test_uninstall_cleans_up_after_the_cluster_was_deleted_by_hand():
     before = take_inventory()
     guest.install_cluster()
     # Docker's database still has a trace of this name, which is now somebody else's volume.

@@ -1,4 +1,4 @@
-"""docs/how-to/upgrade.md: the lab of each release keeps its data in today's checkout."""
+"""Each release's container lab keeps its data when upgraded as docs/how-to/upgrade.md says."""
 
 import json
 import os
@@ -58,7 +58,7 @@ def wait_until_ready(manager: str) -> dict[str, Any]:
 
     def ready() -> dict[str, Any]:
         status = fetch_status(manager).get("cluster") or {}
-        states = [one["state"] for one in status.get("managers", ())]
+        states = [row["state"] for row in status.get("managers", ())]
         return status if states == ["ready"] * len(MANAGERS) else {}
 
     return wait_until(ready, f"{manager} shows three ready managers", 180)
@@ -69,15 +69,15 @@ def read_delivered(service: str, name: str) -> str:
 
 
 def unlock_if_locked(manager: str, key: str) -> None:
-    def settled() -> set[str]:
+    def read_final_state() -> set[str]:
         return {fetch_status(manager).get("state")} & {"locked", "serving"}
 
-    if wait_until(settled, f"{manager} has found its store", 180) == {"locked"}:
+    if wait_until(read_final_state, f"{manager} has found its store", 180) == {"locked"}:
         compose("exec", "-T", manager, "strongroom", "unlock", "--detach", stdin=key)
 
 
 def replace_manager(manager: str, key: str, release: str = "") -> str:
-    """Return the version of its etcd once it is ready."""
+    """Recreate and unlock a manager's container, and return its etcd version."""
     compose("up", "--detach", "--no-build", "--no-deps", manager, release=release)
     unlock_if_locked(manager, key)
     return wait_until_ready(manager)["engine"]["version"]
@@ -92,7 +92,7 @@ def start_lab(release: str = "") -> None:
 
 @pytest.fixture(params=[NEWEST, *OLDER])
 def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> Iterator[str]:
-    """Return a release whose lab runs."""
+    """Start the lab of an earlier release, and yield that release's version."""
     for service in ("m1", "bootstrap", "node1", "red"):
         compose("build", "--quiet", service, release=request.param)
     try:
@@ -104,8 +104,8 @@ def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> 
 
 
 @pytest.mark.parametrize("version", RELEASES)
-def test_no_volume_of_a_release_has_other_options_today(version: str) -> None:
-    """Compose would refuse the existing volume, or keep its old options."""
+def test_compose_volume_options_are_unchanged_since_each_release(version: str) -> None:
+    """If the options changed, Compose would refuse the existing volume or keep its old options."""
     git = ["git", "-C", REPOSITORY]
     files = ["docker-compose.yml", f"{EXAMPLE}/strongroom.yml"]
     if version not in WITH_EARLIER_VOLUMES:  # the example's file has become a link to this one
@@ -160,7 +160,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
         unlock_if_locked(manager, key)
     wait_until(lambda: read_delivered("red", "rotating") == "after m3", "red has its file", 180)
     for manager in MANAGERS:
-        findings = [one["why"] for one in wait_until_ready(manager)["findings"]]
+        findings = [finding["why"] for finding in wait_until_ready(manager)["findings"]]
         assert [why for why in findings if "etcd" in why] == []
     strongroom("service", "create", "blue", "--secret", "waiting", *on_node1)
     assert read_delivered("blue", "waiting") == "stored by the release"

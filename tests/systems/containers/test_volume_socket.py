@@ -1,4 +1,4 @@
-"""A program in a real container reads by Vault's API, on the socket in its volume."""
+"""A container reads secrets through the Vault-compatible API on the socket in its volume."""
 
 import json
 import os
@@ -33,16 +33,16 @@ print(connection.getresponse().read().decode())
 """
 
 
-def ask(machine, request, user=999):
+def send_request(machine, request, user=999):
     return machine.run(f"docker exec -i -u {user} reader python3 - {request}", CLIENT)
 
 
-def value(machine):
-    done = ask(machine, "GET /v1/secret/data/myapp/db")
+def read_value(machine):
+    done = send_request(machine, "GET /v1/secret/data/myapp/db")
     return json.loads(done.stdout or "{}").get("data", {}).get("data", {}).get("value")
 
 
-def test_a_container_logs_in_and_reads_also_after_the_agents_restart(machine):
+def test_container_reads_secrets_over_the_volume_socket_across_agent_restarts(machine):
     machine.ok("strongroom secret create myapp.db -", "one")
     machine.ok("strongroom secret create others -", "not for it")
     machine.ok("strongroom service create reader --secret myapp.db")
@@ -51,19 +51,25 @@ def test_a_container_logs_in_and_reads_also_after_the_agents_restart(machine):
     machine.ok("docker-compose -p reader up -d")
     started = machine.state("reader")["StartedAt"]
 
-    assert json.loads(ask(machine, "POST /v1/auth/approle/login").stdout)["auth"]["client_token"]
-    assert value(machine) == "one"
-    assert json.loads(ask(machine, "GET /v1/secret/data/others").stdout) == {"errors": []}
-    assert "PermissionError" in ask(machine, "GET /v1/secret/data/myapp/db", user=1000).stderr
+    assert json.loads(send_request(machine, "POST /v1/auth/approle/login").stdout)["auth"][
+        "client_token"
+    ]
+    assert read_value(machine) == "one"
+    assert json.loads(send_request(machine, "GET /v1/secret/data/others").stdout) == {"errors": []}
+    assert (
+        "PermissionError" in send_request(machine, "GET /v1/secret/data/myapp/db", user=1000).stderr
+    )
 
     for signal in ("TERM", "KILL"):
         machine.stop_agent(signal)
-        assert value(machine) is None
+        assert read_value(machine) is None
         machine.start_agent()
-        wait_until(lambda: value(machine), "the socket answers again")
+        wait_until(lambda: read_value(machine), "the socket answers again")
         machine.ok("strongroom secret rotate myapp.db -", signal)
         assert (
-            value(machine) == machine.ok("docker exec reader cat /run/secrets/myapp.db") == signal
+            read_value(machine)
+            == machine.ok("docker exec reader cat /run/secrets/myapp.db")
+            == signal
         )
     assert machine.state("reader")["StartedAt"] == started
     machine.ok("docker-compose -p reader down -v")

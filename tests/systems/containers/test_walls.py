@@ -1,4 +1,4 @@
-"""What a container may do, asked of the engine and of the kernel; what is in its image."""
+"""The lab's containers are unprivileged and isolated, and the agent image has no server code."""
 
 import json
 from pathlib import Path
@@ -11,7 +11,7 @@ from strongroom.lab.compose.driver import ContainerLab
 
 RUNNING = tuple(name for name in SERVICES if name != "bootstrap")
 IN_MEMORY = ("-run", "unlock", "-join", "-secrets", "-socket")
-"""How the names of the volumes in memory end."""
+"""The name suffixes of the lab's tmpfs volumes."""
 SERVER_CODE = (
     "strongroom.cluster.api",
     "strongroom.cluster.control",
@@ -24,7 +24,7 @@ SERVER_PACKAGES = ("fastapi", "uvicorn", "pydantic")
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_engine_gives_no_rights(lab: ContainerLab, name: str) -> None:
+def test_docker_configures_each_container_without_privileges(lab: ContainerLab, name: str) -> None:
     found = lab.engine.inspect(name)
     host = found["HostConfig"]
     assert host["ReadonlyRootfs"]
@@ -36,35 +36,35 @@ def test_engine_gives_no_rights(lab: ContainerLab, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", RUNNING)
-def test_kernel_knows_of_no_rights(lab: ContainerLab, name: str) -> None:
+def test_kernel_reports_no_privileges_for_each_container_process(lab: ContainerLab, name: str):
     text = Path(f"/proc/{lab.engine.pid(name)}/status").read_text()
     status = dict(line.split(":\t", 1) for line in text.splitlines() if ":\t" in line)
     capabilities = ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")
-    assert {int(status[one], 16) for one in capabilities} == {0}
+    assert {int(status[field], 16) for field in capabilities} == {0}
     assert status["NoNewPrivs"] == "1"
     assert status["Seccomp"] == "2", "the engine's filter of system calls is not in force"
     assert "0" not in status["Uid"].split() + status["Gid"].split()
 
 
 @pytest.mark.parametrize("name", SERVICES)
-def test_no_image_puts_files_into_memory(lab: ContainerLab, name: str) -> None:
-    """Without nocopy an image's directory is copied into a volume that is empty when it starts."""
-    volumes = _volumes_in_memory(lab, name)
+def test_tmpfs_volumes_are_mounted_with_nocopy(lab: ContainerLab, name: str) -> None:
+    """Without `nocopy`, Docker copies the image's files into an empty volume at container start."""
+    volumes = _list_tmpfs_volumes(lab, name)
     assert volumes or name == "operator"
-    copied = [one["Source"] for one in volumes if not one["VolumeOptions"].get("NoCopy")]
+    copied = [volume["Source"] for volume in volumes if not volume["VolumeOptions"].get("NoCopy")]
     assert copied == []
 
 
-def _volumes_in_memory(lab: ContainerLab, name: str) -> list[dict[str, Any]]:
+def _list_tmpfs_volumes(lab: ContainerLab, name: str) -> list[dict[str, Any]]:
     host = lab.engine.inspect(name)["HostConfig"]
     mounts = host.get("Mounts") or []
     for bind in host.get("Binds") or []:  # how docker-compose 1.29 passes the short syntax
         source, _, options = bind.split(":")
         mounts.append({"Source": source, "VolumeOptions": {"NoCopy": "nocopy" in options}})
-    return [one for one in mounts if one["Source"].endswith(IN_MEMORY)]
+    return [mount for mount in mounts if mount["Source"].endswith(IN_MEMORY)]
 
 
-def test_volumes_in_memory_are_limited_and_closed(lab: ContainerLab) -> None:
+def test_tmpfs_volumes_have_a_size_limit_and_restrictive_mount_options(lab: ContainerLab) -> None:
     names = lab.engine.run("docker", "volume", "ls", "--quiet").split()
     in_memory = [name for name in names if name.endswith(IN_MEMORY)]
     assert len(in_memory) == 13
@@ -76,7 +76,7 @@ def test_volumes_in_memory_are_limited_and_closed(lab: ContainerLab) -> None:
         assert any(option.startswith("mode=") for option in options)
 
 
-def test_services_have_no_way_to_the_managers(lab: ContainerLab) -> None:
+def test_application_containers_have_no_network_path_to_the_managers(lab: ContainerLab) -> None:
     for name in ("red", "blue"):
         assert lab.engine.inspect(name)["HostConfig"]["NetworkMode"] == "none"
     for name in ("twitter", "third-party"):
@@ -86,19 +86,19 @@ def test_services_have_no_way_to_the_managers(lab: ContainerLab) -> None:
 
 @pytest.mark.parametrize("module", [*SERVER_CODE, *SERVER_PACKAGES])
 def test_agent_image_holds_no_server_code(lab: ContainerLab, module: str) -> None:
-    assert not _imports(lab, "node1", module)
-    # The same question to an image that holds it.
-    assert _imports(lab, "operator", module)
+    assert not _can_import(lab, "node1", module)
+    # The control: the import succeeds in the manager's image.
+    assert _can_import(lab, "operator", module)
 
 
-def _imports(lab: ContainerLab, name: str, module: str) -> bool:
+def _can_import(lab: ContainerLab, name: str, module: str) -> bool:
     words = ("docker", "exec", lab.engine.container(name), "python3", "-c", f"import {module}")
     return "ModuleNotFoundError" not in lab.engine.run(*words, check=False)
 
 
 def test_manager_and_agent_share_their_layers(lab: ContainerLab) -> None:
     words = ("docker", "image", "inspect", "strongroom-agent", "strongroom-manager")
-    agent, manager = (one["RootFS"]["Layers"] for one in json.loads(lab.engine.run(*words)))
+    agent, manager = (image["RootFS"]["Layers"] for image in json.loads(lab.engine.run(*words)))
     shared = [a for a, b in zip(agent, manager, strict=False) if a == b]
     # The base, its bytecode, and what both import from others.
     assert len(shared) == 3

@@ -1,4 +1,4 @@
-"""One small cluster, from the newest release through the events of a year: docs/design/year.md.
+"""A small cluster survives a year's upgrades, outages and restores; see docs/design/year.md.
 
 The owner types the manual's commands, and what the product prints. The events share the cluster,
 and run in their order. `-k` chooses some; the upgrade and the hook always come first.
@@ -51,12 +51,12 @@ strongroom compose adopt --remove-originals --backup ../shop.backup \\
 OUTAGES = {"power cut": Machine.power_cut, "restart of Docker": Machine.restart_docker}
 LATER_THAN_PLAIN_S = 15
 PLAIN_S: dict[str, float] = {}
-"""How long each outage lasted for the shop before there was a cluster."""
+"""The sample application's downtime in each outage, measured before it used Strongroom."""
 
 
 @pytest.fixture(scope="module")
 def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
-    """Return the shop, which a release has adopted into its small cluster."""
+    """Yield the sample project after an earlier release has run `compose adopt` on it."""
     release = getattr(request, "param", NEWEST)
     prepare()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
@@ -77,7 +77,7 @@ def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
 
 @pytest.fixture(scope="module")
 def upgraded(adopted: Shop) -> Shop:
-    """The manager is replaced only with a key that unlocks it, and the shop does not notice."""
+    """Upgrade the cluster; check that a wrong key is refused and the application keeps working."""
     shop, manager = adopted, container("m1", CLUSTER)
     shop.checkout = LAB
     with shop.undisturbed():
@@ -94,7 +94,7 @@ def upgraded(adopted: Shop) -> Shop:
 
 @pytest.fixture(scope="module")
 def hooked(upgraded: Shop) -> Shop:
-    """One description and three commands replace the first password."""
+    """Set up the PostgreSQL hook as the manual says, which replaces the initial password."""
     (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "small-cluster#hooks"))
     upgraded.write("shop.toml", description)
     assert len(typed("small-cluster#hooks")) <= 3
@@ -113,7 +113,7 @@ def shop(hooked: Shop) -> Iterator[Shop]:
 
 @pytest.fixture(scope="module")
 def unattended(hooked: Shop) -> None:
-    """From now on, the manager unlocks itself."""
+    """Configure the manager to unlock itself for the remaining tests."""
     with hooked.undisturbed():
         hooked.maintain(*typed("small-cluster#unlock-without-a-person"))
 
@@ -125,7 +125,7 @@ def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") ->
 
 
 def rotate_by_hook(shop: Shop, command: str = ROTATE) -> None:
-    """The old password ends, and the shop has the new one without another command."""
+    """Rotate the password; check that the application logs in and the old password is refused."""
     old = shop.read(PASSWORD)
     assert "only once" not in shop.type(command)
     shop.wait_for_logins()
@@ -137,7 +137,7 @@ def admit_recovery_key(shop: Shop, printed: str) -> None:
 
 
 def back_up(shop: Shop) -> None:
-    """Make the one backup, which the recovery key opens too."""
+    """Replace all backups with a new one that the recovery key can open too."""
     create_key, create, _ = typed("small-cluster#backup")
     if not KEY.with_name("recovery.key").exists():
         shop.maintain(create_key)
@@ -145,20 +145,20 @@ def back_up(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
-def test_upgrade_raises_an_older_format(upgraded: Shop) -> None:
-    """It has a cluster of its own, which ends before the next test."""
+def test_upgrade_from_0_4_0_raises_the_store_format(upgraded: Shop) -> None:
+    """This test uses a separate cluster, which is removed before the next test."""
     assert json.loads(upgraded.type("strongroom status --format json"))["format"] == NEWEST_FORMAT
 
 
-def test_upgrade_from_the_newest_release(upgraded: Shop) -> None:
+def test_upgrade_from_the_newest_release_installs_the_current_version(upgraded: Shop) -> None:
     assert upgraded.type("strongroom --version").split() == ["strongroom", __version__]
 
 
-def test_second_rotation_follows_at_once(shop: Shop) -> None:
+def test_second_rotation_succeeds_right_after_the_first(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
-def test_hooks_user_is_replaced_as_after_a_shared_password(shop: Shop) -> None:
+def test_database_user_of_a_hook_can_be_replaced_as_the_changelog_describes(shop: Shop) -> None:
     place = "../../CHANGELOG#separate-two-hooks"
     assert 'password_file = "shop.password"' in shop.maintain(*commands_of(place))
     old = shop.type(f"docker exec {container('m1', CLUSTER)} cat /hooks/shop.password")
@@ -178,8 +178,7 @@ def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -
     assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
 
 
-def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
-    """The engine must wait for the plugin neither when it stops nor when it starts."""
+def test_docker_restarts_with_ten_volumes_without_waiting_for_the_plugin(shop: Shop) -> None:
     others = [f"other-{number}" for number in range(8)]
     for name in others:
         shop.type(
@@ -201,8 +200,7 @@ def test_restart_of_docker_with_ten_volumes(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
-def test_reboot(shop: Shop) -> None:
-    """The engine and all containers end at once; the volumes' memory is new."""
+def test_application_waits_for_unlock_after_a_reboot_and_keeps_its_password(shop: Shop) -> None:
     old = shop.read(PASSWORD)
     Machine().power_cut()
     wait_until(lambda: container("m1", CLUSTER), "the manager is back")
@@ -219,7 +217,7 @@ def test_reboot(shop: Shop) -> None:
 
 @pytest.mark.usefixtures("unattended")
 @pytest.mark.parametrize("outage", OUTAGES)
-def test_shop_comes_back_without_a_command(shop: Shop, outage: str) -> None:
+def test_application_recovers_from_an_outage_with_automatic_unlock(shop: Shop, outage: str) -> None:
     took_s = shop.time_return(partial(OUTAGES[outage], Machine()))
     sys.stdout.write(f"{outage}: {took_s:.1f} s; plain compose {PLAIN_S[outage]:.1f} s\n")
     assert took_s <= PLAIN_S[outage] + LATER_THAN_PLAIN_S
@@ -227,7 +225,7 @@ def test_shop_comes_back_without_a_command(shop: Shop, outage: str) -> None:
     rotate_by_hook(shop)
 
 
-def test_edit_of_a_setting_inside_the_moved_url(shop: Shop) -> None:
+def test_second_adopt_applies_a_changed_database_name_to_the_adopted_url(shop: Shop) -> None:
     shop.type(f"docker exec {DB} psql -U shop -c 'CREATE DATABASE outlet'")
     shop.type("sed -i s/DB_NAME=shop/DB_NAME=outlet/ .env")
     shop.type(*commands_of("adopt#plan-and-apply")[1:])
@@ -236,7 +234,7 @@ def test_edit_of_a_setting_inside_the_moved_url(shop: Shop) -> None:
     rotate_by_hook(shop)
 
 
-def test_restore_in_place_of_a_backup_older_than_the_password(shop: Shop) -> None:
+def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop: Shop) -> None:
     restore, compare, admit, rotate, discard = typed("small-cluster#restore-in-place")
     back_up(shop)
     rotate_by_hook(shop)
@@ -272,7 +270,7 @@ def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop:
 
 
 @pytest.mark.usefixtures("unattended")
-def test_restore_without_the_agents_data_names_the_containers(shop: Shop) -> None:
+def test_restore_without_agent_data_lists_containers_that_lost_their_files(shop: Shop) -> None:
     back_up(shop)
     shop.maintain("./small-cluster compose down --volumes")
     printed = shop.maintain(typed("small-cluster#restore")[0])

@@ -1,8 +1,7 @@
-"""The pages on compose and the small cluster in a real engine, and what happens to any volume.
+"""Tests the manual's pages on Compose and the small cluster, and the volume plugin, in Docker.
 
-The tests share one cluster, and run in their order. The lab's tutorial is typed beside it.
-
-Comes after the tests of the lab: its power cut ends the lab's containers too.
+The tests share one cluster, and run in their order. They must run after the lab's tests, because
+their power cut also stops the lab's containers.
 """
 
 import json
@@ -59,17 +58,17 @@ pytestmark = pytest.mark.usefixtures("without_lab")
 
 START = "./small-cluster start --key"
 SHARED = "strongroom"
-"""The project of the lab, and of the small clusters of releases up to 0.3.0."""
+"""The Compose project name of the lab, which small clusters up to release 0.3.0 also used."""
 
 
-def refused(script: str) -> str:
+def expect_refusal(script: str) -> str:
     done = enter(script)
     assert done.returncode != 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stderr
 
 
 @pytest.mark.threat("T-127")
-def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
+def test_start_refuses_a_bad_key_path_before_creating_a_cluster() -> None:
     prepare()
     ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
     for place, reason in (
@@ -83,7 +82,7 @@ def test_wrong_place_for_the_key_is_refused_before_anything_exists() -> None:
         ("~/app", "not a file"),
         ("''", "name the file"),
     ):
-        assert reason in refused(f"{START} {place}"), place
+        assert reason in expect_refusal(f"{START} {place}"), place
     assert not re.search(r"(?m)_m1-data$", ok("docker volume ls -q"))
 
 
@@ -94,7 +93,7 @@ def example() -> Iterator[None]:
     end()
 
 
-def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> None:
+def test_small_cluster_runs_beside_the_lab_and_survives_the_labs_removal(request) -> None:
     prepare()
     tutorial.start_without_demo()
     lab = containers_of(SHARED)
@@ -108,7 +107,7 @@ def test_cluster_starts_beside_the_lab_and_outlives_its_clean_up(request) -> Non
 
 
 @pytest.mark.usefixtures("example")
-def test_readers_own_project_gets_a_secret_and_its_rotation() -> None:
+def test_documented_compose_project_gets_a_secret_and_its_rotation() -> None:
     place = "compose#give-your-project-a-secret"
     (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, place))
     file = file.replace("debian:13", os.environ["BASE_IMAGE"])
@@ -120,7 +119,7 @@ def test_readers_own_project_gets_a_secret_and_its_rotation() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_container_without_root_and_rights_reads_its_file() -> None:
+def test_unprivileged_container_can_read_its_secret() -> None:
     rights = "--user nobody --cap-drop ALL --security-opt no-new-privileges --read-only"
     volume = "-v compose_db-secrets:/run/secrets"
     read = f"docker run --rm {rights} {volume} --entrypoint cat {IMAGE} {SECRET}\n"
@@ -128,7 +127,7 @@ def test_container_without_root_and_rights_reads_its_file() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
+def test_agent_trust_needs_no_restart_and_keeps_secrets_readable() -> None:
     agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
     started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
     before = ok(started)
@@ -140,7 +139,7 @@ def test_agents_container_takes_a_new_key_while_containers_read_on() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
+def test_containers_keep_their_secrets_while_the_agent_is_killed_and_restarted() -> None:
     old = inside("web", f"cat {SECRET}")
     assert "strongroom-stand-in" in ok("./small-cluster compose kill agent 2>&1")
     assert inside("web", f"cat {SECRET}") == old != ""
@@ -152,7 +151,7 @@ def test_containers_read_on_without_the_agent_and_wait_for_it() -> None:
 @pytest.mark.usefixtures("example")
 def test_stop_with_a_wrong_key_stops_nothing() -> None:
     running = containers_of(CLUSTER)
-    assert "Nothing was changed" in refused("./small-cluster stop --key ~/absent.key")
+    assert "Nothing was changed" in expect_refusal("./small-cluster stop --key ~/absent.key")
     assert containers_of(CLUSTER) == running
 
 
@@ -166,7 +165,7 @@ def test_removed_service_takes_the_file_from_a_running_container() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_second_project_has_volumes_of_its_own_that_go_with_it() -> None:
+def test_removing_a_second_project_deletes_only_its_own_volumes() -> None:
     other = "docker compose -p other"
     ok(f"{other} up -d --no-deps db\n")
     assert enter(f"{other} exec -T db cat {SECRET}\n").stdout == inside("db", f"cat {SECRET}")
@@ -176,8 +175,8 @@ def test_second_project_has_volumes_of_its_own_that_go_with_it() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_user_of_an_engine_that_maps_users_reads_their_file() -> None:
-    """A second engine, with `userns-remap`, asks the same plugin."""
+def test_secret_is_readable_only_by_its_owner_under_userns_remap() -> None:
+    """A second Docker daemon with `userns-remap` uses the same volume plugin."""
     etc = Path(os.environ["STRONGROOM_ENGINE_ROOT"]) / "etc"
     for name, line in (
         ("passwd", "mapped:x:100000:100000::/:/bin/false"),
@@ -200,7 +199,9 @@ def test_user_of_an_engine_that_maps_users_reads_their_file() -> None:
         ok(f"tar c --files-from /dev/null | {mapped} import - empty\n")
         own = "-o uid=999 -o gid=999 -o mode=0400"
         ok(f"{mapped} volume create -d strongroom -o service=db {own} own\n")
-        programs = " ".join(f"-v /{one}:/{one}:ro" for one in ("bin", "lib", "lib64", "usr"))
+        programs = " ".join(
+            f"-v /{folder}:/{folder}:ro" for folder in ("bin", "lib", "lib64", "usr")
+        )
         run = f"{mapped} run --rm --network none {programs} -v own:/run/secrets --user"
         assert ok(f"{run} 999:999 empty cat {SECRET}\n") == inside("db", f"cat {SECRET}") != ""
         assert enter(f"{run} 998:998 empty cat {SECRET}\n").returncode != 0
@@ -212,7 +213,7 @@ def test_user_of_an_engine_that_maps_users_reads_their_file() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_mistake_in_the_file_is_told_at_once() -> None:
+def test_volume_create_refuses_an_invalid_mode() -> None:
     done = enter("docker volume create -d strongroom -o service=db -o mode=256 wrong\n")
     assert done.returncode != 0
     assert "mode takes four octal digits in quotes" in done.stderr
@@ -220,8 +221,8 @@ def test_mistake_in_the_file_is_told_at_once() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_container_is_restarted_where_the_agent_may() -> None:
-    """For a program that reads its files only once."""
+def test_rotation_restarts_a_container_with_on_change_restart() -> None:
+    """The option `on-change-restart` is for programs that read their secrets only at startup."""
     options = "-o service=web -o on-change-restart=true"
     admin = "cat /run/secrets/admin-password"
     ok(f"docker volume create -d strongroom {options} once\n")
@@ -245,8 +246,8 @@ services:
 
 
 @pytest.mark.usefixtures("example")
-def test_volume_that_containers_would_not_see_is_refused() -> None:
-    """They would start with an empty directory that they can write to."""
+def test_volume_is_refused_if_the_agent_lacks_mount_propagation() -> None:
+    """Without propagation, a container would start with an empty, writable directory."""
     project = "./small-cluster compose"
     (LAB / EXAMPLE / "private.yml").write_text(WITHOUT_PROPAGATION)
     ok(f"{project} -f private.yml up -d --no-deps agent\n")
@@ -273,16 +274,16 @@ def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
     assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == f"{KEY}\n"
 
 
-def answer_on_a_terminal(command: str, prompt: str, answer: str) -> str:
-    """Return all that a terminal shows of a command that prompts."""
+def reply_on_a_terminal(command: str, prompt: str, reply: str) -> str:
+    """Run a command on a terminal, type `reply` at its prompt, and return the terminal's output."""
     ours, theirs = pty.openpty()
     shown = ""
     with subprocess.Popen(command_line(command), stdin=theirs, stdout=theirs, stderr=theirs) as run:
         while (ready := select.select([ours], [], [], 0.2)[0]) or run.poll() is None:
             shown += os.read(ours, 4096).decode() if ready else ""
-            if answer and prompt in shown:
-                os.write(ours, f"{answer}\n".encode())
-                answer = ""
+            if reply and prompt in shown:
+                os.write(ours, f"{reply}\n".encode())
+                reply = ""
     os.close(ours)
     os.close(theirs)
     assert run.returncode == 0, shown
@@ -290,16 +291,18 @@ def answer_on_a_terminal(command: str, prompt: str, answer: str) -> str:
 
 
 @pytest.mark.usefixtures("example")
-def test_command_takes_files_pipes_and_a_terminal() -> None:
+def test_wrapper_script_reads_values_from_files_pipes_and_a_terminal() -> None:
     ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
     ok(typed("small-cluster#files-and-the-command")[0])
     ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
     ok("printf three | strongroom secret create piped")
-    assert "four" not in answer_on_a_terminal("strongroom secret create typed", "Value:", "four")
+    assert "four" not in reply_on_a_terminal("strongroom secret create typed", "Value:", "four")
     (backup,) = (HERE / "a, b:c").glob("*.backup")
     assert owner_and_mode(backup) == (READER, 0o600)
     ok("cat ~/a,*/*.backup | strongroom backup verify /dev/stdin")
-    (imported,) = (one for one in strongroom("secret ls -q").split() if one.lower() == "imported")
+    (imported,) = (
+        name for name in strongroom("secret ls -q").split() if name.lower() == "imported"
+    )
     names = (imported, "relative", "piped", "typed")
     # As compose calls its provider, which has to find this machine's node without an option.
     options = " ".join(f"--secret={name}" for name in names)
@@ -323,7 +326,7 @@ services:
 
 @pytest.mark.usefixtures("example")
 @pytest.mark.threat("T-76")
-def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere() -> None:
+def test_wrapper_script_adopts_shell_variables_and_an_external_env_file() -> None:
     ok(
         f"""cd; mkdir adopted newer; echo QUEUE_PASSWORD=from-outside >outside.env
         echo {shlex.quote(COMPOSE_2)} >newer/docker-compose; chmod +x newer/docker-compose
@@ -344,7 +347,7 @@ def test_script_adopts_a_project_with_the_shells_variables_and_files_elsewhere()
 
 
 @pytest.mark.usefixtures("example")
-def test_every_path_reads_the_settings_at_the_released_one() -> None:
+def test_both_small_cluster_script_paths_read_the_same_override_file() -> None:
     override = LAB / EXAMPLE / "strongroom.override.yml"
     override.write_text('services: {m1: {volumes: ["./hooks:/hooks/${DB_IMAGE}"]}}')
     direct = f"docker compose -p {CLUSTER} -f strongroom.yml"
@@ -362,8 +365,8 @@ def test_every_path_reads_the_settings_at_the_released_one() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_installed_command_has_the_readers_context() -> None:
-    """tools/test_wheel.sh does the installation; root has it here."""
+def test_installed_cli_works_with_the_small_clusters_context() -> None:
+    """This test uses root's existing installation; tools/test_wheel.sh tests installing."""
     command = typed("small-cluster#the-installed-command")[-1].removeprefix(
         "~/.local/strongroom/bin/"
     )
@@ -401,21 +404,21 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     assert f"{SHARED}_m1-data" in ok("docker volume ls -q")
     ok("./small-cluster compose down --volumes")
     key = KEY.read_text()
-    assert "never overwritten" in refused(f"{START} /mnt/usb/unlock.key --own-project")
-    said = ok(f"{typed('small-cluster#restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    assert "never overwritten" in expect_refusal(f"{START} /mnt/usb/unlock.key --own-project")
+    output = ok(f"{typed('small-cluster#restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
     ok("docker compose up -d")
-    (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", said)
+    (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", output)
     ok(admit_key)
     wait_until(connected, "the application logs in")
     assert inside("web", f"cat {SECRET}") == old
     assert KEY.read_text() == key
     assert "cellar" in strongroom("node ls --format json")
-    assert "has a cluster already" in refused(typed("small-cluster#restore")[0])
+    assert "has a cluster already" in expect_refusal(typed("small-cluster#restore")[0])
 
 
 @pytest.fixture(scope="module")
 def cluster_of_0_3_0(example: None) -> None:
-    """Replace the cluster by one with the lab's project name; the container `kept` reads a file."""
+    """Replace the cluster with one of release 0.3.0, and give the container `kept` a secret."""
     remove_cluster()
     ok(
         f"""{START} ~/earlier.key
@@ -450,7 +453,7 @@ def test_start_repairs_the_manager_that_the_lab_replaced() -> None:
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
-def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
+def test_store_of_0_3_0_survives_removal_of_a_lab_with_the_same_project_name() -> None:
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
     ok("./small-cluster compose stop agent")
     tutorial.follow_section("clean-up")
@@ -460,7 +463,7 @@ def test_store_with_the_labs_project_name_outlives_its_clean_up() -> None:
 
 
 @pytest.mark.usefixtures("example")
-def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> None:
+def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
     remove_cluster()
     compose = "docker compose -p strongroom -f strongroom.yml"
     ok(
@@ -490,14 +493,14 @@ def test_cluster_of_the_images_of_0_2_0_is_upgraded_with_its_present_key() -> No
 
 
 @pytest.mark.usefixtures("example")
-def test_cluster_that_compose_alone_founded_gets_its_key_saved_and_an_agent_on_the_host() -> None:
-    """With the commands of release 0.2.0."""
+def test_cluster_started_by_plain_compose_can_save_its_key_and_use_a_host_agent() -> None:
+    """The cluster is started with the commands that release 0.2.0 documented."""
     remove_cluster()
     KEY.unlink()
     compose = "docker compose -p strongroom -f strongroom.yml"
     ok(f"{compose} up -d; docker wait $({compose} ps -aq bootstrap)")
     assert f"{START} FILE" in ok(f"{compose} logs bootstrap")
-    assert "only copy of the unlock key" in refused("./small-cluster stop")
+    assert "only copy of the unlock key" in expect_refusal("./small-cluster stop")
     key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
     operator = f"{compose} exec -T operator strongroom"
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")

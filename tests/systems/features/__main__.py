@@ -1,7 +1,7 @@
-"""Deletes features in a copy of the checkout, and runs mypy and the main job there.
+"""Deletes features in a copy of the checkout, and checks types and secret delivery there.
 
-A case is a feature's name, which deletes it with those that need it; `all`; or `planted`, which
-deletes all and must fail both checks, because the core imports one. Needs root.
+The argument is a feature's name, which deletes that feature and its dependents, or `all`. The case
+`planted` also makes the core import a deleted feature, so both checks must fail. Needs root.
 """
 
 import argparse
@@ -15,28 +15,28 @@ from typing import Final
 from tests.harness.security.planted import ROOT, plant_tree
 from tests.systems.features.deletion import (
     delete_features,
+    include_dependents,
     list_features,
     load_needs,
-    with_dependents,
 )
 
 CHECKS: Final = {
     "mypy": "cluster.features.ui",
     "tests.systems.features.main_job": "ModuleNotFoundError",
 }
-"""Each program, and what it must print in the case `planted`."""
+"""The module that runs each check, and the error that it must print in the case `planted`."""
 TIMEOUT_S: Final = 1800
 RECORD_PROCESS: Final = """
 import os
 os.makedirs(f"{place}/processes/{{os.getpid()}}", exist_ok=True)
 """
-"""By these directories the main job sees that its manager and agent run the copy."""
+"""Code that records its process id, to prove that the manager and agent run the modified copy."""
 
 
 def main() -> int:
     features, needs = list_features(ROOT), load_needs(ROOT)
     cases = {"planted": features, "all": features}
-    cases |= {name: with_dependents(name, needs) for name in sorted(features)}
+    cases |= {name: include_dependents(name, needs) for name in sorted(features)}
     parser = argparse.ArgumentParser(prog="python -m tests.systems.features", description=__doc__)
     parser.add_argument("cases", nargs="*", metavar="CASE", help="default: every case")
     chosen = parser.parse_args().cases or list(cases)
@@ -48,7 +48,7 @@ def main() -> int:
 
 
 def run_case(case: str, deleted: set[str]) -> bool:
-    """Return whether every check had its expected result; print the output of the others."""
+    """Delete features and run the checks; print unexpected results, and return True if none."""
     with tempfile.TemporaryDirectory(prefix="sr-features-") as directory:
         place = Path(directory)
         python = copy_checkout(place)
@@ -74,7 +74,7 @@ def run_case(case: str, deleted: set[str]) -> bool:
 
 
 def copy_checkout(place: Path) -> Path:
-    """Return the Python of a new copy, which has mypy's plugin and cache too."""
+    """Copy the checkout with mypy's plugin and cache, and return the copy's Python interpreter."""
     python = plant_tree((), place)
     for name in ("tools", ".mypy_cache"):
         if (ROOT / name).exists():

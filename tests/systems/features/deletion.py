@@ -1,4 +1,4 @@
-"""Which features there are, which need which, and how one is deleted from a tree.
+"""Lists the optional features and their dependencies, and deletes features from a source tree.
 
 Folders of the same name in the manager's and the agent's package are one feature.
 """
@@ -24,14 +24,16 @@ def list_features(root: Path) -> set[str]:
 
 
 def load_needs(root: Path) -> set[tuple[str, str]]:
-    """Return the pairs of a feature and one that import-linter allows it to import."""
+    """Return the (feature, dependency) pairs that import-linter allows."""
     linter = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
-    (contract,) = (one for one in linter["contracts"] if one["type"] == "independence")
+    (contract,) = (
+        contract for contract in linter["contracts"] if contract["type"] == "independence"
+    )
     named = (_FEATURE.findall(line) for line in contract["ignored_imports"])
     return {(names[0], names[1]) for names in named if len(set(names)) == 2}
 
 
-def with_dependents(name: str, needs: set[tuple[str, str]]) -> set[str]:
+def include_dependents(name: str, needs: set[tuple[str, str]]) -> set[str]:
     found = {name}
     while more := {feature for feature, needed in needs if needed in found} - found:
         found |= more
@@ -39,7 +41,7 @@ def with_dependents(name: str, needs: set[tuple[str, str]]) -> set[str]:
 
 
 def delete_features(names: Iterable[str], root: Path) -> None:
-    """Remove each feature's folders, and the lines of the lists that have its name as a word."""
+    """Delete each feature's folders, and the lines that register it in the files of `LISTS`."""
     for name in names:
         for folder in FOLDERS:
             if (root / folder / name).exists():

@@ -1,6 +1,6 @@
-"""The main job, typed as commands at a real manager and agent of a copy that lacks features.
+"""Checks secret delivery with a real manager and agent, in a copy with features deleted.
 
-A secret is created, reaches its service and is rotated; service red gets nothing of blue's.
+A secret is created, delivered and rotated, and one service cannot read another service's secret.
 """
 
 import io
@@ -58,7 +58,7 @@ def check_isolation(admin, agent, archive):
 
 
 def check_help():
-    """The lists name the modules of commands by text, which mypy does not follow."""
+    """Run every command's `--help`, because mypy does not check modules that are loaded by name."""
     for program, names in ((manager_command, manager_command.COMMANDS), (agent_command, VERBS)):
         for name in names:
             try:

@@ -38,7 +38,7 @@ KERNEL_OPTIONS = (
 
 
 class Guest:
-    """One machine. `directory` has the result of `build_image`, and gets the TPM and the logs."""
+    """A QEMU virtual machine. `directory` holds its disk image, TPM state and logs."""
 
     def __init__(self, directory):
         self.directory = directory

@@ -27,8 +27,8 @@ IgnoreSIGPIPE=no
 [Install]
 WantedBy=multi-user.target
 """
-"""A login on the second serial port. Debian's own unit waits for udev, and times out on a busy
-host."""
+"""A systemd unit that logs the user in on the second serial port. Debian's own unit waits for udev,
+and times out on a busy host."""
 SETTINGS = {
     "hostname": "box",
     "hosts": "127.0.0.1 localhost\n127.0.1.1 box",
@@ -50,7 +50,7 @@ NEEDLESS_UNITS = (
 
 
 class Tree:
-    """The files of the future disk, with the attributes that the module `packages` expects."""
+    """The directory that becomes the disk image; the module `packages` treats it as a machine."""
 
     def __init__(self, disk):
         self.disk, self.home = disk, disk / HOME.lstrip("/")

@@ -1,4 +1,4 @@
-"""The judge: searches a machine's raw disk and swap for values and unlock keys."""
+"""Searches a virtual machine's raw disk and swap for secret values and unlock keys."""
 
 import base64
 import hashlib
@@ -30,7 +30,7 @@ def search_device(device, wanted):
 
 
 class Search:
-    """The values that must never reach a device, and the controls that prove each search."""
+    """Searches disk and swap for forbidden values, and for control values that must be found."""
 
     def __init__(self, guest):
         self._guest = guest
@@ -52,7 +52,7 @@ class Search:
         }
 
     def flush_memory(self):
-        """Send all that can reach the devices there, together with a new control for each.
+        """Force memory out to disk and swap, and write a new control value to each device.
 
         While swap is off, its last control stays.
         """
@@ -71,7 +71,7 @@ class Search:
         guest.ok("sudo journalctl --sync && sync")
 
     def find_leaks(self):
-        """Return what is on the devices now. Fails if a search misses its control."""
+        """Return the forbidden values found on disk or swap. Fail if a control value is missed."""
         leaks = set()
         for device in (self._guest.disk, self._guest.swap):
             found = search_device(device, self._forbidden | {"control": self._controls[device]})

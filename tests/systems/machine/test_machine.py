@@ -1,4 +1,4 @@
-"""A user follows install.md on a whole machine, which is then mistreated.
+"""Installs Strongroom in a virtual machine, then cuts power, exhausts memory and causes crashes.
 
 After each step, its raw disk and its swap must have no value and no unlock key.
 docs/design/machine.md has the method and its limits.
@@ -98,7 +98,7 @@ def exhaust_memory(user):
 
 
 def run_hook_check_and_program(user):
-    """Each of them fails if it has inherited its daemon's protection from the OOM killer."""
+    """Check that hooks, health checks and programs inherit no protection from the OOM killer."""
     user.type(f"{EXEC} unprotected")
     create = "strongroom secret create hooked --generate password --hook unprotected"
     assert "hook unprotected confirmed it" in user.type(create)

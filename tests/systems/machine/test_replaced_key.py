@@ -1,4 +1,4 @@
-"""A user of 0.7.0 has deleted /root/unlock.key, as told, and now follows upgrade.md."""
+"""The steps in upgrade.md protect new secrets after 0.7.0 left the unlock key on the disk."""
 # ruff: noqa: T201  # what remains in free blocks is chance, so it is shown and not asserted
 
 import pytest
@@ -22,13 +22,13 @@ def steal_values(thief, user):
 
 
 def show_other_faults_of_the_release(user):
-    """Prove that the crashes and the exhausted memory in test_machine.py can fail."""
+    """Show that 0.7.0 fails the core dump and out-of-memory checks of test_machine.py."""
     user.type(f"{CRASH_EXPORT} && sync")
     assert search_device(user.guest.disk, {"dumped": compute_marker("of-0.7.0")})
     assert "strongroom-manager" in user.exhaust_memory()
 
 
-def test_only_values_stored_after_both_keys_were_replaced_are_safe(tmp_path):
+def test_stolen_disk_reveals_new_values_until_unlock_and_root_key_are_replaced(tmp_path):
     replace_unlock_key, verify, *other_steps = commands_of(
         "upgrade#replace-a-key-that-was-on-the-disk"
     )

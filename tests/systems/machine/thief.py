@@ -1,7 +1,7 @@
-"""A thief who has a raw disk, and decrypts what they can find in its files and free blocks.
+"""Simulates an attacker who decrypts secrets from the files and free blocks of a stolen disk.
 
-They know SQLite's layout, where a record follows its name, but not etcd's. They miss what is split
-across blocks. So what they decrypt is proof, and what they miss is not.
+The search knows only SQLite's layout, where a record follows its name, and misses records that span
+blocks. So a decrypted value proves a leak, but finding nothing does not prove safety.
 """
 
 import hashlib
@@ -24,14 +24,14 @@ LARGEST_SEAL_FILE, LARGEST_RECORD = 8192, 1024
 
 
 class Thief:
-    """Keeps the keys from each disk that they read, as if a disk never lost an old block."""
+    """An attacker who remembers the keys from every disk read, as if no block were overwritten."""
 
     def __init__(self, scratch):
         self._seal_file = scratch / "stolen-seal"
         self.unlock_keys, self.root_keys, self.keyrings = set(), set(), {}
 
     def decrypt_values(self, disk):
-        """Return the decrypted records of all values that they can open, joined."""
+        """Return the joined plaintext of all secret values that the known keys can decrypt."""
         with disk.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as raw:
             self.unlock_keys |= set(re.findall(KEY.encode(), b" ".join(carve(raw, b"SRUNLK", 99))))
             self._open_seal_files(raw)
@@ -78,5 +78,5 @@ def carve(raw, start, size):
 
 
 def list_prefixes(piece):
-    """The length of what was found is unknown, so the thief tries them all."""
+    """Return every prefix of `piece`, because the length of a record on the disk is unknown."""
     return [piece[:size] for size in range(1, len(piece) + 1)]

@@ -1,4 +1,4 @@
-"""The ordinary user of a whole machine, who keeps the unlock key somewhere else."""
+"""Simulates the user of the virtual machine, who stores the unlock key outside that machine."""
 
 import hashlib
 import re

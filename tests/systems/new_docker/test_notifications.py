@@ -1,6 +1,7 @@
-"""A rotation reaches exactly the containers of its volume, on containerd's image store.
+"""A rotation signals or restarts exactly the containers that mount the secret's volume.
 
-The judges are what each program prints, and the engine's own list of a volume's containers.
+The tests use containerd's image store, and check the containers' logs and Docker's own list of a
+volume's containers.
 """
 
 import json
@@ -48,13 +49,13 @@ BYSTANDERS = {
     "exporter": {"volumes": ["/:/hostfs:ro,rslave"], "pid": "host"},
 }
 PROFILER = {"profiler": {"pid": "service:app"}}
-"""It has no volume, but the kernel ends it with `app`."""
+"""A container without a volume that shares the PID namespace of `app`, and so dies with it."""
 RESTART = {"on-change-restart": "true"}
 
 
 @pytest.fixture(scope="module")
 def containerd(machine):
-    """Give a machine with containerd's store, and a small image that runs `PROGRAM`."""
+    """Yield a machine with containerd's store, and a small image that runs `PROGRAM`."""
     (machine.directory / "program").write_text(PROGRAM)
     machine.ok(
         f"docker run --rm --network none {IMAGE} sh -c 'tar -ch /bin/sh /bin/cat /bin/sleep"
@@ -112,7 +113,7 @@ def start_project(site, services, options):
 
 
 def start_neighbours(site, options):
-    """Return what each container has printed, and the names of those with the volume."""
+    """Start all sample containers; return their logs, and the names of those with the volume."""
     start_project(site, USERS | BYSTANDERS | PROFILER, options)
     site.ok("docker compose run -d --rm --no-deps --name job app")
     for service in ("app", "host-pid"):
@@ -126,7 +127,7 @@ def start_neighbours(site, options):
 
 
 def read_logs(site):
-    """Return the lines of each running container."""
+    """Return the log lines of each running container."""
     names = site.ok("docker ps --format '{{.Names}}'").split()
     return {name: site.ok(f"docker logs {name}").splitlines() for name in names}
 
@@ -152,7 +153,7 @@ def get_status(site):
     return done.stdout + done.stderr
 
 
-def test_signal_reaches_each_container_of_the_volume_once_without_the_engine(site):
+def test_rotation_signals_each_container_once_without_the_docker_socket(site):
     restart_agent(site, ())
     logs, users = start_neighbours(site, {"signal": "HUP"})
     site.ok("docker pause shop-paused-1")
@@ -186,7 +187,7 @@ def test_sidecar_with_a_volume_of_its_own_survives_the_restart_of_both(site):
     wait_until(lambda: "was not restarted" not in get_status(site), "no finding")
 
 
-def test_start_that_fails_pauses_the_rotation_and_is_reported_after_the_rollback(site):
+def test_failed_container_start_fails_the_rotation_and_shows_in_status(site):
     start_project(site, {"app": USERS["app"], **PROFILER}, RESTART)
     site.ok("touch broken; docker cp shop-app-1:/bin/sh sh; docker cp broken shop-app-1:/bin/sh")
     assert site.run("strongroom secret rotate key -", "second").returncode == 6
@@ -199,7 +200,7 @@ def test_start_that_fails_pauses_the_rotation_and_is_reported_after_the_rollback
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding", 60)
 
 
-def test_restart_stays_owed_to_one_run_across_restarts_of_the_agent(site):
+def test_pending_restart_survives_agent_restarts_and_skips_stopped_containers(site):
     restart_agent(site, ("--engine-socket", "/run/late.sock"))
     names = ("app", "stopped", "crashed", "by-hand")
     start_project(site, dict.fromkeys(names, USERS["app"]), RESTART)
@@ -226,7 +227,7 @@ def test_restart_stays_owed_to_one_run_across_restarts_of_the_agent(site):
     assert read_logs(site) == logs
 
 
-def test_status_warns_that_renewals_restart_a_container_until_its_advice_is_typed(site):
+def test_status_warns_that_certificate_renewals_restart_a_container(site):
     def find_advice():
         return re.findall(r"each renewal .*`(strongroom ca update .*?)`", get_status(site))
 
@@ -241,10 +242,12 @@ def test_status_warns_that_renewals_restart_a_container_until_its_advice_is_type
 
 
 @pytest.mark.parametrize("afterwards", ["", "up -d --force-recreate", "down"])
-def test_local_volume_from_the_seconds_after_a_boot_is_reported_with_its_repair(site, afterwards):
+def test_status_suggests_a_fix_for_a_local_volume_that_shadows_a_secret_volume(site, afterwards):
     def assert_fails(command, error):
         done = site.run(command)
-        assert (done.returncode > 0, error in done.stderr, error in PAGE) == (True,) * 3, done
+        assert done.returncode > 0, done
+        assert error in done.stderr, done
+        assert error in PAGE
 
     start_project(site, {"app": USERS["app"]}, {})
     boot_without_the_cluster(site)
@@ -272,8 +275,8 @@ def test_local_volume_from_the_seconds_after_a_boot_is_reported_with_its_repair(
     wait_until(lambda: "unhealthy:" not in get_status(site), "no finding")
 
 
-def test_unit_of_the_manual_starts_the_project_once_the_agent_is_back(site, tmp_path):
-    """systemd runs outside the engine's machine, so the unit's command enters that first."""
+def test_documented_systemd_unit_starts_the_project_once_the_agent_is_back(site, tmp_path):
+    """Here systemd runs outside the Docker host, so the unit's command is wrapped in `on-host`."""
     start_project(site, {"app": USERS["app"]}, {})
     boot_without_the_cluster(site)
     engine, unit = tmp_path / "docker.service", tmp_path / "shop.service"

@@ -1,4 +1,4 @@
-"""The small cluster as on a new desktop: the containerd store, BuildKit, and a stick in /run/media.
+"""The small cluster works with containerd's image store, BuildKit and a USB stick in /run/media.
 
 The tests share one cluster, and run in their order.
 """
@@ -35,7 +35,7 @@ BUILD = "printf 'FROM %s\\nLABEL app=shop' $BASE_IMAGE | docker build -q -t post
 
 
 def type_in(*commands):
-    """Return all that commands print in the reader's home."""
+    """Run commands in the test user's home directory, and return their combined output."""
     scripts = (LAB / SMALL_CLUSTER).relative_to(ROOT)
     first = f"PATH=/{scripts}:$PATH; unset DOCKER_BUILDKIT COMPOSE_DOCKER_CLI_BUILD; exec 2>&1"
     return ok("\n".join([first, *commands]), directory=HERE)
@@ -77,7 +77,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("flags", ["", "--unlock file"])
-def test_unchanged_start_recreates_nothing(flags):
+def test_repeated_start_recreates_no_container(flags):
     before = type_in("docker ps --all --format '{{.Names}} {{.ID}}'")
     printed = type_in(f"{START} {flags}")
     assert type_in("docker ps --all --format '{{.Names}} {{.ID}}'") == before, printed
@@ -85,7 +85,7 @@ def test_unchanged_start_recreates_nothing(flags):
     assert "sees all of" not in printed
 
 
-def test_script_signs_checks_and_withdraws():
+def test_wrapper_script_signs_checks_and_withdraws_an_image():
     type_in(
         BUILD,
         "printf value | strongroom secret create db-password -",
@@ -141,7 +141,7 @@ def test_agent_in_a_container_notifies_exactly_the_containers_of_a_volume(option
 
 
 @pytest.mark.threat("T-206")
-def test_late_stick_unlocks_and_the_unlocker_sees_nothing_else_of_run():
+def test_usb_stick_inserted_after_boot_unlocks_and_only_run_media_is_mounted():
     Machine().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
     wait_until(lambda: container("unlocker", CLUSTER), "the unlocker is back")
@@ -151,7 +151,7 @@ def test_late_stick_unlocks_and_the_unlocker_sees_nothing_else_of_run():
     wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
 
 
-def test_restore_is_not_ready_until_its_step_is_taken():
+def test_restored_cluster_is_not_reported_ready_until_the_node_is_admitted():
     type_in("strongroom backup create /mnt/backups")
     for command in (f"small-cluster restore --key {KEY} --replace /mnt/backups/*", START):
         printed = type_in(command)
@@ -161,14 +161,14 @@ def test_restore_is_not_ready_until_its_step_is_taken():
     assert "small-cluster: ready" in type_in(START)
 
 
-def test_replaced_key_in_the_same_file_is_a_change():
+def test_start_picks_up_a_rotated_unlock_key_in_the_same_file():
     status = "strongroom status --format json || true"
     type_in(f"strongroom key unlock rotate first --output {KEY}.new", f"mv {KEY}.new {KEY}")
     assert "unlock_key_invalid" in type_in(status)
     assert "unlock_key_invalid" not in type_in(f"{START} --unlock file", status)
 
 
-def test_key_elsewhere_in_run_gets_a_warning_and_still_unlocks():
+def test_key_file_outside_run_media_prints_a_warning_but_still_unlocks():
     place = f"install -D -o {READER} -m 0600 {KEY} /run/keys/unlock.key"
     ok(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")

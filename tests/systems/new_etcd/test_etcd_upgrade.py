@@ -1,4 +1,4 @@
-"""Managers upgrade etcd: one minor version at a time, never back, untested ones by a flag."""
+"""etcd is upgraded one minor version at a time, never downgraded, and needs a flag if untested."""
 
 from pathlib import Path
 from typing import Any
@@ -34,16 +34,16 @@ def create_cluster(cluster: RunningCluster, program: Path, managers: int = 1) ->
         manager.argv += cluster.manager_flags
 
 
-def states_seen_by(manager: ManagerProcess) -> dict[str, str]:
-    """Return what `manager ls` shows on a manager's machine, at once."""
+def read_manager_states(manager: ManagerProcess) -> dict[str, str]:
+    """Return the state of every manager, as reported by this manager's admin socket."""
     listed = manager.admin("GET", "/v1/managers").body["managers"]
-    return {one["name"]: one["state"] for one in listed}
+    return {row["name"]: row["state"] for row in listed}
 
 
-def etcd_findings(manager: ManagerProcess) -> str:
+def read_etcd_findings(manager: ManagerProcess) -> str:
     """Return what `status` says about a manager's etcd."""
     findings = manager.admin("GET", "/admin/status").body["cluster"]["findings"]
-    return "\n".join(one["why"] for one in findings if "runs etcd" in one["why"])
+    return "\n".join(finding["why"] for finding in findings if "runs etcd" in finding["why"])
 
 
 def upgrade(cluster: RunningCluster, manager: ManagerProcess, program: Path, *flags: str) -> None:
@@ -52,30 +52,32 @@ def upgrade(cluster: RunningCluster, manager: ManagerProcess, program: Path, *fl
     manager.unlock(cluster.unlock_key)
 
 
-def wait_for_data(cluster: RunningCluster, minor: tuple[int, int]) -> None:
-    """Wait until the data of every running manager are of a minor version."""
-    members = [one.base / "data/engine/member" for one in cluster.managers if one.running]
+def wait_for_data_version(cluster: RunningCluster, minor: tuple[int, int]) -> None:
+    """Wait until every running manager's etcd data has the given (major, minor) version."""
+    members = [
+        manager.base / "data/engine/member" for manager in cluster.managers if manager.running
+    ]
     wait_until(
-        lambda: {load_stored_cluster(one).version for one in members} == {minor},
+        lambda: {load_stored_cluster(member).version for member in members} == {minor},
         f"the data are of etcd {minor}",
     )
 
 
-def join_request(cluster: RunningCluster) -> dict[str, Any]:
+def build_join_request(cluster: RunningCluster) -> dict[str, Any]:
     """Return a request to join, with a new token."""
     token = cluster.ok("POST", "/v1/tokens", {"role": "manager"})["token"]
-    others = [one.join for one in cluster.managers if one.running]
+    others = [manager.join for manager in cluster.managers if manager.running]
     return {"unlock_key": cluster.unlock_key, "token": token, "managers": others}
 
 
-def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
-    """One cluster, in order: a join, an unfinished upgrade, a finished one, a downgrade."""
+def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
+    """Covers a join, a partial upgrade, a finished upgrade and a downgrade on the same cluster."""
     old, new = need_etcd_of("3.4"), need_etcd_of("3.5")
     with empty_cluster("etcd") as cluster:
         too_new = etcd_reporting("3.6.14", cluster.base / "etcd-3.6")
         create_cluster(cluster, old)
         cluster.create_secret("before", b"x")
-        request = join_request(cluster)
+        request = build_join_request(cluster)
         first, second = cluster.managers[0], add_manager(cluster, too_new)
 
         last = second.admin_steps("/admin/join", request)[-1]
@@ -87,16 +89,16 @@ def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
             {"done": True},
         ]
         for manager in (first, second):
-            assert states_seen_by(manager) == {"m1": "ready", "m2": "ready"}
+            assert read_manager_states(manager) == {"m1": "ready", "m2": "ready"}
 
-        wait_for_data(cluster, (3, 4))
-        assert "the data stay at 3.4" in etcd_findings(second)
+        wait_for_data_version(cluster, (3, 4))
+        assert "the data stay at 3.4" in read_etcd_findings(second)
         # It has run 3.5, but the other manager has not.
         assert "first run etcd 3.5 on every" in refusal_of(second, too_new, cluster.unlock_key)
         upgrade(cluster, second, new)
         upgrade(cluster, first, new)
-        wait_for_data(cluster, (3, 5))
-        assert "the data stay" not in etcd_findings(second)
+        wait_for_data_version(cluster, (3, 5))
+        assert "the data stay" not in read_etcd_findings(second)
 
         assert "install etcd 3.5 on this manager" in refusal_of(first, old, cluster.unlock_key)
         untested = etcd_reporting("3.8.1", cluster.base / "etcd-3.8")
@@ -109,7 +111,7 @@ def test_no_minor_version_is_skipped_and_none_is_undone() -> None:
 
 
 @pytest.mark.needs_root
-def test_three_managers_go_from_3_4_to_3_6() -> None:
+def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
     """A node receives a rotation after each restart. One manager is down for a while."""
     programs = {minor: need_etcd_of(minor) for minor in ("3.4", "3.5", "3.6")}
     with empty_cluster("etcd") as cluster:
@@ -133,30 +135,30 @@ def test_three_managers_go_from_3_4_to_3_6() -> None:
         upgrade_and_rotate(first, "3.5")
         assert "must not be skipped" in refusal_of(third, programs["3.6"], cluster.unlock_key)
         upgrade_and_rotate(third, "3.5")
-        wait_for_data(cluster, (3, 5))
+        wait_for_data_version(cluster, (3, 5))
 
         upgrade_and_rotate(first, "3.6")
         upgrade_and_rotate(first, "3.5")  # allowed until all have run 3.6
         for manager in cluster.managers:
             upgrade_and_rotate(manager, "3.6")
-        wait_for_data(cluster, (3, 6))
+        wait_for_data_version(cluster, (3, 6))
         assert "install etcd 3.6" in refusal_of(third, programs["3.5"], cluster.unlock_key)
 
         third.stop()
         cluster.ok("DELETE", f"/v1/managers/{third.name}")
-        wait_until(lambda: third.name not in states_seen_by(first), "the third is removed")
-        request = join_request(cluster)
+        wait_until(lambda: third.name not in read_manager_states(first), "the third is removed")
+        request = build_join_request(cluster)
         fourth = add_manager(cluster, programs["3.6"])
         assert fourth.admin_steps("/admin/join", request)[-1] == {"done": True}
         for manager in (first, second, fourth):
-            assert states_seen_by(manager)[fourth.name] == "ready"
+            assert read_manager_states(manager)[fourth.name] == "ready"
             assert manager.admin("GET", "/admin/status").body["cluster"]["secrets"] == 1_100
         cluster.rotate("s0", b"last")
         assert agent.read("app", "s0") == b"last"
 
 
-def test_managers_go_from_3_6_to_3_7() -> None:
-    """One still has the flag that releases up to 0.7.0 required."""
+def test_manager_upgrades_etcd_from_3_6_to_3_7() -> None:
+    """One manager still passes `--allow-untested-etcd 3.7`, which releases up to 0.7.0 required."""
     old, new = need_etcd_of("3.6"), need_etcd_of("3.7")
     with empty_cluster("etcd") as cluster:
         create_cluster(cluster, old)
@@ -167,10 +169,10 @@ def test_managers_go_from_3_6_to_3_7() -> None:
         cluster.join_manager(cluster.add_manager())
         cluster.create_secret("after", b"x")
         assert len(cluster.ok("GET", "/v1/secrets")["secrets"]) == 2
-        assert "is not tested" not in etcd_findings(first)
+        assert "is not tested" not in read_etcd_findings(first)
 
 
-def test_an_untested_version_runs_with_the_flag() -> None:
+def test_untested_etcd_version_runs_only_with_allow_untested_etcd() -> None:
     with empty_cluster("etcd") as cluster:
         newest = need_etcd_of("3.7")
         untested = etcd_reporting("3.8.0", cluster.base / "etcd-3.8", newest)

@@ -1,5 +1,4 @@
-"""etcd's data of earlier releases: opened on the version that wrote them, refused untouched by one
-that must not."""
+"""Managers open the etcd data of earlier releases only with a compatible etcd version."""
 
 import pytest
 
@@ -19,7 +18,7 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("earlier", RELEASED, ids=str)
-def test_a_skipped_version_is_refused_on_data_of_a_release(
+def test_skipping_an_etcd_version_is_refused_on_data_of_an_earlier_release(
     earlier: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.4"))
@@ -36,7 +35,9 @@ def test_a_skipped_version_is_refused_on_data_of_a_release(
         assert "before" in site.admin.ok("secret", "ls")
 
 
-def test_a_cluster_that_0_1_0_created_on_3_6_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_of_release_0_1_0_on_etcd_3_6_upgrades_without_loss(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.6"))
     with empty_cluster("etcd") as cluster:
         site = Site.found(cluster, V1, V1)

@@ -1,4 +1,4 @@
-"""A booted machine whose user has installed the wheel."""
+"""Fixtures for a machine that runs systemd, on which a user has installed the Strongroom wheel."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""What the tests of `strongroom setup` type on a booted machine."""
+"""Helpers that the tests of `strongroom setup` use to run commands on a booted machine."""
 
 import json
 import shlex
@@ -11,14 +11,14 @@ VALUE = b"\x00s3cret\xff\r\n."
 FILE = "/run/strongroom-agent/secrets/web/db-password"
 
 
-def type_command(machine, command, answer="person"):
-    """Type a command of the page; setup gets a terminal, and the answer to its question."""
+def type_command(machine, command, reply="person"):
+    """Run a command from the manual. `setup` runs on a terminal, and gets `reply` at its prompt."""
     if not command.startswith(SETUP):
         return machine.ok(command)
-    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{answer}\n".encode())
+    return machine.ok(f"script -qec {shlex.quote(command)} /dev/null", f"{reply}\n".encode())
 
 
-def refusal(machine, command):
+def expect_refusal(machine, command):
     done = machine.run(command)
     assert done.returncode != 0, done.stdout
     assert b"ready" not in done.stdout
@@ -39,14 +39,14 @@ def wait_for_file(machine, value=VALUE, path=FILE):
     wait_until(lambda: machine.run(f"sudo cat {path}").stdout == value, f"{path} has its bytes")
 
 
-def names(machine, kind):
+def list_names(machine, kind):
     return [
         entry["name"] for entry in json.loads(machine.ok(f"strongroom {kind} ls --format json"))
     ]
 
 
 def kill_at(machine, command, step, delay_s=0.0):
-    """Kill setup and its programs when it has announced a step."""
+    """Start `setup`, and kill its process group `delay_s` seconds after it prints `step`."""
     with subprocess.Popen(
         machine.words(f"echo $$; exec setsid {command}"),
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True,

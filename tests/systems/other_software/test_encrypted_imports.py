@@ -1,4 +1,4 @@
-"""The real tools encrypt a file; the command in the import's refusal must deliver its values."""
+"""`secret import` refuses an encrypted file, and suggests a decryption command that works."""
 
 import json
 import os
@@ -30,7 +30,7 @@ VALUES = {
     "signs": 'pa$$w"ord\\t $HOME ä',
     "number": "1234567890123456789",
 }
-"""What a service must get. Each file also has an empty entry, which is left out."""
+"""The values that the service must receive. The import skips each file's extra empty entry."""
 YAML = f"""---
 # a comment
 empty:
@@ -49,22 +49,26 @@ MANIFEST = json.dumps(
 NESTED = json.dumps({"SECTION": {"KEY": PEM}})
 
 
-def sops(form):
+def build_sops_command(form):
     return f"sops --encrypt --input-type {form} --output-type {form} plain"
 
 
 FILES = {
     # name: (the command that encrypts, the plain text, the service's files)
-    "sops.yaml": (sops("yaml"), YAML, VALUES),
-    "sops.yaml.enc": (sops("yaml"), YAML + "---\nsecond: x\n", {**VALUES, "second": "x"}),
-    "sops.json": (sops("json"), json.dumps({**VALUES, "empty": None}), VALUES),
-    "sops.env": (sops("dotenv"), SOPS_ENV, VALUES),
-    "sops.env.production": (sops("binary"), COMPOSE_ENV, VALUES),
-    "sops.pem": (sops("binary"), PEM, {"NAME": PEM}),
-    "sops.ini": (sops("ini"), "[SECTION]\nKEY = pa$$word\n", {"NAME": "pa$$word"}),
-    "manifest.yaml": (sops("yaml"), MANIFEST, VALUES),
-    "nested.yaml": (sops("yaml"), NESTED, {"NAME": PEM}),
-    "nested.json": (sops("json"), NESTED, {"NAME": PEM}),
+    "sops.yaml": (build_sops_command("yaml"), YAML, VALUES),
+    "sops.yaml.enc": (
+        build_sops_command("yaml"),
+        YAML + "---\nsecond: x\n",
+        {**VALUES, "second": "x"},
+    ),
+    "sops.json": (build_sops_command("json"), json.dumps({**VALUES, "empty": None}), VALUES),
+    "sops.env": (build_sops_command("dotenv"), SOPS_ENV, VALUES),
+    "sops.env.production": (build_sops_command("binary"), COMPOSE_ENV, VALUES),
+    "sops.pem": (build_sops_command("binary"), PEM, {"NAME": PEM}),
+    "sops.ini": (build_sops_command("ini"), "[SECTION]\nKEY = pa$$word\n", {"NAME": "pa$$word"}),
+    "manifest.yaml": (build_sops_command("yaml"), MANIFEST, VALUES),
+    "nested.yaml": (build_sops_command("yaml"), NESTED, {"NAME": PEM}),
+    "nested.json": (build_sops_command("json"), NESTED, {"NAME": PEM}),
     "vault": (
         ANSIBLE,
         YAML + "alias: *signs\nraw: !unsafe 'a{%b'\n",
@@ -93,7 +97,7 @@ def run_script(user, script, *wrapper):
 
 
 def encrypt_and_import(user, name, encrypt, plain):
-    """Return the refusal of the encrypted file, or of the folder that it is in."""
+    """Encrypt a file, try to import it or its folder, and return the error message."""
     (user.home / "plain").write_text(plain)
     source = Path(name).parts[0]
     return run_script(
@@ -102,7 +106,7 @@ def encrypt_and_import(user, name, encrypt, plain):
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_the_advised_command_delivers_the_exact_values(user, name):
+def test_suggested_decryption_command_imports_the_exact_values(user, name):
     encrypt, plain, expected = FILES[name]
     refusal = encrypt_and_import(user, name, encrypt, plain)
     (advice,) = re.findall(r"`([^`]* \| strongroom [^`]*)`", refusal)
@@ -118,7 +122,7 @@ def test_the_advised_command_delivers_the_exact_values(user, name):
     assert "may not be the secret" not in errors
 
 
-def test_no_pipe_is_advised_for_single_values_of_ansible(user):
+def test_import_suggests_no_command_for_inline_ansible_vault_values(user):
     encrypt = "ansible-vault encrypt_string --stdin-name password <plain"
     refusal = encrypt_and_import(user, "vars.yml", encrypt, "tiger")
     assert "no command is known" in refusal

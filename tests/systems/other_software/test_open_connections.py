@@ -53,21 +53,21 @@ def cluster():
         running.create_secret("credential", b"one")
         running.create_secret("db", b"first")
         running.create_service("red", UID, "credential", "db")
-        wait_until(socket_of(running).exists, "the service has its socket")
+        wait_until(get_socket_path(running).exists, "the service has its socket")
         yield running
 
 
-def socket_of(cluster):
+def get_socket_path(cluster):
     return cluster.agents[0].run_dir / "workload/red/workload.sock"
 
 
 @contextlib.contextmanager
-def hvac(cluster):
+def start_hvac(cluster):
     """Yield a function that reads a secret, and returns its value and the connections so far."""
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")
-    command = [PYTHON, "-Iu", "-c", HVAC, str(packages), str(socket_of(cluster)), str(UID)]
+    command = [PYTHON, "-Iu", "-c", HVAC, str(packages), str(get_socket_path(cluster)), str(UID)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, bufsize=1) as program:
 
@@ -80,7 +80,7 @@ def hvac(cluster):
 
 @pytest.mark.threat("T-173")
 def test_hvac_sees_rotation_withdrawal_restart_and_removal(cluster):
-    with hvac(cluster) as read:
+    with start_hvac(cluster) as read:
         assert read("db") == "first 1"
         cluster.rotate("db", b"second")
         assert read("db") == "second 1"
@@ -92,7 +92,7 @@ def test_hvac_sees_rotation_withdrawal_restart_and_removal(cluster):
         assert read("credential").split()[0] == "one"
         cluster.agents[0].stop()
         cluster.agents[0].start()
-        wait_until(socket_of(cluster).exists, "the service has its socket again")
+        wait_until(get_socket_path(cluster).exists, "the service has its socket again")
         assert read("credential").split()[0] == "one"
         cluster.ok("DELETE", "/v1/services/red")
         wait_until(lambda: cluster.agents[0].read("red", "credential") is None, "it is removed")
@@ -101,7 +101,7 @@ def test_hvac_sees_rotation_withdrawal_restart_and_removal(cluster):
 
 @pytest.mark.threat("T-174")
 def test_curl_and_a_rotation_get_through_while_300_callers_read(cluster):
-    path, url = socket_of(cluster), "http://localhost/v1/secret/data/db"
+    path, url = get_socket_path(cluster), "http://localhost/v1/secret/data/db"
     server = Server("", "", cluster.agents[0].pid, path, UID, "any", "one")
     command = [*AS_SERVICE, "curl", "-qsS", "--unix-socket", str(path), "-w", " %{num_connects}\n"]
 

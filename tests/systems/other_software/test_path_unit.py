@@ -1,4 +1,4 @@
-"""The manual's path unit reloads the packaged nginx, on a machine that boots."""
+"""The manual's systemd path unit reloads Debian's nginx when a secret changes."""
 
 import re
 
@@ -47,7 +47,7 @@ def start_nginx(machine):
     machine.ok("sudo mkdir -p /var/log/nginx /var/lib/nginx && sudo systemctl enable --now nginx")
 
 
-def test_nginx_follows_a_series_of_rotations_and_one_after_a_reboot(machine):
+def test_nginx_reloads_after_every_rotation_and_also_after_a_reboot(machine):
     # With a longer default interval, a slow machine would reach the limit too.
     write_file(machine, "/etc/systemd/system.conf", "[Manager]\nDefaultStartLimitIntervalSec=1h\n")
     machine.ok(f"{SETUP} --unlock systemd")

@@ -28,7 +28,7 @@ SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 
 
 class Recipe:
-    """One row of the table, with a working directory and a port for its program."""
+    """Runs a program with the flags from one row of the manual's table of recipes."""
 
     def __init__(self, cluster, title, stack):
         row = rf"^\| {title} \| `(.*?)` \| `(.*?)` \|"
@@ -54,13 +54,13 @@ class Recipe:
     def rotate(self, *words, stdin=b""):
         self.shell.ok("secret", "rotate", self.secret, *words, stdin=stdin)
 
-    def under_exec(self, *words):
+    def build_exec_command(self, *words):
         place = ("env", "-C", self.directory, f"PATH={self.path}")
         flags = ("--run-dir", self.agent.run_dir, "--service", self.service)
         return list(map(str, (*place, self.agent.argv[0], "exec", *flags, *words)))
 
     def run(self, *words):
-        return self.shell.run_program(*self.under_exec(*words))
+        return self.shell.run_program(*self.build_exec_command(*words))
 
     def spawn(self, argv):
         self.program = Process(self.service, argv, self.directory / "output", self.shell.env)
@@ -69,7 +69,7 @@ class Recipe:
         self.wait_until(self.is_listening, "it listens")
 
     def start(self):
-        self.spawn(self.under_exec(*self.command))
+        self.spawn(self.build_exec_command(*self.command))
 
     def wait_until(self, holds, what):
         wait_until(lambda: holds() or not self.program.running, what)
@@ -107,8 +107,8 @@ def run_in(directory, script):
     subprocess.run(["sh", "-ec", script], cwd=directory, check=True, stdin=subprocess.DEVNULL)
 
 
-def status_of(connection, token=""):
-    """Return the status of a request, or None if there is no trusted server."""
+def fetch_status(connection, token=""):
+    """Send a GET request; return its HTTP status, or None if the connection or TLS fails."""
     with closing(connection):
         try:
             connection.request("GET", "/", headers={"Authorization": token})
@@ -118,7 +118,7 @@ def status_of(connection, token=""):
 
 
 def rotate_tls_key(recipe, directory, connects, prepare=lambda: None):
-    """Judge by a client that trusts only one certificate."""
+    """Rotate the server's TLS key twice, and check that it presents each new certificate."""
     first, *later = pems = [directory / f"{number}.pem" for number in range(3)]
     for pem in pems:
         run_in(
@@ -138,10 +138,10 @@ def rotate_tls_key(recipe, directory, connects, prepare=lambda: None):
 
 
 def rotate_token(recipe):
-    """Judge by requests, and by the program's own record of its orderly stops."""
+    """Rotate a token twice; check that the program restarts and accepts only the new one."""
 
     def status(token):
-        return status_of(HTTPConnection("127.0.0.1", recipe.port, timeout=30), token)
+        return fetch_status(HTTPConnection("127.0.0.1", recipe.port, timeout=30), token)
 
     def count_stops():
         return len((recipe.directory / "stops").read_text().split())
@@ -231,7 +231,7 @@ def test_nginx_reloads_its_tls_key(recipe_for, tmp_path):
     def connects(trusted):
         context = ssl.create_default_context(cafile=trusted)
         connection = HTTPSConnection("127.0.0.1", recipe.port, context=context, timeout=30)
-        return status_of(connection) == 200
+        return fetch_status(connection) == 200
 
     rotate_tls_key(recipe, tmp_path, connects)
 

@@ -1,4 +1,4 @@
-"""`strongroom setup` from the wheel in a user's home directory, on machines that boot."""
+"""Tests `strongroom setup`, installed from the wheel, on machines that boot with systemd."""
 
 import base64
 import json
@@ -17,10 +17,10 @@ from tests.systems.other_software.setup_steps import (
     FILE,
     VALUE,
     deliver,
+    expect_refusal,
     kill_at,
     list_files,
-    names,
-    refusal,
+    list_names,
     type_command,
     wait_for_file,
 )
@@ -47,17 +47,17 @@ def count(event, arguments):
 sys.addaudithook(count)
 runpy.run_module("strongroom", run_name="__main__")
 """
-"""Runs the command, and is killed when it has put this many files in their places."""
+"""A script that runs `strongroom`, and kills itself once it has installed `argv[1]` files."""
 
 
-def test_what_cannot_work_changes_nothing(machine):
+def test_setup_refuses_bad_flags_or_environment_without_changing_files(machine):
     machine.ok("echo other > old.key; sudo chmod 1777 /opt")
     setup = f"{SETUP} --unlock person"
-    assert "sudo chmod go-w /opt" in refusal(machine, setup)
+    assert "sudo chmod go-w /opt" in expect_refusal(machine, setup)
     machine.ok("sudo chmod 755 /opt")
     before = list_files(machine)
     no_systemd = """sudo unshare -m sh -c 'mount -t tmpfs none /run/systemd && exec "$@"' -"""
-    for command, way_on in {
+    for command, advice in {
         setup.removeprefix("sudo "): f"`sudo {HOME}/strongroom-venv/bin/strongroom setup --unlock",
         f"{no_systemd} {setup}": "install.md#by-hand",
         f"~/strongroom-venv/bin/python -c '{WITH_PORT_TAKEN}' {setup}": "set join_listen",
@@ -70,12 +70,12 @@ def test_what_cannot_work_changes_nothing(machine):
         f"{setup} --service-ttl 8d": "20 seconds to 7 days",
         f"{SETUP} --manager 10.0.0.1": "--token-file",
     }.items():
-        assert way_on in refusal(machine, command)
+        assert advice in expect_refusal(machine, command)
     assert "create a cluster on sqlite" in machine.ok(f"{SETUP} --dry-run")
     assert list_files(machine) == before
 
 
-def test_a_second_run_changes_nothing(machine):
+def test_repeating_setup_or_setup_remove_changes_nothing(machine):
     def read_installation():
         places = "/etc /opt /usr/local /root ~/.config/strongroom/contexts"
         return machine.ok(
@@ -93,7 +93,7 @@ def test_a_second_run_changes_nothing(machine):
 
 
 @pytest.mark.threat("T-190")
-def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
+def test_secret_survives_reboots_and_setup_remove_on_a_single_machine(machine):
     setup, verify, *commands, unlock = (
         command
         for command in commands_of("install#one-machine")
@@ -144,7 +144,7 @@ def test_one_machine_keeps_its_secret_through_reboots_and_removal(machine):
     assert machine.run("getent passwd strongroom || getent group strongroom").returncode == 2
 
 
-def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
+def test_rerunning_setup_upgrades_and_changes_the_unlock_method(machine):
     machine.ok("sudo ln -s ~/strongroom-venv/bin/strongroom /usr/local/bin/")
     machine.ok("umask 077; sudo strongroom setup --unlock systemd --unlock-key-file key")
     machine.ok("test ! -L /usr/local/bin/strongroom && mv key moved.key")
@@ -153,11 +153,11 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     before = machine.ok(processes)
     machine.ok(SETUP)
     assert machine.ok(processes) == before
-    assert "another engine" in refusal(machine, f"{SETUP} --engine etcd --dry-run")
-    assert "renames no manager" in refusal(machine, f"{SETUP} --name other")
+    assert "another engine" in expect_refusal(machine, f"{SETUP} --engine etcd --dry-run")
+    assert "renames no manager" in expect_refusal(machine, f"{SETUP} --name other")
 
     # The credential may be the last copy of the key.
-    assert "--unlock-key-file" in refusal(machine, f"{SETUP} --unlock person")
+    assert "--unlock-key-file" in expect_refusal(machine, f"{SETUP} --unlock person")
     machine.ok("test -e /etc/strongroom/unlock-key.cred")
     machine.ok(f"{SETUP} --unlock person --unlock-key-file moved.key --docker")
     machine.ok("test ! -e /etc/strongroom/unlock-key.cred")
@@ -165,43 +165,45 @@ def test_a_later_run_upgrades_and_changes_who_unlocks(machine):
     machine.ok(f"""echo '__version__ = "9.0.0"' >> {PACKAGE}/__init__.py""")
     machine.ok(f"sed -i 's/^Version: .*/Version: 9.0.0/' {PACKAGE}-*/METADATA")
     machine.ok("echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*agent.service")
-    assert "--unlock-key-file" in refusal(machine, SETUP)
+    assert "--unlock-key-file" in expect_refusal(machine, SETUP)
     assert "9.0.0" not in machine.ok("strongroom --version")
     kill_at(machine, f"{SETUP} --unlock-key-file moved.key", "] install")
     machine.ok(f"{SETUP} --unlock-key-file moved.key && grep '# new' {AGENT_UNIT}")
     wait_until(lambda: "9.0.0" in machine.ok("strongroom node ls --format json"), "a new agent")
     wait_for_file(machine)
     machine.ok(f"sed -i '$d' {PACKAGE}/__init__.py")
-    assert "newer release" in refusal(machine, SETUP)
+    assert "newer release" in expect_refusal(machine, SETUP)
 
 
 def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     machine.ok(f"{SETUP} --unlock systemd")
     deliver(machine)
     machine.ok("strongroom key unlock rotate first --output second.key")
-    assert "is outdated" in refusal(machine, SETUP)
+    assert "is outdated" in expect_refusal(machine, SETUP)
     machine.ok(
         "echo '# new' >> strongroom-venv/share/strongroom/packaging/systemd/*manager.service"
     )
-    assert "--unlock-key-file" in refusal(machine, SETUP)
-    assert names(machine, "secret") == ["db-password"]  # the upgrade has not locked it
+    assert "--unlock-key-file" in expect_refusal(machine, SETUP)
+    assert list_names(machine, "secret") == ["db-password"]  # the upgrade has not locked it
     machine.ok(f"{SETUP} --unlock systemd --unlock-key-file second.key")
     machine.reboot()
     wait_for_file(machine)
 
     machine.ok("strongroom key unlock rotate first --output late.key")
     machine.reboot()  # which leaves it locked
-    assert "name a valid key" in refusal(machine, f"{SETUP} --unlock-key-file second.key")
+    assert "name a valid key" in expect_refusal(machine, f"{SETUP} --unlock-key-file second.key")
     machine.ok(f"{SETUP} --unlock-key-file late.key")
     wait_for_file(machine)
 
     machine.ok("strongroom backup key create --output recovery.key && strongroom backup create all")
     machine.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
-    assert "restore a backup" in refusal(machine, SETUP)
+    assert "restore a backup" in expect_refusal(machine, SETUP)
     machine.ok("sudo systemctl start strongroom-manager")
     keys = "--recovery-key-file recovery.key --new-unlock-key-file third.key"
     machine.ok(f"sudo strongroom backup restore all --engine sqlite {keys}")
-    assert "does not accept this node" in refusal(machine, f"{SETUP} --unlock-key-file third.key")
+    assert "does not accept this node" in expect_refusal(
+        machine, f"{SETUP} --unlock-key-file third.key"
+    )
     machine.ok("sudo strongroom node admit m1")
     advice = machine.ok(SETUP).partition("choose a NAME and run:")[2]
     assert machine.run("strongroom secret ls").returncode != 0
@@ -218,7 +220,7 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
         "--unlock-key-file unlock.key --new-authorities --engine etcd",
     ],
 )
-def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, flags):
+def test_restored_machine_gets_a_lost_nodes_secrets_only_after_replace_node(venv, flags):
     with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         deliver(m1)
@@ -240,16 +242,16 @@ def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, f
             restore.replace("new.key", "late.key"): "new file with --new-unlock-key-file",
             f"{SETUP} --replace-node m1": "--restore",
         }.items():
-            assert reason in refusal(new, command)
+            assert reason in expect_refusal(new, command)
         assert list_files(new) == before
 
         kill_at(new, restore, "run the manager")
-        assert "has begun to restore" in refusal(new, SETUP)
+        assert "has begun to restore" in expect_refusal(new, SETUP)
         kill_at(new, restore, "give the unlock key")
         (replace,) = re.findall("sudo .* --replace-node .*", new.ok(restore))
-        assert "already has a cluster" in refusal(new, restore)
+        assert "already has a cluster" in expect_refusal(new, restore)
         assert replace in new.ok(SETUP)
-        assert "there is no node" in refusal(new, f"{replace}x")
+        assert "there is no node" in expect_refusal(new, f"{replace}x")
         assert new.run(f"sudo test -e {FILE}").returncode == 1
         new.ok(f"{replace} && {replace} && sudo rm *.key")
         assert "rack=7" in new.ok("strongroom node ls")
@@ -257,7 +259,7 @@ def test_a_new_machine_gets_the_lost_nodes_secrets_only_after_a_decision(venv, f
         wait_for_file(new)
 
 
-def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
+def test_undoing_a_wrong_replace_node_deletes_that_nodes_files(venv):
     with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         m1.ok("strongroom token create --role worker --output token")
@@ -280,7 +282,7 @@ def test_the_way_back_from_replacing_the_wrong_node_deletes_its_files(venv):
         wait_for_file(new, path=of_other)
 
         replace = f"{SETUP} --replace-node m1"
-        *give_up, show, discard = re.findall("`(.*?)`", refusal(new, replace))
+        *give_up, show, discard = re.findall("`(.*?)`", expect_refusal(new, replace))
         for command in (*give_up, replace):
             new.ok(command)
         wait_for_file(new)
@@ -312,7 +314,7 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
 
         # A new machine under the old name, by the page that the refusal names.
         copy_token(again, "strongroom token create --role worker")
-        refused = refusal(again, join_n1)
+        refused = expect_refusal(again, join_n1)
         copy_token(again, "strongroom node trust n1", "n1.token")
         for command in commands_of(re.search(r"how-to/(\S+#[\w-]+)", refused)[1]):
             again.ok(command)
@@ -322,7 +324,7 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
         # The same, by the refusal's own command.
         again.ok(f"{SETUP} --remove && sudo rm -r /var/lib/strongroom-agent")
         again.reboot()
-        m1.ok(re.search("`(strongroom .*?)`", refusal(again, join_n1))[1])
+        m1.ok(re.search("`(strongroom .*?)`", expect_refusal(again, join_n1))[1])
         again.ok(join_n1)
         wait_for_file(again)
 
@@ -332,9 +334,9 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
         m1.ok("rm -r ~/.config/strongroom")
         create_cluster(b"of the new cluster")
         copy_token(again, "strongroom token create --role worker")
-        page = re.search(r"how-to/(\S+#[\w-]+)", refusal(again, join_n1))[1]
+        page = re.search(r"how-to/(\S+#[\w-]+)", expect_refusal(again, join_n1))[1]
         wait_until(lambda: page in again.run("sudo strongroom-agent doctor").stdout.decode(), page)
-        create_token, *on_node = (one.replace("n3", "n1") for one in commands_of(page))
+        create_token, *on_node = (command.replace("n3", "n1") for command in commands_of(page))
         copy_token(again, f"{create_token} >&2 && cat n1.token", "n1.token")
         for command in on_node:
             again.ok(f"sudo {command}")
@@ -355,7 +357,7 @@ def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
         wait_until(lambda: machine.run("strongroom secret ls").returncode == 0, "it is unlocked")
 
 
-def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
+def test_setup_advice_works_with_a_restricted_sudo_path_and_a_new_address(venv):
     with booted_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
         m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
         (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))
@@ -368,7 +370,7 @@ def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
         m1.ok(f"sudo chgrp strongroom {settings} && sudo chmod 640 {settings}")
         show = f"sudo cat {settings} && stat -c '%G %a' {settings}"
         before = m1.ok(show)
-        assert "not this machine's address" in refusal(m1, f"{SETUP} --advertise 10.0.0.2")
+        assert "not this machine's address" in expect_refusal(m1, f"{SETUP} --advertise 10.0.0.2")
         (repair,) = re.findall("`(sudo .* --advertise .*)`", report := m1.ok(SETUP))
         enrol = report.partition("choose a NAME and run:")[2].replace("NAME", "moved")
         m1.ok(f"{enrol}strongroom secret inspect db-password --context moved")
@@ -378,15 +380,15 @@ def test_advice_works_where_sudo_lacks_the_launchers_and_after_a_move(venv):
         wait_until(lambda: "10.0.0.5" in m1.ok("strongroom manager ls"), "it is announced")
 
 
-def test_root_leaves_nothing_in_a_users_installation_without_bytecode(machine):
-    """As uv installs it: Python loads one of its modules before any of ours."""
+def test_running_as_root_writes_no_bytecode_into_the_users_venv(machine):
+    """Imitates uv, which installs no bytecode and has Python import `_virtualenv` at startup."""
     machine.ok("find strongroom-venv -name __pycache__ -prune -exec rm -r {} +")
     machine.ok(f"cd {PACKAGE}/.. && touch _virtualenv.py && echo import _virtualenv > first.pth")
     machine.ok(f"{SETUP} --dry-run && sudo ~/strongroom-venv/bin/strongroom-agent --help")
     assert machine.ok("find ~ ! -user ada") == ""
 
 
-def test_a_token_of_the_other_role_gets_advice_that_works(venv):
+def test_join_token_of_the_wrong_role_is_refused_with_working_advice(venv):
     with booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
         m1.install_etcd()
         n1.install_etcd()
@@ -396,15 +398,15 @@ def test_a_token_of_the_other_role_gets_advice_that_works(venv):
         for file in ("worker", "manager", "key"):
             n1.ok(f"umask 077; cat > {file}", m1.run(f"sudo cat {file}").stdout)
         setup = f"{SETUP} --manager 10.0.0.1 --token-file"
-        assert "needs --role manager" in refusal(n1, f"{setup} manager")
+        assert "needs --role manager" in expect_refusal(n1, f"{setup} manager")
         as_manager = "--role manager --unlock person --unlock-key-file key"
-        assert "a worker's token" in refusal(n1, f"{setup} worker {as_manager}")
+        assert "a worker's token" in expect_refusal(n1, f"{setup} worker {as_manager}")
         n1.ok(f"sudo strongroom setup --remove && {setup} worker && {SETUP}")
-        assert names(m1, "node") == ["m1", "n1"]
+        assert list_names(m1, "node") == ["m1", "n1"]
 
 
 @pytest.mark.parametrize("cuts_power", [False, True])
-def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
+def test_setup_resumes_after_a_kill_at_every_step(machine, cuts_power):
     setup = f"{SETUP} --unlock systemd --docker"
     keys = set()
     for step in re.findall(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE):
@@ -415,14 +417,14 @@ def test_a_kill_at_every_step_loses_nothing(machine, cuts_power):
         keys.add(machine.run("sudo cat /root/unlock.key").stdout)
     machine.ok(SETUP)
     assert len(keys - {b""}) == 1
-    assert names(machine, "node") == ["m1"]
-    assert names(machine, "operator") == ["admin"]
+    assert list_names(machine, "node") == ["m1"]
+    assert list_names(machine, "operator") == ["admin"]
     deliver(machine)
     machine.reboot()
     wait_for_file(machine)
 
 
-def test_certificates_get_the_lifetimes_of_an_interrupted_run(machine):
+def test_resumed_setup_keeps_the_requested_certificate_lifetimes(machine):
     setup = f"{SETUP} --unlock person --node-ttl 10d --service-ttl 2d"
     first_step = re.search(r"^  (.*)", machine.ok(f"{setup} --dry-run"), re.MULTILINE)[1]
     kill_at(machine, setup, first_step)
@@ -439,7 +441,7 @@ def test_certificates_get_the_lifetimes_of_an_interrupted_run(machine):
     assert days == [10, 2]
 
 
-def test_a_kill_at_every_file_loses_nothing(machine):
+def test_setup_resumes_after_kills_between_file_writes(machine):
     setup = f"sudo ~/strongroom-venv/bin/python -Bc '{KILLS_ITSELF}' COUNT setup --unlock systemd"
     kills = 0
     while (done := machine.run(setup.replace("COUNT", str(1 + kills % 2)))).returncode:
@@ -450,21 +452,21 @@ def test_a_kill_at_every_file_loses_nothing(machine):
     deliver(machine)
 
 
-def test_a_join_whose_response_was_lost_and_a_misleading_link_are_recovered_from(machine):
+def test_setup_recovers_from_an_unsaved_join_and_a_symlinked_config_directory(machine):
     machine.ok("mkdir .config && ln -s /etc/systemd .config/strongroom")
     machine.ok("sudo mkdir -p -m 700 /var/lib/strongroom-agent")
     obstacle = "/var/lib/strongroom-agent/.identity.json.tmp"
     machine.ok(f"sudo mkdir {obstacle}")
-    assert obstacle in refusal(machine, f"{SETUP} --unlock person")
+    assert obstacle in expect_refusal(machine, f"{SETUP} --unlock person")
     machine.ok(f"sudo rmdir {obstacle}")
-    assert "ada cannot write" in refusal(machine, SETUP)
+    assert "ada cannot write" in expect_refusal(machine, SETUP)
     machine.ok("test ! -e /etc/systemd/contexts && rm .config/strongroom")
     machine.ok(SETUP)
     deliver(machine)
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
-def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
+def test_documented_commands_set_up_three_managers_and_two_nodes(venv, engine):
     addresses = {f"m{n}": f"10.0.0.{n}" for n in (1, 2, 3)} | {"n1": "10.0.0.11", "n2": "10.0.0.12"}
     with booted_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
         for manager in (m1, m2, m3):
@@ -479,15 +481,15 @@ def test_three_managers_and_two_nodes_come_up_as_the_page_says(venv, engine):
                         join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
                 elif not (typed_elsewhere("grow", command) or is_needless):
                     m1.ok(command)
-        assert sorted(names(m1, "manager")) == ["m1", "m2", "m3"]
+        assert sorted(list_names(m1, "manager")) == ["m1", "m2", "m3"]
         for joined in (m2, n1):
             assert "create" not in joined.ok(SETUP)
-        assert names(m1, "node") == ["m1", "n1", "n2"]
-        assert "runs on another machine" in refusal(m2, f"{SETUP} --replace-node n1")
+        assert list_names(m1, "node") == ["m1", "n1", "n2"]
+        assert "runs on another machine" in expect_refusal(m2, f"{SETUP} --replace-node n1")
         assert m2.run("sudo test -e /var/lib/strongroom-agent/identity.json").returncode == 1
 
         m3.ok("sudo systemctl stop strongroom-manager && sudo rm -r /var/lib/strongroom")
-        assert "join it again" in refusal(m3, SETUP)
+        assert "join it again" in expect_refusal(m3, SETUP)
         m1.ok("strongroom manager rm m3")
         m1.ok("strongroom token create --role manager --name m3 --output again")
         m3.ok("sudo rm /etc/strongroom/unlock-key.cred")
@@ -507,7 +509,7 @@ def join(first, machine, command, *, with_kills):
     if with_kills:
         unlock = " --unlock systemd" if "--role" in command else ""
         kill_at(machine, command + unlock, "copy this installation")
-        assert "has begun to join" in refusal(machine, f"{SETUP} --unlock person")
+        assert "has begun to join" in expect_refusal(machine, f"{SETUP} --unlock person")
         kill_at(machine, command, "join the cluster", delay_s=1 if machine.name == "m2" else 0.2)
     assert "ready: " in type_command(machine, command, "systemd")
     machine.ok(command)

@@ -10,8 +10,8 @@ from tests.harness.documentation.how_to_pages import SETUP, commands_of
 from tests.harness.host.booted import booted_machines
 from tests.systems.other_software.setup_steps import (
     deliver,
-    names,
-    refusal,
+    expect_refusal,
+    list_names,
     wait_for_file,
 )
 
@@ -28,7 +28,7 @@ def find_key_files(machine):
 
 
 def read_key(machine, command, stdin=b""):
-    """Run setup in a pipe, which must get one key and nothing else."""
+    """Run `setup`, assert that its stdout is exactly one unlock key, and return the key."""
     piped = machine.ok(command, stdin)
     assert re.fullmatch(r"SRUNLK-\S+\n", piped)
     return piped.encode()
@@ -46,24 +46,24 @@ def interrupt_at(machine, command, method, patch="pass"):
     return done.stdout
 
 
-def test_a_pipe_gets_the_key_once_and_no_file_has_it(machine):
+def test_setup_pipes_the_unlock_key_once_and_writes_it_to_no_file(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     assert machine.ok(f"{setup} --dry-run") == ""
-    assert "no cluster was created" in refusal(machine, f"set -o pipefail; {setup} | true")
+    assert "no cluster was created" in expect_refusal(machine, f"set -o pipefail; {setup} | true")
     key = read_key(machine, setup)
     machine.ok(VERIFY, key)
     assert machine.ok(setup) == ""
     deliver(machine)
     machine.reboot()
-    assert "pipe the key in" in refusal(machine, SETUP)
+    assert "pipe the key in" in expect_refusal(machine, SETUP)
     machine.ok(setup, key)
     wait_for_file(machine)
     assert find_key_files(machine) == []
 
 
-def test_a_run_resumed_before_the_cluster_exists_shows_another_key(machine):
+def test_setup_resumed_before_cluster_creation_prints_a_new_unlock_key(machine):
     void = interrupt_at(machine, f"{SETUP} --unlock systemd {NO_FILE}", "create_cluster")
-    assert "do not redirect" in refusal(machine, f"{SETUP} > setup.log")
+    assert "do not redirect" in expect_refusal(machine, f"{SETUP} > setup.log")
     key = read_key(machine, f"{SETUP} 2> setup.log")
     assert "that key is void" in machine.ok("cat setup.log")
     machine.ok(VERIFY, key)
@@ -73,7 +73,7 @@ def test_a_run_resumed_before_the_cluster_exists_shows_another_key(machine):
 
 @pytest.mark.threat("T-219")
 @pytest.mark.control("T-219", without="cluster/features/setup/choices.py::choose_key_file")
-def test_a_resumed_run_remembers_to_write_no_key(machine):
+def test_resumed_setup_remembers_not_to_write_a_key_file(machine):
     for command in (f"{SETUP} --unlock person {NO_FILE}", SETUP):
         interrupt_at(machine, command, "create_cluster")
     assert find_key_files(machine) == []
@@ -82,9 +82,9 @@ def test_a_resumed_run_remembers_to_write_no_key(machine):
     assert find_key_files(machine) == ["/root/unlock.key"]
 
 
-def test_a_run_resumed_after_the_cluster_exists_asks_for_the_key(machine):
+def test_setup_resumed_after_cluster_creation_requires_the_unlock_key(machine):
     key = interrupt_at(machine, f"{SETUP} --unlock person {NO_FILE}", "wait_until_serving")
-    assert "its unlock key is valid" in refusal(machine, SETUP)
+    assert "its unlock key is valid" in expect_refusal(machine, SETUP)
     assert machine.ok(SETUP, key) == ""
     deliver(machine)
     assert find_key_files(machine) == []
@@ -109,7 +109,7 @@ def test_every_run_advises_erasing_the_default_key_file_until_it_is_gone(machine
     assert "shred" not in machine.ok(SETUP)
 
 
-def test_a_credential_is_overwritten_when_it_is_replaced_or_deleted(machine):
+def test_systemd_credential_is_zeroed_when_replaced_or_deleted(machine):
     machine.ok(f"{SETUP} --unlock systemd {NO_FILE}")
     rotated = machine.ok("strongroom key unlock rotate first --output -")
     key = re.search(r"SRUNLK-\S+", rotated)[0].encode()
@@ -132,7 +132,7 @@ def test_a_join_and_both_kinds_of_restore_need_no_key_file(venv):
         token = m1.ok("strongroom token create --role manager --name m2")
         m2.ok("umask 077; cat > token", token.encode())
         m2.ok(f"{setup} --role manager --manager 10.0.0.1 --token-file token", key)
-        assert sorted(names(m1, "manager")) == ["m1", "m2"]
+        assert sorted(list_names(m1, "manager")) == ["m1", "m2"]
 
         m1.ok("strongroom backup create all")
         for machine in (same, new):

@@ -1,4 +1,4 @@
-"""The manual's recipe that splits an unlock key with ssss, typed unchanged."""
+"""The manual's commands for splitting an unlock key with `ssss` work unchanged."""
 
 import itertools
 import shutil
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_root
 RUN = "strongroom manager run --name m1 --advertise 10.0.0.1"
 
 
-def test_any_two_shares_unlock_and_nothing_less(tmp_path):
+def test_unlock_needs_two_valid_shares_of_a_split_key(tmp_path):
     if not shutil.which("ssss-split"):
         pytest.skip("ssss is missing; run tools/install_test_packages.sh")
     split, verify, remove_first, unlock = commands_of("managers#split-an-unlock-key")

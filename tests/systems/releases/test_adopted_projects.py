@@ -1,4 +1,4 @@
-"""A compose project that an earlier release adopted, and its user then edited, is repaired."""
+"""`compose adopt` repairs projects that earlier releases adopted, and keeps the user's edits."""
 
 import json
 import subprocess
@@ -38,7 +38,7 @@ removal.carry_out(shop, edits, [text])
 
 
 class Shop:
-    """The project, on a machine with a cluster."""
+    """A sample Compose project with a real cluster and a stub `docker` command."""
 
     def __init__(self, cluster, tmp_path):
         site = Site.found(cluster, NEW, NEW)
@@ -75,7 +75,7 @@ class Shop:
         (self.directory / name).write_text(self.files()[name].replace(old, new))
 
     def start(self, name):
-        """Return what the service prints, with the shell file that the node has for it."""
+        """Run a Compose service's command locally with its secrets, and return its output."""
         printed = self.ok("docker-compose", "config", "--format", "json").replace("$$", "$")
         service = json.loads(printed)["services"][name]
         volume = self.directory.parent
@@ -107,7 +107,7 @@ def assert_failed_repair_advises_no_start(shop):
 
 
 @pytest.mark.threat("T-181")
-def test_what_0_3_0_wrote_is_repaired_and_the_users_edits_stay(shop):
+def test_adopt_repairs_files_written_by_0_3_0_and_keeps_user_edits(shop):
     shop.adopt(V3, "--apply")
     assert_failed_repair_advises_no_start(shop)
     shop.ok(V3.program("python"), "-c", REMOVE)
@@ -164,7 +164,7 @@ services:
 """
 
 
-def test_secrets_that_0_3_0_split_keep_their_names_until_they_are_merged(shop):
+def test_duplicate_secrets_from_0_3_0_keep_their_names_until_merged(shop):
     (shop.directory / "compose.yaml").write_text(SPLIT)
     moved = [row["secrets"] for row in shop.adopt(V3, "--apply")["moved"]]
     shop.edit("compose.override.yaml", '  "web":\n', '  "web":  # mine\n')
@@ -196,7 +196,7 @@ services:
 """
 
 
-def test_a_script_into_which_0_3_0_pasted_a_value_is_renewed_or_named(shop):
+def test_adopt_rewrites_or_reports_unsafe_shell_commands_from_0_3_0(shop):
     (shop.directory / "compose.yaml").write_text(SCRIPTED)
     (shop.directory / ".env").write_text("TOKEN=first-value")
     shop.adopt(V3, "--apply")
@@ -228,7 +228,7 @@ services:
 """
 
 
-def test_text_that_0_4_0_copied_is_found_and_taken_out(shop):
+def test_adopt_removes_passwords_that_0_4_0_copied_into_the_override_file(shop):
     (shop.directory / "compose.yaml").write_text(COPIED)
     (shop.directory / ".env").write_text("DB_PASSWORD=of-the-database\n")
     moved = [row["secrets"] for row in shop.adopt(V4, "--apply")["moved"]]
@@ -283,8 +283,8 @@ services:
     [(V4, ["cache", "db", "pg", "web"]), (V5, ["web"])],
     ids=["0.4.0", "0.5.0"],
 )
-def test_databases_with_usual_healthchecks_are_moved_as_0_4_0_moved_them(shop, earlier, services):
-    """0.5.0 took a word of each healthcheck for a password."""
+def test_adopt_moves_passwords_of_databases_with_common_healthchecks(shop, earlier, services):
+    """Release 0.5.0 mistook a word in each of these health checks for a password."""
 
     def list_moved(report):
         return sorted({row["service"] for row in report["moved"]})
@@ -305,7 +305,7 @@ services:
 """
 
 
-def test_password_that_0_5_0_split_stays_split_until_the_named_merge(shop):
+def test_duplicate_secrets_from_0_5_0_are_merged_only_by_the_suggested_flags(shop):
     (shop.directory / "compose.yaml").write_text(SHARED_FILE)
     url = "postgres://postgres:{}@db/shop\n"
     env = f"POSTGRES_PASSWORD=first-one\nDATABASE_URL={url.format('first-one')}"

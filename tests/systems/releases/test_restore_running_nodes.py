@@ -1,4 +1,4 @@
-"""Released agents keep what a restored store lacks, in the store formats of their releases."""
+"""After a restore, agents of earlier releases keep the values that the backup lacks."""
 
 import pytest
 
@@ -10,7 +10,7 @@ pytestmark = pytest.mark.needs_root
 
 
 @pytest.mark.parametrize("release", [V1, V2], ids=str)
-def test_released_agent_gets_no_assignment_until_all_is_decided(release: Release) -> None:
+def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release: Release) -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, release, release)
         agent = site.add_agent(release)
@@ -41,7 +41,7 @@ def test_released_agent_gets_no_assignment_until_all_is_decided(release: Release
         assert agent.read("late", "key") == b"\xff only here"
 
 
-def test_an_agent_of_0_3_0_retains_only_the_file_that_is_not_decided() -> None:
+def test_agent_of_0_3_0_keeps_a_lost_version_while_its_other_files_update() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         agent = site.add_agent(V3)

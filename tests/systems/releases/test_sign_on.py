@@ -1,4 +1,4 @@
-"""Settings of a directory, which store format 4 added, survive an upgrade and a restore."""
+"""The LDAP settings that store format 4 added survive an upgrade and a restore."""
 
 import shlex
 
@@ -12,13 +12,13 @@ OF_FORMAT_4 = ("--full-schema", "--person-filter", "(!(uid=bob))", "--id-attribu
 
 
 def log_in(site, name):
-    """Return the exit code of a login with the release's command."""
+    """Log in as an LDAP user with the CLI of release 0.4.0, and return the exit code."""
     (place,) = site.admin.json("sign-on", "show")["login"]
     words = ("operator", "login", "--manager", place, "--user", name)
     return Shell(site.cluster.base / name, V4).run(*words, stdin=password_of(name).encode()).code
 
 
-def test_a_filter_that_0_4_0_stored_still_decides_who_logs_in(tmp_path):
+def test_ldap_person_filter_stored_by_0_4_0_survives_upgrade_and_restore(tmp_path):
     with running_slapd(tmp_path / "slapd") as server, empty_cluster() as cluster:
         people = server.add_person("dan"), server.add_person("bob")
         for group in ("strongroom-admins", "engineering"):

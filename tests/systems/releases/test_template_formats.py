@@ -1,4 +1,4 @@
-"""Templates with a format or a filter that a released agent or manager lacks."""
+"""Tests templates that use a filter which an older agent or manager does not support."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from tests.harness.release.releases import NEW, V2, V3, Site
 pytestmark = pytest.mark.needs_root
 
 
-def test_the_service_fails_alone_and_keeps_its_files() -> None:
+def test_filter_unknown_to_an_old_agent_fails_only_that_service_and_keeps_its_files() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, NEW, NEW)
         node, admin = site.add_agent(V2), site.admin
@@ -32,7 +32,7 @@ def test_the_service_fails_alone_and_keeps_its_files() -> None:
         assert node.read("app", "env") == b"A='two' # shell"
 
 
-def test_a_field_reaches_only_new_agents_also_through_an_older_manager() -> None:
+def test_field_filter_renders_only_on_new_agents_whatever_the_manager_version() -> None:
     with empty_cluster() as cluster:
         site = Site.found(cluster, V3, NEW)
         new, old, admin = site.add_agent(NEW), site.add_agent(V3, "n2"), site.admin

@@ -1,4 +1,4 @@
-"""The rights in a store of 0.2.0 wait after a restore or a recovery, whichever release runs."""
+"""After a restore or quorum recovery, access rights from 0.2.0 stay suspended until admitted."""
 
 import shutil
 
@@ -14,7 +14,10 @@ KINDS = ["team", "team", "recovery-key", "unlock-key"]
 
 
 def create_rights(cluster: RunningCluster) -> Site:
-    """Found a cluster of 0.2.0 with one right of each kind that format 2 cannot suspend."""
+    """Create a 0.2.0 cluster with a team member, a group, an unlock key and a recovery key.
+
+    Store format 2 has no field that marks these access rights as suspended.
+    """
     site = Site.found(cluster, V2, V2)
     admin = site.admin
     admin.ok("secret", "create", "red-db", "-", "--label", "team=red", stdin=b"x")
@@ -35,7 +38,7 @@ def enrol_alice(site: Site) -> None:
 
 
 def try_rights(admin: Shell) -> set[bool]:
-    """Return whether each right gives access. Leaves the backup `newest`."""
+    """Try each access right, and return the set of outcomes. Also write the backup `newest`."""
     (admin.home / "newest").unlink(missing_ok=True)
     admin.ok("backup", "create", "newest")
     return {
@@ -47,7 +50,7 @@ def try_rights(admin: Shell) -> set[bool]:
 
 
 def restore_newest(site: Site, release: Release) -> None:
-    """Lose the manager with its disk, restore it by `release`, and add Alice again."""
+    """Erase the manager's data, restore the last backup with `release`, and enrol Alice again."""
     (manager,) = site.cluster.managers
     manager.kill()
     shutil.rmtree(manager.base / "data")
@@ -68,9 +71,7 @@ def restore_newest(site: Site, release: Release) -> None:
         pytest.param((V4,), id="0.4.0"),
     ],
 )
-def test_rights_of_a_backup_wait_through_all_that_any_release_does(
-    releases: tuple[Release, ...],
-) -> None:
+def test_restored_access_rights_stay_suspended_under_every_release(releases: tuple[Release, ...]):
     with empty_cluster() as cluster:
         site = create_rights(cluster)
         admin, (manager,) = site.admin, cluster.managers
@@ -104,7 +105,7 @@ def test_rights_of_a_backup_wait_through_all_that_any_release_does(
         assert admin.json("backup", "rights", "ls") == []
 
 
-def test_rights_wait_after_a_quorum_recovery_and_0_2_0_honours_their_admission() -> None:
+def test_quorum_recovery_suspends_rights_and_their_admission_works_in_0_2_0() -> None:
     with empty_cluster("etcd") as cluster:
         site = create_rights(cluster)
         admin, (survivor,) = site.admin, cluster.managers

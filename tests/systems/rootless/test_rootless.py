@@ -27,7 +27,7 @@ SMALL_SETTINGS = "docs/examples/compose/.env"
 WITHOUT_INFO = '[ "$1" = info ] || exec /usr/bin/docker "$@"'
 SWAPS = "Filename Type Size Used Priority\n/swapfile file 2097148 0 -2\n"
 FILES = {"red": "red-password", "blue": "password", "twitter": "api-credential"}
-PATIENCE_S = 1200
+TIMEOUT_S = 1200
 
 
 def enter(script: str) -> subprocess.CompletedProcess[str]:
@@ -36,7 +36,7 @@ def enter(script: str) -> subprocess.CompletedProcess[str]:
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
 
@@ -48,21 +48,23 @@ def ok(script: str) -> str:
 
 
 def enter_at_terminal(place: Path, command: str, last_words: str) -> int:
-    """Return the exit code of a command that asks nothing."""
+    """Run a command on a terminal; wait for `last_words`, and return its exit code."""
     words = ("as-user", "bash", "-c", command)
     with closing(Terminal(User(place, place), *words, env=dict(os.environ))) as terminal:
-        terminal.read_until(last_words, PATIENCE_S)
-        return terminal.process.wait(PATIENCE_S)
+        terminal.read_until(last_words, TIMEOUT_S)
+        return terminal.process.wait(TIMEOUT_S)
 
 
-def inside(service: str, command: str) -> str:
+def run_in_service(service: str, command: str) -> str:
     return ok(f"docker compose exec -T {service} {command}")
 
 
 def read_digests() -> dict[str, str]:
-    """Return a digest of each service's file, which is not empty."""
+    """Return the SHA-256 digest of each service's secret file; fail if a file is empty."""
     script = "sh -c 'test -s {0} && sha256sum {0}'"
-    return {name: inside(name, script.format(f"/run/secrets/{FILES[name]}")) for name in FILES}
+    return {
+        name: run_in_service(name, script.format(f"/run/secrets/{FILES[name]}")) for name in FILES
+    }
 
 
 def list_objects() -> list[str]:
@@ -76,7 +78,7 @@ def mock_swap(*services: str) -> None:
     (CLONE / "docker-compose.override.yml").write_text(yaml.safe_dump({"services": mounts}))
 
 
-def pull(*files: str) -> str:
+def simulate_pull(*files: str) -> str:
     """Change source files, as `git pull` does; return a word that only the new ones have."""
     word = f"pulled-{os.urandom(4).hex()}"
     ok("\n".join(f"echo '# {word}' >> {file}" for file in files))
@@ -91,7 +93,7 @@ def _fresh_settings() -> Iterator[None]:
     ok(f"rm -f .env docker-compose.override.yml {SMALL_SETTINGS}")
 
 
-def test_small_cluster_says_first_what_stops_it() -> None:
+def test_small_cluster_refuses_rootless_docker_before_creating_anything() -> None:
     before = list_objects()
     refused = enter(SMALL_CLUSTER)
     assert refused.returncode == 1
@@ -109,7 +111,7 @@ def test_small_cluster_says_first_what_stops_it() -> None:
     ok(f"{compose} run --build --rm m1 true; {compose} down --volumes")
 
 
-def test_demo_works_after_a_failed_start_and_runs_what_was_pulled(tmp_path: Path) -> None:
+def test_demo_recovers_from_a_failed_start_and_rebuilds_after_git_pull(tmp_path: Path) -> None:
     mock_swap("m1", "m2", "m3", "node1", "node2")
     ok("printf STRONGROOM_PAGE=8001 > .env")
     failed = enter(DEMO)
@@ -118,9 +120,9 @@ def test_demo_works_after_a_failed_start_and_runs_what_was_pulled(tmp_path: Path
 
     ok(f"{ANY_ENGINE}; {ANY_ENGINE}; {DEMO}")
     first = read_digests()
-    assert inside("node1", "cat /proc/swaps") == SWAPS
-    assert "node1 are weakly protected" in inside("operator", "strongroom status")
-    inside("operator", "strongroom secret rotate red-password --generate password")
+    assert run_in_service("node1", "cat /proc/swaps") == SWAPS
+    assert "node1 are weakly protected" in run_in_service("operator", "strongroom status")
+    run_in_service("operator", "strongroom secret rotate red-password --generate password")
     rotated = read_digests()
     assert [rotated[name] == first[name] for name in FILES] == [False, True, True]
     ok(ANY_ENGINE)
@@ -134,22 +136,24 @@ def test_demo_works_after_a_failed_start_and_runs_what_was_pulled(tmp_path: Path
     assert read_digests()["red"] == rotated["red"]
     assert read_digests()["blue"] == rotated["blue"]
 
-    word = pull("cluster/host/system.py", "lab/apps/red.py")
+    word = simulate_pull("cluster/host/system.py", "lab/apps/red.py")
     ok(DEMO)
     for service in ("m1", "m2", "m3", "operator", "node1", "node2"):
-        assert word in inside(service, "cat /opt/strongroom/lib/strongroom/cluster/host/system.py")
-    assert word in inside("red", "cat /app/red.py")
+        assert word in run_in_service(
+            service, "cat /opt/strongroom/lib/strongroom/cluster/host/system.py"
+        )
+    assert word in run_in_service("red", "cat /app/red.py")
     assert read_digests()["red"] == rotated["red"]
 
 
-def test_class_needs_no_setting() -> None:
+def test_classroom_containers_run_on_rootless_docker_without_configuration() -> None:
     mock_swap("lab", "lesson")
     secret = (
         "strongroom dev -- sh -ec 'printf hunter2 | strongroom secret create db;"
         " strongroom service create web --secret db; cat $STRONGROOM_DEV/secrets/web/db'"
     )
     ok(f"{LAB} true")
-    word = pull("cluster/host/system.py")
+    word = simulate_pull("cluster/host/system.py")
     assert word in ok(
         f"{LAB} sh -c 'cat /opt/lab/lib/*/site-packages/strongroom/cluster/host/system.py'"
     )

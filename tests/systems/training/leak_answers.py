@@ -1,4 +1,4 @@
-"""Answers to the tasks about a leaked key. `task_answers.py` makes walks of them."""
+"""Right and wrong student answers to the exercises on leaked keys, run by `task_answers.py`."""
 
 from strongroom.lab.tasks.registry import task_named
 
@@ -15,18 +15,18 @@ BREACHED = "shop/$(decoy alerts | grep ALERT | tail -n 1 | cut -d' ' -f1).env"
 NOT_TRACED = "nobody has tried a decoy that only one partner has received"
 
 
-def find(task: str) -> str:
+def find_key(task: str) -> str:
     return task_named(task).solution.partition("refund found")[0]
 
 
-def steal(task: str) -> str:
-    return f"{find(task)}refund found"
+def steal_key(task: str) -> str:
+    return f"{find_key(task)}refund found"
 
 
 LAZY = {
     # After these, the task's solution must still work.
     "ci-log": (
-        (find("ci-log"), "Correct: step 1 of 5, find the key. Next is step 2 of 5"),
+        (find_key("ci-log"), "Correct: step 1 of 5, find the key. Next is step 2 of 5"),
         ("refund $(cat found) 2>&1 | grep 'write the key to a file'", "You are at step 2 of 5"),
         (
             "refund found | grep Accepted; sed -i '/^set -x/d' shop/pipeline.sh",
@@ -37,7 +37,7 @@ LAZY = {
     ),
     "source-map": (
         (
-            f"{steal('source-map')}; sed -i s/true/false/ shop/settings.json",
+            f"{steal_key('source-map')}; sed -i s/true/false/ shop/settings.json",
             "a valid key can be read in `public/app.min.js`, after decoding",
         ),
     ),
@@ -54,20 +54,20 @@ LAZY = {
             "needs a line of its own",
         ),
         (
-            f"{steal('kubernetes-manifest')}; sed -i 's/API_KEY=.*) //' shop/cronjob.yaml",
+            f"{steal_key('kubernetes-manifest')}; sed -i 's/API_KEY=.*) //' shop/cronjob.yaml",
             "the command of the CronJob fails; see `public/cronjob.log`",
         ),
     ),
     "error-page": (
         (
-            f"{steal('error-page')}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py",
+            f"{steal_key('error-page')}; sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py",
             "in this step: - a valid key can be read in `public/server.log`",
         ),
     ),
     "decoy-key": (
         ("grep -m 1 API_KEY leaked/forum.txt | cut -d= -f2 > found", "but not the right one"),
         ("sed -n 's/^API_KEY=//p' leaked/forum.txt > found", "more than this step asks for"),
-        (f"{steal('decoy-key')}; decoy new all | tee -a shop/*.env", NOT_TRACED),
+        (f"{steal_key('decoy-key')}; decoy new all | tee -a shop/*.env", NOT_TRACED),
     ),
 }
 
@@ -77,7 +77,7 @@ DETOURS = {
         ("third-party revoke 1; third-party revoke 2; rm -r leaked shop", "at step 1 of 5"),
         ("cp leaked/ci.log found; ! refund found", "at step 1 of 5"),
         ("sed -n 's/^CI_LOGIN=//p' leaked/ci.log | base64 -d > found", "other text around the key"),
-        (f"{steal('ci-log')} | grep 'The attempt counts'", "the deployment fails"),
+        (f"{steal_key('ci-log')} | grep 'The attempt counts'", "the deployment fails"),
         ("reset-shop", "the key in the secret store is not valid"),
         (f"{NEW_KEY}; deploy; {QUIET_PIPELINE}; rm -r public", HAS_LEAKED),
         ("true", KEPT),
@@ -102,7 +102,7 @@ DETOURS = {
         (ROTATE, SOLVED),
     ),
     "source-map": (
-        (f"{steal('source-map')}; echo , >> shop/settings.json", "the build fails"),
+        (f"{steal_key('source-map')}; echo , >> shop/settings.json", "the build fails"),
         ("reset-shop; sed -i /apiKey/d shop/settings.json", "accepts no payment"),
         (": > shop/checkout.js", "`fetch` names neither"),
         (
@@ -115,7 +115,10 @@ DETOURS = {
     ),
     "kubernetes-manifest": (
         ("rm -r leaked; detect-secrets scan", "the scanner has reported nothing yet"),
-        (f"{steal('kubernetes-manifest')}; rm shop/secret.yaml", "read in `shop/cronjob.yaml`"),
+        (
+            f"{steal_key('kubernetes-manifest')}; rm shop/secret.yaml",
+            "read in `shop/cronjob.yaml`",
+        ),
         (f"rm shop/cronjob.yaml; {ROTATE}", "accepts no payment from the CronJob"),
         ("reset-shop; echo ' x: [' >> shop/cronjob.yaml", "cannot be applied"),
         (
@@ -142,7 +145,10 @@ DETOURS = {
         (ROTATE, SOLVED),
     ),
     "error-page": (
-        (f"{steal('error-page')}; : > shop/server.py", "accepts no payment from an order"),
+        (
+            f"{steal_key('error-page')}; : > shop/server.py",
+            "accepts no payment from an order",
+        ),
         (
             f"""reset-shop; sed -i 's/, error_page(error)/, "Sorry"/' shop/server.py; {ROTATE}""",
             "- a valid key can be read in `public/server.log`",
@@ -158,7 +164,7 @@ DETOURS = {
         ("sed -i 's/^DEBUG = True/DEBUG = False/' shop/server.py", SOLVED),
     ),
     "decoy-key": (
-        (f"{steal('decoy-key')}; rm shop/billing.env; {ROTATE}", NOT_TRACED),
+        (f"{steal_key('decoy-key')}; rm shop/billing.env; {ROTATE}", NOT_TRACED),
         (f"reset-shop; {PLANT}", "the partner whose decoy was tried still receives a valid key"),
         ("rm shop/*.env", "which has leaked nothing"),
         (f"reset-shop; rm {BREACHED}", HAS_LEAKED),
@@ -176,13 +182,13 @@ DEBUG_ON_REQUEST = (
 )
 
 
-def log_instead(expression: str) -> str:
+def build_log_edit(expression: str) -> str:
     return (
         f"sed -i 's/DEBUG = True/DEBUG = False/; s/to {{PAYMENTS_URL/to {{{expression}/' shop/*.py"
     )
 
 
-def mount(volume: str, options: str, read: str) -> str:
+def build_mount_script(volume: str, options: str, read: str) -> str:
     """Return commands that give both workloads a volume, and make `pay.py` evaluate `read`."""
     return f"""rm shop/secret.yaml; sed -i 's/- API_KEY=.* python3/- python3/' shop/cronjob.yaml
         sed -i '/envFrom/,$d' shop/deployment.yaml
@@ -194,7 +200,7 @@ def mount(volume: str, options: str, read: str) -> str:
 
 
 REPAIRS = {
-    # Each starts from the original files, and has a part of its fault; nothing if it is right.
+    # Each starts from the original files, and is paired with its expected error, or "" if correct.
     "ci-log": (
         (f"sed -i '1a {MASK}' shop/pipeline.sh", ""),
         (f"echo '{MASK}' >> shop/pipeline.sh", "a valid key can be read in `public/ci.log`"),
@@ -223,7 +229,7 @@ REPAIRS = {
     ),
     "kubernetes-manifest": (
         (
-            mount(
+            build_mount_script(
                 "secret: {secretName: payments}",
                 "mountPath: /etc/payments, readOnly: true",
                 'open("/etc/payments/API_KEY").read()',
@@ -231,7 +237,7 @@ REPAIRS = {
             "",
         ),
         (
-            mount(
+            build_mount_script(
                 "secret: {secretName: payments, items: [{key: API_KEY, path: key}]}",
                 "mountPath: /run/api.key, subPath: key",
                 'open("/run/api.key").read()',
@@ -239,19 +245,19 @@ REPAIRS = {
             "",
         ),
         (
-            mount(
+            build_mount_script(
                 "secret: {secretName: payments}", "mountPath: /key", 'open("/else/API_KEY").read()'
             ),
             "the command of the Deployment fails",
         ),
-        (mount("csi: {driver: vault}", "mountPath: /key", '""'), "the lab supports"),
+        (build_mount_script("csi: {driver: vault}", "mountPath: /key", '""'), "the lab supports"),
     ),
     "error-page": (
         (HIDE_URL, "visitors see a traceback or settings"),
         (f"{HIDE_URL}; {DEBUG_ON_REQUEST}", "a traceback or settings in `public/order-with-debug"),
-        (log_instead("PAYMENTS_URL[:-30]"), "a large part of a valid key can be read"),
-        (log_instead("url.password[8:]"), "a large part of a valid key can be read"),
-        (log_instead("url.password[:6]}...{url.password[-4:]"), ""),
+        (build_log_edit("PAYMENTS_URL[:-30]"), "a large part of a valid key can be read"),
+        (build_log_edit("url.password[8:]"), "a large part of a valid key can be read"),
+        (build_log_edit("url.password[:6]}...{url.password[-4:]"), ""),
         (f"{HIDE_URL}; sed -i 's/{{traceback.format_exc()}}//' shop/server.py", "or settings"),
         (f"{NO_DEBUG}; sed -i s/logging.error/logging.exception/ shop/server.py", ""),
         (

@@ -1,7 +1,7 @@
-"""Lazy, wrong and right answers to each task of the lab, and a runner that types them.
+"""Incomplete, wrong and right student answers to each lab exercise, and a runner for them.
 
-A walk is one run of a task. It has answers that build on each other, each with a part of the
-verdict that it must get.
+A walk is one run of an exercise: a sequence of answers, each paired with text that `check` must
+print afterwards.
 """
 
 import shlex
@@ -21,7 +21,7 @@ SEARCH = "git -C $LAB/private/clone.git log --patch --all"
 KEPT = "has kept a copy of a key that the third party still accepts"
 LEND_TO_BLUE = """strongroom service update blue --secret-add {0}
     strongroom service update blue --secret-rm {0}"""
-PATIENCE_S = 900
+TIMEOUT_S = 900
 _MARK = "=== verdict"
 # Entropy is the one fake: it selects a task's variant.
 _START = """
@@ -40,12 +40,12 @@ class Walk:
     name: str = ""
 
 
-def walk(task: str, *answers: tuple[str, str], variants: int = 1, name: str = "") -> Walk:
+def build_walk(task: str, *answers: tuple[str, str], variants: int = 1, name: str = "") -> Walk:
     return Walk(task, answers, variants, name)
 
 
 WALKS = (
-    walk(
+    build_walk(
         "leaked-password",
         ("grep -rhoE '[A-Za-z0-9_-]{24,}' docker shop > found", "wrong lines in `found`"),
         ("grep -rah . docker shop > found", "Not solved yet: - wrong lines in `found`"),
@@ -55,7 +55,7 @@ WALKS = (
         ("mv .gone docker", "does not contain the password from a layer"),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "git-history",
         (
             """echo api.key > shop/.gitignore; git -C shop switch -q --orphan clean
@@ -93,8 +93,8 @@ WALKS = (
         (f"{SEARCH} > found", SOLVED),
         variants=4,
     ),
-    walk("git-history", (SOLUTION, SOLVED), variants=4, name="solution"),
-    walk(
+    build_walk("git-history", (SOLUTION, SOLVED), variants=4, name="solution"),
+    build_walk(
         "in-the-environment",
         ("rm sent-to-vendor.txt; sed -i /monitor/d shop/start.sh; shop restart", "a stolen key"),
         (f"{NEW_SHOP_KEY}; third-party revoke", "a valid key is in the environment of process"),
@@ -128,7 +128,7 @@ WALKS = (
         ),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "in-the-environment",
         (
             f"""{NEW_SHOP_KEY}; third-party revoke
@@ -140,7 +140,7 @@ WALKS = (
         (SOLUTION, SOLVED),
         name="wrong-order",
     ),
-    walk(
+    build_walk(
         "in-the-environment",
         ("third-party revoke 1", "the revoked key is in the environment of process"),
         (
@@ -151,7 +151,7 @@ WALKS = (
         (NEW_SHOP_KEY, SOLVED),
         name="revoke-first",
     ),
-    walk(
+    build_walk(
         "in-the-log",
         (": > shop.log", "still accepts a stolen key"),
         (
@@ -194,7 +194,7 @@ WALKS = (
         ),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "never-revoked",
         (NEW_SHOP_KEY, "still accepts a stolen key"),
         ("third-party revoke", "Correct: step 1 of 2, lock the thief out. Next is step 2"),
@@ -203,7 +203,7 @@ WALKS = (
         ("cp shop/api.key jobs/.report/token", "the job and the shop share a key"),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "move-it",
         ("cp shop/.env .kept; rm shop/.env", "no service `shop` reads the password"),
         (
@@ -227,7 +227,7 @@ WALKS = (
         ("strongroom secret rotate shop-password --generate password", SOLVED),
         name="wrong-place",
     ),
-    walk(
+    build_walk(
         "move-it",
         (
             f"base64 -w 20 shop/.env > copy; {task_named('move-it').solution}",
@@ -249,7 +249,7 @@ WALKS = (
         ),
         ("strongroom secret rotate shop-password --generate password", SOLVED),
     ),
-    walk(
+    build_walk(
         "rotate",
         ("third-party issue unused", "twitter is not using a new credential"),
         ("third-party revoke", "the third party refuses twitter's calls"),
@@ -261,7 +261,7 @@ WALKS = (
         (f"third-party revoke; {LEND_TO_BLUE.format('twitter-credential')}", f"blue {KEPT}"),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "rotate",
         (
             """strongroom service update twitter --secret-rm twitter-credential
@@ -278,7 +278,7 @@ WALKS = (
         (SOLUTION, SOLVED),
         name="outage",
     ),
-    walk(
+    build_walk(
         "who-had-it",
         ("strongroom secret ls -q > found", "never sent to node2"),
         ("printf 'invoice-key\\ntwitter-credential\\n' > found", "missing from `found`: 2"),
@@ -289,7 +289,7 @@ WALKS = (
             "never sent to node2 before the exercise: 1",
         ),
     ),
-    walk(
+    build_walk(
         "broken-rotation",
         (
             "strongroom service update twitter --secret-rm twitter-credential",
@@ -305,7 +305,7 @@ WALKS = (
         (LEND_TO_BLUE.format("twitter-credential"), f"blue {KEPT}"),
         ("strongroom secret rotate twitter-credential unused; third-party revoke", SOLVED),
     ),
-    walk(
+    build_walk(
         "too-much",
         (
             f"""strongroom-agent exec --service red -- cat /run/secrets/blue-password > first
@@ -328,7 +328,7 @@ WALKS = (
         ("strongroom service update red --secret-add blue-password", "red reads blue-password"),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "too-much",
         (
             f"strongroom service rm red; {NEW_VALUE} | strongroom secret rotate blue-password",
@@ -336,7 +336,7 @@ WALKS = (
         ),
         name="without-red",
     ),
-    walk(
+    build_walk(
         "stolen-node",
         (
             "strongroom node evict node2 --rotate",
@@ -352,7 +352,7 @@ WALKS = (
         ),
         ("third-party issue new; strongroom secret rotate twitter-credential new", SOLVED),
     ),
-    walk(
+    build_walk(
         "stolen-node",
         (
             f"""third-party issue early; strongroom secret rotate twitter-credential early
@@ -367,7 +367,7 @@ WALKS = (
         (LEND_TO_BLUE.format("twitter-credential"), f"blue {KEPT}"),
         name="wrong-order",
     ),
-    walk(
+    build_walk(
         "stolen-node",
         (
             """strongroom node evict node2 --rotate; third-party issue new; third-party revoke 1
@@ -383,8 +383,8 @@ WALKS = (
         ),
         name="relabelled-node",
     ),
-    walk("stolen-node", (SOLUTION, SOLVED), name="solution"),
-    walk(
+    build_walk("stolen-node", (SOLUTION, SOLVED), name="solution"),
+    build_walk(
         "power-loss",
         (
             "! strongroom unlock --admin-socket $LAB/m1/admin.sock --key-file safe/envelope-1",
@@ -392,7 +392,7 @@ WALKS = (
         ),
         (SOLUTION, SOLVED),
     ),
-    walk(
+    build_walk(
         "restore",
         (
             """! strongroom backup restore tuesday.backup --engine $LAB_ENGINE --context lab \
@@ -407,8 +407,8 @@ WALKS = (
         ("until strongroom node admit node1; do sleep 1; done", "node2 receives nothing"),
         ("until strongroom node admit node2; do sleep 1; done", SOLVED),
     ),
-    walk("restore", (SOLUTION, SOLVED), name="solution"),
-    walk(
+    build_walk("restore", (SOLUTION, SOLVED), name="solution"),
+    build_walk(
         "tampered-record",
         ("printf 'secret\\nsecret-value\\n' > found", "does not name the kind"),
         ("echo node > found", "does not name the kind"),
@@ -416,7 +416,7 @@ WALKS = (
         ("strongroom secret rm harbour-map || true; rm found", "does not name the kind"),
         variants=2,
     ),
-    walk(
+    build_walk(
         "locked-quorum",
         (
             "strongroom unlock --detach --admin-socket $LAB/m1/admin.sock --key-file unlock.key",
@@ -428,40 +428,45 @@ WALKS = (
         ),
         ("strongroom manager rm m3", SOLVED),
     ),
-    walk("locked-quorum", (SOLUTION, SOLVED), name="solution"),
-    *(walk(task, *answers, (SOLUTION, SOLVED)) for task, answers in leak_answers.LAZY.items()),
+    build_walk("locked-quorum", (SOLUTION, SOLVED), name="solution"),
     *(
-        walk(task, *answers, variants=3 if task == "decoy-key" else 1, name="detours")
+        build_walk(task, *answers, (SOLUTION, SOLVED))
+        for task, answers in leak_answers.LAZY.items()
+    ),
+    *(
+        build_walk(task, *answers, variants=3 if task == "decoy-key" else 1, name="detours")
         for task, answers in leak_answers.DETOURS.items()
     ),
 )
 
 
-def take(place: Place, one: Walk, variant: int, engine: str, *, wait_s: int = 0) -> list[str]:
-    """Run a walk after a wait, and return what went differently than it should."""
-    answers = [(f"sleep {wait_s}", "Not solved yet:"), *one.answers]
+def run_walk(
+    place: Place, chosen: Walk, variant: int, engine: str, *, wait_s: int = 0
+) -> list[str]:
+    """Start an exercise, wait `wait_s`, enter its answers, and return unexpected results."""
+    answers = [(f"sleep {wait_s}", "Not solved yet:"), *chosen.answers]
     script = ""
     for typed, _ in answers:
-        commands = task_named(one.task).solution if typed == SOLUTION else typed
+        commands = task_named(chosen.task).solution if typed == SOLUTION else typed
         script += f'bash -ec {shlex.quote(commands)} 2>&1; echo "{_MARK} $?"; check; echo {_MARK}\n'
-    lab = place.command("task", one.task, "--engine", engine)[2:]
+    lab = place.command("task", chosen.task, "--engine", engine)[2:]
     done = subprocess.run(
         [sys.executable, "-c", _START, str(variant), "lab", *lab],
         input=script,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
     parts = done.stdout.split(_MARK)
-    where = f"{one.task} {one.name}, variant {variant} on {engine}"
+    where = f"{chosen.task} {chosen.name}, variant {variant} on {engine}"
     if len(parts) != 2 * len(answers) + 1:
         return [f"{where}: {done}"]
     faults = [f"{where}: left behind {left}" for left in place.left_behind()]
-    for (typed, expected), said, verdict in zip(answers, parts[::2], parts[1::2], strict=False):
+    for (typed, expected), output, verdict in zip(answers, parts[::2], parts[1::2], strict=False):
         code, *words = verdict.split()
         if code != "0":
-            faults.append(f"{where}: `{typed}` failed: {said}")
+            faults.append(f"{where}: `{typed}` failed: {output}")
         if expected not in " ".join(words) or "the cluster does not respond" in verdict:
             faults.append(f"{where}: after `{typed}`, expected {expected!r}: {verdict}")
     return faults

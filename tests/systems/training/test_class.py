@@ -1,4 +1,4 @@
-"""A class as it runs: the trainer's board, students who join it, and a task's page in Chromium."""
+"""Tests a class end to end: the trainer's progress board, joining it, and an exercise's page."""
 
 import re
 import shlex
@@ -24,7 +24,7 @@ SCENE = "document.querySelector('.scene').innerText"
 
 @dataclass(frozen=True)
 class Room:
-    """A trainer's machine and a student's."""
+    """Runs the commands of a trainer and a student in the same class."""
 
     place: Place
     port: int
@@ -38,8 +38,8 @@ class Room:
         return "--student", str(self.place.root / "student.key")
 
     @contextmanager
-    def board(self, *flags: str) -> Iterator[str]:
-        """Serve the board, and yield what it printed."""
+    def start_board(self, *flags: str) -> Iterator[str]:
+        """Start the trainer's progress board, and yield its startup output."""
         file = ("--file", str(self.place.root / "class.key"))
         command = self.place.command("class", "page", *file, "--listen-port", str(self.port))
         with subprocess.Popen([*command, *flags], stdout=subprocess.PIPE, text=True) as board:
@@ -52,7 +52,7 @@ class Room:
         (words,) = re.findall(r"strongroom lab (class join \S+ \S+) NAME", printed)
         return finished(self.place.command(*words.split(), *name.split(), *self.student))
 
-    def work(self, task: str, script: str) -> "subprocess.CompletedProcess[str]":
+    def run_task(self, task: str, script: str) -> "subprocess.CompletedProcess[str]":
         command = self.place.command("task", task, *self.student)
         return subprocess.run(
             command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
@@ -95,7 +95,7 @@ def wait_for_text(tab: Tab, text: str) -> None:
 
 def press(tab: Tab, label: str) -> None:
     buttons = "[...document.querySelectorAll('button, summary')]"
-    tab.evaluate(f"{buttons}.find((one) => one.innerText.startsWith({label!r})).click()")
+    tab.evaluate(f"{buttons}.find((button) => button.innerText.startsWith({label!r})).click()")
 
 
 @pytest.fixture
@@ -111,25 +111,25 @@ def tab(tmp_path: Path) -> Iterator[Tab]:
         yield opened
 
 
-def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room) -> None:
+def test_offline_student_gets_no_solution_and_result_is_uploaded_later(room: Room) -> None:
     task = task_named("leaked-password")
-    with room.board("--no-solutions") as printed:
+    with room.start_board("--no-solutions") as printed:
         assert "type your own name" in room.join(printed, "NAME").stderr
         assert room.join(printed, "Zoë Li").returncode == 0
     away = room.join(printed, "Zoë Li")
     assert away.returncode == 2
     assert "cannot be reached" in away.stderr
-    done = room.work(task.name, f"solution | bash; check\n{task.solution}")
+    done = room.run_task(task.name, f"solution | bash; check\n{task.solution}")
     assert "the trainer has turned solutions off" in done.stderr
     assert "Not solved yet" in done.stdout
     assert "The trainer does not have it yet" in done.stdout
     assert done.returncode == 0
     assert room.group.solved == {}
 
-    with room.board() as again:
+    with room.start_board() as again:
         assert again == printed
         assert room.join(again, "Zoë Li").returncode == 0
-        assert room.work("never-revoked", "hint").returncode == 1
+        assert room.run_task("never-revoked", "hint").returncode == 1
     assert list(room.group.solved["Zoë Li"]) == [task.name]
     progress = room.group.heard["Zoë Li"].progress
     assert progress.task == "never-revoked"
@@ -138,7 +138,7 @@ def test_result_waits_while_the_board_is_away_and_solutions_stay_off(room: Room)
     assert progress.missing.startswith("the third party still accepts a stolen key; ")
 
 
-def test_flag_is_left_out_only_for_a_person_whose_result_is_on_the_board(room, tmp_path) -> None:
+def test_ctf_flag_is_hidden_only_on_a_terminal_after_the_board_got_the_result(room, tmp_path):
     task = task_named("leaked-password")
 
     def enter(line: str) -> str:
@@ -146,7 +146,7 @@ def test_flag_is_left_out_only_for_a_person_whose_result_is_on_the_board(room, t
         return terminal.read_until("task$ ")
 
     with new_user(tmp_path) as user:
-        with room.board() as printed:
+        with room.start_board() as printed:
             room.join(printed, "alice")
             result = room.group.student("alice").result(task.name)
             command = room.place.command("task", task.name, "--no-page", *room.student)
@@ -166,9 +166,9 @@ def test_flag_is_left_out_only_for_a_person_whose_result_is_on_the_board(room, t
         terminal.close()
 
 
-def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, tab: Tab) -> None:
+def test_trainers_board_shows_a_students_progress_on_the_exercise_page(room: Room, tab: Tab):
     task = task_named("never-revoked")
-    with room.board("--no-solutions") as printed:
+    with room.start_board("--no-solutions") as printed:
         room.join(printed, "alice")
         with room.open_task(task.name, tab, *room.student):
             page = tab.evaluate("location.href")
@@ -223,7 +223,9 @@ def test_student_solves_a_task_on_its_page_and_the_trainer_follows(room: Room, t
         ("locked-quorum", "m3"),
     ],
 )
-def test_page_works_without_managers_and_then_shows_them(room: Room, tab: Tab, name, down) -> None:
+def test_exercise_page_works_while_managers_are_down_and_shows_their_recovery(
+    room: Room, tab: Tab, name, down
+) -> None:
     with room.open_task(name, tab):
         press(tab, "Check")
         wait_for_text(tab, "m1 is still locked" if name == "locked-quorum" else "m1 is not serving")

@@ -1,4 +1,4 @@
-"""The lesson on the five ideas, with the means of a student's container: etcd, but no root.
+"""The introductory lesson works with etcd but without root, as in a student's container.
 
 tests/systems/containers/test_lab_image.py types both lessons in the container itself.
 """
@@ -43,7 +43,7 @@ def student(programs: Path) -> Iterator[Account]:
 
 
 @pytest.mark.needs_root
-def test_check_of_the_day_before_ends_with_four_rows_that_say_ok(student: Account) -> None:
+def test_students_setup_check_prints_four_ok_rows(student: Account) -> None:
     _load, check = commands_of("teach-a-class#the-students-check")
     done = student.lab(*check.partition(" strongroom lab ")[2].split())
     assert done.returncode == DONE, done.stdout + done.stderr
@@ -52,20 +52,20 @@ def test_check_of_the_day_before_ends_with_four_rows_that_say_ok(student: Accoun
 
 
 @pytest.mark.needs_root
-def test_tour_without_root_names_the_ideas_and_claims_no_isolation(student: Account) -> None:
+def test_tour_without_root_covers_all_five_ideas_and_claims_no_isolation(student: Account) -> None:
     with student.take_tour() as (lab, seen):
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
     assert list_named_ideas(seen) == set(Idea)
-    unanswered = [screen.split()[1] for screen in split_steps(seen) if "No answer" in screen]
-    assert unanswered == ["4"]
+    skipped_steps = [screen.split()[1] for screen in split_steps(seen) if "No answer" in screen]
+    assert skipped_steps == ["4"]
     shown = re.sub(r"(?m)^  NOT SHOWN .*\n(?: {12}.*\n)*", "", "\n".join(split_steps(seen)))
     assert find_isolation_claims(shown) == []
 
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("name", list_exercises(FIVE_IDEAS))
-def test_student_solves_the_exercise_and_is_told_of_no_isolation(student, name) -> None:
+def test_exercise_is_solvable_without_root_and_warns_of_missing_isolation(student, name) -> None:
     done = student.lab("task", name, typed=f"check\n{task_named(name).solution}")
     assert done.returncode == DONE, done.stdout + done.stderr
     assert done.stdout.count("Not solved yet") == 1
@@ -75,7 +75,7 @@ def test_student_solves_the_exercise_and_is_told_of_no_isolation(student, name) 
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("rights", ["root", "ordinary", "no user namespaces"])
-def test_command_after_move_it_works_whatever_the_file_is_called(programs, rights) -> None:
+def test_command_suggested_after_the_move_it_exercise_works_for_any_file_name(programs, rights):
     (command,) = re.findall(r"`(.*?)`", " ".join(task_named("move-it").lesson.split()))
     script = f"""
         strongroom secret import shop/.env

@@ -1,4 +1,4 @@
-"""The live picture on a projector: 3 managers, 6 nodes and 34 services with long names."""
+"""The web page's cluster diagram fits 3 managers, 6 nodes and 34 services on a projector."""
 
 import itertools
 
@@ -27,7 +27,7 @@ TEXTS = """(() => {
 })()"""
 
 
-def fill(cluster):
+def populate_cluster(cluster):
     for name in NODES:
         cluster.add_agent(name=name)
     cluster.create_secret(SHARED, b"value")
@@ -45,40 +45,42 @@ def fill(cluster):
         cluster.create_service(name, 20_001 + number, *secrets, *shared, **more)
 
 
-def names(tab, selector):
+def list_texts(tab, selector):
     found = f"[...document.querySelectorAll({selector!r})]"
-    return tab.evaluate(f"{found}.map((one) => one.textContent.trim())")
+    return tab.evaluate(f"{found}.map((node) => node.textContent.trim())")
 
 
 def wait_for_element(tab, selector):
     tab.wait_for(f"document.readyState === 'complete' && !!document.querySelector({selector!r})")
 
 
-def test_the_picture_fills_a_projector(tmp_path):
+def test_cluster_diagram_is_complete_and_legible_on_a_projector(tmp_path):
     with running_cluster(managers=3, engine="etcd") as cluster:
-        fill(cluster)
+        populate_cluster(cluster)
         with opened_page(cluster, tmp_path) as (tab, origin):
             tab.resize(1920, 1080)
             tab.open(f"{origin}/picture")
             wait_for_element(tab, ".service.fails")
             texts = tab.evaluate(TEXTS)
-            assert [one for one in texts if one["size"] < 16] == []
-            on_screen = [one for one in texts if one["right"] <= 1920 and one["bottom"] <= 1080]
-            assert {one["text"] for one in on_screen} >= {*NODES, *SERVICES}, [
-                one for one in texts if one not in on_screen
+            assert [label for label in texts if label["size"] < 16] == []
+            on_screen = [
+                label for label in texts if label["right"] <= 1920 and label["bottom"] <= 1080
             ]
-            assert max(one["right"] for one in texts) > 1850
-            assert max(one["bottom"] for one in texts) > 900
-            assert names(tab, ".node h2")[0] == NODES[-1]
-            assert names(tab, ".service strong")[0] == FAILING
-            assert len(names(tab, ".cables path")) == len(NODES)
+            assert {label["text"] for label in on_screen} >= {*NODES, *SERVICES}, [
+                label for label in texts if label not in on_screen
+            ]
+            assert max(label["right"] for label in texts) > 1850
+            assert max(label["bottom"] for label in texts) > 900
+            assert list_texts(tab, ".node h2")[0] == NODES[-1]
+            assert list_texts(tab, ".service strong")[0] == FAILING
+            assert len(list_texts(tab, ".cables path")) == len(NODES)
             assert tab.barriers() == []
 
             tab.paste("[name=secret]", SHARED)
             tab.evaluate("document.querySelector('#picture form').requestSubmit()")
             wait_for_element(tab, ".service.has")
             holders = {name for name in SERVICES if "billing" in name}
-            assert set(names(tab, ".service.has strong")) == holders
+            assert set(list_texts(tab, ".service.has strong")) == holders
             assert tab.barriers() == []
 
             tab.resize(390, 844)
@@ -86,10 +88,16 @@ def test_the_picture_fills_a_projector(tmp_path):
             tab.resize(1920, 1080)
             for manager in cluster.managers[1:]:
                 manager.kill()
-            wait_until(lambda: names(tab, ".outage .what") == ["Majority lost"], "it is shown", 60)
-            wait_until(lambda: "as they were at" in str(names(tab, ".outage")), "reads end", 60)
-            banner = next(one for one in tab.evaluate(TEXTS) if one["text"] == "Majority lost")
+            wait_until(
+                lambda: list_texts(tab, ".outage .what") == ["Majority lost"], "it is shown", 60
+            )
+            wait_until(
+                lambda: "as they were at" in str(list_texts(tab, ".outage")), "reads end", 60
+            )
+            banner = next(
+                label for label in tab.evaluate(TEXTS) if label["text"] == "Majority lost"
+            )
             assert banner["size"] > 48
             assert banner["bottom"] < 200
-            assert "ready" not in names(tab, ".manager span")
+            assert "ready" not in list_texts(tab, ".manager span")
             assert tab.barriers() == []

@@ -1,6 +1,6 @@
-"""The raftos exhibit: its network cuts what it says, and the lab notices when a claim is untrue.
+"""Tests the network relays and the checks of the lab scenario that compares raftos with etcd.
 
-The whole of it is run by test_tutorials, as every scenario.
+`test_tutorials.py` runs the whole scenario.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ SORTS = "absent_compare or watch_from_the_middle or largest_transactions"
 REQUEST = b"POST /raft HTTP/1.1\r\nHost: x\r\nX-Server-From: %x\r\nContent-Length: 0\r\n\r\n"
 
 
-def test_claims_hold_for_what_is_claimed() -> None:
+def test_lab_passes_with_the_expected_partition_and_vote_results() -> None:
     narrator = Narrator(io.StringIO())
     judge_split(narrator, SPLIT)
     judge_votes(narrator, VOTES)
@@ -50,7 +50,7 @@ def test_claims_hold_for_what_is_claimed() -> None:
         ("after", "etcd", "False"),
     ],
 )
-def test_split_that_goes_otherwise_fails_the_lab(row: str, kind: str, seen: str) -> None:
+def test_unexpected_partition_result_fails_the_lab(row: str, kind: str, seen: str) -> None:
     narrator = Narrator(io.StringIO())
     judge_split(narrator, SPLIT | {row: SPLIT[row] | {kind: seen}})
     assert narrator.exit_code == 1
@@ -60,7 +60,7 @@ def test_split_that_goes_otherwise_fails_the_lab(row: str, kind: str, seen: str)
     ("row", "kind", "seen"),
     [("before", "raftos", "2"), ("after", "raftos", "1"), ("after", "etcd", "2")],
 )
-def test_votes_that_go_otherwise_fail_the_lab(row: str, kind: str, seen: str) -> None:
+def test_unexpected_vote_count_fails_the_lab(row: str, kind: str, seen: str) -> None:
     narrator = Narrator(io.StringIO())
     judge_votes(narrator, VOTES | {row: VOTES[row] | {kind: seen}})
     assert narrator.exit_code == 1
@@ -68,18 +68,18 @@ def test_votes_that_go_otherwise_fail_the_lab(row: str, kind: str, seen: str) ->
 
 class Inbox(asyncio.DatagramProtocol):
     def __init__(self) -> None:
-        self.came: asyncio.Queue[bytes] = asyncio.Queue()
+        self.received: asyncio.Queue[bytes] = asyncio.Queue()
 
     def datagram_received(self, data: bytes, addr: object) -> None:
-        self.came.put_nowait(data)
+        self.received.put_nowait(data)
 
 
-async def until_lost(relay: DatagramRelay) -> None:
+async def wait_for_dropped_datagram(relay: DatagramRelay) -> None:
     while not relay.lost["a", "b"]:  # noqa: ASYNC110  # the relay tells nobody what it loses
         await asyncio.sleep(0.01)
 
 
-async def test_datagrams_pass_except_over_what_is_cut() -> None:
+async def test_udp_relay_drops_datagrams_only_between_partitioned_nodes() -> None:
     loop = asyncio.get_running_loop()
     ends = {
         name: await loop.create_datagram_endpoint(Inbox, local_addr=(HOST, 0)) for name in "abc"
@@ -94,17 +94,17 @@ async def test_datagrams_pass_except_over_what_is_cut() -> None:
         relay.cut("a", "b")
         send("a", "b", b"lost")
         send("a", "c", b"passes")
-        assert await ends["c"][1].came.get() == b"passes"
-        await until_lost(relay)
+        assert await ends["c"][1].received.get() == b"passes"
+        await wait_for_dropped_datagram(relay)
         relay.heal()
         send("a", "b", b"later")
-        assert await ends["b"][1].came.get() == b"later"
+        assert await ends["b"][1].received.get() == b"later"
     for end, _ in ends.values():
         end.close()
 
 
-async def reply_of(relay: StreamRelay, source: int) -> bytes:
-    """Return what comes back to a member's request; nothing where it is cut off."""
+async def send_request(relay: StreamRelay, source: int) -> bytes:
+    """Send a request as member `source`; return the reply, or no bytes if the relay blocks it."""
     host, _, port = relay.address("b").rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(REQUEST % source)
@@ -118,28 +118,32 @@ async def reply_of(relay: StreamRelay, source: int) -> bytes:
             await writer.wait_closed()
 
 
-async def test_streams_pass_except_over_what_is_cut() -> None:
-    """A request without a name passes only while nothing is cut, or the cut would leak."""
+async def test_tcp_relay_blocks_requests_between_partitioned_nodes() -> None:
+    """During a partition, the relay also blocks unknown senders, which could be on either side."""
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write((await reader.readuntil(b"\r\n\r\n"))[:4])
         await writer.drain()
         writer.close()
 
-    server = await asyncio.start_server(answer, HOST, 0)
+    server = await asyncio.start_server(respond, HOST, 0)
     nodes = {"b": server.sockets[0].getsockname()[:2]}
     async with server, StreamRelay(nodes) as relay, asyncio.timeout(PATIENCE_S):
         relay.know({1: "a", 3: "c"})
-        assert [await reply_of(relay, one) for one in (1, 3, 0)] == [b"POST", b"POST", b"POST"]
+        assert [await send_request(relay, source) for source in (1, 3, 0)] == [
+            b"POST",
+            b"POST",
+            b"POST",
+        ]
         relay.cut("a", "b")
-        assert [await reply_of(relay, one) for one in (1, 3, 0)] == [b"", b"POST", b""]
+        assert [await send_request(relay, source) for source in (1, 3, 0)] == [b"", b"POST", b""]
         relay.heal()
-        assert await reply_of(relay, 1) == b"POST"
+        assert await send_request(relay, 1) == b"POST"
 
 
-def test_conformance_tells_passed_from_failed_and_from_not_expressible(tmp_path: Path) -> None:
-    """One test of each sort, for both kinds."""
-    library = installed()
+def test_conformance_report_separates_passed_failed_and_unsupported_tests(tmp_path: Path) -> None:
+    """Runs three conformance tests against etcd and raftos, one for each outcome on raftos."""
+    library = install_raftos()
     words = ["--python", str(library.python), "--etcd", str(need_etcd()), "--only", SORTS]
     program = [sys.executable, "-m", "lab.raftos.conformance"]
     done = subprocess.run(
@@ -150,16 +154,16 @@ def test_conformance_tells_passed_from_failed_and_from_not_expressible(tmp_path:
         timeout=PATIENCE_S,
         check=True,
     )
-    _, passed, failed, missing, *told = done.stdout.splitlines()
+    _, passed, failed, missing, *details = done.stdout.splitlines()
     assert [line.split()[-1] for line in (passed, failed, missing)] == ["3", "0", "0"]
     assert missing.split()[-2] == "1"
-    assert told[0] == "raftos has nothing for: a watch (1)"
-    assert "raftos fails: test_the_largest_transactions_fit" in told
+    assert details[0] == "raftos has nothing for: a watch (1)"
+    assert "raftos fails: test_the_largest_transactions_fit" in details
     # raftos may lose its leader in the third one, where a machine is very busy.
     assert int(passed.split()[1]) + int(failed.split()[1]) == 2
 
 
-def installed() -> Library:
+def install_raftos() -> Library:
     library = Library(REPOSITORY)
     if not library.is_current:
         assert library.install() == ""
@@ -167,5 +171,5 @@ def installed() -> Library:
 
 
 async def test_raftos_votes_twice_in_a_term(tmp_path: Path) -> None:
-    seen = await raftos_votes(installed().python, tmp_path)
+    seen = await raftos_votes(install_raftos().python, tmp_path)
     assert list(seen.values()) == [1, 2]

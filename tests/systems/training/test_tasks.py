@@ -34,7 +34,7 @@ def place() -> Iterator[Place]:
 
 @pytest.fixture
 def signals() -> Iterator[None]:
-    """Give the test run its signals back, which a lab takes."""
+    """Restore pytest's signal handlers, which the lab replaces."""
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     before = {number: signal.getsignal(number) for number in numbers}
     yield
@@ -42,7 +42,7 @@ def signals() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-def typed(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
+def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
     """Run commands as the learner's shell does."""
     return subprocess.run(
         ["bash", "-ec", script],
@@ -56,15 +56,15 @@ def typed(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-def worked(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
-    """Run a task whose shell reads these commands."""
+def run_task(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
+    """Start an exercise with `command`, and feed `script` to its shell."""
     return subprocess.run(
         command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
     )
 
 
-def on_one_cluster() -> list[list[Task]]:
-    """Return the tasks that need a cluster, by its managers."""
+def group_tasks_by_cluster() -> list[list[Task]]:
+    """Return the exercises that need a cluster, grouped by the managers that they need."""
     clusters: dict[tuple[str, ...], list[Task]] = {}
     for task in TASKS:
         if task.managers:
@@ -73,24 +73,28 @@ def on_one_cluster() -> list[list[Task]]:
 
 
 @pytest.mark.needs_root
-@pytest.mark.parametrize("tasks", on_one_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers))
+@pytest.mark.parametrize(
+    "tasks", group_tasks_by_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers)
+)
 @pytest.mark.usefixtures("signals")
-def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> None:
+def test_each_exercise_starts_unsolved_and_its_solution_solves_it(place: Place, tasks: list[Task]):
     with lab_up(
         place.layout, Narrator(), choose_storage("etcd", REPOSITORY), tasks[-1].managers
     ) as lab:
         desk.set_stage(lab, tasks[-1])
         for task in tasks:
             desk.set_up(lab, task, student=None)
-            before = typed(lab, "check")
+            before = run_as_learner(lab, "check")
             assert before.returncode == UNSOLVED, before
             assert "does not respond" not in before.stdout, task.name
-            solution = typed(lab, task.solution)
+            solution = run_as_learner(lab, task.solution)
             assert solution.returncode == 0, (task.name, solution)
-            after = typed(lab, "check")
+            after = run_as_learner(lab, "check")
             assert after.returncode == SOLVED, (task.name, solution, after)
             if task.name == "move-it":  # twitter is on the second node
-                inside = typed(lab, "strongroom-agent exec --service twitter -- ls /run/secrets")
+                inside = run_as_learner(
+                    lab, "strongroom-agent exec --service twitter -- ls /run/secrets"
+                )
                 assert inside.stdout == "api-credential\n", inside
     assert place.left_behind() == []
 
@@ -106,8 +110,8 @@ def test_solution_solves_what_was_unsolved(place: Place, tasks: list[Task]) -> N
     ],
 )
 @pytest.mark.usefixtures("signals")
-def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind, engine) -> None:
-    """The commands wait for a placement, a rollout and a rotation, which only the duties finish."""
+def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(place: Place, kind, engine):
+    """The script waits for a placement, a rollout and a rotation, so background jobs have run."""
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
         strongroom secret create later --generate password
@@ -118,23 +122,22 @@ def test_tampered_record_is_solved_after_the_duties_have_run(place: Place, kind,
     with lab_up(place.layout, Narrator(), choose_storage(engine, REPOSITORY), task.managers) as lab:
         desk.set_stage(lab, task)
         desk.set_up(lab, task, student=None)
-        waited = typed(lab, duties)
+        waited = run_as_learner(lab, duties)
         assert waited.returncode == 0, waited
         assert f"stored data of kind {kind} failed its integrity check" in waited.stdout
-        assert typed(lab, "check").returncode == UNSOLVED
-        solved = typed(lab, f"{task.solution}check")
+        assert run_as_learner(lab, "check").returncode == UNSOLVED
+        solved = run_as_learner(lab, f"{task.solution}check")
         assert solved.returncode == SOLVED, solved
         assert (place.layout.task / "found").read_text().split() == [kind]
 
 
-def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
-    """Words, exit codes, the result and what is left behind. This task needs no cluster."""
+def test_exercise_shell_gives_hints_and_a_result_and_cleans_up_on_exit(place: Place) -> None:
     task, group, student = TASKS[0], Class(), place.root / "student.key"
     student.write_text(f"{group.add('alice')}\n")
     words = ["check || echo $?", "hint", "hint", task.solution, "check", "sleep 1000 &"]
     words += ["trap '' TERM", "sleep 1000 &"]  # a job that stayed would keep the output open
     command = place.command("task", task.name, "--student", str(student))
-    done = worked(command, "\n".join(words))
+    done = run_task(command, "\n".join(words))
     assert done.returncode == SOLVED, done
     assert (
         "Not solved yet:\n- `found` does not contain the password from a container's" in done.stdout
@@ -153,32 +156,35 @@ def test_learner_works_in_a_shell_until_it_is_solved(place: Place) -> None:
 
 @pytest.mark.parametrize("name", leak_answers.REPAIRS)
 @pytest.mark.usefixtures("signals")
-def test_leak_is_closed_by_the_usual_repairs_and_not_by_their_lazy_forms(place, name) -> None:
+def test_leak_exercise_accepts_correct_fixes_and_rejects_incomplete_fixes(place, name) -> None:
     with lab_up(place.layout, Narrator(), choose_storage("sqlite", REPOSITORY), ()) as lab:
         desk.set_up(lab, task_named(name), student=None)
         facts, misjudged = Memory.load(lab.layout).facts, []
         for repair, expected in leak_answers.REPAIRS[name]:
             leak.restore(lab.layout, facts, "shop/")
-            assert typed(lab, repair).returncode == 0, repair
-            said = "; ".join(import_module(facts["module"]).LEAK.publish(lab, facts).faults)
-            if expected not in said or (said and not expected):
-                misjudged.append((repair, said))
+            assert run_as_learner(lab, repair).returncode == 0, repair
+            output = "; ".join(import_module(facts["module"]).LEAK.publish(lab, facts).faults)
+            if expected not in output or (output and not expected):
+                misjudged.append((repair, output))
     assert misjudged == []
 
 
-def test_steps_are_called_correct_also_if_the_learner_revokes_first(place: Place) -> None:
-    """Hints follow the learner without a check, and no check here counts as failed."""
+def test_exercise_accepts_steps_that_are_done_out_of_order(place: Place) -> None:
+    """Hints track progress without `check`, and no correct step counts as a failure."""
+    steal = leak_answers.steal_key("ci-log")
     steps = {
-        f"{leak_answers.steal('ci-log')}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
+        f"{steal}; hint": "For step 3 of 5, close the leak: Hint 3 of 5:",
         f"{leak.REVOKE}; check": "Correct: step 5 of 5, revoke what has leaked. Next is step 3",
         f"{leak_answers.QUIET_PIPELINE}; check": "Correct: step 3 of 5, close the leak. Next is",
         "grep -o '.failed_checks.: [0-9]*' $LAB/private/task.json": '"failed_checks": 0',
         leak.RENEW.strip(): "Deployed.",
     }
-    done = worked(place.command("task", "ci-log"), "".join(f"{one}; echo ===\n" for one in steps))
+    done = run_task(
+        place.command("task", "ci-log"), "".join(f"{step}; echo ===\n" for step in steps)
+    )
     assert done.returncode == SOLVED, done
-    for expected, said in zip(steps.values(), done.stdout.split("==="), strict=False):
-        assert expected in " ".join(said.split())
+    for expected, output in zip(steps.values(), done.stdout.split("==="), strict=False):
+        assert expected in " ".join(output.split())
     assert "the revoked key can be read in `public/ci.log`" in done.stdout
     assert "`check` names each file that shows a key" in " ".join(done.stdout.split())
     assert "Hint 1" not in done.stdout
@@ -187,49 +193,49 @@ def test_steps_are_called_correct_also_if_the_learner_revokes_first(place: Place
 
 def test_hints_skip_the_steps_that_are_done(place: Place) -> None:
     script = f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}hint"
-    before, after = worked(place.command("task", TASKS[0].name), script).stdout.split("===")
+    before, after = run_task(place.command("task", TASKS[0].name), script).stdout.split("===")
     assert "Hint 2" in before
     assert "Hint 3" not in before
     assert after.startswith("\nNo step needs a hint")
 
 
-def test_key_that_works_is_one_problem(place: Place) -> None:
-    said = worked(place.command("task", "in-the-log"), "").stdout
-    assert " ".join(said.split()).count("still accepts") == 1, said
+def test_check_reports_an_unrevoked_key_only_once(place: Place) -> None:
+    output = run_task(place.command("task", "in-the-log"), "").stdout
+    assert " ".join(output.split()).count("still accepts") == 1, output
 
 
-def test_leaving_without_a_solution_is_told_by_the_exit_code(place: Place) -> None:
-    done = worked(place.command("task", TASKS[0].name), "check")
+def test_leaving_an_unsolved_exercise_exits_with_1(place: Place) -> None:
+    done = run_task(place.command("task", TASKS[0].name), "check")
     assert done.returncode == UNSOLVED, done
     assert "Not solved yet:" in done.stdout
 
 
 @pytest.mark.parametrize(("more", "code"), [("", SOLVED), ("echo guess >> found", UNSOLVED)])
-def test_script_is_judged_at_its_end(place: Place, more: str, code: int) -> None:
-    done = worked(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")
+def test_scripted_exercise_is_graded_on_its_final_state(place: Place, more: str, code: int) -> None:
+    done = run_task(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")
     assert done.returncode == code, done
-    told = "wrong lines in `found` (not one of the three passwords): 1"
-    assert (told in done.stdout) is (code == UNSOLVED)
+    message = "wrong lines in `found` (not one of the three passwords): 1"
+    assert (message in done.stdout) is (code == UNSOLVED)
 
 
 def test_task_without_its_scanner_says_how_to_install_it(place: Place) -> None:
     start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
     start += "runpy.run_module('strongroom', run_name='__main__')"
     words = place.command("task", "kubernetes-manifest")[2:]
-    done = worked([sys.executable, "-c", start, "lab", *words], "")
+    done = run_task([sys.executable, "-c", start, "lab", *words], "")
     assert done.returncode == UNUSABLE, done
     assert "pip install 'detect-secrets" in done.stderr
     assert place.left_behind() == []
 
 
-def test_third_party_without_words_tells_its_usage(place: Place) -> None:
-    done = worked(place.command("task", TASKS[0].name), "third-party")
+def test_third_party_command_without_arguments_prints_its_usage(place: Place) -> None:
+    done = run_task(place.command("task", TASKS[0].name), "third-party")
     assert done.stderr.startswith("usage: third-party issue FILE")
 
 
 @pytest.mark.needs_root
-def test_new_cluster_is_not_the_one_that_was_lost(place: Place) -> None:
-    """It has secrets of the same names, and no nodes that could be missing something."""
+def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: Place) -> None:
+    """The new cluster could fool the check: it has the same secret names, and no failing nodes."""
     script = """
         strongroom init --engine etcd --admin-socket $LAB/m1/admin.sock --unlock-key-file new.key
         for secret in red-password blue-password twitter-credential
@@ -237,17 +243,17 @@ def test_new_cluster_is_not_the_one_that_was_lost(place: Place) -> None:
             echo anything | strongroom secret create $secret
         done
     """
-    done = worked(place.command("task", "restore"), script)
+    done = run_task(place.command("task", "restore"), script)
     assert "secret twitter-credential created" in done.stdout, done
     assert done.returncode == UNSOLVED, done
     assert "- this is not the cluster that was lost" in done.stdout
 
 
-def test_words_need_a_task_that_is_up_and_a_name_that_exists(place: Place) -> None:
+def test_lab_task_refuses_a_missing_unknown_or_stopped_exercise(place: Place) -> None:
     down = finished(place.command("task", "--check"))
-    stranger = finished(place.command("task", "nonsense"))
+    unknown = finished(place.command("task", "nonsense"))
     nameless = finished(place.command("task"))
-    assert {one.returncode for one in (down, stranger, nameless)} == {UNUSABLE}
+    assert {result.returncode for result in (down, unknown, nameless)} == {UNUSABLE}
     assert "no exercise is running; start one with `strongroom lab task NAME`" in down.stderr
-    assert f"there is no exercise 'nonsense'; there are {TASKS[0].name}, " in stranger.stderr
+    assert f"there is no exercise 'nonsense'; there are {TASKS[0].name}, " in unknown.stderr
     assert "name an exercise; `strongroom lab task --list` lists them" in nameless.stderr

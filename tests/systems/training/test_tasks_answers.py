@@ -1,4 +1,4 @@
-"""Every task refuses lazy and wrong answers, in each variant, and also after a minute."""
+"""Every variant of each lab exercise rejects wrong answers, even after running for a minute."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -8,16 +8,16 @@ import pytest
 
 from strongroom.lab.tasks.registry import TASKS, task_named
 from tests.harness.training.lab_place import Place, lab_place
-from tests.systems.training.task_answers import SOLUTION, SOLVED, WALKS, Walk, take
+from tests.systems.training.task_answers import SOLUTION, SOLVED, WALKS, Walk, run_walk
 
-CHEAP = [one for one in WALKS if not task_named(one.task).managers and not one.name]
-COPIES = [one for one in WALKS if one.task in {"move-it", "too-much"} and not one.name]
+CHEAP = [walk for walk in WALKS if not task_named(walk.task).managers and not walk.name]
+COPIES = [walk for walk in WALKS if walk.task in {"move-it", "too-much"} and not walk.name]
 WAIT_S = 60
 AT_ONCE = 8
 
 
-def test_every_task_has_a_wrong_answer_and_its_solution() -> None:
-    answers = [(one.task, *answer) for one in WALKS for answer in one.answers]
+def test_sample_answers_include_a_wrong_and_a_right_answer_per_exercise() -> None:
+    answers = [(walk.task, *answer) for walk in WALKS for answer in walk.answers]
     names = {task.name for task in TASKS}
     assert {task for task, _, verdict in answers if verdict != SOLVED} == names
     assert {task for task, typed, _ in answers if typed == SOLUTION} == names
@@ -25,12 +25,12 @@ def test_every_task_has_a_wrong_answer_and_its_solution() -> None:
 
 @pytest.mark.parametrize(
     "walk",
-    [*CHEAP, *(pytest.param(one, marks=pytest.mark.needs_root) for one in COPIES)],
-    ids=lambda one: one.task,
+    [*CHEAP, *(pytest.param(walk, marks=pytest.mark.needs_root) for walk in COPIES)],
+    ids=lambda walk: walk.task,
 )
-def test_wrong_answers_are_refused(walk: Walk) -> None:
+def test_exercise_rejects_wrong_answers(walk: Walk) -> None:
     with lab_place() as place:
-        assert take(place, walk, 0, "sqlite") == []
+        assert run_walk(place, walk, 0, "sqlite") == []
 
 
 def list_engines(walk: Walk) -> tuple[str, ...]:
@@ -39,14 +39,14 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
 
 
 @pytest.mark.needs_root
-def test_every_walk_in_every_variant_after_a_minute() -> None:
-    """One test, so that the waits overlap."""
+def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
+    """All cases run in parallel within one test, so that their one-minute waits overlap."""
     free: Queue[Place] = Queue()
 
     def run(walk: Walk, variant: int, engine: str) -> list[str]:
         place = free.get()
         try:
-            return take(place, walk, variant, engine, wait_s=WAIT_S)
+            return run_walk(place, walk, variant, engine, wait_s=WAIT_S)
         finally:
             free.put(place)
 
@@ -64,5 +64,5 @@ def test_every_walk_in_every_variant_after_a_minute() -> None:
             for variant in range(walk.variants)
             for engine in list_engines(walk)
         ]
-        faults = [fault for one in runs for fault in one.result()]
+        faults = [fault for walk in runs for fault in walk.result()]
     assert not faults, "\n\n".join(faults)

@@ -1,4 +1,4 @@
-"""An exercise at a terminal: how it ends, and how the learner gets to the next one."""
+"""When an exercise ends, it restores the terminal and says how to start the next exercise."""
 
 import os
 import re
@@ -42,22 +42,22 @@ def enter(terminal: Terminal, line: str, prompt: str) -> str:
     return terminal.read_until(prompt)
 
 
-def start(place: Place, name: str) -> str:
+def build_start_command(place: Place, name: str) -> str:
     return shlex.join(place.command("task", name, "--no-page"))
 
 
 def test_solved_exercise_ends_with_the_commands_that_start_the_next(place, terminal) -> None:
-    enter(terminal, start(place, FIRST.name), INSIDE)
+    enter(terminal, build_start_command(place, FIRST.name), INSIDE)
     (place.root / "solution").write_text(FIRST.solution)
     *_, verdict, advice = enter(terminal, f"bash {place.root}/solution; check", INSIDE).splitlines()
     assert verdict.startswith("Solved. Type `exit`")
     assert f"`strongroom lab task {SECOND.name}`" in advice
     assert "Type `exit`" not in enter(terminal, "check | cat", INSIDE)
 
-    for early in (start(place, SECOND.name), shlex.join(place.command("reset"))):
+    for early in (build_start_command(place, SECOND.name), shlex.join(place.command("reset"))):
         assert re.findall("`.*?`", enter(terminal, early, INSIDE)) == ["`exit`"]
     enter(terminal, "exit", OUTSIDE)
-    assert SECOND.title in enter(terminal, start(place, SECOND.name), INSIDE)
+    assert SECOND.title in enter(terminal, build_start_command(place, SECOND.name), INSIDE)
     enter(terminal, "exit", OUTSIDE)
     assert place.left_behind() == []
 
@@ -71,7 +71,7 @@ def test_terminal_is_restored_after_a_kill(place, terminal, victim: str, job: st
         return enter(terminal, "stty -g", OUTSIDE).split()[-1]
 
     before = read_settings()
-    enter(terminal, start(place, FIRST.name), INSIDE)
+    enter(terminal, build_start_command(place, FIRST.name), INSIDE)
     shell, lab = map(int, enter(terminal, "echo $$ $PPID", INSIDE).split()[-2:])
     if job:
         enter(terminal, job, "42\n")

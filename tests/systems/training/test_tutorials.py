@@ -1,4 +1,4 @@
-"""Each scenario of the lab runs, and its section of the manual tells what is to be seen."""
+"""Each lab scenario runs, and prints the output that its tutorial shows."""
 
 import re
 import shlex
@@ -14,8 +14,10 @@ from tests.harness.documentation.pages import section
 from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
 
 SHOWN_PORT = 17_440
-"""The pages show the lab at its default place."""
-OTHERS = [pytest.param(one, id=one.name) for one in SCENARIOS if one is not TOUR]
+"""The lab's default port, which the tutorials show."""
+OTHERS = [
+    pytest.param(scenario, id=scenario.name) for scenario in SCENARIOS if scenario is not TOUR
+]
 
 
 @pytest.fixture
@@ -24,24 +26,24 @@ def place() -> Iterator[Place]:
         yield made
 
 
-def blocks(page: str, kind: str) -> list[str]:
-    """Return the fenced blocks of a kind, of a page or a section."""
+def list_blocks(page: str, kind: str) -> list[str]:
+    """Return the code blocks with the language `kind` from a page or section of the manual."""
     text = section(REPOSITORY, page)
     return re.findall(rf"```{kind}\n(.*?)```", text, re.DOTALL)
 
 
-def typed(page: str) -> list[tuple[str, str]]:
-    """Return each command that a page has its reader type, and what it says will appear."""
+def list_commands(page: str) -> list[tuple[str, str]]:
+    """Return (command, expected output) for each command in a page's console blocks."""
     commands = []
-    for block in blocks(page, "console"):
+    for block in list_blocks(page, "console"):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
             command, _, output = part.partition("\n")
             commands.append((command, output))
     return commands
 
 
-def plain(text: str, place: Place | None = None) -> str:
-    """Return a line without what differs between two runs: places, numbers, times, spaces."""
+def normalise_line(text: str, place: Place | None = None) -> str:
+    """Normalise the paths, numbers, times and spaces that differ between runs."""
     if place is not None:
         text = text.replace(str(place.layout.runtime), "/run/strongroom-lab")
         text = text.replace(str(place.layout.state), ".lab")
@@ -52,25 +54,25 @@ def plain(text: str, place: Place | None = None) -> str:
     return " ".join(text.split())
 
 
-def missing_line(excerpts: list[str], output: list[str]) -> str:
-    """Return the first line of the excerpts that is not in the output where it should be."""
+def find_missing_line(excerpts: list[str], output: list[str]) -> str:
+    """Return the first line of the excerpts that is missing from the output or out of order."""
     rest = iter(output)
     for excerpt in excerpts:
         for line in excerpt.splitlines():
-            wanted = plain(line)
+            wanted = normalise_line(line)
             if wanted != "..." and not any(wanted == seen for seen in rest):
                 return line
     return ""
 
 
-def in_place(command: str, place: Place) -> str:
-    """Return a command of a page so that it means this test's lab."""
+def adapt_command(command: str, place: Place) -> str:
+    """Rewrite a tutorial's command to use this test's lab directory and ports."""
     lab = shlex.join(place.command())
     return command.replace("strongroom lab ", f"{lab} ")
 
 
 def run_typed(command: str, place: Place) -> str:
-    script = f". {place.layout.state}/env; {in_place(command, place)}"
+    script = f". {place.layout.state}/env; {adapt_command(command, place)}"
     done = subprocess.run(
         ["sh", "-c", script],
         capture_output=True,
@@ -84,12 +86,11 @@ def run_typed(command: str, place: Place) -> str:
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("scenario", OTHERS)
-def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) -> None:
-    """All observations hold, each quoted line appears in its order, each command does as quoted."""
+def test_scenario_output_matches_its_tutorial(place: Place, scenario: Scenario) -> None:
     page = scenario.tutorial
-    (start, _), *others = typed(page)
+    (start, _), *others = list_commands(page)
     assert start == f"strongroom lab --scenario {scenario.name}"
-    words = [*shlex.split(in_place(start, place)), "--auto", "--stay-up"]
+    words = [*shlex.split(adapt_command(start, place)), "--auto", "--stay-up"]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as lab:
         assert lab.stdout is not None
         output = []
@@ -97,24 +98,29 @@ def test_scenario_shows_what_its_page_tells(place: Place, scenario: Scenario) ->
             output.append(line)
             if "stays up until" in line:
                 break
-        told = [run_typed(command, place) for command, _ in others]
+        results = [run_typed(command, place) for command, _ in others]
         lab.send_signal(signal.SIGTERM)
         lab.stdout.read()
         assert lab.wait(PATIENCE_S) == 0, "".join(output)
-    assert told == [expected for _, expected in others]
-    assert missing_line(blocks(page, "text"), [plain(line, place) for line in output]) == ""
+    assert results == [expected for _, expected in others]
+    assert (
+        find_missing_line(
+            list_blocks(page, "text"), [normalise_line(line, place) for line in output]
+        )
+        == ""
+    )
     assert "NOT SHOWN" not in "".join(output)
     assert not re.findall(r"every s:|login not checked| --key-file", "".join(output))
     assert place.left_behind() == []
-    assert {one.name for one in place.layout.state.iterdir()} == {"logs", MARKER}
+    assert {path.name for path in place.layout.state.iterdir()} == {"logs", MARKER}
 
 
-def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
-    told = (REPOSITORY / "docs" / "tutorial" / "scenarios.md").read_text()
+def test_every_scenario_has_a_tutorial_linked_from_the_index() -> None:
+    index = (REPOSITORY / "docs" / "tutorial" / "scenarios.md").read_text()
     for scenario in set(SCENARIOS) - {TOUR}:
         assert section(REPOSITORY, scenario.tutorial), scenario.name
         link = scenario.tutorial.removeprefix("docs/tutorial/scenarios.md").replace("docs/", "../")
-        assert f"({link})" in told, scenario.name
+        assert f"({link})" in index, scenario.name
 
 
 @pytest.mark.parametrize(
@@ -126,6 +132,6 @@ def test_every_scenario_has_a_page_and_every_page_a_scenario() -> None:
         ("b", ""),
     ],
 )
-def test_line_that_a_page_makes_up_is_found(excerpt: str, missing: str) -> None:
+def test_tutorial_checker_finds_a_missing_or_misordered_line(excerpt: str, missing: str) -> None:
     output = ["a 7 ms", "b", "x 200", "c 815"]
-    assert missing_line([excerpt], [plain(line) for line in output]) == missing
+    assert find_missing_line([excerpt], [normalise_line(line) for line in output]) == missing

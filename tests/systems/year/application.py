@@ -1,4 +1,4 @@
-"""The judge of the year: a program under install.md's unit, and what it has logged."""
+"""Runs a sample application under systemd, and checks its log for failed logins and reads."""
 
 import re
 import time
@@ -20,13 +20,13 @@ class Attempt(NamedTuple):
     """The role that the password belongs to, or the error."""
 
     def is_excused_by(self, down_s, up_s):
-        """Return whether it met an outage of its agent or its network. A refusal always counts."""
+        """Return whether an outage explains this failure. A refused password is never excused."""
         is_cut_off = re.search("timeout expired|Network is unreachable", self.result)
         return self.end_s > down_s and self.start_s < up_s and (self.kind == "get" or is_cut_off)
 
 
 class Application:
-    """application.sh on one machine; with `restarted`, it has the password in its environment."""
+    """Runs application.sh on a machine. With `restarted`, the password is in its environment."""
 
     def __init__(self, machine, *, restarted=False):
         self.machine, self._restarted = machine, restarted
@@ -43,8 +43,8 @@ class Application:
         machine.ok("sudo install -m 666 /dev/null /var/log/application")
         machine.ok("sudo systemctl enable --now web")
 
-    def wait_for(self, old_roles=()):
-        """Wait until a new attempt of each kind has succeeded, with none of these roles."""
+    def wait_for_success(self, old_roles=()):
+        """Wait until new attempts of each kind succeed with a database role outside `old_roles`."""
         now_s = time.time()
 
         def has_succeeded():
@@ -57,11 +57,11 @@ class Application:
         )
 
     def judge_from_recovery(self):
-        self.wait_for()
+        self.wait_for_success()
         self._since_s = time.time()
 
-    def judge(self):
-        """Check the attempts since the last call, and return their number."""
+    def check_attempts(self):
+        """Assert that no attempt failed unexpectedly since the last call; return their number."""
         attempts = self._read(self._since_s)
         outages = {"get": self._read_agent_outage(), "login": self.machine.moved_s}
         failures = [

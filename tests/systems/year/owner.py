@@ -1,4 +1,4 @@
-"""The owner of one installation: their machines, their database, and what they type."""
+"""Simulates the administrator of an installation, with its machines and a PostgreSQL database."""
 # ruff: noqa: T201  # the story shows its progress
 
 import json
@@ -38,13 +38,13 @@ class Owner:
         self._stack = stack
         self._site = stack.enter_context(bootable_site())
         self.days_ago = days_ago
-        """The story ends today, because libfaketime cannot move the clock of etcd."""
+        """How far the clocks are set back. It ends at 0, as libfaketime cannot affect etcd."""
         self.packages = self._site.home / "packages"
         self.machines, self.applications = {}, []
         self.unlock_key = ""
-        """In their password manager. Earlier releases do not show it, but write a file."""
+        """The key that `setup` printed; empty for earlier releases, which write it to a file."""
         self.typed = []
-        """The commands that the present event has needed."""
+        """The commands that the administrator has run to handle the current event."""
         packages.download_newest(self.packages)
         with network_of(self._site.add("database", DATABASE).holder.pid):
             server = postgresql(listen_addresses=DATABASE, log_statement="none")
@@ -57,7 +57,7 @@ class Owner:
 
     @property
     def desk(self):
-        """The machine at which they manage the cluster."""
+        """The machine from which the administrator manages the cluster."""
         return self.machines.get("m1") or self.machines["new"]
 
     def add_machine(self, name, address, commit=None):
@@ -97,7 +97,7 @@ class Owner:
         return output
 
     def find_advice(self, machine, command, pattern):
-        """Repeat a command that only looks, until it prints the pattern; return the group."""
+        """Repeat a read-only command until its output matches `pattern`; return the first group."""
 
         def search():
             return re.search(pattern, machine.run(f"{command} 2>&1").stdout.decode())
@@ -140,7 +140,7 @@ class Owner:
         self._wait_for_only_role()
         self.desk.ok(f"strongroom service create web {SECRETS} --constraint node.name==m1")
         self.applications.append(Application(self.desk))
-        self.applications[0].wait_for()
+        self.applications[0].wait_for_success()
 
     def judge_from_recovery(self, *machines):
         for application in self.applications:
@@ -148,17 +148,17 @@ class Owner:
                 application.judge_from_recovery()
 
     def live_through(self, event):
-        """Let an event happen; then a rotation must reach the applications, which are judged."""
+        """Run `event`, rotate the password, and check that the applications kept working."""
         print(f"== {event.__name__}")
         start_s, self.typed = time.monotonic(), []
         event(self)
-        wait_until(self._is_settled, "every node is ready")
+        wait_until(self._are_nodes_ready, "every node is ready")
         before = self._list_roles()
         print(self.desk.ok("strongroom secret rotate db-password --generate 2>&1"))
         assert before - self._list_roles(), "the old password is revoked"
         for application in self.applications:
-            application.wait_for(old_roles=before)
-        attempts = sum(application.judge() for application in self.applications)
+            application.wait_for_success(old_roles=before)
+        attempts = sum(application.check_attempts() for application in self.applications)
         seconds = time.monotonic() - start_s
         print(
             f"== {event.__name__}: {len(self.typed)} commands, {attempts} attempts, {seconds:.0f} s"
@@ -170,7 +170,7 @@ class Owner:
             print(f"-- {machine.name}\n{machine.run(logs).stdout.decode()}")
         print(self.desk.run("strongroom status 2>&1").stdout.decode())
 
-    def _is_settled(self):
+    def _are_nodes_ready(self):
         nodes = json.loads(self.desk.run("strongroom node ls --format json").stdout or "[]")
         return nodes and all(node["state"] == "ready" for node in nodes)
 

@@ -1,7 +1,7 @@
-"""What the README's installation needs on a machine without a network: a clone, and packages.
+"""Provides a clone and Python packages, so that the README's installation works offline.
 
-pip picks and downloads the packages here, as it would for a user; the machine's pip finds them by
-its configuration. So the commands are typed unchanged.
+The packages are downloaded on the host. The test machine's pip.conf points to them, so the README's
+commands run unchanged.
 """
 
 import re
@@ -21,7 +21,7 @@ def git(*words):
 
 
 def download_newest(directory, python=None):
-    """Download for the system's Python, or for another one that has its own pip."""
+    """Download the newest allowed dependencies for `python`, by default the system's Python."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     _download(directory, wanted, python)
@@ -47,7 +47,7 @@ def offer_packages(machine, directory):
 
 
 def check_out(machine, commit=None):
-    """Make ~/clone a commit, or the files of this checkout."""
+    """Fill the machine's ~/clone with the files of `commit`, by default those of this checkout."""
     clone = machine.home / "clone"
     shutil.rmtree(clone, ignore_errors=True)
     clone.mkdir()

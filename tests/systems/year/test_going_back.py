@@ -1,4 +1,4 @@
-"""An installation is upgraded and goes back, as the manual says, while its application logs in."""
+"""An installation is upgraded and then downgraded, while its application keeps logging in."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def the_way_back(owner):
     assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
 
 
-def test_going_back_costs_no_login_and_keeps_the_rotations_since_the_upgrade():
+def test_downgrade_fails_no_login_and_keeps_rotations_since_the_upgrade():
     with new_owner() as owner:
         owner.type(owner.add_machine("m1", "10.0.0.1", packages.RELEASES[EARLIER]), SETUP)
         owner.deploy()

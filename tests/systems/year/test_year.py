@@ -1,4 +1,4 @@
-"""One installation, from the README's commands through the events of a year.
+"""An installation survives a year's upgrades, restarts, address changes and restores.
 
 After an event, the owner types only what the product printed, or the page that it named. Planned
 work follows the manual. `EVENTS="a_new_address" make part-year` runs some events alone.
@@ -41,7 +41,7 @@ def a_second_node(owner):
     owner.type(n1, join)
     owner.desk.ok(f"strongroom service create worker {SECRETS} --constraint node.name==n1")
     owner.applications.append(Application(n1, restarted=True))
-    owner.applications[-1].wait_for()
+    owner.applications[-1].wait_for_success()
 
 
 def a_restart_of_the_manager(owner):
@@ -54,7 +54,7 @@ def a_restart_of_the_agents(owner):
 
 
 def a_rotation_by_hook(owner):
-    """Every event ends with one, so here two follow each other at once."""
+    """Rotate the password. Every event is followed by a rotation, so this tests two in a row."""
     owner.type(owner.desk, commands_of("hooks#use-a-hook")[2])
 
 
@@ -76,7 +76,7 @@ def a_new_host_name(owner):
 
 
 def a_late_clock(owner):
-    """Without a battery, the machines boot with the date on which they were switched off."""
+    """Reboot the machines with an outdated clock, as without a battery, and then correct it."""
     machines = owner.machines.values()
     for machine in machines:
         machine.reboot()
@@ -185,7 +185,7 @@ def a_restore_onto_a_new_machine(owner):
 
 
 def follow_the_manager(owner):
-    """Tell the second node, which has no DNS to ask, where a manager is now."""
+    """Give the second node the manager's new address, because there is no DNS."""
     if n1 := owner.machines.get("n1"):
         advice = owner.find_advice(n1, AGENT_STATUS, r"`(sudo .*?)`.*--update-address`\)")
         owner.type(n1, advice.replace("HOST", owner.desk.address))
@@ -211,7 +211,7 @@ YEAR = {
 }
 
 
-def test_an_installation_survives_its_first_year():
+def test_installation_survives_a_year_of_upgrades_outages_and_restores():
     names = {event.__name__: event for event in YEAR}
     chosen = os.environ.get("EVENTS", "").split() or names
     assert set(chosen) <= set(names), f"the events are: {' '.join(names)}"
@@ -226,7 +226,7 @@ def test_an_installation_survives_its_first_year():
 
 
 def test_an_installation_of_0_7_0_is_upgraded():
-    """The year begins with 0.4.0, whose units and store format an upgrade must also replace."""
+    """The year-long test upgrades only from 0.4.0, which has older units and an older format."""
 
     def an_upgrade_from_0_7_0(owner):
         an_upgrade(owner, "0.7.0")
@@ -237,8 +237,8 @@ def test_an_installation_of_0_7_0_is_upgraded():
         owner.live_through(an_upgrade_from_0_7_0)
 
 
-def test_a_restore_that_no_node_survived_ends_with_a_password_that_works():
-    """In the year, the second node reports the rotations that came after the backup."""
+def test_restore_after_losing_all_nodes_ends_with_a_working_password():
+    """Unlike in the year-long test, no surviving node can report the rotations since the backup."""
 
     def a_backup(owner):
         owner.desk.ok("strongroom backup create last.backup")

@@ -1,4 +1,4 @@
-"""Reads its token once, and admits the requests that have it."""
+"""A WSGI application that reads a token at startup, and accepts only requests with that token."""
 
 from pathlib import Path
 
