@@ -1,4 +1,4 @@
-"""An API over SQLite."""
+"""Fixtures that provide a manager's API on a SQLite store."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,5 +1,5 @@
-"""The API as the manager builds it, over a real store, asked in this process: TLS alone is left
-out, by putting the caller where TLS would."""
+"""Runs a manager's API in the test's process, on a real store. There is no TLS: the caller's
+identity is put directly into the ASGI scope."""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -28,7 +28,7 @@ BODY_LIMIT = 4_096
 
 @dataclass(frozen=True)
 class Answer:
-    """What came back."""
+    """The status, headers and body of an HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -44,8 +44,8 @@ class Answer:
 
 
 @dataclass
-class Asked:
-    """One exchange with an ASGI application."""
+class AsgiExchange:
+    """Feeds one request body to an ASGI application and records the messages that it sends."""
 
     pieces: list[bytes]
     sent: list[Message] = field(default_factory=list)
@@ -59,7 +59,7 @@ class Asked:
     async def send(self, message: Message) -> None:
         self.sent.append(message)
 
-    def answer(self) -> Answer:
+    def build_response(self) -> Answer:
         headers = {name.decode(): value.decode() for name, value in self.sent[0]["headers"]}
         content = b"".join(message.get("body", b"") for message in self.sent[1:])
         return Answer(self.sent[0]["status"], headers, content)
@@ -75,7 +75,7 @@ async def ask(
     headers: Mapping[str, str] | None = None,
     address: str = "10.0.0.1",
 ) -> Answer:
-    """Send one request and return the answer; a body in pieces declares no length."""
+    """Send one request to an ASGI application. A body that is a list is sent in chunks."""
     sent = {name.lower().encode(): value.encode() for name, value in (headers or {}).items()}
     if isinstance(body, bytes):
         sent[b"content-length"] = str(len(body)).encode()
@@ -84,7 +84,7 @@ async def ask(
     path, _, query = target.partition("?")
     scope = {
         "type": "http",
-        # An answer of many lines looks for no end of the connection, which comes at once here.
+        # With ASGI 2.4, a streamed response ignores the disconnect, which comes at once here.
         "asgi": {"version": "3.0", "spec_version": "2.4"},
         "method": method,
         "path": path,
@@ -98,16 +98,16 @@ async def ask(
         "http_version": "1.1",
         "state": {"strongroom.caller": caller},
     }
-    asked = Asked([body] if isinstance(body, bytes) else list(body))
-    await app(scope, asked.receive, asked.send)
-    answer = asked.answer()
+    exchange = AsgiExchange([body] if isinstance(body, bytes) else list(body))
+    await app(scope, exchange.receive, exchange.send)
+    response = exchange.build_response()
     if operation_of(scope.get("route")) is not None and method != "HEAD":
-        validate_response(method, target, answer.status, answer.content)
-    return answer
+        validate_response(method, target, response.status, response.content)
+    return response
 
 
 class ApiLab:
-    """Both listeners' applications, and callers for them."""
+    """A manager's main API and join API, with methods that send requests to them."""
 
     def __init__(self, stores: StoreLab, store: SealedStore) -> None:
         self.control = ControlLab(stores, store)
@@ -118,10 +118,10 @@ class ApiLab:
             store, TRUST_DOMAIN, "m1", stores.clock, stores.entropy, admits_managers=False
         )
         applications = applications_of(self.cases, health=lambda: self.ready)
-        self.api = self._limited(applications.create_api())
-        self.join_api = self._limited(applications.create_join_api())
+        self.api = self._add_middleware(applications.create_api())
+        self.join_api = self._add_middleware(applications.create_join_api())
 
-    def _limited(self, app: ASGIApp) -> ASGIApp:
+    def _add_middleware(self, app: ASGIApp) -> ASGIApp:
         clock = self.control.clock
         limits = Limits(
             app, RateLimiter(PLENTY, clock), RateLimiter(PLENTY, clock), 64, lambda _: BODY_LIMIT,
@@ -130,7 +130,7 @@ class ApiLab:
         return RequestLog(limits, clock, self.control.entropy, self.metrics, "api")
 
     async def initialise(self) -> None:
-        """Write authorities, a manager and one operator of each kind that tests need."""
+        """Store the certificate authorities, a manager, the admin `ada` and the auditor `aud`."""
         await self.control.initialise()
         for name, role in (("ada", OperatorRole.ADMIN), ("aud", OperatorRole.AUDITOR)):
             await self.control.write(
@@ -147,21 +147,21 @@ class ApiLab:
         headers: Mapping[str, str] | None = None,
         address: str = "10.0.0.1",
     ) -> Answer:
-        """Ask as an operator; what is no bytes is sent as JSON."""
+        """Send a request as the operator `as_`. A body that is not bytes is sent as JSON."""
         caller = caller_of(Kind.OPERATOR, as_) if as_ else None
         return await ask(
             self.api,
             method,
             target,
-            _encoded(body),
+            _encode_body(body),
             caller=caller,
             headers=headers,
             address=address,
         )
 
     async def stranger(self, method: str, target: str, body: object = b"") -> Answer:
-        """Ask the listener for strangers."""
-        return await ask(self.join_api, method, target, _encoded(body))
+        """Send a request to the listener that needs no client certificate."""
+        return await ask(self.join_api, method, target, _encode_body(body))
 
     async def node(self, name: str) -> Caller:
         """Join a node and return it as a caller."""
@@ -173,9 +173,9 @@ class ApiLab:
 
 
 def caller_of(kind: Kind, subject: str, serial: int = 1) -> Caller:
-    """Return whom TLS would have authenticated."""
+    """Return the caller that TLS would derive from a client certificate."""
     return Caller(SpiffeId(TRUST_DOMAIN, kind, subject), serial, f"{kind}/{subject}", 9e9)
 
 
-def _encoded(body: object) -> bytes:
+def _encode_body(body: object) -> bytes:
     return body if isinstance(body, bytes) else json.dumps(body).encode()

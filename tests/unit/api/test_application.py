@@ -23,7 +23,7 @@ CANARY = "canary-51d0"
 LISTENERS = ("api", "join", "metrics", "admin")
 
 
-async def statuses(app: FastAPI) -> dict[str, int]:
+async def request_all_routes(app: FastAPI) -> dict[str, int]:
     """Return the status of a request to each route."""
     return {
         f"{method} {route.path}": (await ask(app, method, re.sub("{.*?}", "1", route.path))).status
@@ -44,7 +44,7 @@ def test_operations_use_fastapis_own_route_class(listener: str) -> None:
 async def test_denying_middleware_stops_every_route(listener: str) -> None:
     app = unconnected_applications()[listener]
     app.add_middleware(lambda _app: json_response({}, 403))
-    assert set((await statuses(app)).values()) == {403}
+    assert set((await request_all_routes(app)).values()) == {403}
 
 
 async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
@@ -55,11 +55,11 @@ async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
     assert (await lab.stranger("HEAD", "/healthz")).status == 200
 
 
-# --- what a function may take ---------------------------------------------------------------------
+# --- query parameters ----------------------------------------------------------------------------
 
 
-def telling(calls: list[dict[str, Any]]) -> FastAPI:
-    """Return an application that notes what its functions are called with."""
+def build_recording_app(calls: list[dict[str, Any]]) -> FastAPI:
+    """Return an application whose handler appends its arguments to `calls`."""
     router = Router()
 
     @router.get("/plain/{name}")
@@ -98,11 +98,11 @@ def telling(calls: list[dict[str, Any]]) -> FastAPI:
         ("keep=%2B3", {"keep": 3}),
     ],
 )
-async def test_parameters_come_as_fastapi_gives_them(
+async def test_query_parameters_are_decoded_to_their_declared_types(
     query: str, expected: dict[str, object]
 ) -> None:
     calls: list[dict[str, Any]] = []
-    app = telling(calls)
+    app = build_recording_app(calls)
     assert (await ask(app, "GET", f"/plain/db?{query}")).status == 200
     (first,) = calls
     assert {name: first[name] for name in expected} == expected
@@ -111,26 +111,26 @@ async def test_parameters_come_as_fastapi_gives_them(
 @pytest.mark.parametrize(
     "query", ["keep=x", "keep=", "keep=1.5", "wait_s=x", "wait_s=", "action=PAUSE", "keep=1&keep=y"]
 )
-async def test_what_is_not_plainly_valid_is_refused_by_fastapi(query: str) -> None:
+async def test_invalid_query_parameter_gets_400_that_names_it(query: str) -> None:
     calls: list[dict[str, Any]] = []
-    answer = await ask(telling(calls), "GET", f"/plain/db?{query}")
-    assert answer.status == 400
-    assert answer.body["code"] == "invalid_request"
+    response = await ask(build_recording_app(calls), "GET", f"/plain/db?{query}")
+    assert response.status == 400
+    assert response.body["code"] == "invalid_request"
     name = query.partition("=")[0]
-    assert answer.body["message"] == f"the request is not valid in its query parameter `{name}`"
+    assert response.body["message"] == f"the request is not valid in its query parameter `{name}`"
     assert calls == []
 
 
-async def test_a_required_parameter_is_required(lab: ApiLab) -> None:
-    answer = await lab.ask("POST", "/v1/secrets?nam=db", b"value")
-    assert answer.status == 400
-    assert answer.body["message"] == "the request is not valid in its query parameter `name`"
+async def test_missing_required_query_parameter_gets_400(lab: ApiLab) -> None:
+    response = await lab.ask("POST", "/v1/secrets?nam=db", b"value")
+    assert response.status == 400
+    assert response.body["message"] == "the request is not valid in its query parameter `name`"
 
 
-# --- how errors are answered ----------------------------------------------------------------------
+# --- errors in handlers --------------------------------------------------------------------------
 
 
-def failing(error: Exception) -> FastAPI:
+def build_failing_app(error: Exception) -> FastAPI:
     router = APIRouter()
 
     @router.get("/{anything}")
@@ -140,8 +140,8 @@ def failing(error: Exception) -> FastAPI:
     return application("test", router)
 
 
-async def test_unforeseen_failure_is_answered_and_raised() -> None:
-    app = failing(ValueError(CANARY))
+async def test_unexpected_exception_is_logged_without_its_text_and_reraised() -> None:
+    app = build_failing_app(ValueError(CANARY))
     with structlog.testing.capture_logs() as events, pytest.raises(ValueError, match=CANARY):
         await ask(app, "GET", f"/{CANARY}")
     assert CANARY not in repr(events)
@@ -152,13 +152,13 @@ async def test_unforeseen_failure_is_answered_and_raised() -> None:
     assert event["path"] == "/{anything}"
 
 
-async def test_who_hangs_up_is_no_error() -> None:
+async def test_client_disconnect_is_not_logged_as_an_error() -> None:
     with structlog.testing.capture_logs() as events:
-        assert (await ask(failing(ClientDisconnect()), "GET", "/x")).status == 400
+        assert (await ask(build_failing_app(ClientDisconnect()), "GET", "/x")).status == 400
     assert events == []
 
 
-async def test_a_cancelled_request_is_not_answered() -> None:
+async def test_cancellation_of_a_request_propagates() -> None:
     started = asyncio.Event()
     router = APIRouter()
 
@@ -168,9 +168,9 @@ async def test_a_cancelled_request_is_not_answered() -> None:
         await asyncio.Event().wait()
         return json_response({})
 
-    asking = asyncio.create_task(ask(application("test", router), "GET", "/waits"))
+    pending = asyncio.create_task(ask(application("test", router), "GET", "/waits"))
     async with asyncio.timeout(20):
         await started.wait()
-        asking.cancel()
+        pending.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await asking
+            await pending

@@ -1,4 +1,4 @@
-"""A body that is refused: the response names the field and its limit, and never the value."""
+"""The error for an invalid request body names the field and its limit, but never the value."""
 
 from typing import Annotated
 
@@ -20,7 +20,7 @@ class Draft(Body):
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "expected"),
     [
         (b'{"ttl_s": 0}', r"at \.ttl_s, which takes `float` > 0\.0"),
         (b'{"ttl_s": "s3cret"}', r"at \.ttl_s, which takes `float`"),
@@ -30,7 +30,7 @@ class Draft(Body):
         (b'{"s3cret": 1}', "has an unknown field; see Draft under `Bodies` in docs/reference/api"),
     ],
 )
-def test_refusal_names_field_and_limit(body: bytes, said: str) -> None:
-    with pytest.raises(InvalidRequest, match=said) as refused:
+def test_invalid_body_error_names_field_and_limit_but_not_value(body: bytes, expected: str) -> None:
+    with pytest.raises(InvalidRequest, match=expected) as refused:
         decode_body(body, Draft)
     assert "s3cret" not in refused.value.message

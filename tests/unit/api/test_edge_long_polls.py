@@ -1,4 +1,4 @@
-"""A request that waits gets no response that its caller may no longer have."""
+"""A long poll ends with an error if its caller loses permission while waiting."""
 
 import asyncio
 
@@ -12,7 +12,9 @@ from tests.unit.api.lab import ApiLab
 
 @pytest.mark.parametrize("awaited", ["rollout", "rotation"])
 @pytest.mark.parametrize(("ended", "status"), [("grant", 403), ("operator", 401)])
-async def test_a_wait_ends_with_the_right(lab: ApiLab, awaited, ended, status) -> None:
+async def test_long_poll_fails_when_its_grant_or_operator_is_removed(
+    lab: ApiLab, awaited, ended, status
+) -> None:
     control, red = lab.control, {"team": "red"}
     teams = Teams(control.requests)
     ann = OperatorRecord(id="ann", role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))

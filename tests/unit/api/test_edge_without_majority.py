@@ -1,4 +1,4 @@
-"""What operators get from a manager that is cut off."""
+"""A manager that is cut off from the majority refuses operators' requests."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ ADMIN = Principal(None, "ada", Role.ADMIN)
 
 
 @pytest.mark.threat("T-182")
-async def test_operator_reads_no_record(lab: ApiLab) -> None:
+async def test_manager_without_majority_refuses_operator_reads(lab: ApiLab) -> None:
     await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
     lab.store.majority.record(is_lost=True)
     for path in ("secrets", "secrets/payroll", "secrets/absent", "nodes", "events?follow=true"):
@@ -37,7 +37,9 @@ async def test_operator_reads_no_record(lab: ApiLab) -> None:
 
 
 @pytest.mark.control("T-182", without="cluster/api/edge.py::Edge._refuse_operator")
-async def test_without_the_refusal_old_records_are_listed(lab: ApiLab, monkeypatch) -> None:
+async def test_stale_secrets_are_listed_if_the_majority_check_is_disabled(
+    lab: ApiLab, monkeypatch
+) -> None:
     await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
     lab.store.majority.record(is_lost=True)
     assert b"payroll" not in (await lab.ask("GET", "/v1/secrets")).content
@@ -45,7 +47,7 @@ async def test_without_the_refusal_old_records_are_listed(lab: ApiLab, monkeypat
     assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
 
 
-async def test_open_stream_and_long_poll_end(lab: ApiLab) -> None:
+async def test_losing_the_majority_ends_event_streams_and_long_polls(lab: ApiLab) -> None:
     async def poll() -> None:
         async with lab.cases.edge.waiting(ADMIN, 30.0):
             await asyncio.sleep(30)

@@ -1,4 +1,4 @@
-"""Errors as answers: every one is of the tree, and none repeats what was sent."""
+"""Errors become HTTP responses with a fixed code, and never echo the request's data."""
 
 import json
 
@@ -14,7 +14,7 @@ from tests.unit.api.lab import Answer, ApiLab, ask
 CANARY = "canary-8f3a"
 
 
-def failing(error: Exception) -> ASGIApp:
+def build_failing_app(error: Exception) -> ASGIApp:
     app = FastAPI()
     error_map.install(app)
 
@@ -25,10 +25,10 @@ def failing(error: Exception) -> ASGIApp:
     return app
 
 
-def error_of(answer: Answer) -> tuple[int, str, bool]:
-    assert set(answer.body) == {"code", "message", "retryable"}
-    assert answer.headers["cache-control"] == "no-store"
-    return answer.status, answer.body["code"], answer.body["retryable"]
+def parse_error(response: Answer) -> tuple[int, str, bool]:
+    assert set(response.body) == {"code", "message", "retryable"}
+    assert response.headers["cache-control"] == "no-store"
+    return response.status, response.body["code"], response.body["retryable"]
 
 
 @pytest.mark.parametrize(
@@ -44,18 +44,18 @@ def error_of(answer: Answer) -> tuple[int, str, bool]:
         (errors.OpenFailed(), (500, "open_failed", False)),
     ],
 )
-async def test_error_is_told_by_its_class(
+async def test_error_class_determines_status_code_and_retryable_flag(
     error: errors.ClusterError, expected: tuple[int, str, bool]
 ) -> None:
-    answer = await ask(failing(error), "GET", "/x")
-    assert error_of(answer) == expected
-    assert answer.body["message"] == error.message
+    response = await ask(build_failing_app(error), "GET", "/x")
+    assert parse_error(response) == expected
+    assert response.body["message"] == error.message
 
 
-async def test_unforeseen_failure_shows_neither_text_nor_trace() -> None:
-    app = failing(ValueError(CANARY))
+async def test_unexpected_exception_is_logged_without_its_text() -> None:
+    app = build_failing_app(ValueError(CANARY))
     with structlog.testing.capture_logs() as events, pytest.raises(ValueError, match=CANARY):
-        # Starlette raises it once more, for the server; by then the answer has been sent.
+        # Starlette raises the error again for the server, after it has sent the response.
         await ask(app, "GET", f"/{CANARY}")
     assert CANARY not in repr(events)
     (event,) = events
@@ -65,10 +65,10 @@ async def test_unforeseen_failure_shows_neither_text_nor_trace() -> None:
     assert event["path"] == "/{anything}"
 
 
-async def test_unknown_path_and_method_are_told_apart(lab: ApiLab) -> None:
-    assert error_of(await lab.ask("GET", f"/v1/{CANARY}"))[:2] == (404, "not_found")
+async def test_unknown_path_gets_404_and_unknown_method_405(lab: ApiLab) -> None:
+    assert parse_error(await lab.ask("GET", f"/v1/{CANARY}"))[:2] == (404, "not_found")
     refused = await lab.ask("PUT", "/v1/secrets")
-    assert error_of(refused)[:2] == (405, "method_not_allowed")
+    assert parse_error(refused)[:2] == (405, "method_not_allowed")
     assert refused.headers["allow"] == "GET, POST"
 
 
@@ -93,14 +93,14 @@ async def test_unknown_path_and_method_are_told_apart(lab: ApiLab) -> None:
         ("GET", f"/v1/rollouts/x?wait={CANARY}", b""),
     ],
 )
-async def test_no_error_repeats_what_was_sent(
+async def test_error_response_and_log_do_not_echo_the_request(
     lab: ApiLab, method: str, target: str, body: object
 ) -> None:
     with structlog.testing.capture_logs() as events:
-        answer = await lab.ask(method, target, body)
-    status, _, _ = error_of(answer)
+        response = await lab.ask(method, target, body)
+    status, _, _ = parse_error(response)
     assert 400 <= status < 500
-    assert CANARY not in (answer.content + repr(answer.headers).encode()).decode().lower()
+    assert CANARY not in (response.content + repr(response.headers).encode()).decode().lower()
     assert CANARY not in repr(events).lower()
 
 
@@ -115,11 +115,11 @@ async def test_no_error_repeats_what_was_sent(
         ("/v1/join-manager", {"token": CANARY, "unlock_verifier": CANARY}),
     ],
 )
-async def test_stranger_learns_nothing_from_an_error(
+async def test_join_api_error_and_log_do_not_echo_the_request(
     lab: ApiLab, path: str, body: dict[str, str]
 ) -> None:
     with structlog.testing.capture_logs() as events:
-        answer = await lab.stranger("POST", path, body)
-    assert 400 <= error_of(answer)[0] < 500
-    assert CANARY not in answer.content.decode().lower()
+        response = await lab.stranger("POST", path, body)
+    assert 400 <= parse_error(response)[0] < 500
+    assert CANARY not in response.content.decode().lower()
     assert CANARY not in json.dumps(events).lower()

@@ -1,4 +1,4 @@
-"""Limits before any work: nobody's requests shut out another's."""
+"""Limits on rate, concurrency and size keep one caller from shutting out the others."""
 
 import asyncio
 import sys
@@ -9,8 +9,7 @@ from typing import Annotated, Any, TypeVar
 
 import pytest
 import structlog
-from fastapi import APIRouter, FastAPI, Query
-from fastapi import Request as Asked
+from fastapi import APIRouter, FastAPI, Query, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 from starlette.websockets import WebSocket
@@ -30,8 +29,8 @@ T = TypeVar("T")
 PLENTY = Rate(per_s=1_000, burst=1_000)
 
 
-class Edge:
-    """The middleware in front of an application whose requests last as long as wanted."""
+class LimitedApp:
+    """The `Limits` middleware around an application whose requests a test can block."""
 
     def __init__(
         self, rate: Rate = PLENTY, sessions: Rate = PLENTY, concurrency: int = 8, reserved: int = 0
@@ -42,7 +41,7 @@ class Edge:
         self.go_on = asyncio.Event()
         self.go_on.set()
         self.sent = asyncio.Event()
-        """Set while bodies come."""
+        """Clear this event to keep request bodies from arriving."""
         self.sent.set()
         self.limits = Limits(
             self.application,
@@ -69,7 +68,7 @@ class Edge:
         await self.go_on.wait()
         await send({"type": "http.response.start", "status": 200, "headers": []})
 
-    async def ask(
+    async def request(
         self,
         address: str = "10.0.0.1",
         kind: str = "http",
@@ -78,9 +77,9 @@ class Edge:
         as_: str = "",
         certificate: str = "",
     ) -> int:
-        """Return the status; 403 for a WebSocket that is closed before it is accepted.
+        """Send a request and return its status, which is 403 for a rejected WebSocket.
 
-        `length`: None for a body in chunks. `as_`: an operator, or a node as `node/NAME`.
+        `length` is None for a chunked body. `as_` is an operator's name, or `node/NAME`.
         """
         sent: list[MutableMapping[str, Any]] = []
 
@@ -107,158 +106,165 @@ class Edge:
         return 403 if sent[0]["type"] == "websocket.close" else int(sent[0]["status"])
 
 
-async def test_rate_is_per_caller_and_comes_back() -> None:
-    edge = Edge(rate=Rate(per_s=1, burst=3))
-    assert [await edge.ask() for _ in range(5)] == [200, 200, 200, 429, 429]
-    assert await edge.ask("10.0.0.2") == 200
-    edge.clock.advance(2)
-    assert [await edge.ask() for _ in range(3)] == [200, 200, 429]
-    assert len(edge.seen) == 6
-    assert edge.refused == {Refused.RATE: 3}
+async def test_rate_limit_is_per_caller_and_refills_over_time() -> None:
+    limited = LimitedApp(rate=Rate(per_s=1, burst=3))
+    assert [await limited.request() for _ in range(5)] == [200, 200, 200, 429, 429]
+    assert await limited.request("10.0.0.2") == 200
+    limited.clock.advance(2)
+    assert [await limited.request() for _ in range(3)] == [200, 200, 429]
+    assert len(limited.seen) == 6
+    assert limited.refused == {Refused.RATE: 3}
 
 
 async def test_one_callers_slow_requests_leave_room_for_others() -> None:
-    edge = Edge(concurrency=8)
-    edge.go_on.clear()
+    limited = LimitedApp(concurrency=8)
+    limited.go_on.clear()
     async with asyncio.TaskGroup() as group:
         for _ in range(4):
-            group.create_task(edge.ask())
+            group.create_task(limited.request())
         await asyncio.sleep(0)
-        assert await edge.ask() == 429
-        other = group.create_task(edge.ask("10.0.0.2"))
+        assert await limited.request() == 429
+        other = group.create_task(limited.request("10.0.0.2"))
         await asyncio.sleep(0)
-        edge.go_on.set()
+        limited.go_on.set()
     assert other.result() == 200
-    assert await edge.ask() == 200
-    assert edge.refused == {Refused.CONCURRENCY: 1}
+    assert await limited.request() == 200
+    assert limited.refused == {Refused.CONCURRENCY: 1}
 
 
 @pytest.mark.parametrize("length", [b"11", b"99999999999999999999999", b"-1", b"1e3", b""])
-async def test_declared_size_is_refused_unread(length: bytes) -> None:
-    edge = Edge()
-    assert await edge.ask(length=length) == 413
-    assert edge.seen == []
-    assert edge.refused == {Refused.BODY: 1}
+async def test_excessive_or_malformed_content_length_gets_413(length: bytes) -> None:
+    limited = LimitedApp()
+    assert await limited.request(length=length) == 413
+    assert limited.seen == []
+    assert limited.refused == {Refused.BODY: 1}
 
 
-async def test_body_that_grows_past_its_size_is_refused_before_any_work() -> None:
-    edge = Edge()
-    assert await edge.ask(length=None, body=b"x" * 11) == 413
-    assert edge.refused == {Refused.BODY: 1}
-    assert edge.seen == []
-    assert await edge.ask(length=None, body=b"x" * 10) == 200
+async def test_oversized_chunked_body_is_refused_before_the_handler_runs() -> None:
+    limited = LimitedApp()
+    assert await limited.request(length=None, body=b"x" * 11) == 413
+    assert limited.refused == {Refused.BODY: 1}
+    assert limited.seen == []
+    assert await limited.request(length=None, body=b"x" * 10) == 200
 
 
-async def test_sessions_have_a_rate_of_their_own() -> None:
-    edge = Edge(sessions=Rate(per_s=1, burst=2))
-    answers = [await edge.ask(kind="websocket") for _ in range(3)]
-    assert answers[2] == 403
-    assert 403 not in answers[:2]
-    assert await edge.ask() == 200
-    assert edge.refused == {Refused.SESSIONS: 1}
+async def test_websocket_sessions_have_a_separate_rate_limit() -> None:
+    limited = LimitedApp(sessions=Rate(per_s=1, burst=2))
+    responses = [await limited.request(kind="websocket") for _ in range(3)]
+    assert responses[2] == 403
+    assert 403 not in responses[:2]
+    assert await limited.request() == 200
+    assert limited.refused == {Refused.SESSIONS: 1}
 
 
 @pytest.mark.parametrize(
     ("reason", "sent"),
     [("rate", {}), ("sessions", {"kind": "websocket"}), ("body", {"length": b"11"})],
 )
-async def test_caller_over_a_limit_of_his_own_is_named(reason: str, sent: dict[str, Any]) -> None:
-    """A flood of reads or of sessions is in no other line of the log."""
+async def test_caller_over_a_limit_is_logged_once_with_the_reason(
+    reason: str, sent: dict[str, Any]
+) -> None:
+    """No other log line would reveal a flood of reads or sessions."""
     allowed = 0 if reason == "body" else 2
-    edge = Edge(Rate(per_s=1, burst=2), Rate(per_s=1, burst=2))
+    limited = LimitedApp(Rate(per_s=1, burst=2), Rate(per_s=1, burst=2))
     with structlog.testing.capture_logs() as events:
         for _ in range(allowed):
-            await edge.ask(as_="ada", **sent)
+            await limited.request(as_="ada", **sent)
         assert events == []
         for _ in range(3):
-            assert await edge.ask(as_="ada", **sent) >= 403
-    assert [(one["event"], one["caller"]) for one in events] == [
+            assert await limited.request(as_="ada", **sent) >= 403
+    assert [(event["event"], event["caller"]) for event in events] == [
         ("request.limited", "spiffe://lab.example/operator/ada")
     ]
     assert events[0]["reason"] == reason
 
 
-async def test_who_has_his_share_is_named_and_who_finds_no_room_is_not() -> None:
-    edge = Edge(concurrency=4)
-    edge.go_on.clear()
+async def test_concurrency_refusal_logs_only_callers_who_used_up_their_share() -> None:
+    limited = LimitedApp(concurrency=4)
+    limited.go_on.clear()
     with structlog.testing.capture_logs() as events:
         async with asyncio.TaskGroup() as group:
             for name in ("ada", "ada", "bob", "joe"):
-                group.create_task(edge.ask(as_=name))
+                group.create_task(limited.request(as_=name))
             await asyncio.sleep(0)
-            assert await edge.ask(as_="eve") == 429
+            assert await limited.request(as_="eve") == 429
             assert events == []
-            assert await edge.ask(as_="ada") == 429
-            edge.go_on.set()
-    assert [(one["caller"], one["reason"]) for one in events] == [
+            assert await limited.request(as_="ada") == 429
+            limited.go_on.set()
+    assert [(event["caller"], event["reason"]) for event in events] == [
         ("spiffe://lab.example/operator/ada", "concurrency")
     ]
-    assert edge.refused == {Refused.CONCURRENCY: 2}
+    assert limited.refused == {Refused.CONCURRENCY: 2}
 
 
-async def held(edge: Edge, asks: Iterable[Mapping[str, Any]]) -> int:
-    """Return how many of these requests are held open at once; end them."""
-    tasks = [asyncio.ensure_future(edge.ask(**one)) for one in asks]
+async def count_admitted(limited: LimitedApp, requests: Iterable[Mapping[str, Any]]) -> int:
+    """Send the requests concurrently and return how many the middleware admits."""
+    tasks = [asyncio.ensure_future(limited.request(**options)) for options in requests]
     for _ in range(3):
         await asyncio.sleep(0)
-    held = sum(not one.done() for one in tasks)
-    edge.go_on.set()
-    edge.sent.set()
+    held = sum(not task.done() for task in tasks)
+    limited.go_on.set()
+    limited.sent.set()
     await asyncio.gather(*tasks)
     return held
 
 
 @pytest.mark.threat("T-72")
-async def test_a_caller_with_many_certificates_has_one_callers_limits() -> None:
-    """Each request comes by another certificate of the same identity."""
+async def test_certificates_of_one_identity_share_its_limits() -> None:
 
-    def asks(count: int, kind: str = "http") -> list[dict[str, Any]]:
+    def requests(count: int, kind: str = "http") -> list[dict[str, Any]]:
         return [{"as_": "node/n1", "certificate": f"c{n}", "kind": kind} for n in range(count)]
 
-    edge = Edge(Rate(per_s=1, burst=3), Rate(per_s=1, burst=2))
-    assert [await edge.ask(**one) for one in asks(4)] == [200, 200, 200, 429]
-    upgrades = [await edge.ask(**one) for one in asks(3, "websocket")]
+    limited = LimitedApp(Rate(per_s=1, burst=3), Rate(per_s=1, burst=2))
+    assert [await limited.request(**options) for options in requests(4)] == [200, 200, 200, 429]
+    upgrades = [await limited.request(**options) for options in requests(3, "websocket")]
     assert upgrades.count(403) == 1
-    edge = Edge(concurrency=8)
-    edge.go_on.clear()
-    assert await held(edge, asks(20)) == 4
+    limited = LimitedApp(concurrency=8)
+    limited.go_on.clear()
+    assert await count_admitted(limited, requests(20)) == 4
 
 
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("body", ["comes", "does not come"])
-async def test_no_number_of_nodes_takes_the_operators_places(body: str) -> None:
-    """Slow requests and such whose body does not come; then no operator takes all that is left."""
-    edge = Edge(concurrency=16, reserved=8)
-    (edge.go_on if body == "comes" else edge.sent).clear()
+async def test_nodes_cannot_take_request_slots_reserved_for_operators(body: str) -> None:
+    """A single operator cannot take all the reserved slots either."""
+    limited = LimitedApp(concurrency=16, reserved=8)
+    (limited.go_on if body == "comes" else limited.sent).clear()
     nodes = [{"as_": f"node/n{n % 50}", "length": b"3", "body": b"abc"} for n in range(500)]
-    asked = [asyncio.ensure_future(edge.ask(**one)) for one in nodes]
+    results = [asyncio.ensure_future(limited.request(**options)) for options in nodes]
     await asyncio.sleep(0)
-    assert len(asked) - edge.refused[Refused.CONCURRENCY] == 8
-    eve = [asyncio.ensure_future(edge.ask(as_="eve", length=b"3", body=b"abc")) for _ in range(99)]
+    assert len(results) - limited.refused[Refused.CONCURRENCY] == 8
+    eve = [
+        asyncio.ensure_future(limited.request(as_="eve", length=b"3", body=b"abc"))
+        for _ in range(99)
+    ]
     await asyncio.sleep(0)
-    admin = asyncio.ensure_future(edge.ask(as_="admin", length=b"3", body=b"abc"))
+    admin = asyncio.ensure_future(limited.request(as_="admin", length=b"3", body=b"abc"))
     await asyncio.sleep(0)
     assert not admin.done()
-    edge.go_on.set()
-    edge.sent.set()
+    limited.go_on.set()
+    limited.sent.set()
     assert await admin == 200
-    await asyncio.gather(*asked, *eve)
+    await asyncio.gather(*results, *eve)
 
 
 @pytest.mark.threat("T-72")
-async def test_bodies_that_do_not_come_keep_nobody_from_being_answered() -> None:
-    edge = Edge(concurrency=8)
-    edge.sent.clear()
-    asked = [asyncio.ensure_future(edge.ask(f"10.0.0.{n}", length=b"3")) for n in range(100)]
+async def test_stalled_uploads_do_not_block_requests_without_a_body() -> None:
+    limited = LimitedApp(concurrency=8)
+    limited.sent.clear()
+    results = [
+        asyncio.ensure_future(limited.request(f"10.0.0.{n}", length=b"3")) for n in range(100)
+    ]
     await asyncio.sleep(0)
-    assert edge.refused == {Refused.CONCURRENCY: 92}
-    assert await edge.ask("10.0.1.1") == 200
-    edge.sent.set()
-    await asyncio.gather(*asked)
+    assert limited.refused == {Refused.CONCURRENCY: 92}
+    assert await limited.request("10.0.1.1") == 200
+    limited.sent.set()
+    await asyncio.gather(*results)
 
 
-async def test_callers_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A flood of addresses costs a bounded table."""
+async def test_rate_limiter_tracks_a_bounded_number_of_callers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     limiter = RateLimiter(Rate(per_s=1, burst=1), ManualClock())
     monkeypatch.setattr("strongroom.cluster.api.limits.CALLERS_REMEMBERED", 100)
     remembered: Callable[[], int] = lambda: len(limiter._buckets)  # noqa: E731
@@ -268,21 +274,20 @@ async def test_callers_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -
     assert not limiter.allow("999")
 
 
-async def test_ipv6_host_has_one_rate_for_its_whole_network() -> None:
-    """It can call from 2**64 addresses."""
-    edge = Edge(rate=Rate(per_s=1, burst=2))
-    asked = [await edge.ask(f"2001:db8::{number}") for number in range(3)]
-    assert asked == [200, 200, 429]
-    assert await edge.ask("2001:db8:0:1::1") == 200
+async def test_addresses_of_one_ipv6_network_share_a_rate_limit() -> None:
+    """A single IPv6 host can send from 2**64 addresses."""
+    limited = LimitedApp(rate=Rate(per_s=1, burst=2))
+    results = [await limited.request(f"2001:db8::{number}") for number in range(3)]
+    assert results == [200, 200, 429]
+    assert await limited.request("2001:db8:0:1::1") == 200
 
 
 @pytest.mark.control("T-16", without="cluster/api/limits.py::Limits")
-async def test_flood_of_requests_is_work_without_limits() -> None:
-    """The same ten requests, and a body of any size, with and without the middleware."""
-    edge = Edge(rate=Rate(per_s=1, burst=3))
-    assert [await edge.ask(length=b"99") for _ in range(10)].count(413) == 3
-    assert edge.seen == []
-    bare, sent = Edge(), []
+async def test_request_flood_reaches_the_handler_without_the_limits_middleware() -> None:
+    limited = LimitedApp(rate=Rate(per_s=1, burst=3))
+    assert [await limited.request(length=b"99") for _ in range(10)].count(413) == 3
+    assert limited.seen == []
+    bare, sent = LimitedApp(), []
 
     async def receive() -> MutableMapping[str, Any]:
         return {"type": "http.request", "body": b"x" * 99}
@@ -300,16 +305,16 @@ async def test_flood_of_requests_is_work_without_limits() -> None:
 ROUTES = {"takes": "/takes", "takes no query": "/none", "is FastAPI's": "/whole", "is not": "/not"}
 
 
-def queried() -> FastAPI:
-    """Return an application with a route of each kind."""
+def build_query_app() -> FastAPI:
+    """Return an application with HTTP routes with and without a query, and a WebSocket route."""
     router = APIRouter()
 
     @router.get("/takes")
-    async def takes(request: Asked, label: Annotated[Sequence[str], Query()] = ()) -> Response:
+    async def takes(request: Request, label: Annotated[Sequence[str], Query()] = ()) -> Response:
         return json_response(len(label))
 
     @router.get("/none")
-    async def none(request: Asked) -> Response:
+    async def none(request: Request) -> Response:
         return json_response({})
 
     @router.get("/whole")
@@ -325,13 +330,13 @@ def queried() -> FastAPI:
     return application("test", router)
 
 
-async def steps_of(app: FastAPI, path: str, parameters: int) -> tuple[Answer, int]:
-    """Return the answer and how many functions were called for it."""
-    return await counted(ask(app, "GET", f"{path}?{query(parameters)}"))
+async def profile_request(app: FastAPI, path: str, parameters: int) -> tuple[Answer, int]:
+    """Send a query with this many parameters; return the response and the function call count."""
+    return await count_calls(ask(app, "GET", f"{path}?{build_query(parameters)}"))
 
 
-async def steps_of_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str, Any]], int]:
-    """Return what is sent to whoever opens the WebSocket, and how many functions were called."""
+async def profile_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str, Any]], int]:
+    """Open the WebSocket; return the server's messages and the number of function calls."""
     sent: list[dict[str, Any]] = []
 
     async def receive() -> MutableMapping[str, Any]:
@@ -344,7 +349,7 @@ async def steps_of_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str
         await app(
             {
                 "type": "websocket", "path": "/socket", "raw_path": b"/socket", "headers": [],
-                "query_string": query(parameters).encode(), "scheme": "wss", "root_path": "",
+                "query_string": build_query(parameters).encode(), "scheme": "wss", "root_path": "",
                 "subprotocols": [], "client": ("10.0.0.1", 1), "server": ("m1", 7443),
             },
             receive,
@@ -352,11 +357,11 @@ async def steps_of_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str
         )  # fmt: skip
         return sent
 
-    return await counted(opened())
+    return await count_calls(opened())
 
 
-async def counted(call: Awaitable[T]) -> tuple[T, int]:
-    """Return what a call comes to, and how many functions were called for it."""
+async def count_calls(call: Awaitable[T]) -> tuple[T, int]:
+    """Await `call`; return its result and the number of function calls that it took."""
     steps = 0
 
     def count(_frame: FrameType, event: str, _argument: object) -> None:
@@ -366,40 +371,39 @@ async def counted(call: Awaitable[T]) -> tuple[T, int]:
     before = sys.getprofile()
     sys.setprofile(count)
     try:
-        answer = await call
+        response = await call
     finally:
         sys.setprofile(before)
-    return answer, steps
+    return response, steps
 
 
-def query(parameters: int) -> str:
-    """Return a query of so many parameters."""
+def build_query(parameters: int) -> str:
+    """Return a query string with the given number of parameters."""
     return "&".join(["label="] * parameters)
 
 
 @pytest.mark.parametrize("path", ROUTES.values(), ids=ROUTES)
-async def test_a_query_without_end_is_refused_unread(path: str) -> None:
-    """A head has room for 10,000 parameters; to read them takes longer than to refuse them."""
-    app = queried()
-    await steps_of(app, path, QUERY_PARAMETERS)  # what is made once
-    most, reading = await steps_of(app, path, QUERY_PARAMETERS)
-    refused = [await steps_of(app, path, parameters) for parameters in (257, 1_000, 10_000)]
+async def test_query_with_over_256_parameters_is_refused_without_parsing(path: str) -> None:
+    """A request has room for 10,000 query parameters, and parsing them all is expensive."""
+    app = build_query_app()
+    await profile_request(app, path, QUERY_PARAMETERS)  # warm up caches
+    most, reading = await profile_request(app, path, QUERY_PARAMETERS)
+    refused = [await profile_request(app, path, parameters) for parameters in (257, 1_000, 10_000)]
     assert most.status == (404 if path == "/not" else 200)
-    for answer, _ in refused:
-        assert answer.status == 400
-        assert answer.body["code"] == "invalid_request"
-        assert answer.body["message"] == "the query has more than 256 parameters; send fewer"
+    for response, _ in refused:
+        assert response.status == 400
+        assert response.body["code"] == "invalid_request"
+        assert response.body["message"] == "the query has more than 256 parameters; send fewer"
     assert len({steps for _, steps in refused}) == 1, "it was looked into"
     assert refused[0][1] < reading
 
 
-async def test_an_upgrade_with_a_query_without_end_is_refused_unread() -> None:
-    """The same for a WebSocket; the control: up to the limit it opens and reads all of them."""
-    app = queried()
-    await steps_of_upgrade(app, QUERY_PARAMETERS)  # what is made once
-    opened, reading = await steps_of_upgrade(app, QUERY_PARAMETERS)
-    refused = [await steps_of_upgrade(app, parameters) for parameters in (257, 1_000, 10_000)]
-    assert [one["type"] for one in opened] == [
+async def test_websocket_query_with_too_many_parameters_is_refused_unparsed() -> None:
+    app = build_query_app()
+    await profile_upgrade(app, QUERY_PARAMETERS)  # warm up caches
+    opened, reading = await profile_upgrade(app, QUERY_PARAMETERS)
+    refused = [await profile_upgrade(app, parameters) for parameters in (257, 1_000, 10_000)]
+    assert [message["type"] for message in opened] == [
         "websocket.accept", "websocket.send", "websocket.close",
     ]  # fmt: skip
     assert opened[1]["text"] == str(QUERY_PARAMETERS)
@@ -412,5 +416,5 @@ async def test_an_upgrade_with_a_query_without_end_is_refused_unread() -> None:
 @pytest.mark.parametrize("path", ["/takes", "/whole"])
 async def test_every_parameter_up_to_the_limit_is_read(path: str) -> None:
     for parameters in (1, 255, QUERY_PARAMETERS):
-        answer, _ = await steps_of(queried(), path, parameters)
-        assert answer.content == str(parameters).encode()
+        response, _ = await profile_request(build_query_app(), path, parameters)
+        assert response.content == str(parameters).encode()

@@ -1,4 +1,4 @@
-"""One identity with many certificates against everybody else, over real connections."""
+"""An identity with many certificates cannot exhaust a real listener's requests or connections."""
 
 import contextlib
 import json
@@ -26,8 +26,8 @@ UNSENT = b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\n"
 SLOW = b"GET /slow HTTP/1.1\r\nhost: x\r\n\r\n"
 
 
-async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-    """Answer; `/slow` only once its caller has gone."""
+async def respond(scope: Scope, receive: Receive, send: Send) -> None:
+    """Respond with 200. For the path `/slow`, first wait until the client disconnects."""
     while scope["path"] == "/slow" and (await receive())["type"] != "http.disconnect":
         pass
     await send({"type": "http.response.start", "status": 200, "headers": []})
@@ -35,27 +35,27 @@ async def answer(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 @dataclass
-class Edge:
-    """A listener with small limits: 8 requests and 16 connections, a quarter kept from nodes."""
+class LimitedListener:
+    """A listener for 8 requests and 16 connections, with a quarter reserved for operators."""
 
     authority: ClusterAuthority
     running: Serving
     opened: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
-    def context(self, who: Credential) -> ssl.SSLContext:
+    def build_context(self, who: Credential) -> ssl.SSLContext:
         return tls.client_context(self.authority.control_der, who.chain_pem, who.key_pem)
 
     def flood(self, kind: Kind, name: str, sent: bytes, count: int = 16) -> None:
-        """Begin requests by a few certificates of one identity, and leave them open."""
-        contexts = [self.context(self.authority.issue(kind, name)) for _ in range(4)]
+        """Open `count` connections with four certificates of one identity, and leave them open."""
+        contexts = [self.build_context(self.authority.issue(kind, name)) for _ in range(4)]
         for number in range(count):
             with contextlib.suppress(OSError):
-                one = tls_connection(self.running.endpoint, contexts[number % 4])
-                self.opened.enter_context(one).sendall(sent)
+                connection = tls_connection(self.running.endpoint, contexts[number % 4])
+                self.opened.enter_context(connection).sendall(sent)
 
-    def answers(self, kind: Kind, name: str) -> bool:
-        """Return whether somebody who comes now is answered."""
-        context = self.context(self.authority.issue(kind, name))
+    def serves(self, kind: Kind, name: str) -> bool:
+        """Return whether a new request from this identity succeeds."""
+        context = self.build_context(self.authority.issue(kind, name))
         with contextlib.suppress(Exception):
             sent = request([self.running.endpoint], "POST", "/", body=b"abc", context=context)
             return sent.status == 200
@@ -68,51 +68,53 @@ def authority() -> ClusterAuthority:
 
 
 @pytest.fixture
-def edge(authority: ClusterAuthority) -> Iterator[Edge]:
+def listener(authority: ClusterAuthority) -> Iterator[LimitedListener]:
     manager = authority.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, authority.control_der)
     clock = Clock()
     log = LimitedLog(clock, "api")
     limits = Limits(
-        answer, RateLimiter(PLENTY, clock), RateLimiter(PLENTY, clock), 8, lambda _path: 100, log,
+        respond, RateLimiter(PLENTY, clock), RateLimiter(PLENTY, clock), 8, lambda _path: 100, log,
         reserved=2,
     )  # fmt: skip
     places = FairSlots(16, reserved=4, each=10)
     registry = ConnectionRegistry(TRUST_DOMAIN, clock, places=places, limited=log)
     with serving(limits, context, registry=registry) as running:
-        edge = Edge(authority, running)
-        with edge.opened:
-            yield edge
+        listener = LimitedListener(authority, running)
+        with listener.opened:
+            yield listener
 
 
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("sent", [UNSENT, SLOW], ids=["unsent bodies", "slow answers"])
-def test_a_node_with_many_certificates_keeps_nobody_out(edge: Edge, sent: bytes) -> None:
-    edge.flood(Kind.NODE, "thief", sent)
-    assert edge.answers(Kind.NODE, "other")
-    assert edge.answers(Kind.OPERATOR, "admin")
+def test_node_flooding_with_many_certificates_blocks_no_other_caller(
+    listener: LimitedListener, sent: bytes
+) -> None:
+    listener.flood(Kind.NODE, "thief", sent)
+    assert listener.serves(Kind.NODE, "other")
+    assert listener.serves(Kind.OPERATOR, "admin")
 
 
 @pytest.mark.threat("T-72")
 @pytest.mark.parametrize("sent", [UNSENT, SLOW, b""], ids=["bodies", "answers", "connections"])
-def test_many_nodes_and_an_operator_leave_room_for_the_next_operator(
-    edge: Edge, sent: bytes
+def test_flood_by_nodes_and_an_operator_does_not_block_another_operator(
+    listener: LimitedListener, sent: bytes
 ) -> None:
     with structlog.testing.capture_logs() as events:
         for number in range(12):
-            edge.flood(Kind.NODE, f"n{number}", sent, 4)
-        edge.flood(Kind.OPERATOR, "eve", sent)
-        assert edge.answers(Kind.OPERATOR, "admin")
-    told = [one["caller"] for one in events if one["event"] == "request.limited"]
-    assert f"spiffe://{TRUST_DOMAIN}/operator/eve" in told
-    assert len(told) == len(set(told)), "one line for an identity"
+            listener.flood(Kind.NODE, f"n{number}", sent, 4)
+        listener.flood(Kind.OPERATOR, "eve", sent)
+        assert listener.serves(Kind.OPERATOR, "admin")
+    callers = [event["caller"] for event in events if event["event"] == "request.limited"]
+    assert f"spiffe://{TRUST_DOMAIN}/operator/eve" in callers
+    assert len(callers) == len(set(callers)), "one line for an identity"
 
 
 @pytest.mark.control("T-72", without="cluster/control/fair_slots.py::FairSlots")
-def test_many_nodes_keep_operators_out_without_shares(
-    edge: Edge, monkeypatch: pytest.MonkeyPatch
+def test_node_flood_blocks_operators_if_fair_shares_are_disabled(
+    listener: LimitedListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """First come, first served: as many places in all."""
+    """The patch hands out the same number of slots, but first come, first served."""
 
     def take(places: FairSlots, who: str, *, preferred: bool = False) -> bool:
         if places._together == places.total:
@@ -124,12 +126,12 @@ def test_many_nodes_keep_operators_out_without_shares(
 
     def flood() -> None:
         for number in range(12):
-            edge.flood(Kind.NODE, f"n{number}", b"", 4)
+            listener.flood(Kind.NODE, f"n{number}", b"", 4)
 
     flood()
-    assert edge.answers(Kind.OPERATOR, "admin")
-    edge.opened.close()
-    edge.running.wait_until(lambda: edge.running.registry.total() == 0)
+    assert listener.serves(Kind.OPERATOR, "admin")
+    listener.opened.close()
+    listener.running.wait_until(lambda: listener.running.registry.total() == 0)
     monkeypatch.setattr(FairSlots, "take", take)
     flood()
-    assert not edge.answers(Kind.OPERATOR, "admin")
+    assert not listener.serves(Kind.OPERATOR, "admin")

@@ -1,4 +1,4 @@
-"""Head and body go out in one piece, and neither waits for the other."""
+"""`OneWrite` sends a response's headers and body in one write, without delaying either."""
 
 import asyncio
 from typing import cast
@@ -9,8 +9,8 @@ from strongroom.cluster.api import listener
 from strongroom.cluster.api.listener import OneWrite
 
 
-class Wire:
-    """A port: a transport that keeps what is written, piece by piece."""
+class FakeTransport:
+    """A transport that records each write separately."""
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []
@@ -28,58 +28,64 @@ class Wire:
 
 
 @pytest.fixture
-def wire() -> Wire:
-    return Wire()
+def transport() -> FakeTransport:
+    return FakeTransport()
 
 
 @pytest.fixture
-async def answer(wire: Wire) -> OneWrite:
-    return OneWrite(cast("asyncio.Transport", wire), asyncio.get_running_loop())
+async def writer(transport: FakeTransport) -> OneWrite:
+    return OneWrite(cast("asyncio.Transport", transport), asyncio.get_running_loop())
 
 
-async def test_head_and_body_are_one_piece(answer: OneWrite, wire: Wire) -> None:
-    answer.write(b"head")
-    answer.write(b"body")
-    assert wire.pieces == [b"headbody"]
+async def test_headers_and_body_are_sent_in_one_write(
+    writer: OneWrite, transport: FakeTransport
+) -> None:
+    writer.write(b"head")
+    writer.write(b"body")
+    assert transport.pieces == [b"headbody"]
     await asyncio.sleep(0)
-    assert wire.pieces == [b"headbody"]
+    assert transport.pieces == [b"headbody"]
 
 
-async def test_a_head_whose_body_is_awaited_goes_ahead(answer: OneWrite, wire: Wire) -> None:
-    answer.write(b"head")
-    assert wire.pieces == []
+async def test_headers_are_sent_alone_if_the_body_is_late(
+    writer: OneWrite, transport: FakeTransport
+) -> None:
+    writer.write(b"head")
+    assert transport.pieces == []
     await asyncio.sleep(0)
-    assert wire.pieces == [b"head"]
-    answer.write(b"chunk")
-    answer.write(b"last")
-    assert wire.pieces == [b"head", b"chunk", b"last"]
+    assert transport.pieces == [b"head"]
+    writer.write(b"chunk")
+    writer.write(b"last")
+    assert transport.pieces == [b"head", b"chunk", b"last"]
 
 
-async def test_nothing_is_lost_by_closing(answer: OneWrite, wire: Wire) -> None:
-    answer.write(b"head")
-    answer.close()
+async def test_close_flushes_buffered_headers(writer: OneWrite, transport: FakeTransport) -> None:
+    writer.write(b"head")
+    writer.close()
     await asyncio.sleep(0)
-    assert wire.pieces == [b"head"]
-    assert wire.closed is True
-    assert answer.is_closing()
+    assert transport.pieces == [b"head"]
+    assert transport.closed is True
+    assert writer.is_closing()
 
 
-async def test_nothing_is_written_to_what_was_cut(answer: OneWrite, wire: Wire) -> None:
-    answer.write(b"head")
-    wire.close()
+async def test_buffered_headers_are_not_written_to_a_closed_transport(
+    writer: OneWrite, transport: FakeTransport
+) -> None:
+    writer.write(b"head")
+    transport.close()
     await asyncio.sleep(0)
-    assert wire.pieces == []
+    assert transport.pieces == []
 
 
-async def test_an_empty_body_sends_its_head(answer: OneWrite, wire: Wire) -> None:
-    answer.write(b"head")
-    answer.write(b"")
-    assert wire.pieces == [b"head"]
+async def test_empty_body_flushes_the_headers(writer: OneWrite, transport: FakeTransport) -> None:
+    writer.write(b"head")
+    writer.write(b"")
+    assert transport.pieces == [b"head"]
 
 
-async def test_a_large_body_is_not_copied(answer: OneWrite, wire: Wire) -> None:
+async def test_a_large_body_is_not_copied(writer: OneWrite, transport: FakeTransport) -> None:
     body = bytes(listener.JOINED_BYTES + 1)
-    answer.write(b"head")
-    answer.write(body)
-    assert wire.pieces == [b"head", body]
-    assert wire.pieces[1] is body
+    writer.write(b"head")
+    writer.write(body)
+    assert transport.pieces == [b"head", body]
+    assert transport.pieces[1] is body

@@ -28,7 +28,7 @@ def test_admin_socket_is_closed_to_other_users(tmp_path: Path) -> None:
 
 
 def test_run_directory_may_have_a_long_path(tmp_path: Path) -> None:
-    """A unix socket's own address has 108 bytes."""
+    """The address of a Unix socket is limited to 108 bytes."""
     directory = tmp_path / ("d" * 120)
     directory.mkdir()
     with bind_admin(directory / "admin.sock") as bound:
@@ -37,6 +37,6 @@ def test_run_directory_may_have_a_long_path(tmp_path: Path) -> None:
             bind_admin(directory / "admin.sock")
 
 
-def test_listener_whose_name_does_not_resolve_is_named() -> None:
+def test_bind_error_names_the_host_that_does_not_resolve() -> None:
     with pytest.raises(Unavailable, match=r"nowhere\.invalid:7443 cannot be used: .*name"):
         bind_tcp(Address("nowhere.invalid", 7443))

@@ -1,4 +1,4 @@
-"""The contract with uvicorn's internals: the caller reaches the application, connections end.
+"""Checks the uvicorn internals that let a manager identify callers and close connections.
 
 Every test runs on asyncio's loop and on uvloop, which close TLS differently.
 """
@@ -46,8 +46,8 @@ def loop_factory(request: pytest.FixtureRequest) -> LoopFactory:
     return factory
 
 
-async def who_am_i(scope: Scope, receive: Receive, send: Send) -> None:
-    """Answer with the caller's name; over WebSocket once per message."""
+async def echo_identity(scope: Scope, receive: Receive, send: Send) -> None:
+    """Respond with the caller's identity. On a WebSocket, do so for each message."""
     caller = caller_of(scope)
     name = str(caller.identity) if caller is not None else "nobody"
     if scope["type"] == "websocket":
@@ -64,17 +64,19 @@ async def who_am_i(scope: Scope, receive: Receive, send: Send) -> None:
 def server(cluster: ClusterAuthority, loop_factory: LoopFactory) -> Iterator[Serving]:
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
-    with serving(who_am_i, context, loop_factory=loop_factory) as running:
+    with serving(echo_identity, context, loop_factory=loop_factory) as running:
         yield running
 
 
-def ask(cluster: ClusterAuthority, server: Serving, who: Credential | None, **headers: str) -> str:
+def fetch_identity(
+    cluster: ClusterAuthority, server: Serving, who: Credential | None, **headers: str
+) -> str:
     chain, key = (who.chain_pem, who.key_pem) if who is not None else (None, None)
     context = tls.client_context(cluster.control_der, chain, key)
-    answer = request(
+    response = request(
         [server.endpoint], "GET", "/", headers=headers, context=context, trust_domain=TRUST_DOMAIN
     )
-    (name,) = json.loads(answer.body)
+    (name,) = json.loads(response.body)
     return str(name)
 
 
@@ -85,25 +87,35 @@ def open_websocket(cluster: ClusterAuthority, server: Serving, who: Credential) 
     )
 
 
-def ask_over(websocket: ClientConnection) -> str:
+def fetch_identity_over(websocket: ClientConnection) -> str:
     websocket.send("who am i")
     return str(websocket.recv(timeout=30))
 
 
-def test_request_carries_its_caller(cluster: ClusterAuthority, server: Serving) -> None:
-    assert ask(cluster, server, cluster.issue(Kind.NODE, "n1")) == "spiffe://lab.test/node/n1"
-    assert ask(cluster, server, cluster.issue(Kind.OPERATOR, "o")) == "spiffe://lab.test/operator/o"
-
-
-def test_websocket_carries_its_caller(cluster: ClusterAuthority, server: Serving) -> None:
-    with open_websocket(cluster, server, cluster.issue(Kind.NODE, "n1")) as websocket:
-        assert ask_over(websocket) == "spiffe://lab.test/node/n1"
-
-
-def test_every_request_of_a_connection_carries_its_caller(
+def test_http_handler_sees_the_identity_of_the_client_certificate(
     cluster: ClusterAuthority, server: Serving
 ) -> None:
-    """Keep-alive: the scope is made anew for each request."""
+    assert (
+        fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"))
+        == "spiffe://lab.test/node/n1"
+    )
+    assert (
+        fetch_identity(cluster, server, cluster.issue(Kind.OPERATOR, "o"))
+        == "spiffe://lab.test/operator/o"
+    )
+
+
+def test_websocket_handler_sees_the_identity_of_the_client_certificate(
+    cluster: ClusterAuthority, server: Serving
+) -> None:
+    with open_websocket(cluster, server, cluster.issue(Kind.NODE, "n1")) as websocket:
+        assert fetch_identity_over(websocket) == "spiffe://lab.test/node/n1"
+
+
+def test_every_keep_alive_request_has_the_callers_identity(
+    cluster: ClusterAuthority, server: Serving
+) -> None:
+    """uvicorn creates a new ASGI scope for each request of a connection."""
     who = cluster.issue(Kind.NODE, "n1")
     context = tls.client_context(cluster.control_der, who.chain_pem, who.key_pem)
     with (
@@ -112,57 +124,59 @@ def test_every_request_of_a_connection_carries_its_caller(
     ):
         for _ in range(3):
             connection.sendall(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
-            answer = b""
-            while b"]" not in answer:
-                answer += connection.recv(4096)
-            assert b"spiffe://lab.test/node/n1" in answer
+            response = b""
+            while b"]" not in response:
+                response += connection.recv(4096)
+            assert b"spiffe://lab.test/node/n1" in response
 
 
-def test_listener_that_asks_for_no_certificate_knows_nobody(
+def test_listener_without_client_certificates_identifies_no_caller(
     cluster: ClusterAuthority, loop_factory: LoopFactory
 ) -> None:
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
-    with serving(who_am_i, context, loop_factory=loop_factory) as running:
-        assert ask(cluster, running, cluster.issue(Kind.NODE)) == "nobody"
+    with serving(echo_identity, context, loop_factory=loop_factory) as running:
+        assert fetch_identity(cluster, running, cluster.issue(Kind.NODE)) == "nobody"
         assert running.registry.total() == 0
 
 
-def test_plain_listener_knows_nobody(loop_factory: LoopFactory) -> None:
-    with serving(who_am_i, None, loop_factory=loop_factory) as running:
+def test_listener_without_tls_identifies_no_caller(loop_factory: LoopFactory) -> None:
+    with serving(echo_identity, None, loop_factory=loop_factory) as running:
         with socket.create_connection(("127.0.0.1", running.port), timeout=30) as plain:
             plain.sendall(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
-            answer = b""
+            response = b""
             while chunk := plain.recv(4096):
-                answer += chunk
-        assert b"nobody" in answer
+                response += chunk
+        assert b"nobody" in response
 
 
 @pytest.mark.parametrize(
     "header",
     ["x-forwarded-client-cert", "x-client-identity", "strongroom.caller", "ssl-client-cert"],
 )
-def test_no_header_names_a_caller(cluster: ClusterAuthority, server: Serving, header: str) -> None:
+def test_request_header_cannot_override_the_callers_identity(
+    cluster: ClusterAuthority, server: Serving, header: str
+) -> None:
     claims = {header: "spiffe://lab.test/operator/root"}
-    answer = ask(cluster, server, cluster.issue(Kind.NODE, "n1"), **claims)
-    assert answer == "spiffe://lab.test/node/n1"
+    response = fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"), **claims)
+    assert response == "spiffe://lab.test/node/n1"
 
 
-def test_scope_without_our_protocol_has_no_caller() -> None:
+def test_asgi_scope_without_a_caller_object_yields_no_caller() -> None:
     assert caller_of({"type": "http"}) is None
     assert caller_of({"state": {"strongroom.caller": "spiffe://lab.test/operator/root"}}) is None
 
 
-def test_registry_counts_while_connections_live(cluster: ClusterAuthority, server: Serving) -> None:
+def test_registry_counts_only_open_connections(cluster: ClusterAuthority, server: Serving) -> None:
     who = cluster.issue(Kind.NODE)
     with open_websocket(cluster, server, who) as first, open_websocket(cluster, server, who):
-        ask_over(first)
+        fetch_identity_over(first)
         assert server.call(lambda: server.registry.count("spiffe://lab.test/node/one")) == 2
     server.wait_until(lambda: server.registry.total() == 0)
     assert server.call(lambda: server.registry.count("spiffe://lab.test/node/one")) == 0
 
 
-def test_a_listener_may_end_while_a_peer_says_goodbye(
+def test_shutdown_does_not_fail_after_the_client_closed_its_websocket(
     cluster: ClusterAuthority, server: Serving
 ) -> None:
     def protocol() -> PeerWebSocketProtocol:
@@ -171,39 +185,39 @@ def test_a_listener_may_end_while_a_peer_says_goodbye(
         return cast("PeerWebSocketProtocol", found)
 
     with open_websocket(cluster, server, cluster.issue(Kind.NODE)) as websocket:
-        ask_over(websocket)
+        fetch_identity_over(websocket)
         served = server.call(protocol)
     server.wait_until(lambda: server.registry.total() == 0)
     assert not served.close_sent
     server.call(served.shutdown)
 
 
-def test_what_ended_is_let_go_without_the_collector_of_cycles(
+def test_closed_connections_are_freed_without_the_garbage_collector(
     cluster: ClusterAuthority, server: Serving
 ) -> None:
-    """Each keeps tens of kilobytes of TLS's buffers, and the collector comes by seldom."""
+    """Each connection holds tens of kilobytes of TLS buffers, and the collector rarely runs."""
     who = cluster.issue(Kind.NODE)
 
     def known() -> int:
-        return sum(issubclass(type(one), PeerHttpProtocol) for one in gc.get_objects())
+        return sum(issubclass(type(instance), PeerHttpProtocol) for instance in gc.get_objects())
 
     gc.collect()
     gc.disable()
     try:
         before = server.call(known)
-        ask(cluster, server, who)
+        fetch_identity(cluster, server, who)
         with open_websocket(cluster, server, who) as websocket:
-            ask_over(websocket)
+            fetch_identity_over(websocket)
             assert server.call(server.registry.total) == 1
         server.wait_until(lambda: server.registry.total() == 0 and known() <= before)
     finally:
         gc.enable()
 
 
-def test_cut_ends_all_connections_of_an_identity_at_once_and_no_other(
+def test_registry_closes_all_connections_of_one_identity_and_no_others(
     cluster: ClusterAuthority, server: Serving
 ) -> None:
-    """Whatever the certificate they were opened with."""
+    """The identity's connections are closed even if they use different certificates."""
     thief, renewed = (cluster.issue(Kind.NODE, "thief") for _ in range(2))
     with (
         open_websocket(cluster, server, thief) as first,
@@ -211,30 +225,30 @@ def test_cut_ends_all_connections_of_an_identity_at_once_and_no_other(
         open_websocket(cluster, server, cluster.issue(Kind.NODE, "other")) as kept,
     ):
         for cut in (first, second):
-            assert ask_over(cut) == "spiffe://lab.test/node/thief"
+            assert fetch_identity_over(cut) == "spiffe://lab.test/node/thief"
         assert server.call(lambda: server.registry.cut("spiffe://lab.test/node/thief")) == 2
         for cut in (first, second):
             with pytest.raises(ConnectionClosed):
-                ask_over(cut)
-        assert ask_over(kept) == "spiffe://lab.test/node/other"
+                fetch_identity_over(cut)
+        assert fetch_identity_over(kept) == "spiffe://lab.test/node/other"
         assert server.call(lambda: server.registry.cut("spiffe://lab.test/node/thief")) == 0
 
 
 @pytest.mark.threat("T-94")
-def test_connections_under_an_authority_that_is_no_longer_trusted_are_cut(
+def test_connections_are_closed_when_their_ca_is_no_longer_trusted(
     cluster: ClusterAuthority, server: Serving
 ) -> None:
     (trusted,) = cluster.control_der
     other = cluster.new_intermediate_of_control().to_der()[0]
     with open_websocket(cluster, server, cluster.issue(Kind.NODE, "one")) as connection:
         assert server.call(lambda: server.registry.cut_untrusted({key_id_of(trusted)})) == 0
-        assert ask_over(connection) == "spiffe://lab.test/node/one"
+        assert fetch_identity_over(connection) == "spiffe://lab.test/node/one"
         assert server.call(lambda: server.registry.cut_untrusted({key_id_of(other)})) == 1
         with pytest.raises(ConnectionClosed):
-            ask_over(connection)
+            fetch_identity_over(connection)
 
 
-def test_connection_ends_with_its_certificate(
+def test_connection_is_closed_when_its_certificate_expires(
     cluster: ClusterAuthority, loop_factory: LoopFactory
 ) -> None:
     manager = cluster.issue(Kind.MANAGER)
@@ -243,15 +257,15 @@ def test_connection_ends_with_its_certificate(
     clock = ManualClock(Clock().now())
     registry = ConnectionRegistry(TRUST_DOMAIN, clock, look_again_s=0.01)
     with (
-        serving(who_am_i, context, loop_factory=loop_factory, registry=registry) as running,
+        serving(echo_identity, context, loop_factory=loop_factory, registry=registry) as running,
         open_websocket(cluster, running, short) as ending,
         open_websocket(cluster, running, long) as staying,
     ):
-        assert ask_over(ending) == "spiffe://lab.test/node/one"
+        assert fetch_identity_over(ending) == "spiffe://lab.test/node/one"
         clock.advance(timedelta(hours=2))
         with pytest.raises(ConnectionClosed):
             ending.recv(timeout=60)
-        assert ask_over(staying) == "spiffe://lab.test/node/long"
+        assert fetch_identity_over(staying) == "spiffe://lab.test/node/long"
 
 
 def test_certificate_that_our_clock_finds_expired_is_refused(
@@ -262,44 +276,43 @@ def test_certificate_that_our_clock_finds_expired_is_refused(
     later = ManualClock(Clock().now() + timedelta(hours=2))
     registry = ConnectionRegistry(TRUST_DOMAIN, later)
     with (
-        serving(who_am_i, context, loop_factory=loop_factory, registry=registry) as running,
+        serving(echo_identity, context, loop_factory=loop_factory, registry=registry) as running,
         pytest.raises((OSError, WebSocketException)),
         open_websocket(cluster, running, node) as websocket,
     ):
-        ask_over(websocket)
+        fetch_identity_over(websocket)
 
 
 def test_id_of_another_trust_domain_is_refused(cluster: ClusterAuthority, server: Serving) -> None:
-    """Control: the same forgery with our trust domain is let in."""
+    """As a control, the same forged certificate is accepted with the cluster's trust domain."""
     with open_websocket(cluster, server, cluster.forge(["spiffe://lab.test/node/x"])) as known:
-        assert ask_over(known) == "spiffe://lab.test/node/x"
+        assert fetch_identity_over(known) == "spiffe://lab.test/node/x"
     alien = cluster.forge(["spiffe://other.test/node/x"])
     with (
         pytest.raises((OSError, WebSocketException)),
         open_websocket(cluster, server, alien) as websocket,
     ):
-        ask_over(websocket)
+        fetch_identity_over(websocket)
     assert server.refused == {Refused.CERTIFICATE: 1}
 
 
-def more_than(server: Serving, before: int) -> bool:
+def has_more_failed_handshakes(server: Serving, before: int) -> bool:
     return server.refused[Refused.HANDSHAKE] > before
 
 
-def test_handshake_that_comes_to_nothing_is_counted(
-    cluster: ClusterAuthority, server: Serving
-) -> None:
-    """Without a certificate, with another authority's, and with no TLS at all; a good one is not
-    counted.
-    """
-    assert ask(cluster, server, cluster.issue(Kind.NODE, "n1")) == "spiffe://lab.test/node/n1"
+def test_failed_tls_handshakes_are_counted(cluster: ClusterAuthority, server: Serving) -> None:
+    """The cases are no certificate, a certificate from another CA, and no TLS at all."""
+    assert (
+        fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"))
+        == "spiffe://lab.test/node/n1"
+    )
     assert server.refused == {}
     foreign = ClusterAuthority().issue(Kind.NODE, "n1")
     for shown in (None, foreign):
         before = server.refused[Refused.HANDSHAKE]
         with pytest.raises((OSError, ClusterError)):
-            ask(cluster, server, shown)
-        server.wait_until(partial(more_than, server, before))
+            fetch_identity(cluster, server, shown)
+        server.wait_until(partial(has_more_failed_handshakes, server, before))
     before = server.refused[Refused.HANDSHAKE]
     with socket.create_connection(("127.0.0.1", server.port), timeout=30) as plain:
         plain.sendall(b"GET / HTTP/1.1\r\n\r\n")
@@ -308,16 +321,16 @@ def test_handshake_that_comes_to_nothing_is_counted(
 
 
 @pytest.mark.control("T-10", without="cluster/api/peer.py::ConnectionRegistry")
-def test_open_connection_outlives_a_revocation_without_the_cut(
+def test_connection_outlives_revocation_if_the_registry_does_not_close_it(
     cluster: ClusterAuthority, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thief = cluster.issue(Kind.NODE, "thief")
     with open_websocket(cluster, server, thief) as connection:
-        assert ask_over(connection) == "spiffe://lab.test/node/thief"
+        assert fetch_identity_over(connection) == "spiffe://lab.test/node/thief"
         with monkeypatch.context() as without:
             without.setattr(ConnectionRegistry, "_cut_all", lambda *_: 0)
             server.call(lambda: server.registry.cut("spiffe://lab.test/node/thief"))
-            assert ask_over(connection) == "spiffe://lab.test/node/thief"
+            assert fetch_identity_over(connection) == "spiffe://lab.test/node/thief"
         server.call(lambda: server.registry.cut("spiffe://lab.test/node/thief"))
         with pytest.raises(ConnectionClosed):
-            ask_over(connection)
+            fetch_identity_over(connection)

@@ -1,4 +1,4 @@
-"""`request.limited`: who is over a limit is told, and a flood cannot fill the log by it."""
+"""The event `request.limited` names callers who exceed a limit, but cannot flood the log."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -14,15 +14,17 @@ from tests.unit.api.lab import caller_of
 pytestmark = pytest.mark.threat("T-16")
 
 
-class Told:
-    """The log of one listener, and what it said."""
+class CapturedLog:
+    """A listener's `LimitedLog`, together with the events that it logged."""
 
     def __init__(self, events: Sequence[Mapping[str, Any]]) -> None:
         self.clock = ManualClock()
         self.log = LimitedLog(self.clock, "api")
         self.events = events
 
-    def note(self, name: str, why: Refused = Refused.RATE, address: str = "10.0.0.1") -> None:
+    def note_refusal(
+        self, name: str, why: Refused = Refused.RATE, address: str = "10.0.0.1"
+    ) -> None:
         caller = caller_of(Kind.OPERATOR, name) if name else None
         self.log.note(caller, address, why)
 
@@ -32,14 +34,14 @@ class Told:
 
 
 @pytest.fixture
-def told() -> Iterator[Told]:
+def captured() -> Iterator[CapturedLog]:
     with structlog.testing.capture_logs() as events:
-        yield Told(events)
+        yield CapturedLog(events)
 
 
-def test_caller_is_named_with_address_and_reason(told: Told) -> None:
-    told.note("ada", Refused.SESSIONS, "10.0.0.9")
-    assert told.events == [
+def test_limited_caller_is_logged_with_address_and_reason(captured: CapturedLog) -> None:
+    captured.note_refusal("ada", Refused.SESSIONS, "10.0.0.9")
+    assert captured.events == [
         {
             "event": "request.limited", "log_level": "warning", "listener": "api",
             "caller": "spiffe://lab.example/operator/ada", "address": "10.0.0.9",
@@ -48,51 +50,50 @@ def test_caller_is_named_with_address_and_reason(told: Told) -> None:
     ]  # fmt: skip
 
 
-def test_each_caller_is_told_of_once_a_minute_whatever_the_reasons(told: Told) -> None:
+def test_limited_caller_is_logged_once_a_minute_whatever_the_reason(captured: CapturedLog) -> None:
     for _ in range(100):
-        told.note("ada")
-        told.note("bob", Refused.SESSIONS)
-    assert told.names == ["ada", "bob"]
-    told.clock.advance(LOG_INTERVAL_S - 0.1)
-    told.note("ada", Refused.CONCURRENCY)
-    assert told.names == ["ada", "bob"]
-    told.clock.advance(0.1)
-    told.note("ada", Refused.CONCURRENCY)
-    told.note("ada")
-    assert told.names == ["ada", "bob", "ada"]
+        captured.note_refusal("ada")
+        captured.note_refusal("bob", Refused.SESSIONS)
+    assert captured.names == ["ada", "bob"]
+    captured.clock.advance(LOG_INTERVAL_S - 0.1)
+    captured.note_refusal("ada", Refused.CONCURRENCY)
+    assert captured.names == ["ada", "bob"]
+    captured.clock.advance(0.1)
+    captured.note_refusal("ada", Refused.CONCURRENCY)
+    captured.note_refusal("ada")
+    assert captured.names == ["ada", "bob", "ada"]
 
 
-def test_a_minute_counts_from_what_was_told_and_not_from_the_last_request(told: Told) -> None:
-    """Who never stops is named again each minute."""
+def test_continuously_limited_caller_is_logged_again_each_minute(captured: CapturedLog) -> None:
     for _ in range(180):
-        told.note("ada")
-        told.clock.advance(1.0)
-    assert told.names == ["ada"] * 3
+        captured.note_refusal("ada")
+        captured.clock.advance(1.0)
+    assert captured.names == ["ada"] * 3
 
 
-def test_strangers_are_not_told_of(told: Told) -> None:
-    told.note("")
-    assert told.events == []
+def test_anonymous_callers_are_not_logged(captured: CapturedLog) -> None:
+    captured.note_refusal("")
+    assert captured.events == []
 
 
-def test_many_callers_cost_a_bounded_table_and_bounded_lines(told: Told) -> None:
-    """Full, it is silent: whom it named is not forgotten early, to be named again and again."""
+def test_number_of_logged_callers_per_minute_is_bounded(captured: CapturedLog) -> None:
+    """A full table evicts no caller early, because that caller would then be logged repeatedly."""
     for _ in range(2):
         for number in range(MAX_LOGGED_CALLERS + 100):
-            told.note(f"o{number}")
-    assert told.names == [f"o{number}" for number in range(MAX_LOGGED_CALLERS)]
-    assert len(told.log._logged_at_s) == MAX_LOGGED_CALLERS
-    told.clock.advance(LOG_INTERVAL_S)
-    told.note("late")
-    assert told.names[-1] == "late"
-    assert len(told.log._logged_at_s) == 1
+            captured.note_refusal(f"o{number}")
+    assert captured.names == [f"o{number}" for number in range(MAX_LOGGED_CALLERS)]
+    assert len(captured.log._logged_at_s) == MAX_LOGGED_CALLERS
+    captured.clock.advance(LOG_INTERVAL_S)
+    captured.note_refusal("late")
+    assert captured.names[-1] == "late"
+    assert len(captured.log._logged_at_s) == 1
 
 
-def test_only_what_is_a_minute_old_is_dropped(told: Told) -> None:
-    told.note("ada")
-    told.clock.advance(LOG_INTERVAL_S / 2)
-    told.note("bob")
-    told.clock.advance(LOG_INTERVAL_S / 2)
-    told.note("ada")
-    told.note("bob")
-    assert told.names == ["ada", "bob", "ada"]
+def test_log_interval_expires_separately_for_each_caller(captured: CapturedLog) -> None:
+    captured.note_refusal("ada")
+    captured.clock.advance(LOG_INTERVAL_S / 2)
+    captured.note_refusal("bob")
+    captured.clock.advance(LOG_INTERVAL_S / 2)
+    captured.note_refusal("ada")
+    captured.note_refusal("bob")
+    assert captured.names == ["ada", "bob", "ada"]

@@ -1,4 +1,4 @@
-"""The request log: one event with the route's template, never with what a caller chose."""
+"""The request log records a route's template, never a path or body that the caller supplied."""
 
 import asyncio
 import json
@@ -14,11 +14,11 @@ from tests.unit.api.lab import ApiLab, ask
 CANARY = "canary-8f3a"
 
 
-async def test_write_is_logged_by_its_route(lab: ApiLab) -> None:
+async def test_write_is_logged_with_its_route_template(lab: ApiLab) -> None:
     await lab.ask("POST", "/v1/secrets?name=db", b"value")
     with structlog.testing.capture_logs() as events:
         await lab.ask("POST", "/v1/secrets/db/versions", CANARY.encode())
-    (event,) = [one for one in events if one["event"] == "request.answered"]
+    (event,) = [event for event in events if event["event"] == "request.answered"]
     assert event["route"] == "/v1/secrets/{name}/versions"
     assert event["method"] == "POST"
     assert event["status"] == 200
@@ -47,10 +47,10 @@ async def test_read_that_fails_is_logged_without_its_path(
     assert [event["status"] for event in events] == [status]
 
 
-async def test_stranger_is_logged_by_address_alone(lab: ApiLab) -> None:
+async def test_anonymous_request_is_logged_with_its_address_only(lab: ApiLab) -> None:
     with structlog.testing.capture_logs() as events:
         await lab.ask("GET", "/v1/secrets", as_="", address="10.9.9.9")
-    (event,) = [one for one in events if one["event"] == "request.answered"]
+    (event,) = [event for event in events if event["event"] == "request.answered"]
     assert event["caller"] == ""
     assert event["address"] == "10.9.9.9"
 
@@ -59,28 +59,28 @@ async def test_stranger_is_logged_by_address_alone(lab: ApiLab) -> None:
     ("method", "target", "status"),
     [("POST", "/v1/secrets?name=db", 201), ("GET", "/v1/secrets/none", 404), ("GET", "/none", 404)],
 )
-async def test_request_id_is_in_the_answer_and_in_the_log(
+async def test_request_id_is_in_the_response_and_the_log(
     lab: ApiLab, method: str, target: str, status: int
 ) -> None:
     sent = "b" * 26
     with structlog.testing.capture_logs() as events:
-        answer = await lab.ask(method, target, b"v", headers={"strongroom-request-id": sent})
-    assert answer.status == status
-    assert answer.headers["strongroom-request-id"] == sent
+        response = await lab.ask(method, target, b"v", headers={"strongroom-request-id": sent})
+    assert response.status == status
+    assert response.headers["strongroom-request-id"] == sent
     assert [event["request_id"] for event in events] == [sent]
 
 
 @pytest.mark.parametrize("sent", ["", CANARY, CANARY + "\r\nx: y", "b" * 27])
-async def test_what_is_no_request_id_is_neither_answered_nor_logged(lab: ApiLab, sent: str) -> None:
+async def test_malformed_request_id_is_replaced_in_response_and_log(lab: ApiLab, sent: str) -> None:
     with structlog.testing.capture_logs() as events:
-        answer = await lab.ask("GET", "/none", headers={"strongroom-request-id": sent})
-    drawn = answer.headers["strongroom-request-id"]
+        response = await lab.ask("GET", "/none", headers={"strongroom-request-id": sent})
+    drawn = response.headers["strongroom-request-id"]
     assert is_id(drawn)
     assert [event["request_id"] for event in events] == [drawn]
-    assert CANARY not in repr((events, answer.headers))
+    assert CANARY not in repr((events, response.headers))
 
 
-async def test_events_of_one_request_carry_its_id_and_those_behind_it_do_not(lab: ApiLab) -> None:
+async def test_request_id_is_in_the_log_context_only_during_the_request(lab: ApiLab) -> None:
     seen = []
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -95,9 +95,7 @@ async def test_events_of_one_request_carry_its_id_and_those_behind_it_do_not(lab
 
 
 @pytest.mark.parametrize(("method", "code"), [("GET", "unavailable"), ("POST", "outcome_unknown")])
-async def test_interrupted_request_can_be_sent_to_another_manager(
-    lab: ApiLab, method: str, code: str
-) -> None:
+async def test_cancelled_request_gets_503(lab: ApiLab, method: str, code: str) -> None:
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         raise asyncio.CancelledError
 
@@ -110,11 +108,11 @@ async def test_interrupted_request_can_be_sent_to_another_manager(
     scope = {"type": "http", "method": method, "headers": [], "path": "/"}
     with pytest.raises(asyncio.CancelledError):
         await log(scope, None, send)
-    assert [one.get("status") for one in sent] == [503, None]
+    assert [message.get("status") for message in sent] == [503, None]
     assert json.loads(sent[1]["body"])["code"] == code
 
 
-async def test_requests_are_counted_by_route_and_not_by_what_a_caller_chose(lab: ApiLab) -> None:
+async def test_request_metrics_use_route_templates_not_raw_paths(lab: ApiLab) -> None:
     await lab.ask("GET", "/v1/secrets")
     await lab.ask("GET", f"/{CANARY}")
     await lab.ask(CANARY, "/v1/secrets")

@@ -1,4 +1,4 @@
-"""A handler is tied to its declaration: at start where mypy cannot tell, and for each request."""
+"""The router checks handlers and requests against the declared API operations."""
 
 import pytest
 
@@ -32,12 +32,14 @@ async def test_caller_is_authenticated_before_the_body_is_decoded(lab: ApiLab) -
         (404, b'{"message": "a"}', "code is missing"),
     ],
 )
-def test_validation_in_tests_finds_a_difference(status: int, content: bytes, error: str) -> None:
+def test_response_validator_rejects_deviations_from_the_schema(
+    status: int, content: bytes, error: str
+) -> None:
     with pytest.raises(AssertionError, match=error):
         validate_response("DELETE", "/v1/teams/a", status, content)
 
 
-async def test_optional_query_parameters_count_whatever_earlier_requests_sent(lab: ApiLab) -> None:
+async def test_optional_query_parameters_are_independent_of_earlier_requests(lab: ApiLab) -> None:
     queries = ["", "&label=a=1&label=b=2", "&keep=x", "", "&l%61bel=c=3", "&label=d=4&keep=x"]
     found = []
     for number, query in enumerate(queries):
@@ -49,6 +51,6 @@ async def test_optional_query_parameters_count_whatever_earlier_requests_sent(la
     assert (await lab.ask("POST", "/v1/secrets?keep=2", b"value")).status == 400
 
 
-async def test_request_cannot_set_a_parameter_that_only_the_method_has(lab: ApiLab) -> None:
+async def test_query_cannot_set_an_undeclared_handler_parameter(lab: ApiLab) -> None:
     await lab.node("n1")
     assert (await lab.ask("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 200

@@ -1,4 +1,4 @@
-"""The routes: what they take and what they answer; who may call them is tested elsewhere."""
+"""Tests the requests and responses of the main API routes. Permissions are tested elsewhere."""
 
 import asyncio
 import json
@@ -14,13 +14,13 @@ from tests.unit.api.lab import Answer, ApiLab, ask
 VALUE = b"\x00value-canary\xff"
 
 
-async def issue(
-    lab: ApiLab, service: str, secret: str, caller: Caller, asking: IssueCaller | None = None
+async def request_value(
+    lab: ApiLab, service: str, secret: str, caller: Caller, client: IssueCaller | None = None
 ) -> Answer:
     await lab.control.settle(lab.control.duty())
     assert caller.identity is not None
-    asking = asking or IssueCaller(caller.identity.subject)
-    body = json.dumps(asking.body(service, secret)).encode()
+    client = client or IssueCaller(caller.identity.subject)
+    body = json.dumps(client.body(service, secret)).encode()
     return await ask(lab.api, "POST", "/v1/issue", body, caller=caller)
 
 
@@ -34,13 +34,13 @@ async def test_nothing_is_issued_without_an_envelope_key(lab: ApiLab) -> None:
     )  # fmt: skip
     for more in offers:
         body = json.dumps({"service": "red", "secret": "db", **more}).encode()
-        answer = await ask(lab.api, "POST", "/v1/issue", body, caller=caller)
-        assert answer.status == 400
-        assert answer.body["code"] == "invalid_request"
+        response = await ask(lab.api, "POST", "/v1/issue", body, caller=caller)
+        assert response.status == 400
+        assert response.body["code"] == "invalid_request"
 
 
-async def test_value_goes_in_and_never_comes_out(lab: ApiLab) -> None:
-    answers = [
+async def test_secret_routes_never_return_the_value(lab: ApiLab) -> None:
+    responses = [
         await lab.ask("POST", "/v1/secrets?name=db&label=team%3Dred", VALUE),
         await lab.ask("GET", "/v1/secrets"),
         await lab.ask("GET", "/v1/secrets/db"),
@@ -48,15 +48,15 @@ async def test_value_goes_in_and_never_comes_out(lab: ApiLab) -> None:
         await lab.ask("PATCH", "/v1/secrets/db/labels", {"add": {"a": "b"}, "remove": ["team"]}),
         await lab.ask("DELETE", "/v1/secrets/db"),
     ]
-    assert [answer.status for answer in answers] == [201, 200, 200, 200, 200, 200]
-    assert not any(b"value-canary" in answer.content for answer in answers)
+    assert [response.status for response in responses] == [201, 200, 200, 200, 200, 200]
+    assert not any(b"value-canary" in response.content for response in responses)
 
 
 @pytest.mark.parametrize(
     "target", ["/v1/secrets?name=new", "/v1/secrets/db/versions", "/v1/configs?name=new"]
 )
-async def test_form_is_not_stored_as_a_value(lab: ApiLab, target: str) -> None:
-    """`curl -F` sends one; `curl -d` names another type, and sends the value itself."""
+async def test_multipart_form_is_refused_as_a_value(lab: ApiLab, target: str) -> None:
+    """`curl -F` sends a multipart form. `curl -d` declares a form too, but sends the raw value."""
     await lab.control.secret("db", VALUE)
     form = b'--x\r\nContent-Disposition: form-data; name="file"\r\n\r\npw\r\n--x--\r\n'
     headers = {"Content-Type": "multipart/form-data; boundary=x"}
@@ -73,40 +73,42 @@ async def test_issued_value_is_sealed_to_the_callers_key_with_its_version(lab: A
     await lab.control.service("red", "db")
     caller = await lab.node("one")
     assert caller.identity is not None
-    asking = IssueCaller(caller.identity.subject)
-    answer = await issue(lab, "red", "db", caller, asking)
-    assert answer.status == 200
-    assert b"value-canary" not in answer.content
-    assert asking.opened(answer.content, answer.headers["strongroom-envelope"]) == VALUE
-    assert answer.headers["strongroom-version"] == "1"
-    assert answer.headers["cache-control"] == "no-store"
-    assert answer.headers["content-type"] == "application/octet-stream"
+    client = IssueCaller(caller.identity.subject)
+    response = await request_value(lab, "red", "db", caller, client)
+    assert response.status == 200
+    assert b"value-canary" not in response.content
+    assert client.opened(response.content, response.headers["strongroom-envelope"]) == VALUE
+    assert response.headers["strongroom-version"] == "1"
+    assert response.headers["cache-control"] == "no-store"
+    assert response.headers["content-type"] == "application/octet-stream"
 
 
-async def test_refused_issue_says_nothing_and_is_noted(lab: ApiLab) -> None:
+async def test_issue_refuses_unassigned_and_missing_secrets_identically(lab: ApiLab) -> None:
     await lab.control.secret("db", VALUE)
     before = [
-        await issue(lab, "red", "db", await lab.node("one")),
-        await issue(lab, "red", "none", await lab.node("two")),
+        await request_value(lab, "red", "db", await lab.node("one")),
+        await request_value(lab, "red", "none", await lab.node("two")),
     ]
-    assert {(answer.status, answer.body["message"]) for answer in before} == {
+    assert {(response.status, response.body["message"]) for response in before} == {
         (403, PermissionDenied.default_message)
     }
 
 
-async def test_operator_is_issued_nothing(lab: ApiLab) -> None:
-    answer = await lab.ask("POST", "/v1/issue", IssueCaller("ada").body("red", "db"))
-    assert answer.status == 403
+async def test_operator_cannot_fetch_a_value_from_the_issue_route(lab: ApiLab) -> None:
+    response = await lab.ask("POST", "/v1/issue", IssueCaller("ada").body("red", "db"))
+    assert response.status == 403
 
 
 @pytest.mark.parametrize("how_many", [{"global": True}, {"replicas": 2}])
-async def test_spec_is_taken_as_it_is_shown(lab: ApiLab, how_many: dict[str, object]) -> None:
+async def test_putting_back_an_inspected_service_spec_changes_nothing(
+    lab: ApiLab, how_many: dict[str, object]
+) -> None:
     draft = {"name": "red", "on_change": {"signal": "HUP"}, "health": {"process": True}}
     await lab.ask("POST", "/v1/services", {**draft, **how_many})
     shown = (await lab.ask("GET", "/v1/services/red")).body["spec"]
-    answer = await lab.ask("PUT", "/v1/services/red?skip_same=true", {"spec": shown})
-    assert answer.status == 200
-    assert answer.body["unchanged"] is True
+    response = await lab.ask("PUT", "/v1/services/red?skip_same=true", {"spec": shown})
+    assert response.status == 200
+    assert response.body["unchanged"] is True
 
 
 @pytest.mark.parametrize(
@@ -117,14 +119,14 @@ async def test_spec_is_taken_as_it_is_shown(lab: ApiLab, how_many: dict[str, obj
         ("PUT", "/v1/services/red", {"spec": {"name": "blue"}}),
     ],
 )
-async def test_service_needs_its_name_and_a_number_of_tasks(
+async def test_service_with_missing_or_wrong_name_or_null_replicas_gets_400(
     lab: ApiLab, method: str, target: str, body: object
 ) -> None:
     await lab.control.service("red")
     assert (await lab.ask(method, target, body)).status == 400
 
 
-async def test_waiting_for_a_rollout_ends_with_it(lab: ApiLab) -> None:
+async def test_rollout_long_poll_returns_when_the_rollout_finishes(lab: ApiLab) -> None:
     control = lab.control
     node_id = await control.join("one")
     await control.secret("db")
@@ -154,7 +156,7 @@ async def test_wait_for_a_rollout_is_bounded(lab: ApiLab) -> None:
     assert (await lab.ask("GET", f"/v1/rollouts/{rollout}?wait=31")).status == 400
 
 
-async def test_nodes_tokens_and_operators_are_run(lab: ApiLab) -> None:
+async def test_admin_can_manage_nodes_tokens_and_operators(lab: ApiLab) -> None:
     await lab.control.join("one")
     token = await lab.ask("POST", "/v1/tokens", {"role": "worker", "ttl_s": 60})
     assert token.body["token"].startswith("SRTKN-1-")
@@ -170,35 +172,37 @@ async def test_nodes_tokens_and_operators_are_run(lab: ApiLab) -> None:
     assert (await lab.ask("DELETE", f"/v1/tokens/{listed['id']}")).status == 200
 
 
-# --- strangers ----------------------------------------------------------------------------------
+# --- anonymous callers ---------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("ready", "status"), [((True, ""), 200), ((False, "no quorum"), 503)])
-async def test_readiness_is_a_status(lab: ApiLab, ready: tuple[bool, str], status: int) -> None:
+async def test_readyz_returns_200_when_ready_and_503_otherwise(
+    lab: ApiLab, ready: tuple[bool, str], status: int
+) -> None:
     lab.ready = ready
-    answer = await lab.stranger("GET", "/readyz")
-    assert answer.status == status
-    assert answer.body == {"ready": ready[0], "reason": ready[1]}
+    response = await lab.stranger("GET", "/readyz")
+    assert response.status == status
+    assert response.body == {"ready": ready[0], "reason": ready[1]}
     assert (await lab.stranger("GET", "/healthz")).status == 200
     assert (await lab.stranger("HEAD", "/readyz")).status == status
     assert (await lab.stranger("HEAD", "/healthz")).status == 200
 
 
-async def test_metrics_listener_takes_head_as_health_checks_send_it() -> None:
+async def test_metrics_listener_accepts_head_requests() -> None:
     app = unconnected_applications()["metrics"]
     for path in ("/healthz", "/readyz", "/metrics"):
         assert (await ask(app, "HEAD", path)).status == 200
     assert (await ask(app, "POST", "/readyz")).headers["allow"] == "GET, HEAD"
 
 
-async def test_trust_bundle_is_for_everyone(lab: ApiLab) -> None:
-    answer = await lab.stranger("GET", "/v1/ca")
-    assert set(answer.body) == {"format", "roots", "control", "workload"}
+async def test_trust_bundle_needs_no_authentication(lab: ApiLab) -> None:
+    response = await lab.stranger("GET", "/v1/ca")
+    assert set(response.body) == {"format", "roots", "control", "workload"}
 
 
-async def test_manager_is_not_admitted_on_sqlite(lab: ApiLab) -> None:
+async def test_second_manager_cannot_join_a_sqlite_cluster(lab: ApiLab) -> None:
     fields = ("token", "csr", "hpke_key", "unlock_verifier", "name")
     addresses = ("api_address", "join_address", "peer_address")
-    answer = await lab.stranger("POST", "/v1/join-manager", dict.fromkeys(fields + addresses, ""))
-    assert answer.status == 409
-    assert answer.body["code"] == "wrong_engine"
+    response = await lab.stranger("POST", "/v1/join-manager", dict.fromkeys(fields + addresses, ""))
+    assert response.status == 409
+    assert response.body["code"] == "wrong_engine"

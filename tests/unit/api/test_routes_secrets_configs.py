@@ -1,4 +1,4 @@
-"""The routes on configs: what they take, what they answer, and that no secret comes by them."""
+"""The config routes store and return configs, and never return a secret."""
 
 from base64 import b64decode, b64encode
 
@@ -12,17 +12,17 @@ CANARY = b"\x00value-canary\xff"
 CONTENT = b"listen 8080;\n\x00\xff"
 
 
-async def created(lab: ApiLab, name: str = "plain") -> None:
-    answer = await lab.ask("POST", f"/v1/configs?name={name}&label=team=red", CONTENT)
-    assert answer.status == 201
-    assert set(answer.body) == {"id", "name", "revision"}
+async def create_config(lab: ApiLab, name: str = "plain") -> None:
+    response = await lab.ask("POST", f"/v1/configs?name={name}&label=team=red", CONTENT)
+    assert response.status == 201
+    assert set(response.body) == {"id", "name", "revision"}
 
 
-async def test_content_goes_in_and_comes_out(lab: ApiLab) -> None:
-    await created(lab)
-    answer = await lab.ask("GET", "/v1/configs/plain/content")
-    assert b64decode(answer.body["data"]) == CONTENT
-    assert answer.body["labels"] == {"team": "red"}
+async def test_config_content_can_be_read_back(lab: ApiLab) -> None:
+    await create_config(lab)
+    response = await lab.ask("GET", "/v1/configs/plain/content")
+    assert b64decode(response.body["data"]) == CONTENT
+    assert response.body["labels"] == {"team": "red"}
     listed = await lab.ask("GET", "/v1/configs?label=team=red&prefix=pl")
     shown = await lab.ask("GET", "/v1/configs/plain")
     assert listed.body == {"configs": [shown.body]}
@@ -31,7 +31,7 @@ async def test_content_goes_in_and_comes_out(lab: ApiLab) -> None:
 
 
 async def test_a_config_is_labelled_and_removed(lab: ApiLab) -> None:
-    await created(lab)
+    await create_config(lab)
     change = {"add": {"tier": "web"}, "remove": ["team"]}
     labelled = await lab.ask("PATCH", "/v1/configs/plain/labels", change)
     assert labelled.body["labels"] == {"tier": "web"}
@@ -43,34 +43,34 @@ async def test_a_config_is_labelled_and_removed(lab: ApiLab) -> None:
 
 @pytest.mark.threat("T-53")
 @pytest.mark.parametrize("name", ["db", "DB", "db%2F1", "..%2Fsecrets%2Fdb", "*"])
-async def test_no_route_answers_with_a_secret(lab: ApiLab, name: str) -> None:
-    """Every route there is, by every spelling; a route added later is among them.
+async def test_no_config_route_returns_a_secret(lab: ApiLab, name: str) -> None:
+    """The test tries every config route, including future ones, with each spelling of the name.
 
-    That the content would show is told by `test_content_goes_in_and_comes_out`.
+    `test_config_content_can_be_read_back` shows that these routes do return content.
     """
     await lab.ask("POST", "/v1/secrets?name=db", CANARY)
-    await created(lab)
+    await create_config(lab)
     for route in routes_secrets.config_routes(lab.cases.edge, lab.cases.configs).routes:
         assert isinstance(route, APIRoute)
         for method in route.methods or ():
             if "{name}" in route.path:
-                answer = await lab.ask(method, route.path.replace("{name}", name), {})
-                assert answer.status in {400, 404}, (method, route.path)
+                response = await lab.ask(method, route.path.replace("{name}", name), {})
+                assert response.status in {400, 404}, (method, route.path)
             else:
-                answer = await lab.ask(method, f"{route.path}?name=other&prefix=d", b"x")
-            assert b"canary" not in answer.content
-            assert b64encode(CANARY) not in answer.content
+                response = await lab.ask(method, f"{route.path}?name=other&prefix=d", b"x")
+            assert b"canary" not in response.content
+            assert b64encode(CANARY) not in response.content
     assert (await lab.ask("GET", "/v1/secrets/db")).status == 200
 
 
 @pytest.mark.threat("T-53")
-async def test_auditor_reads_no_content(lab: ApiLab) -> None:
-    await created(lab)
+async def test_auditor_cannot_read_config_content(lab: ApiLab) -> None:
+    await create_config(lab)
     assert (await lab.ask("GET", "/v1/configs/plain", as_="aud")).status == 200
     assert (await lab.ask("GET", "/v1/configs/plain/content", as_="aud")).status == 403
 
 
-async def test_a_template_driver_makes_a_template(lab: ApiLab) -> None:
+async def test_config_with_template_driver_lists_the_secrets_it_inserts(lab: ApiLab) -> None:
     text = b'{{ secret "db" | json }}'
     made = await lab.ask("POST", "/v1/configs?name=x&template_driver=golang", text)
     assert made.status == 201
@@ -85,14 +85,16 @@ async def test_a_template_driver_makes_a_template(lab: ApiLab) -> None:
         ("secrets?name=x&template_driver=golang", "a secret is no template"),
     ],
 )
-async def test_other_templates_are_refused(lab: ApiLab, query: str, reason: str) -> None:
-    answer = await lab.ask("POST", f"/v1/{query}", b"{{.Node.ID}}")
-    assert answer.status == 400
-    assert reason in answer.body["message"]
+async def test_unsupported_template_syntax_or_driver_gets_400(
+    lab: ApiLab, query: str, reason: str
+) -> None:
+    response = await lab.ask("POST", f"/v1/{query}", b"{{.Node.ID}}")
+    assert response.status == 400
+    assert reason in response.body["message"]
     assert (await lab.ask("GET", "/v1/configs")).body == {"configs": []}
 
 
-async def test_a_resent_creation_is_done_once(lab: ApiLab) -> None:
+async def test_resent_config_creation_gets_the_original_response(lab: ApiLab) -> None:
     sent = {"strongroom-request-id": "a" * 26}
     first = await lab.ask("POST", "/v1/configs?name=plain", CONTENT, headers=sent)
     again = await lab.ask("POST", "/v1/configs?name=plain", CONTENT, headers=sent)

@@ -1,4 +1,4 @@
-"""Pages of lists over the API: what a page names, what it hides, what is refused."""
+"""Tests the pagination of the API's lists, including permissions and invalid parameters."""
 
 from typing import Any
 
@@ -12,8 +12,8 @@ RED, BLUE = ("r1", "r3", "r5"), ("b1", "r2", "r4", "z9")
 
 
 @pytest.fixture
-async def shared(lab: ApiLab) -> ApiLab:
-    """Secrets and configs of two teams, and a deployer of each."""
+async def team_lab(lab: ApiLab) -> ApiLab:
+    """The API with secrets and configs of two teams, and a deployer for each team."""
     for name in (*RED, *BLUE):
         team = "red" if name in RED else "blue"
         for kind in ("secrets", "configs"):
@@ -28,29 +28,29 @@ async def shared(lab: ApiLab) -> ApiLab:
     return lab
 
 
-def names(answer: Answer, key: str) -> list[str]:
-    assert answer.status == 200, answer.body
-    return [one["name"] for one in answer.body[key]]
+def list_names(response: Answer, key: str) -> list[str]:
+    assert response.status == 200, response.body
+    return [entry["name"] for entry in response.body[key]]
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-async def test_pages_go_through_the_list(shared: ApiLab, kind: str) -> None:
+async def test_limit_and_after_paginate_secrets_and_configs(team_lab: ApiLab, kind: str) -> None:
     path = f"/v1/{kind}"
-    whole = await shared.ask("GET", path)
-    assert names(whole, kind) == sorted((*RED, *BLUE))
+    whole = await team_lab.ask("GET", path)
+    assert list_names(whole, kind) == sorted((*RED, *BLUE))
     assert "next" not in whole.body
-    first = await shared.ask("GET", f"{path}?limit=3")
-    assert names(first, kind) == ["b1", "r1", "r2"]
+    first = await team_lab.ask("GET", f"{path}?limit=3")
+    assert list_names(first, kind) == ["b1", "r1", "r2"]
     assert first.body["next"] == "r2"
-    second = await shared.ask("GET", f"{path}?limit=3&after=r2&label=team%3Dred")
-    assert names(second, kind) == ["r3", "r5"]
+    second = await team_lab.ask("GET", f"{path}?limit=3&after=r2&label=team%3Dred")
+    assert list_names(second, kind) == ["r3", "r5"]
     assert second.body["next"] is None
-    third = await shared.ask("GET", f"{path}?limit=3&after=b1&prefix=r")
-    assert names(third, kind) == ["r1", "r2", "r3"]
+    third = await team_lab.ask("GET", f"{path}?limit=3&after=b1&prefix=r")
+    assert list_names(third, kind) == ["r1", "r2", "r3"]
     assert third.body["next"] == "r3"
 
 
-async def test_services_and_nodes_come_in_pages_too(lab: ApiLab) -> None:
+async def test_limit_and_after_paginate_services_and_nodes(lab: ApiLab) -> None:
     for name in ("n1", "n2"):
         await lab.control.join(name)
         made = await lab.ask(
@@ -59,38 +59,40 @@ async def test_services_and_nodes_come_in_pages_too(lab: ApiLab) -> None:
         assert made.status == 201
     for kind in ("services", "nodes"):
         first = await lab.ask("GET", f"/v1/{kind}?limit=1")
-        assert names(first, kind) == ["n1"]
+        assert list_names(first, kind) == ["n1"]
         assert first.body["next"] == "n1"
         last = await lab.ask("GET", f"/v1/{kind}?limit=1&after=n1")
-        assert names(last, kind) == ["n2"]
+        assert list_names(last, kind) == ["n2"]
         assert last.body["next"] is None
-        assert names(await lab.ask("GET", f"/v1/{kind}"), kind) == ["n1", "n2"]
+        assert list_names(await lab.ask("GET", f"/v1/{kind}"), kind) == ["n1", "n2"]
 
 
 @pytest.mark.threat("T-47")
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-async def test_pages_name_nothing_out_of_reach(shared: ApiLab, kind: str) -> None:
-    """Neither an entry nor `next`; and going on after another team's name tells nothing of it."""
+async def test_pagination_reveals_no_names_of_another_team(team_lab: ApiLab, kind: str) -> None:
+    """Neither the entries, `next`, nor the result for `after` reveals another team's names."""
     reader = "red-dan"
     for limit in range(1, 8):
         after, found = "", list[str]()
         while True:
             query = f"limit={limit}" + (f"&after={after}" if after else "")
-            answer = await shared.ask("GET", f"/v1/{kind}?{query}", as_=reader)
-            found += names(answer, kind)
-            assert answer.body["next"] in {None, found[-1]}
-            if answer.body["next"] is None:
+            response = await team_lab.ask("GET", f"/v1/{kind}?{query}", as_=reader)
+            found += list_names(response, kind)
+            assert response.body["next"] in {None, found[-1]}
+            if response.body["next"] is None:
                 break
-            after = answer.body["next"]
+            after = response.body["next"]
         assert found == list(RED)
     for theirs, nobodys in (("r2", "r2x"), ("b1", "b0"), ("z9", "zzz")):
-        answers: list[Any] = [
-            (await shared.ask("GET", f"/v1/{kind}?limit=1&after={after}", as_=reader)).body
+        responses: list[Any] = [
+            (await team_lab.ask("GET", f"/v1/{kind}?limit=1&after={after}", as_=reader)).body
             for after in (theirs, nobodys)
         ]
-        assert answers[0] == answers[1]
-    # The control: whom it concerns sees them.
-    assert names(await shared.ask("GET", f"/v1/{kind}?limit=9", as_="blue-dan"), kind) == list(BLUE)
+        assert responses[0] == responses[1]
+    # As a control, the other team's deployer sees those names.
+    assert list_names(
+        await team_lab.ask("GET", f"/v1/{kind}?limit=9", as_="blue-dan"), kind
+    ) == list(BLUE)
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs", "services", "nodes"])
@@ -111,13 +113,15 @@ async def test_pages_name_nothing_out_of_reach(shared: ApiLab, kind: str) -> Non
         ("limit=1&after=" + "a" * 30_000, InvalidName.code),
     ],
 )
-async def test_what_is_no_page_is_refused(lab: ApiLab, kind: str, query: str, code: str) -> None:
-    answer = await lab.ask("GET", f"/v1/{kind}?{query}")
-    assert answer.status == 400
-    assert answer.body["code"] == code
-    assert "aaa" not in answer.body["message"]
+async def test_invalid_limit_or_after_gets_400(
+    lab: ApiLab, kind: str, query: str, code: str
+) -> None:
+    response = await lab.ask("GET", f"/v1/{kind}?{query}")
+    assert response.status == 400
+    assert response.body["code"] == code
+    assert "aaa" not in response.body["message"]
 
 
-async def test_who_may_not_list_is_not_told_what_a_page_is(shared: ApiLab) -> None:
+async def test_permission_is_checked_before_pagination_parameters(team_lab: ApiLab) -> None:
     for query in ("limit=1", "limit=0", "limit=1&after=.."):
-        assert (await shared.ask("GET", f"/v1/nodes?{query}", as_="red-dan")).status == 403
+        assert (await team_lab.ask("GET", f"/v1/nodes?{query}", as_="red-dan")).status == 403

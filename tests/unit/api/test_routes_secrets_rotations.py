@@ -1,4 +1,4 @@
-"""The routes on values that the cluster makes: what they take, and that no value comes out."""
+"""Tests the routes that generate and rotate secrets, none of which may return a value."""
 
 import asyncio
 
@@ -10,13 +10,13 @@ from tests.unit.control.rotation_lab import RotationLab
 LONG = 1_000
 
 
-async def rotation(lab: ApiLab, wait_s: float = 0.0) -> dict[str, object]:
-    answer = await lab.ask("GET", f"/v1/secrets/db/rotation?wait={wait_s}")
-    found: dict[str, object] = answer.body["rotation"]
+async def fetch_rotation(lab: ApiLab, wait_s: float = 0.0) -> dict[str, object]:
+    response = await lab.ask("GET", f"/v1/secrets/db/rotation?wait={wait_s}")
+    found: dict[str, object] = response.body["rotation"]
     return found
 
 
-async def test_generated_value_never_comes_out(lab: ApiLab) -> None:
+async def test_generated_value_is_not_in_any_response(lab: ApiLab) -> None:
     body = {"generator": "hex", "length": 32, "labels": {"team": "red"}, "terms": {"keep": 2}}
     created = await lab.ask("POST", "/v1/secrets/db/generated", body)
     assert created.status == 201
@@ -33,8 +33,8 @@ async def test_generated_value_never_comes_out(lab: ApiLab) -> None:
 
 
 @pytest.fixture
-def made(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The sizes of the passwords that were made; no draw for anything else is as large."""
+def generated_sizes(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The sizes of the generated passwords, recognised as random draws of `LONG` bytes or more."""
     sizes: list[int] = []
     entropy = lab.control.entropy
     token = entropy.token
@@ -59,29 +59,34 @@ def made(lab: ApiLab, monkeypatch: pytest.MonkeyPatch) -> list[int]:
         ("ada", "new", {"terms": {"keep": 99}}, 400),
     ],
 )
-async def test_no_value_is_made_in_vain(
-    lab: ApiLab, made: list[int], as_: str, name: str, fields: dict[str, object], status: int
+async def test_refused_request_generates_no_value(
+    lab: ApiLab,
+    generated_sizes: list[int],
+    as_: str,
+    name: str,
+    fields: dict[str, object],
+    status: int,
 ) -> None:
-    """A key of RSA takes a processor's time: one for each request would be a cheap attack."""
+    """Generating an RSA key is expensive, so refused requests would allow a cheap attack."""
     await lab.control.secret("taken")
     body = {"generator": "password", "length": LONG, **fields}
-    answer = await lab.ask("POST", f"/v1/secrets/{name}/generated", body, as_=as_)
-    assert answer.status == status
-    assert made == []
+    response = await lab.ask("POST", f"/v1/secrets/{name}/generated", body, as_=as_)
+    assert response.status == status
+    assert generated_sizes == []
 
 
-async def test_resend_learns_the_first_answer_and_makes_no_value(
-    lab: ApiLab, made: list[int]
+async def test_resent_request_gets_original_response_and_generates_no_value(
+    lab: ApiLab, generated_sizes: list[int]
 ) -> None:
     body = {"generator": "password", "length": LONG}
     headers = {"strongroom-request-id": lab.control.entropy.id()}
     first = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
-    assert set(made) == {LONG}  # a password that begins with `-` is drawn again
-    made.clear()
+    assert set(generated_sizes) == {LONG}  # a password that begins with `-` is drawn again
+    generated_sizes.clear()
     again = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
     assert again.status == first.status
     assert again.body == first.body
-    assert made == []
+    assert generated_sizes == []
 
 
 @pytest.mark.parametrize(
@@ -104,19 +109,19 @@ async def test_bad_input_is_refused_and_not_echoed(
     lab: ApiLab, method: str, path: str, body: dict[str, object]
 ) -> None:
     await lab.control.secret("db")
-    answer = await lab.ask(method, path, body)
-    assert answer.status == 400
-    assert b"canary" not in answer.content
+    response = await lab.ask(method, path, body)
+    assert response.status == 400
+    assert b"canary" not in response.content
     assert lab.control.view.secret_by_name("new") is None
     assert len(lab.control.view.rotations) == 0
 
 
-async def test_schedule_is_set_shown_and_taken_back(lab: ApiLab) -> None:
+async def test_rotation_schedule_can_be_set_changed_and_removed(lab: ApiLab) -> None:
     await lab.control.secret("db")
-    answer = await lab.ask(
+    response = await lab.ask(
         "PUT", "/v1/secrets/db/schedule", {"generator": "rsa", "length": 2048, "every_s": 3600}
     )
-    assert answer.body["schedule"]["generator"] == "rsa"
+    assert response.body["schedule"]["generator"] == "rsa"
     changed = await lab.ask("PUT", "/v1/secrets/db/schedule", {"every_s": 7200})
     assert changed.body["schedule"] | {"next_at": ""} == {
         "every_s": 7200,
@@ -129,14 +134,14 @@ async def test_schedule_is_set_shown_and_taken_back(lab: ApiLab) -> None:
     assert (await lab.ask("GET", "/v1/secrets/db")).body["schedule"] is None
 
 
-async def test_waiting_for_a_rotation_ends_with_it(lab: ApiLab) -> None:
+async def test_rotation_long_poll_returns_when_the_rotation_finishes(lab: ApiLab) -> None:
     control = lab.control
     await control.secret("db")
     started = await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
     assert started.status == 202
     assert started.body["queued"] is False
-    assert (await rotation(lab, 0.05))["settled"] is False
-    waiting = asyncio.create_task(rotation(lab, 30))
+    assert (await fetch_rotation(lab, 0.05))["settled"] is False
+    waiting = asyncio.create_task(fetch_rotation(lab, 30))
     duty = RotationLab(control).duty()
     for _ in range(4):
         await duty.round()
@@ -147,7 +152,7 @@ async def test_waiting_for_a_rotation_ends_with_it(lab: ApiLab) -> None:
     assert (await lab.ask("GET", "/v1/secrets/db/rotation?wait=31")).status == 400
 
 
-async def test_hooks_of_a_manager_without_any(lab: ApiLab) -> None:
+async def test_manager_without_hook_directory_lists_no_hooks_and_says_why(lab: ApiLab) -> None:
     assert (await lab.ask("GET", "/v1/hooks")).body == {"hooks": []}
     tested = await lab.ask("POST", "/v1/hooks/party/test")
     assert tested.status == 200

@@ -1,4 +1,4 @@
-"""The routes on versions: what they take and what they answer."""
+"""Tests the routes that create, roll back and prune a secret's versions."""
 
 from typing import Any
 
@@ -10,21 +10,23 @@ VALUE = b"\x00value-canary\xff"
 AFTER = "2026-01-01T00:10:00.000Z"
 
 
-async def created(lab: ApiLab, terms: str = "") -> None:
-    answer = await lab.ask("POST", f"/v1/secrets?name=db{terms}", VALUE)
-    assert answer.status == 201, answer.body
+async def create_secret(lab: ApiLab, terms: str = "") -> None:
+    response = await lab.ask("POST", f"/v1/secrets?name=db{terms}", VALUE)
+    assert response.status == 201, response.body
 
 
-async def versions(lab: ApiLab) -> list[dict[str, Any]]:
+async def list_versions(lab: ApiLab) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = (await lab.ask("GET", "/v1/secrets/db/versions")).body["versions"]
     return found
 
 
-async def test_a_version_lives_by_the_terms_it_was_given(lab: ApiLab) -> None:
-    await created(lab, "&keep=3&expires_at=2026-02-01")
-    answer = await lab.ask("POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE)
-    assert answer.status == 200
-    first, second = await versions(lab)
+async def test_overlap_expiry_and_keep_parameters_are_applied(lab: ApiLab) -> None:
+    await create_secret(lab, "&keep=3&expires_at=2026-02-01")
+    response = await lab.ask(
+        "POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE
+    )
+    assert response.status == 200
+    first, second = await list_versions(lab)
     assert first["state"] == "active"
     assert first["retire_at"] == AFTER
     assert first["expires_at"] == "2026-02-01T00:00:00.000Z"
@@ -32,9 +34,9 @@ async def test_a_version_lives_by_the_terms_it_was_given(lab: ApiLab) -> None:
     assert (await lab.ask("GET", "/v1/secrets/db")).body["keep"] == 3
 
 
-async def test_versions_go_back_and_values_never_come_out(lab: ApiLab) -> None:
-    await created(lab)
-    answers = [
+async def test_rollback_and_prune_work_without_returning_a_value(lab: ApiLab) -> None:
+    await create_secret(lab)
+    responses = [
         await lab.ask("POST", "/v1/secrets/db/versions", VALUE + b"2"),
         await lab.ask("POST", "/v1/secrets/db/rollback", {}),
         await lab.ask("POST", "/v1/secrets/db/rollback", {"version": 2}),
@@ -42,11 +44,11 @@ async def test_versions_go_back_and_values_never_come_out(lab: ApiLab) -> None:
         await lab.ask("POST", "/v1/secrets/db/prune", {"keep": 0}),
         await lab.ask("GET", "/v1/secrets/db/versions"),
     ]
-    assert [answer.status for answer in answers] == [200] * 6
-    assert answers[1].body["version"] == 1
-    assert answers[2].body["version"] == 2
-    assert answers[4].body["destroyed"] == [1]
-    assert not any(b"value-canary" in answer.content for answer in answers)
+    assert [response.status for response in responses] == [200] * 6
+    assert responses[1].body["version"] == 1
+    assert responses[2].body["version"] == 2
+    assert responses[4].body["destroyed"] == [1]
+    assert not any(b"value-canary" in response.content for response in responses)
 
 
 @pytest.mark.parametrize(
@@ -71,8 +73,8 @@ async def test_versions_go_back_and_values_never_come_out(lab: ApiLab) -> None:
 async def test_bad_input_is_refused_and_the_old_version_stays(
     lab: ApiLab, method: str, path: str, body: object, status: int
 ) -> None:
-    await created(lab)
-    answer = await lab.ask(method, path, body)
-    assert answer.status == status
-    assert b"value-canary" not in answer.content
-    assert [one["state"] for one in await versions(lab)] == ["primary"]
+    await create_secret(lab)
+    response = await lab.ask(method, path, body)
+    assert response.status == status
+    assert b"value-canary" not in response.content
+    assert [version["state"] for version in await list_versions(lab)] == ["primary"]

@@ -1,4 +1,4 @@
-"""A founded cluster to back up."""
+"""A fixture that provides a newly initialised cluster for the tests of backups."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

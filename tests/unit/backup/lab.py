@@ -1,4 +1,4 @@
-"""A founded cluster with a few records, and its backups as files."""
+"""Helpers that fill a test cluster with records, write its backups to files and verify them."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -33,7 +33,7 @@ ADA = operator("ada", Role.ADMIN)
 
 @dataclass
 class BackupLab:
-    """The cluster, and what makes backups of it."""
+    """A test cluster, with methods that write its backups into `directory`."""
 
     founded: Founded
     directory: Path
@@ -53,7 +53,7 @@ class BackupLab:
         )
 
     async def trim_audit(self) -> Path:
-        """Move the audit to an export file, and return that."""
+        """Move the audit log's entries to an export file, and return the file's path."""
         founded = self.founded
         trim = AuditTrim(
             founded.store, founded.clock, founded.entropy, self.exports.directory,
@@ -64,7 +64,7 @@ class BackupLab:
         return self.exports.directory / checkpoint.export
 
     async def create_increment(self, base: Path, name: str) -> Path:
-        """Write an increment, as the command requests it."""
+        """Write an incremental backup that continues the backup file `base`."""
         head = read_cover(base).head
         continued = Base(Revision.parse(head.revision), digest_of(base), head.exported)
         return await self.write(await self.backups.create(ADA, base=continued), name)
@@ -74,7 +74,7 @@ class BackupLab:
         return RecoveryKeys(self.founded.cases.requests)
 
     def context(self) -> RequestContext:
-        """Return the context of one request of the founder's."""
+        """Return the context for a new request from the admin."""
         return RequestContext(ADA, self.founded.entropy.id(), "digest")
 
     async def add_secret(self, name: str, content: bytes = b"canary") -> None:
@@ -83,7 +83,7 @@ class BackupLab:
         await secrets.create(self.context(), name, {}, SecretBytes(content))
 
     async def add_recovery_key(self) -> RecoveryKey:
-        """Create a recovery key, and return the offline half."""
+        """Register a new recovery key in the cluster, and return its private key."""
         key = RecoveryKey.generate(self.founded.entropy)
         await self.recovery_keys.create(
             self.context(),
@@ -96,14 +96,14 @@ class BackupLab:
         return await self.write(await self.backups.create(ADA), name)
 
     async def write(self, parts: AsyncIterator[bytes], name: str = "file.backup") -> Path:
-        """Write the parts of a backup."""
+        """Write a stream of backup parts to a file, and return its path."""
         path = self.directory / name
         path.write_bytes(b"".join([part async for part in parts]))
         return path
 
 
 def verified(path: Path, key: OpeningKey, *increments: Path) -> Verification:
-    """Verify a backup."""
+    """Verify a backup and its increments, and return the result."""
     verification = Verification(OpenBackup.open(path, key, *increments))
     assert list(verification.run())
     return verification

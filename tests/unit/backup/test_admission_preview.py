@@ -1,4 +1,4 @@
-"""Before a node is admitted, `backup lost` shows what it would newly get."""
+"""After a restore, `backup lost` previews the secrets that admitting a node would give it."""
 
 import pytest
 from msgspec.structs import replace
@@ -8,7 +8,12 @@ from strongroom.cluster.store.records.members import NodeState
 from tests.harness.components.stores import sqlite_lab
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation
-from tests.unit.dispatcher.held_files import call_unadmitted, held, hello_with, operations
+from tests.unit.dispatcher.held_files import (
+    build_held_file,
+    build_hello_with_files,
+    build_lost_versions,
+    report_unadmitted,
+)
 from tests.unit.dispatcher.lab import DispatchLab, FakeLink
 
 
@@ -20,47 +25,51 @@ async def lab(tmp_path, seed):
         yield lab
 
 
-def preview(lab, field="secrets"):
-    return {row["service"]: row[field] for row in operations(lab).list(ADMIN)["new"]}
+def read_preview(lab, field="secrets"):
+    return {row["service"]: row[field] for row in build_lost_versions(lab).list(ADMIN)["new"]}
 
 
-async def test_only_the_report_shows_what_a_node_has(lab):
+async def test_preview_omits_only_versions_that_the_node_reports_holding(lab):
     node_id = await lab.running("card", "same", "later", "rotated")
     await lab.mounted("red", node_id, {"card": 1, "same": 1, "rotated": 1})
     await begin_incarnation(lab)
-    assert preview(lab) == {"red": ["card:1", "later:1", "rotated:1", "same:1"]}
-    assert preview(lab, "reported") == {"red": False}
-    files = held(lab, "same", 1), held(lab, "later", 1), held(lab, "rotated", 2)
-    await call_unadmitted(lab, node_id, *files)
-    assert preview(lab) == {"red": ["card:1"]}
-    assert preview(lab, "reported") == {"red": True}
+    assert read_preview(lab) == {"red": ["card:1", "later:1", "rotated:1", "same:1"]}
+    assert read_preview(lab, "reported") == {"red": False}
+    files = (
+        build_held_file(lab, "same", 1),
+        build_held_file(lab, "later", 1),
+        build_held_file(lab, "rotated", 2),
+    )
+    await report_unadmitted(lab, node_id, *files)
+    assert read_preview(lab) == {"red": ["card:1"]}
+    assert read_preview(lab, "reported") == {"red": True}
     await lab.rotate("same", b"fresh")
-    assert preview(lab) == {"red": ["card:1", f"same:{lab.store.cluster.first_version}"]}
+    assert read_preview(lab) == {"red": ["card:1", f"same:{lab.store.cluster.first_version}"]}
     await admit(lab, node_id)
-    assert preview(lab) == {}
+    assert read_preview(lab) == {}
 
 
-async def test_secret_is_new_to_each_service_that_lacks_it(lab):
+async def test_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
     node_id = await lab.running("card")
     await lab.service("removed", "card", uid=21_001, certificate=True)
     await lab.settle(lab.duty())
     await begin_incarnation(lab)
-    await call_unadmitted(lab, node_id, held(lab, "card", 1))
-    assert preview(lab) == {"removed": ["card:1"]}
-    assert preview(lab, "certificate") == {"removed": True}
+    await report_unadmitted(lab, node_id, build_held_file(lab, "card", 1))
+    assert read_preview(lab) == {"removed": ["card:1"]}
+    assert read_preview(lab, "certificate") == {"removed": True}
 
 
-async def test_agent_without_an_inventory_is_compared_by_its_versions(lab):
+async def test_preview_uses_hello_versions_if_the_agent_sends_no_inventory(lab):
     node_id = await lab.running("card", "same")
     await begin_incarnation(lab)
     link = FakeLink(None, NodeKeys.generate(node_id))
-    hello = hello_with(node_id, (held(lab, "same", 1),))
+    hello = build_hello_with_files(node_id, (build_held_file(lab, "same", 1),))
     await lab.presence.lost.receive_unadmitted(node_id, link, hello)
-    assert preview(lab) == {"red": ["card:1"]}
+    assert read_preview(lab) == {"red": ["card:1"]}
 
 
 @pytest.mark.parametrize("is_confined_again", [False, True])
-async def test_preview_has_the_tasks_that_placement_then_adds(lab, is_confined_again):
+async def test_preview_matches_the_tasks_placed_after_admission(lab, is_confined_again):
     node_id = await lab.running("card")
     await begin_incarnation(lab)
     await lab.service("single", "card", uid=21_001)
@@ -70,7 +79,7 @@ async def test_preview_has_the_tasks_that_placement_then_adds(lab, is_confined_a
         card = lab.view.secret_by_name("card").record
         await lab.write(replace(card, confined_to=("node.labels.env==prod",)))
     await lab.settle(lab.duty())
-    shown = preview(lab, "placed")
+    shown = read_preview(lab, "placed")
     assert shown == ({} if is_confined_again else {"red": True, "single": False, "global": False})
     await admit(lab, node_id)
     await lab.state(node_id, NodeState.READY)

@@ -52,9 +52,8 @@ async def test_backup_contains_the_whole_store(lab: BackupLab) -> None:
     assert values == {b"first", b"canary"}
 
 
-async def test_later_changes_are_not_in_it(lab: BackupLab) -> None:
-    """The state is that of one revision, whatever happens while the file is sent: changes, removed
-    history, and a new key epoch."""
+async def test_backup_excludes_changes_made_while_it_is_streamed(lab: BackupLab) -> None:
+    """A backup shows one revision, despite later writes, compaction and a key rotation."""
     await lab.add_secret("db")
     founded = lab.founded
     at = await lab.backups.create(ADA)
@@ -69,7 +68,9 @@ async def test_later_changes_are_not_in_it(lab: BackupLab) -> None:
     assert read_cover(path).head.revision.endswith(f".{revision}")
 
 
-async def test_trimmed_audit_is_noticed(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_backup_fails_if_the_audit_log_is_trimmed_meanwhile(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await lab.add_secret("db")
     founded = lab.founded
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
@@ -103,7 +104,7 @@ async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
     assert len(read_cover(await lab.create()).slots) == 1
 
 
-async def test_recovery_keys_are_limited(lab: BackupLab) -> None:
+async def test_duplicate_excess_and_unknown_recovery_keys_are_refused(lab: BackupLab) -> None:
     key = await lab.add_recovery_key()
     with pytest.raises(AlreadyExists):
         await lab.recovery_keys.create(
@@ -118,15 +119,17 @@ async def test_recovery_keys_are_limited(lab: BackupLab) -> None:
         await lab.recovery_keys.remove(lab.context(), "none")
 
 
-async def test_store_that_is_not_intact_is_not_backed_up(lab: BackupLab) -> None:
-    """Such a backup could replace the last good one."""
+async def test_damaged_store_is_not_backed_up(lab: BackupLab) -> None:
+    """A backup of a damaged store could replace the last good backup."""
     lab.founded.store.view.report_fault("node", "changed by the test")
     with pytest.raises(IntegrityError):
         await lab.backups.create(ADA)
 
 
 @pytest.mark.threat("T-83")
-async def test_role_backup_creates_backups_and_nothing_else(lab: BackupLab) -> None:
+async def test_backup_role_can_only_create_backups_and_renew_its_certificate(
+    lab: BackupLab,
+) -> None:
     principal = operator("cron", Role.BACKUP)
     allowed = set()
     for action in Action:
@@ -137,14 +140,14 @@ async def test_role_backup_creates_backups_and_nothing_else(lab: BackupLab) -> N
             continue
         allowed.add(action)
     assert allowed == {Action.BACKUP_CREATE, Action.OPERATOR_RENEW}
-    assert await lab.write(await lab.backups.create(principal))
+    verified(await lab.write(await lab.backups.create(principal)), lab.founded.unlock_key)
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.NODE):
         with pytest.raises(PermissionDenied):
             await lab.backups.create(operator("eve", role))
 
 
-async def test_role_is_given_to_an_operator(lab: BackupLab) -> None:
-    answer = await lab.founded.cases.operators.add(
+async def test_operator_can_be_added_with_the_backup_role(lab: BackupLab) -> None:
+    response = await lab.founded.cases.operators.add(
         lab.context(), OperatorDraft(name="cron", role="backup")
     )
-    assert answer.body["role"] == "backup"
+    assert response.body["role"] == "backup"

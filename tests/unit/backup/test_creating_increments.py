@@ -1,4 +1,4 @@
-"""An increment has what changed, and restores with the files before it to the same store."""
+"""An incremental backup holds only changes, and restores the store together with its bases."""
 
 from pathlib import Path
 
@@ -19,28 +19,30 @@ from tests.unit.backup.lab import ADA, BackupLab, verified
 Content = list[tuple[str, bytes, int, bytes]]
 
 
-def base_of(path: Path) -> Base:
-    """Return what a client tells the manager of the backup to continue."""
+def read_base(path: Path) -> Base:
+    """Return the revision and digest by which a client names a backup as an increment's base."""
     return Base(Revision.parse(read_cover(path).head.revision), digest_of(path))
 
 
-async def increment(lab: BackupLab, base: Path, name: str) -> Path:
+async def create_increment(lab: BackupLab, base: Path, name: str) -> Path:
     """Write an increment of a backup."""
-    return await lab.write(await lab.backups.create(ADA, Action.BACKUP_CREATE, base_of(base)), name)
+    return await lab.write(
+        await lab.backups.create(ADA, Action.BACKUP_CREATE, read_base(base)), name
+    )
 
 
-def content_of(key: OpeningKey, first: Path, *more: Path) -> Content:
-    """Return the opened records in any order, then the links in theirs."""
+def read_content(key: OpeningKey, first: Path, *more: Path) -> Content:
+    """Return a backup's decrypted records, sorted, followed by its audit records in order."""
     backup = OpenBackup.open(first, key, *more)
     found = []
     for sealed in backup.entries():
         opened = backup.open_entry(sealed)
         found.append((sealed.kind, sealed.key, opened.generation, opened.plaintext))
-    records = sorted(one for one in found if one[0] != "audit")
-    return records + [one for one in found if one[0] == "audit"]
+    records = sorted(entry for entry in found if entry[0] != "audit")
+    return records + [entry for entry in found if entry[0] == "audit"]
 
 
-async def test_whole_backup_and_increments_are_the_store(lab: BackupLab) -> None:
+async def test_full_backup_plus_increments_equals_a_new_full_backup(lab: BackupLab) -> None:
     """Records are added, changed, removed and created again; keys are rotated; the audit is
     trimmed between the files."""
     founded = lab.founded
@@ -51,47 +53,49 @@ async def test_whole_backup_and_increments_are_the_store(lab: BackupLab) -> None
     await secrets.rotate(lab.context(), "rotated", SecretBytes(b"second"))
     await secrets.remove(lab.context(), "removed")
     await lab.add_secret("new")
-    first = await increment(lab, whole, "first")
+    first = await create_increment(lab, whole, "first")
     assert read_cover(first).head.records < read_cover(first).head.listed
     assert first.stat().st_size < whole.stat().st_size
     await founded.cases.keys.rotate(lab.context())
     await lab.add_secret("removed", b"again")
     await founded.started.engine.compact(founded.store.view.revision)
-    second = await increment(lab, first, "second")
+    second = await create_increment(lab, first, "second")
     trim = AuditTrim(
         founded.store, founded.clock, founded.entropy, lab.directory / "audit",
         founded.cases.manager_id,
     )  # fmt: skip
     entry = AuditEntry(at=0.0, caller="c", action="audit.trim", resource="audit", allowed=True)
     await trim.trim((), lambda detail: msgspec.structs.replace(entry, detail=detail))
-    third = await increment(lab, second, "third")
+    third = await create_increment(lab, second, "third")
     for files in ((whole, first), (whole, first, second), (whole, first, second, third)):
         verification = Verification(OpenBackup.open(files[0], key, *files[1:]))
         assert list(verification.run())
         assert verification.records["secret"] == (3 if len(files) == 2 else 4)
-    opened = content_of(key, whole, first, second, third)
-    assert opened == content_of(key, await lab.create("again"))[:-1]  # without its own entry
+    opened = read_content(key, whole, first, second, third)
+    assert opened == read_content(key, await lab.create("again"))[:-1]  # without its own entry
     assert OpenBackup.open(whole, key, first, second, third).check() >= len(opened)
 
 
-async def test_files_that_do_not_continue_each_other_are_refused(lab: BackupLab) -> None:
+async def test_incomplete_or_misordered_backup_chain_is_refused(lab: BackupLab) -> None:
     key = lab.founded.unlock_key
     whole, other = await lab.create("whole"), await lab.create("other")
-    first = await increment(lab, whole, "first")
-    second = await increment(lab, first, "second")
-    for files, said in (
+    first = await create_increment(lab, whole, "first")
+    second = await create_increment(lab, first, "second")
+    for files, message in (
         ((first,), "first is an increment, and the file that it continues is missing"),
         ((whole, second), "second is an increment, and the file that it continues is missing"),
         ((whole, second, first), "second continues first; name it directly after that file"),
         ((other, first), "first is an increment, and the file that it continues is missing"),
         ((whole, other), "other is a whole backup; name it alone, or first"),
     ):
-        with pytest.raises(InvalidRequest, match=said):
+        with pytest.raises(InvalidRequest, match=message):
             OpenBackup.open(files[0], key, *files[1:])
 
 
-async def test_only_backups_of_this_store_are_continued(lab: BackupLab) -> None:
-    base = base_of(await lab.create())
+async def test_increment_refuses_base_from_other_incarnation_or_future_revision(
+    lab: BackupLab,
+) -> None:
+    base = read_base(await lab.create())
     revision, digest = base.revision, base.digest
     earlier = Revision(Incarnation(1, revision.incarnation.unique), revision.number)
     with pytest.raises(Conflict, match="create a full backup"):
@@ -102,12 +106,12 @@ async def test_only_backups_of_this_store_are_continued(lab: BackupLab) -> None:
 
 
 @pytest.mark.threat("T-84")
-async def test_increment_with_a_false_base_is_noticed(lab: BackupLab) -> None:
-    """An operator with the role backup names the digest of one backup and the time of another."""
+async def test_increment_with_a_forged_base_fails_verification(lab: BackupLab) -> None:
+    """The attacker requests an increment with one backup's digest and another's revision."""
     old = await lab.create("old")
     await lab.add_secret("between")
     new = await lab.create("new")
-    false = Base(base_of(new).revision, digest_of(old))
+    false = Base(read_base(new).revision, digest_of(old))
     path = await lab.write(await lab.backups.create(ADA, base=false), "false")
     with pytest.raises(IntegrityError, match="need records"):
         verified(old, lab.founded.unlock_key, path)

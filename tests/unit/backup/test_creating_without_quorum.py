@@ -1,4 +1,4 @@
-"""A manager that cannot write still backs up what it has, for root and for its schedule."""
+"""A manager without a quorum still creates backups for local root and for its schedule."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from tests.unit.backup.lab import ADA, BackupLab, verified
 from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
 
 
-async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
+async def test_backup_by_root_without_quorum_is_audited_when_quorum_returns(lab: BackupLab) -> None:
     await lab.add_secret("db")
     store, cases = lab.founded.store, lab.founded.cases
     store.majority.record(is_lost=True)
@@ -29,10 +29,10 @@ async def test_root_gets_a_backup_that_is_audited_later(lab: BackupLab) -> None:
 
 
 @pytest.mark.parametrize("is_cut_off", [True, False])
-async def test_listing_and_restore_say_that_it_may_be_stale(
+async def test_backup_ls_and_restore_warn_of_a_backup_made_without_quorum(
     lab: BackupLab, capsys: pytest.CaptureFixture[str], is_cut_off: bool
 ) -> None:
-    """Its time is when it was written, so it looks newer than backups that have newer data."""
+    """A backup made without a quorum can have a newer date than backups with newer data."""
     lab.founded.store.majority.record(is_lost=is_cut_off)
     path = await lab.write(await lab.backups.create(LOCAL_ROOT))
     assert main(["backup", "ls", str(path.parent)]) == 0
@@ -42,8 +42,8 @@ async def test_listing_and_restore_say_that_it_may_be_stale(
     assert ("written without a quorum" in capsys.readouterr().err) is is_cut_off
 
 
-async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
-    """Its revision is that of its newest record, so the increment repeats a later link."""
+async def test_backup_made_without_quorum_can_be_the_base_of_an_increment(lab: BackupLab) -> None:
+    """The base has the revision of its newest record, so the increment repeats an audit record."""
     await lab.add_secret("db")
     await lab.create()
     lab.founded.store.majority.record(is_lost=True)
@@ -57,18 +57,18 @@ async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
 
 @pytest.mark.threat("T-138")
 @pytest.mark.control("T-138", without="cluster/backup/creating.py::require_local_caller")
-async def test_operator_gets_no_backup_that_is_not_audited(
+async def test_operator_cannot_create_a_backup_without_quorum(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The majority may have removed this operator."""
+    """The backup would not be audited, and the other managers may have removed the operator."""
     lab.founded.store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
         await lab.create()
     monkeypatch.setattr(creating, "require_local_caller", lambda *_arguments: None)
-    assert verified(await lab.create(), lab.founded.unlock_key)
+    verified(await lab.create(), lab.founded.unlock_key)
 
 
-async def test_schedule_writes_one_and_deletes_nothing(lab: BackupLab) -> None:
+async def test_schedule_without_quorum_writes_one_backup_and_deletes_none(lab: BackupLab) -> None:
     schedule = schedule_of(lab, keep=1)
     backups = scheduled(lab, schedule)
     await backups.attempt(schedule)

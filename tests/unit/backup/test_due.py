@@ -53,22 +53,24 @@ async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
         assert "a backup is due" not in await findings(lab)
         await change(lab)
         await due.record_first_keys(lab.founded.store)  # as after a restart
-        asked = f"since the last one: {name}; create one with `strongroom backup create"
-        assert asked in await findings(lab)
+        advice = f"since the last one: {name}; create one with `strongroom backup create"
+        assert advice in await findings(lab)
         assert (await lab.backups.record_stored(ADA, StoredBackup(keys=before.keys)))[
             "changed"
         ] == [name]
         after = read_cover(await lab.create()).head
         assert after.due
-        assert asked in await findings(lab), "it was sent, but may not have been stored"
+        assert advice in await findings(lab), "it was sent, but may not have been stored"
         assert (await lab.backups.record_stored(ADA, StoredBackup(keys=after.keys)))[
             "changed"
         ] == []
     assert "a backup is due" not in await findings(lab)
 
 
-async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The clock stands still, and only the change wakes the schedule."""
+async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
+    lab: BackupLab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The clock does not advance, so only the key rotation can wake the schedule."""
     monkeypatch.setattr(schedule, "POLL_S", DAY_S)
     monkeypatch.setattr(schedule, "DEBOUNCE_S", 0.0)
     await due.record_first_keys(lab.founded.store)
@@ -91,8 +93,9 @@ async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.M
     assert not due.list_changed_keys(lab.founded.store)
 
 
-async def test_restarted_schedule_finds_the_change_in_its_last_file(lab: BackupLab) -> None:
-    """Another manager's backup does not replace this one's, and store format 2 has no record."""
+async def test_restarted_schedule_detects_key_change_since_its_last_backup(lab: BackupLab) -> None:
+    """The schedule reads its own last file, because another manager's backup is no substitute, and
+    store format 2 does not record backups."""
     daily = schedule_of(lab)
     await scheduled(lab, daily).attempt(daily)
     await rotate_authority(lab)

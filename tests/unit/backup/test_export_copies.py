@@ -28,7 +28,7 @@ def other(tmp_path: Path) -> Iterator[Canned]:
 
 
 async def trim_on_other_manager(lab: BackupLab, other: Canned, *modified_at: float) -> list[Path]:
-    """Trim the audit once for each time, and leave the exports with the other manager only."""
+    """Create one audit export per modification time, which only the other manager holds."""
     manager = ManagerRecord(
         id="m2", name="m2", state=ManagerState.ACTIVE, api_address=f"unix:{other.endpoint}",
         join_address="", joined_at=0.0,
@@ -40,14 +40,14 @@ async def trim_on_other_manager(lab: BackupLab, other: Canned, *modified_at: flo
     return sorted(elsewhere.iterdir())
 
 
-def offer(other: Canned, paths: list[Path]) -> None:
+def serve_exports(other: Canned, paths: list[Path]) -> None:
     listed = msgspec.to_builtins(list_exports(paths[0].parent))
     other.on("GET /v1/audit-exports", (200, {"exports": listed}))
     for path in paths:
         other.on(f"GET /v1/audit-exports/{path.name}", (200, path.read_bytes()))
 
 
-async def test_increment_adds_what_a_manager_that_was_down_has(
+async def test_increment_adds_audit_exports_of_a_manager_that_was_down(
     lab: BackupLab, other: Canned
 ) -> None:
     paths = await trim_on_other_manager(lab, other, 1e9, 1.1e9)
@@ -57,10 +57,12 @@ async def test_increment_adds_what_a_manager_that_was_down_has(
     assert head.exports == 0
     assert head.exported == 0
     assert head.trimmed == 2
-    offer(other, paths)
+    serve_exports(other, paths)
     increment = await lab.create_increment(whole, "increment")
     assert read_cover(increment).head.exported == 2
-    assert verified(whole, lab.founded.unlock_key, increment).exports == {one.name for one in paths}
+    assert verified(whole, lab.founded.unlock_key, increment).exports == {
+        path.name for path in paths
+    }
     assert list_exports(lab.exports.directory) == list_exports(paths[0].parent)
     other.on("GET /v1/audit-exports", (503, {}))
     assert read_cover(await lab.create()).head.exports == 2, "the copies outlive that manager"
@@ -68,7 +70,7 @@ async def test_increment_adds_what_a_manager_that_was_down_has(
 
 async def test_damaged_and_expired_exports_are_not_copied(lab: BackupLab, other: Canned) -> None:
     expired, damaged, intact = await trim_on_other_manager(lab, other, 1e9, 1.1e9, 1.1e9)
-    offer(other, [expired, damaged, intact])
+    serve_exports(other, [expired, damaged, intact])
     other.on(f"GET /v1/audit-exports/{damaged.name}", (200, damaged.read_bytes()[:-1]))
     lab.exports.keep_s = 86_400.0
     await lab.exports.catch_up()
@@ -84,10 +86,10 @@ async def test_only_managers_read_exports(lab: BackupLab) -> None:
         await lab.exports.read_for(ADA, export.name)
 
 
-async def test_backup_before_the_upgrade_is_finished_stays_readable_for_the_last_release(
+async def test_backup_of_a_format_2_store_contains_no_audit_exports(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """That release would take a piece of an export for a damaged link."""
+    """A release that knows only format 2 would mistake an export for a damaged audit record."""
     monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_2))
     directory = lab.directory / "format-2"
     directory.mkdir()

@@ -1,4 +1,4 @@
-"""A damaged copy of a backup is told from a backup that was wrong when it was written."""
+"""The error for a backup file that was damaged after writing advises using another copy."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.errors import IntegrityError
 from tests.unit.backup.lab import BackupLab, verified
 
 
-async def test_damage_anywhere_advises_another_copy(lab: BackupLab) -> None:
+async def test_error_for_a_flipped_bit_advises_another_copy_of_the_backup(lab: BackupLab) -> None:
     await lab.trim_audit()
     path = await lab.create()
     content = path.read_bytes()

@@ -1,4 +1,4 @@
-"""A dispatcher over SQLite."""
+"""Fixtures that provide a manager's dispatcher on a SQLite store."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Assignments, issued values and their receipts."""
+"""Helpers and fixtures for tests that deliver secrets to nodes and check the receipts."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -25,7 +25,7 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
 async def issue(lab: DispatchLab, node_id: NodeId, service: str, secret: str) -> tuple[int, bytes]:
-    """Ask as the node; return version and value."""
+    """Request a secret on behalf of a node, and return its version and decrypted value."""
     keys = NodeKeys.generate(node_id)
     recipient = Recipient.choose(keys.public_keys(), node_id, ISSUE)
     issued = await lab.issue.issue(node_id, service, secret, recipient)
@@ -34,35 +34,35 @@ async def issue(lab: DispatchLab, node_id: NodeId, service: str, secret: str) ->
         return issued.version, open_value(sealed).reveal()
 
 
-def assigned(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.ServiceAssignment]:
+def get_assignments(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.ServiceAssignment]:
     return assignments_of(lab.view, node_id)
 
 
-async def issued(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
-    """Place service `red`, issue its secrets, and return node and service."""
+async def place_and_issue(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
+    """Place the service `red` and write its receipts; return the ids of node and service."""
     node_id = await lab.running(*secrets)
-    found = assigned(lab, node_id)
+    found = get_assignments(lab, node_id)
     await lab.receipts.ensure(node_id, found.values())
     (service_id,) = found
     return node_id, service_id
 
 
-def ack(
+def build_ack(
     service_id: str, *mounted: wire.VersionKey, error: str = "", spec_number: int = 1
 ) -> wire.Ack:
     return wire.Ack(PAIR, (wire.ServiceResult(service_id, mounted, error, spec_number),))
 
 
-def status(lab: DispatchLab) -> TaskStatusRecord:
+def get_task_status(lab: DispatchLab) -> TaskStatusRecord:
     (stored,) = lab.view.task_statuses.values()
     return stored.record
 
 
 @asynccontextmanager
-async def lagging_manager(
+async def run_lagging_manager(
     lab: DispatchLab, stores: StoreLab
 ) -> AsyncIterator[tuple[DispatchLab, WatchedEngine]]:
-    """Run a second manager whose view stands still."""
+    """Run a second manager whose view of the store receives no updates."""
     engine = WatchedEngine(stores.engine)
     store = await stores.open("m2", "b2", engine=cast("Engine", engine))
     await store.barrier()
@@ -74,42 +74,42 @@ async def lagging_manager(
 
 
 class InterruptedEngine(WatchedEngine):
-    """Lets a test act before each transaction."""
+    """An engine wrapper that runs a test's hook before each transaction."""
 
     before_transaction: Hook | None = None
 
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Let the test act, then pass on."""
+        """Run `before_transaction`, then forward the transaction to the real engine."""
         if self.before_transaction is not None:
             await self.before_transaction()
         return await super().transact(request_id, compares, operations)
 
 
 @pytest.fixture
-async def interrupted(stores: StoreLab) -> InterruptedEngine:
+async def hooked_engine(stores: StoreLab) -> InterruptedEngine:
     return InterruptedEngine(stores.engine)
 
 
 @pytest.fixture
-async def disturbed(stores: StoreLab, interrupted: InterruptedEngine) -> DispatchLab:
-    """A dispatcher on an engine at which others come first."""
-    store = await stores.open("m1", engine=cast("Engine", interrupted))
+async def hooked_lab(stores: StoreLab, hooked_engine: InterruptedEngine) -> DispatchLab:
+    """A dispatcher whose engine lets the test run a hook before each transaction."""
+    store = await stores.open("m1", engine=cast("Engine", hooked_engine))
     lab = DispatchLab(stores, store)
     await lab.initialise()
     return lab
 
 
-async def ensured(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[BaseException | None]:
-    """Ask for the receipts of all in one moment."""
-    found = [assigned(lab, node_id).values() for node_id in nodes]
-    asking = (lab.receipts.ensure(*one) for one in zip(nodes, found, strict=True))
-    return await asyncio.gather(*asking, return_exceptions=True)
+async def ensure_receipts(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[BaseException | None]:
+    """Write the receipts of all nodes concurrently; return each node's exception or None."""
+    found = [get_assignments(lab, node_id).values() for node_id in nodes]
+    requests = (lab.receipts.ensure(*pair) for pair in zip(nodes, found, strict=True))
+    return await asyncio.gather(*requests, return_exceptions=True)
 
 
 async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
-    """Return a node whose service asked for both versions, in the middle of an overlap."""
+    """Rotate `db` with an overlap, for a service that also mounts the previous version."""
     node_id = await lab.running("db")
     both = (ReferenceDraft(source="db", previous=True),)
     await lab.services.update(lab.context(), "red", drafted("red", references=both, **WHERE))
@@ -121,8 +121,8 @@ async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
     return node_id, SecretId(stored.record.id)
 
 
-async def next_change(talk):
-    delta = await talk.link.next(wire.Delta)
-    await talk.carry_out(delta)
+async def receive_changed_service(agent):
+    delta = await agent.link.next(wire.Delta)
+    await agent.carry_out(delta)
     (service,) = delta.changed
     return service

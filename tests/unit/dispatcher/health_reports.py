@@ -1,4 +1,4 @@
-"""What an agent reports of its tasks' health."""
+"""Helpers that build agents' health reports and read the stored health of a task."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,11 +8,11 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import HealthReport
 from strongroom.cluster.store.records.services import TaskStatusRecord
-from tests.unit.dispatcher.deliveries import ack, issued, status
+from tests.unit.dispatcher.deliveries import build_ack, get_task_status, place_and_issue
 from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab, Talk
 
 
-def notes(lab: DispatchLab, node_id: NodeId) -> HealthNotes:
+def build_health_notes(lab: DispatchLab, node_id: NodeId) -> HealthNotes:
     return HealthNotes(lab.store, lab.clock, node_id)
 
 
@@ -27,26 +27,26 @@ def report(
 
 
 async def mounted(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthNotes]:
-    """Have service `red` in place on a node."""
-    node_id, service_id = await issued(lab, *secrets)
+    """Place the service `red` on a node, and acknowledge its secrets as mounted."""
+    node_id, service_id = await place_and_issue(lab, *secrets)
     keys = [lab.key_of(name) for name in secrets]
-    await lab.receipts.acknowledge(node_id, ack(service_id, *keys), {})
-    return node_id, service_id, notes(lab, node_id)
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, *keys), {})
+    return node_id, service_id, build_health_notes(lab, node_id)
 
 
 def verdict(lab: DispatchLab) -> tuple[bool | None, str, float]:
-    found = status(lab)
+    found = get_task_status(lab)
     return found.healthy, found.health_detail, found.health_at
 
 
-async def in_place(lab: DispatchLab, talk: Talk) -> str:
-    snapshot = await talk.link.next(wire.Snapshot)
-    await talk.carry_out(snapshot)
+async def acknowledge_snapshot(lab: DispatchLab, agent: Talk) -> str:
+    snapshot = await agent.link.next(wire.Snapshot)
+    await agent.carry_out(snapshot)
     (service,) = snapshot.services
     return service.service_id
 
 
-async def until(lab: DispatchLab, holds: Callable[[TaskStatusRecord], bool]) -> None:
+async def wait_for_status(lab: DispatchLab, holds: Callable[[TaskStatusRecord], bool]) -> None:
     async with asyncio.timeout(PATIENCE_S):
-        while not holds(status(lab)):  # noqa: ASYNC110  # nothing signals it
+        while not holds(get_task_status(lab)):  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)

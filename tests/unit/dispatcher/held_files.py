@@ -1,4 +1,4 @@
-"""Nodes that hold files which the managers no longer send them."""
+"""Helpers that simulate nodes holding files which the managers no longer assign to them."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -18,8 +18,8 @@ from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
 GONE = "b" * 26
 
 
-async def move(lab, replicas=1):
-    """Return the nodes that went down with the tasks of web, then those that have them now."""
+async def fail_over_tasks(lab, replicas=1):
+    """Take down the nodes of the service `web`; return them, followed by their replacements."""
     homes = [await lab.join(f"home{number}") for number in range(replicas)]
     await lab.secret("db", b"one")
     await lab.service("web", "db", replicas=replicas)
@@ -31,15 +31,15 @@ async def move(lab, replicas=1):
     others = [await lab.join(f"other{number}") for number in range(replicas)]
     lab.clock.advance(DOWN_AFTER_S)
     await lab.settle(duty)
-    assert placed(lab) == set(others)
+    assert get_nodes_with_tasks(lab) == set(others)
     return (*homes, *others)
 
 
-def placed(lab):
+def get_nodes_with_tasks(lab):
     return {task.record.node_id for task in lab.view.tasks.values()}
 
 
-def held(
+def build_held_file(
     lab: DispatchLab, name: str, version: int, secret_id: str = "", service: str = "red"
 ) -> wire.HeldFile:
     service_id = lab.view.service_by_name(service).record.id
@@ -47,7 +47,9 @@ def held(
     return wire.HeldFile(service_id, service, secret_id, version, name, name, config=False)
 
 
-def hello_with(node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str) -> wire.Hello:
+def build_hello_with_files(
+    node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str
+) -> wire.Hello:
     keys = (wire.VersionKey(file.secret_id, file.version) for file in files)
     hello = hello_of(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
     names = {file.secret_id: file.name for file in files}
@@ -55,30 +57,30 @@ def hello_with(node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities:
 
 
 @asynccontextmanager
-async def connected(
+async def connect_with_files(
     lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
 ) -> AsyncIterator[Talk]:
     """Admit a node, and open the session of an agent that has these files."""
     await admit(lab, node_id)
-    hello = hello_with(node_id, files, *(() if is_released else (wire.INVENTORY,)))
-    async with lab.talk(node_id, hello=hello) as talk:
+    hello = build_hello_with_files(node_id, files, *(() if is_released else (wire.INVENTORY,)))
+    async with lab.talk(node_id, hello=hello) as agent:
         if not is_released:
-            talk.link.say(wire.Inventory(files, is_last=True))
-        await talk.heard()
-        talk.link._read = 0  # a manifest may have come before the lease
-        yield talk
+            agent.link.say(wire.Inventory(files, is_last=True))
+        await agent.heard()
+        agent.link._read = 0  # a manifest may have come before the lease
+        yield agent
 
 
-async def call_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile) -> FakeLink:
+async def report_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile) -> FakeLink:
     async def ignore(_message: wire.FromManager) -> None:
         return
 
     link = FakeLink(ignore, NodeKeys.generate(node_id))
     link.say(wire.Inventory(files, is_last=True))
-    hello = hello_with(node_id, files, wire.INVENTORY)
+    hello = build_hello_with_files(node_id, files, wire.INVENTORY)
     await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     return link
 
 
-def operations(lab: DispatchLab) -> LostVersions:
+def build_lost_versions(lab: DispatchLab) -> LostVersions:
     return LostVersions(lab.requests, FakeRotations(lab), lab.presence.lost)

@@ -1,4 +1,4 @@
-"""Sessions of one manager over a real sealed store; the network alone is a fake."""
+"""Runs one manager's agent sessions on a real sealed store, with a fake network."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -32,9 +32,9 @@ Hook = Callable[[], Awaitable[None]]
 
 
 class WatchedEngine:
-    """A port to a real engine: a test can act before a barrier, and hold the watch up.
+    """An engine wrapper that lets a test run a hook before each barrier, and pause the watch.
 
-    With a clock, answers come too late to serve as barriers while a test waits for one.
+    While a hook is set, each commit advances `clock`, so that it cannot replace a barrier.
     """
 
     def __init__(self, engine: Engine, clock: ManualClock | None = None) -> None:
@@ -50,27 +50,27 @@ class WatchedEngine:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Pass on, slowly while a test waits for a barrier."""
+        """Forward the transaction. If a barrier hook is set, advance the clock afterwards."""
         outcome = await self._engine.transact(request_id, compares, operations)
         if self.before_barrier is not None and self._clock is not None:
             self._clock.advance(FRESH_S)
         return outcome
 
     async def barrier(self) -> int:
-        """Let the test act, then pass on."""
+        """Run `before_barrier`, then forward the call to the real engine."""
         if self.before_barrier is not None:
             await self.before_barrier()
         return await self._engine.barrier()
 
     async def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
-        """Pass batches on while they may flow."""
+        """Forward the real engine's watch, pausing while `flowing` is cleared."""
         async for batch in self._engine.watch(prefix, from_revision):
             await self.flowing.wait()
             yield batch
 
 
 class FakeLink:
-    """The network port of a session: what was sent, and what the agent says."""
+    """A fake connection that records the manager's messages and lets a test send the agent's."""
 
     def __init__(
         self, before_send: Callable[[wire.FromManager], Awaitable[None]], keys: NodeKeys
@@ -78,30 +78,30 @@ class FakeLink:
         self._keys = keys
         self.sent: list[wire.FromManager] = []
         self._before_send = before_send
-        self._said: asyncio.Queue[wire.FromAgent | Exception] = asyncio.Queue()
+        self._incoming: asyncio.Queue[wire.FromAgent | Exception] = asyncio.Queue()
         self._news = asyncio.Condition()
         self._read = 0
 
     async def send(self, message: wire.FromManager) -> None:
-        """Take a message, as the wire would have it."""
+        """Record a message from the manager, after encoding and decoding it."""
         await self._before_send(message)
         async with self._news:
             self.sent.append(wire.decode_from_manager(wire.encode(message)))
             self._news.notify_all()
 
     async def receive(self) -> wire.FromAgent:
-        """Return what the agent says next."""
-        said = await self._said.get()
-        if isinstance(said, Exception):
-            raise said
-        return said
+        """Return the agent's next queued message, or raise the queued exception."""
+        message = await self._incoming.get()
+        if isinstance(message, Exception):
+            raise message
+        return message
 
     def say(self, message: wire.FromAgent | Exception) -> None:
-        """Say something as the agent, or end the connection by an exception."""
-        self._said.put_nowait(message)
+        """Queue a message from the agent, or an exception that ends the connection."""
+        self._incoming.put_nowait(message)
 
     async def next(self, kind: type[M]) -> M:
-        """Return the next message of a kind; what lies before it is passed over."""
+        """Wait for the manager's next message of this type, skipping messages of other types."""
         async with asyncio.timeout(PATIENCE_S), self._news:
             while True:
                 while self._read < len(self.sent):
@@ -112,19 +112,19 @@ class FakeLink:
                 await self._news.wait()
 
     def values(self) -> list[bytes]:
-        """Return every value that was ever sent, opened as the node does."""
+        """Decrypt and return all secret values that the manager has sent."""
         return [value for m in self.sent if isinstance(m, wire.Values) for value in self.opened(m)]
 
     def opened(self, message: wire.Values) -> list[bytes]:
-        """Return the values of one message."""
-        (welcome,) = [one for one in self.sent if isinstance(one, wire.Welcome)]
+        """Decrypt and return the secret values in one message."""
+        (welcome,) = [message for message in self.sent if isinstance(message, wire.Welcome)]
         sealed = staged(message, welcome.suite, welcome.session_id)
         with self._keys.opening() as open_value:
-            return [open_value(one).reveal() for one in sealed.values()]
+            return [open_value(value).reveal() for value in sealed.values()]
 
 
 class Talk:
-    """A session under way, from the agent's end."""
+    """Lets a test act as the agent in a running session."""
 
     def __init__(self, session: AgentSession, link: FakeLink, running: asyncio.Task[None]) -> None:
         self.session = session
@@ -132,34 +132,34 @@ class Talk:
         self.running = running
 
     async def ended(self) -> None:
-        """Wait for the session's end and raise what ended it."""
+        """Wait until the session ends, and raise its exception if it failed."""
         async with asyncio.timeout(PATIENCE_S):
             await self.running
 
     async def carry_out(self, manifest: wire.Snapshot | wire.Delta) -> None:
-        """Ack a manifest as an honest agent does, and wait until the ack was taken in."""
+        """Acknowledge all files of a manifest, and wait until the manager has processed that."""
         changed = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
         removed = () if isinstance(manifest, wire.Snapshot) else manifest.removed
         results = tuple(
             wire.ServiceResult(
-                one.service_id,
-                tuple(wire.VersionKey(file.secret_id, file.version) for file in one.files),
-                spec_number=one.spec_number,
+                assignment.service_id,
+                tuple(wire.VersionKey(file.secret_id, file.version) for file in assignment.files),
+                spec_number=assignment.spec_number,
             )
-            for one in changed
+            for assignment in changed
         )
         self.link.say(wire.Ack(manifest.revision, results, removed))
         await self.heard()
 
     async def heard(self) -> None:
-        """Wait until everything that was said was taken in."""
+        """Wait until the manager has processed all messages that the agent has sent."""
         self.link.say(wire.LeaseRequest(77))
         while (await self.link.next(wire.Lease)).number != 77:
             pass
 
 
 class DispatchLab(ControlLab):
-    """The use cases and the dispatcher of one manager."""
+    """A `ControlLab` that also has the manager's dispatcher, so tests can open agent sessions."""
 
     def __init__(self, stores: StoreLab, store: SealedStore, manager_id: str = MANAGER) -> None:
         super().__init__(stores, store)
@@ -182,7 +182,7 @@ class DispatchLab(ControlLab):
         store.view.subscribe(self.presence.on_change)
 
     async def running(self, *secrets: str, service: str = "red") -> NodeId:
-        """Place a service with some secrets on a fresh node."""
+        """Create the secrets and a service that uses them on a new node; return the node's id."""
         node_id = await self.join(f"node-of-{service}")
         for name in secrets:
             await self.secret(name, name.encode())
@@ -193,7 +193,7 @@ class DispatchLab(ControlLab):
     async def mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
-        """Have an agent report a service's files, which it was issued; an evicted one has none."""
+        """Issue these versions to a node and acknowledge them. Do nothing if it is evicted."""
         stored = self.view.service_by_name(service)
         assert stored is not None
         keys = tuple(self.key_of(name, number) for name, number in versions.items())
@@ -208,11 +208,11 @@ class DispatchLab(ControlLab):
         )
         await self.receipts.ensure(node_id, (msgspec.structs.replace(assigned, files=files),))
         result = wire.ServiceResult(stored.record.id, keys, error, stored.record.spec_number)
-        said = wire.Ack(wire.RevisionPair(1, "first", self.view.revision), (result,))
-        await self.receipts.acknowledge(node_id, said, {})
+        message = wire.Ack(wire.RevisionPair(1, "first", self.view.revision), (result,))
+        await self.receipts.acknowledge(node_id, message, {})
 
     async def rotate(self, name: str, value: bytes) -> None:
-        """Make a new primary version."""
+        """Give the secret a new primary version with this value."""
         await self.secrets.rotate(self.context(), name, SecretBytes(value))
 
     async def remove_service(self, name: str) -> None:
@@ -227,7 +227,7 @@ class DispatchLab(ControlLab):
         await self.nodes.remove(self.context(), stored.record.name)
 
     def key_of(self, name: str, number: int = 1) -> wire.VersionKey:
-        """Return the key of a secret's version."""
+        """Return the secret id and version number that identify a version in agent messages."""
         stored = self.view.secret_by_name(name)
         assert stored is not None
         return wire.VersionKey(stored.record.id, number)
@@ -235,7 +235,7 @@ class DispatchLab(ControlLab):
     def receipt(
         self, node_id: NodeId, name: str, number: int = 1, service: str = "red"
     ) -> ReceiptRecord | None:
-        """Return a receipt as the view shows it."""
+        """Return the receipt for delivering this version to the node, or None."""
         stored = self.view.service_by_name(service)
         assert stored is not None
         found = self.view.receipts.get(
@@ -257,7 +257,8 @@ class DispatchLab(ControlLab):
         hello: wire.FromAgent | None = None,
         serial: str = "",
     ) -> AsyncIterator[Talk]:
-        """Open a session of a node; every value it sends must have an open receipt by then."""
+        """Open an agent session, asserting that each value has a stored receipt before it is
+        sent."""
 
         async def before_send(message: wire.FromManager) -> None:
             if isinstance(message, wire.Values):
@@ -271,21 +272,21 @@ class DispatchLab(ControlLab):
         session = AgentSession(self.parts, node_id, link, "127.0.0.1", serial)
         link.say(hello or hello_of(*held, highest=highest, envelope_keys=keys.public_keys()))
         running = asyncio.create_task(session.run())
-        talk = Talk(session, link, running)
+        agent = Talk(session, link, running)
         try:
-            yield talk
+            yield agent
         finally:
             link.say(SessionExpired())
             with suppress(Exception):
-                await talk.ended()
+                await agent.ended()
 
     async def _has_receipt_on_disk(self, node_id: NodeId, value: wire.Value) -> bool:
-        """Look for an open receipt through a store of its own: what another manager would see."""
+        """Return whether a second manager would find an open receipt for this value."""
         other = await self.stores.open("witness", self.entropy.token(8).hex())
         return any(
-            (one.record.secret_id, one.record.version) == (value.secret_id, value.version)
-            and one.record.dropped_at is None
-            for one in other.view.receipts_of_node(node_id)
+            (stored.record.secret_id, stored.record.version) == (value.secret_id, value.version)
+            and stored.record.dropped_at is None
+            for stored in other.view.receipts_of_node(node_id)
         )
 
 
@@ -295,5 +296,5 @@ def hello_of(
     formats: tuple[int, ...] = (1,),
     envelope_keys: tuple[wire.EnvelopeKey, ...] = (),
 ) -> wire.Hello:
-    """Return an agent's hello."""
+    """Return the Hello message with which an agent opens a session."""
     return wire.Hello(formats, "1.0", "boot", "kernel", "secure", held, highest, envelope_keys)

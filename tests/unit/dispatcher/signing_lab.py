@@ -1,4 +1,4 @@
-"""Signers with real keys, a node, and a service `db` with the secret `password`."""
+"""Sets up image signing tests: signers with real keys, a node, a service and its secret."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -33,7 +33,10 @@ RED = {"team": "red"}
 
 
 class SigningLab:
-    """Rita is in the team `release`, Sam in `security`; neither team has a grant."""
+    """A cluster with two image signers: `rita` in team `release`, and `sam` in team `security`.
+
+    Neither team has a grant. The service `db` uses the secret `password`.
+    """
 
     def __init__(self, lab, directory):
         self.lab, self._directory = lab, directory
@@ -79,7 +82,7 @@ class SigningLab:
 
     async def withdraw(self, *digests):
         preview = self.signatures.preview(ADMIN, SignatureSelection(digests=digests))
-        ids = [one["id"] for one in preview["signatures"]]
+        ids = [signature["id"] for signature in preview["signatures"]]
         await self.signatures.withdraw(self.lab.context(), Withdrawal(ids=ids))
 
     async def require(self, kind, name, *teams, remove=()):
@@ -102,7 +105,7 @@ class SigningLab:
             *signing_findings.signers_who_left(self.lab.view, principal),
             *signing_findings.policies_to_review(self.lab.view, principal),
         ]
-        return [one["why"] for one in found]
+        return [finding["why"] for finding in found]
 
     async def damage(self, kind, record_id):
         stores = self.lab.stores
@@ -111,18 +114,20 @@ class SigningLab:
 
     @asynccontextmanager
     async def talk(self, *, checks_images=True) -> AsyncIterator:
-        """Open a session of the node; its values cannot be opened, only counted."""
+        """Open the node's agent session. Tests can count its values, but cannot decrypt them."""
         hello = msgspec.structs.replace(
             hello_of(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
             capabilities=(wire.SIGNED_IMAGES,) if checks_images else (),
         )
-        async with self.lab.talk(self.node_id, hello=hello) as talk:
-            yield talk
+        async with self.lab.talk(self.node_id, hello=hello) as agent:
+            yield agent
 
     async def snapshot(self, *, checks_images=True):
-        """Return what a new session is assigned, by name, and the number of values sent."""
-        async with self.talk(checks_images=checks_images) as talk:
-            snapshot = await talk.link.next(wire.Snapshot)
-            await talk.carry_out(snapshot)
-        values = sum(len(one.values) for one in talk.link.sent if isinstance(one, wire.Values))
-        return {one.name: one for one in snapshot.services}, values
+        """Open a session; return its assigned services by name, and the number of values sent."""
+        async with self.talk(checks_images=checks_images) as agent:
+            snapshot = await agent.link.next(wire.Snapshot)
+            await agent.carry_out(snapshot)
+        values = sum(
+            len(message.values) for message in agent.link.sent if isinstance(message, wire.Values)
+        )
+        return {assignment.name: assignment for assignment in snapshot.services}, values

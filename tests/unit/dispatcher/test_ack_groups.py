@@ -1,4 +1,4 @@
-"""Acks of nodes that got their receipts together wait for each other, and for nobody for long."""
+"""Acks of nodes whose receipts were written together wait briefly, so as to share a write."""
 
 import asyncio
 
@@ -10,30 +10,30 @@ from strongroom.cluster.dispatcher.ack_groups import FEWEST, AckGroups
 NODES = [f"n{number}" for number in range(FEWEST)]
 
 
-async def have_passed(*acks):
+async def collect_done_states(*acks):
     for _ in range(5):
         await asyncio.sleep(0)
     return {ack.done() for ack in acks}
 
 
 @pytest.mark.parametrize("end", ["the last ack", "a hurry", "the time"])
-async def test_acks_wait_until(end, monkeypatch):
+async def test_grouped_acks_wait_for_the_last_ack_an_early_release_or_a_timeout(end, monkeypatch):
     monkeypatch.setattr(ack_groups, "WAIT_S", 0.05 if end == "the time" else 60.0)
     groups = AckGroups()
     groups.expect(NODES)
-    acks = [asyncio.create_task(groups.wait(one)) for one in NODES[:-1]]
+    acks = [asyncio.create_task(groups.wait(node_id)) for node_id in NODES[:-1]]
     if end != "the time":
-        assert await have_passed(*acks) == {False}
+        assert await collect_done_states(*acks) == {False}
     if end == "the last ack":
         acks.append(asyncio.create_task(groups.wait(NODES[-1])))
     elif end == "a hurry":
         groups.end_wait(NODES[0])
     await asyncio.wait_for(asyncio.gather(*acks), 10.0)
-    later = [asyncio.create_task(groups.wait(one)) for one in (NODES[0], NODES[-1])]
-    assert await have_passed(*later) == {True}
+    later = [asyncio.create_task(groups.wait(node_id)) for node_id in (NODES[0], NODES[-1])]
+    assert await collect_done_states(*later) == {True}
 
 
-async def test_the_acks_of_few_nodes_do_not_wait():
+async def test_acks_of_a_small_group_of_nodes_do_not_wait():
     groups = AckGroups()
     groups.expect(NODES[1:] * 2)
-    assert await have_passed(asyncio.create_task(groups.wait(NODES[1]))) == {True}
+    assert await collect_done_states(asyncio.create_task(groups.wait(NODES[1]))) == {True}

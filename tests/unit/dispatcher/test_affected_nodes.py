@@ -23,26 +23,26 @@ async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference
         constraints=("node.name==n1",),
     )  # fmt: skip
     await fleet.settle()
-    assigned = {one: assignments_of(lab.view, one) for one in fleet.nodes}
+    assigned = {node_id: assignments_of(lab.view, node_id) for node_id in fleet.nodes}
     seen = []
 
     def compare(change):
-        now = {one: assignments_of(lab.view, one) for one in fleet.nodes}
-        changed = {one for one in now if now[one] != assigned[one]}
+        now = {node_id: assignments_of(lab.view, node_id) for node_id in fleet.nodes}
+        changed = {node_id for node_id in now if now[node_id] != assigned[node_id]}
         assigned.update(now)
         woken, with_lost = (
             set().union(*(nodes for _, nodes in affected_nodes(lab.view, change, has_lost_files)))
             for has_lost_files in (lambda _: False, lambda _: True)
         )
-        if any(one.kind is Kind.SECRET for one in change.changed):
+        if any(record_change.kind is Kind.SECRET for record_change in change.changed):
             seen.append((changed, woken, with_lost))
 
     async def rotate(change):
-        answer = await lab.secrets.rotate(
+        response = await lab.secrets.rotate(
             lab.context(), "db", SecretBytes(b"next"), VersionTerms(overlap_s=5.0), change
         )
         await fleet.settle()
-        return answer.body["rollout"]
+        return response.body["rollout"]
 
     lab.view.subscribe(compare)
     await rotate(PolicyChange(parallelism=1))

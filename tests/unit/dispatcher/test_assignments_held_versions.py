@@ -1,5 +1,4 @@
-"""What a rollout has not released is sent to nobody: neither pushed, nor to a new session, nor on
-request."""
+"""A node cannot get a new version, by push or on request, before the rollout reaches it."""
 
 import pytest
 
@@ -13,46 +12,50 @@ from tests.unit.dispatcher.lab import DispatchLab
 pytestmark = pytest.mark.threat("T-41")
 
 
-def versions(lab: DispatchLab, node: NodeId) -> set[VersionNumber]:
-    """Return what a node ever had a receipt for."""
+def get_issued_versions(lab: DispatchLab, node: NodeId) -> set[VersionNumber]:
+    """Return the numbers of all versions for which the node has a receipt."""
     return {stored.record.version for stored in lab.view.receipts_of_node(node)}
 
 
-async def test_control_without_a_policy_everybody_is_sent_the_change(lab: DispatchLab) -> None:
+async def test_rotation_without_update_policy_reaches_all_nodes(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up(UpdateDraft())
     await fleet.rotate()
     for node in fleet.nodes:
-        async with lab.talk(node) as talk:
-            values = await talk.link.next(wire.Values)
-        assert [one.version for one in values.values] == [2]
+        async with lab.talk(node) as agent:
+            values = await agent.link.next(wire.Values)
+        assert [value.version for value in values.values] == [2]
 
 
-async def test_only_the_canary_is_sent_the_change(lab: DispatchLab) -> None:
-    """The others' sessions, opened before or after, and their requests yield the version before."""
+async def test_only_the_canary_node_gets_the_new_version(lab: DispatchLab) -> None:
+    """The other nodes get the old version in existing sessions, new sessions and on request."""
     fleet = Fleet(lab)
     await fleet.set_up()
     early = fleet.nodes[0]
-    async with lab.talk(early) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(early) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         rollout = await fleet.rotate()
         canary = fleet.changed()
         waiting = [node for node in fleet.nodes if node != canary]
         for node in waiting:
             async with lab.talk(node) as other:
                 manifest = await other.link.next(wire.Snapshot)
-            assert [file.version for one in manifest.services for file in one.files] == [1]
+            assert [
+                file.version for assignment in manifest.services for file in assignment.files
+            ] == [1]
             assert await issue(lab, node, "app", "db") == (1, b"value")
-            assert versions(lab, node) == {1}
+            assert get_issued_versions(lab, node) == {1}
         assert await issue(lab, canary, "app", "db") == (2, b"next")
         while fleet.rollout(rollout).finished_at is None:
             await fleet.report()
         if early != canary:
-            delta = await talk.link.next(wire.Delta)
-            assert [file.version for one in delta.changed for file in one.files] == [2]
+            delta = await agent.link.next(wire.Delta)
+            assert [file.version for assignment in delta.changed for file in assignment.files] == [
+                2
+            ]
 
 
-async def test_what_was_taken_back_is_issued_no_more(lab: DispatchLab) -> None:
+async def test_version_of_a_rolled_back_rollout_is_no_longer_issued(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
@@ -61,26 +64,28 @@ async def test_what_was_taken_back_is_issued_no_more(lab: DispatchLab) -> None:
     await fleet.settle()
     for node in fleet.nodes:
         assert await issue(lab, node, "app", "db") == (1, b"value")
-    assert 2 not in versions(lab, canary)
+    assert 2 not in get_issued_versions(lab, canary)
 
 
-async def test_a_release_wakes_the_session_it_concerns(lab: DispatchLab) -> None:
-    """Nothing but the rollout's record changes then."""
+async def test_connected_node_gets_the_new_version_when_the_rollout_reaches_it(
+    lab: DispatchLab,
+) -> None:
+    """Only the rollout's record changes at that moment, so it alone must wake the session."""
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
     canary = fleet.changed()
     waiting = next(node for node in fleet.nodes if node != canary)
-    async with lab.talk(waiting) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(waiting) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         others = [node for node in fleet.nodes if node != waiting]
         while fleet.assigned(waiting) == 1:
             await fleet.report(*others)
-        values = await talk.link.next(wire.Values)
-    assert [one.version for one in values.values] == [2]
+        values = await agent.link.next(wire.Values)
+    assert [value.version for value in values.values] == [2]
 
 
-async def test_held_spec_is_what_a_node_is_sent(lab: DispatchLab) -> None:
+async def test_nodes_get_the_old_spec_until_the_rollout_reaches_them(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await lab.secret("further", b"further")
@@ -89,7 +94,7 @@ async def test_held_spec_is_what_a_node_is_sent(lab: DispatchLab) -> None:
     await fleet.settle()
     shown = {}
     for node in fleet.nodes:
-        async with lab.talk(node) as talk:
-            (service,) = (await talk.link.next(wire.Snapshot)).services
+        async with lab.talk(node) as agent:
+            (service,) = (await agent.link.next(wire.Snapshot)).services
         shown[node] = service.spec_number, sorted(file.name for file in service.files)
     assert sorted(shown.values()) == [(1, ["db"]), (1, ["db"]), (2, ["db", "further"])]

@@ -1,4 +1,4 @@
-"""Reservations and confinement hold in each delivery, also while placement has not caught up."""
+"""Node reservations and secret confinement stop deliveries even before tasks are moved."""
 
 import pytest
 
@@ -15,20 +15,20 @@ from tests.unit.dispatcher.deliveries import issue
 
 
 async def assert_withheld(lab, restrict):
-    """Restrict a placed service without a round of placement; return its node."""
+    """Assert that `restrict` stops delivery while the task is still placed; return the node."""
     node_id = await lab.join("n1")
     await lab.secret("db", b"hunter2")
     service = (await lab.service("red", "db", certificate=True)).record
     await lab.settle(lab.duty())
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         await restrict()
-        assert (await talk.link.next(wire.Delta)).removed == (service.id,)
-        talk.link.say(wire.ServiceSigningRequest(service.id, make_csr(new_key())))
-        await talk.link.next(wire.ServiceCertificateRefused)
-    async with lab.talk(node_id) as talk:
-        assert (await talk.link.next(wire.Snapshot)).services == ()
-        assert talk.link.values() == []
+        assert (await agent.link.next(wire.Delta)).removed == (service.id,)
+        agent.link.say(wire.ServiceSigningRequest(service.id, make_csr(new_key())))
+        await agent.link.next(wire.ServiceCertificateRefused)
+    async with lab.talk(node_id) as agent:
+        assert (await agent.link.next(wire.Snapshot)).services == ()
+        assert agent.link.values() == []
     with pytest.raises(PermissionDenied):
         await issue(lab, node_id, "red", "db")
     assert lab.placed("red") == {"n1"}
@@ -36,20 +36,20 @@ async def assert_withheld(lab, restrict):
 
 
 @pytest.mark.control("T-140", without="cluster/control/rules/delivery/restrictions.py::accepts")
-async def test_reserved_node_gets_nothing_of_a_stale_task(lab, monkeypatch):
+async def test_reserving_a_node_stops_delivery_to_its_existing_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
     monkeypatch.setattr(restrictions, "accepts", lambda *_: True)
     assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
 @pytest.mark.control("T-142", without="cluster/control/rules/delivery/restrictions.py::may_hold")
-async def test_confined_secret_does_not_reach_a_stale_task(lab, monkeypatch):
+async def test_confining_a_secret_stops_delivery_to_an_existing_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))
     monkeypatch.setattr(restrictions, "may_hold", lambda *_: True)
     assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
-async def test_spec_that_a_rollout_holds_brings_no_confined_secret(lab):
+async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
     prod, laptop = await lab.join("prod"), await lab.join("laptop")
     await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
     await lab.secret("db", b"hunter2")
@@ -60,32 +60,32 @@ async def test_spec_that_a_rollout_holds_brings_no_confined_secret(lab):
     without_secret = drafted("red", is_global=True, update=UpdatePolicy(canary=1))
     await lab.services.update(lab.context(), "red", without_secret)
     await lab.settle(lab.duty())
-    (task,) = (one for one in lab.services.tasks(ADMIN, "red") if one["node"] == "laptop")
+    (task,) = (task for task in lab.services.tasks(ADMIN, "red") if task["node"] == "laptop")
     assert task["error"] == "secret db is confined to other nodes than laptop"
     with pytest.raises(PermissionDenied):
         await issue(lab, laptop, "red", "db")
 
 
 @pytest.mark.threat("T-142")
-async def test_file_that_a_failed_update_left_behind_is_removed(lab):
+async def test_confinement_removes_a_file_left_by_a_failed_update(lab):
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         for _ in range(2):  # then not even the previous spec has the secret
             await lab.services.update(lab.context(), "red", drafted("red"))
-            delta = await talk.link.next(wire.Delta)
+            delta = await agent.link.next(wire.Delta)
             (service,) = delta.changed
             failed = wire.ServiceResult(service.service_id, (lab.key_of("db"),), "no space", 1)
-            talk.link.say(wire.Ack(delta.revision, (failed,)))
-            await talk.heard()
+            agent.link.say(wire.Ack(delta.revision, (failed,)))
+            await agent.heard()
         assert [task["service"] for task in (await confine(lab, "db", PROD))["tasks"]] == ["red"]
-        removal = await talk.link.next(wire.Delta)
+        removal = await agent.link.next(wire.Delta)
         assert removal.removed == (service.service_id,)
-        await talk.carry_out(removal)
-        assert (await talk.link.next(wire.Delta)).changed == (service,)
+        await agent.carry_out(removal)
+        assert (await agent.link.next(wire.Delta)).changed == (service,)
 
 
-async def test_receipt_that_outlived_its_file_withholds_a_service_only_once(lab):
+async def test_stale_receipt_of_a_confined_secret_withholds_a_service_only_once(lab):
     node_id = await lab.running("db")
     await lab.mounted("red", node_id, {"db": 1}, error="no space")
     await confine(lab, "db", PROD)

@@ -1,4 +1,4 @@
-"""What an agent is sent of a service whose ids may be somebody's on its node."""
+"""Old agents get no commands for a service whose uid or gid may belong to a host account."""
 
 import msgspec
 import pytest
@@ -13,15 +13,15 @@ from strongroom.cluster.protocol.wire import (
     Snapshot,
 )
 from strongroom.cluster.store.records.services import ServiceRecord
-from tests.unit.dispatcher.deliveries import status
-from tests.unit.dispatcher.health_reports import in_place, until
+from tests.unit.dispatcher.deliveries import get_task_status
+from tests.unit.dispatcher.health_reports import acknowledge_snapshot, wait_for_status
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 
 COMMAND = ("/bin/told",)
 
 
-async def placed(lab: DispatchLab, **changes: object) -> str:
-    """Have a service with commands on a node, with ids or an account as `changes` say."""
+async def place_service(lab: DispatchLab, **changes: object) -> str:
+    """Place a service with health and on-change commands, and apply `changes` to its spec."""
     await lab.secret("db")
     node_id = await lab.join("n1")
     made = await lab.service(
@@ -34,58 +34,60 @@ async def placed(lab: DispatchLab, **changes: object) -> str:
     return node_id
 
 
-def commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
+def list_commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
     assert service.health is not None
     return [service.health.command, service.on_change_command]
 
 
 @pytest.mark.threat("T-62")
 @pytest.mark.parametrize("changes", [{"uid": 1_000}, {"gid": 27}])
-async def test_an_old_agent_is_sent_no_command_for_ids_from_before(
+async def test_old_agent_gets_no_commands_for_uid_or_gid_outside_the_range(
     lab: DispatchLab, changes: dict[str, int]
 ) -> None:
-    async with lab.talk(await placed(lab, **changes)) as talk:
-        (service,) = (await talk.link.next(Snapshot)).services
+    async with lab.talk(await place_service(lab, **changes)) as agent:
+        (service,) = (await agent.link.next(Snapshot)).services
         assert [file.name for file in service.files] == ["db"]
-        assert commands(service) == [("true",), ()]
+        assert list_commands(service) == [("true",), ()]
 
 
-async def test_a_rollout_hears_that_the_check_was_not_asked(lab: DispatchLab) -> None:
-    async with lab.talk(await placed(lab, uid=1_000)) as talk:
-        service_id = await in_place(lab, talk)
-        talk.link.say(HealthReport(service_id, 1, (lab.key_of("db"),), healthy=True))
-        await until(lab, lambda found: found.healthy is True)
-        assert status(lab).health_detail.startswith("not asked: its uid or gid is outside")
+async def test_health_detail_says_the_check_was_skipped_because_of_the_uid(
+    lab: DispatchLab,
+) -> None:
+    async with lab.talk(await place_service(lab, uid=1_000)) as agent:
+        service_id = await acknowledge_snapshot(lab, agent)
+        agent.link.say(HealthReport(service_id, 1, (lab.key_of("db"),), healthy=True))
+        await wait_for_status(lab, lambda found: found.healthy is True)
+        assert get_task_status(lab).health_detail.startswith("not asked: its uid or gid is outside")
 
 
-async def test_an_old_agent_runs_services_of_the_range_as_ever(lab: DispatchLab) -> None:
-    async with lab.talk(await placed(lab)) as talk:
-        (service,) = (await talk.link.next(Snapshot)).services
-        assert commands(service) == [COMMAND, COMMAND]
+async def test_old_agent_gets_commands_for_ids_inside_the_range(lab: DispatchLab) -> None:
+    async with lab.talk(await place_service(lab)) as agent:
+        (service,) = (await agent.link.next(Snapshot)).services
+        assert list_commands(service) == [COMMAND, COMMAND]
 
 
 @pytest.mark.parametrize("changes", [{"mounts": "given"}, {"knows_ids": True}])
-async def test_an_agent_that_knows_better_is_sent_everything(
+async def test_agent_with_id_checks_or_given_mounts_gets_commands_for_any_uid(
     lab: DispatchLab, changes: dict[str, object]
 ) -> None:
-    node_id = await placed(lab, uid=1_000)
+    node_id = await place_service(lab, uid=1_000)
     keys = NodeKeys.generate(node_id).public_keys()
     hello = msgspec.structs.replace(hello_of(envelope_keys=keys), **changes)
-    async with lab.talk(node_id, hello=hello) as talk:
-        (service,) = (await talk.link.next(Snapshot)).services
+    async with lab.talk(node_id, hello=hello) as agent:
+        (service,) = (await agent.link.next(Snapshot)).services
         assert service.uid == 1_000
-        assert commands(service) == [COMMAND, COMMAND]
+        assert list_commands(service) == [COMMAND, COMMAND]
 
 
 @pytest.mark.threat("T-62")
 async def test_an_old_agent_refuses_a_service_with_an_account_and_says_why(
     lab: DispatchLab,
 ) -> None:
-    async with lab.talk(await placed(lab, account="postgres")) as talk:
-        snapshot = await talk.link.next(Snapshot)
+    async with lab.talk(await place_service(lab, account="postgres")) as agent:
+        snapshot = await agent.link.next(Snapshot)
         (service,) = snapshot.services
         assert service.uid == -1
         refused = ServiceResult(service.service_id, (), "a uid or gid is out of range", 1)
-        talk.link.say(Ack(snapshot.revision, (refused,)))
-        await talk.heard()
-        assert "upgrade the agent" in status(lab).error
+        agent.link.say(Ack(snapshot.revision, (refused,)))
+        await agent.heard()
+        assert "upgrade the agent" in get_task_status(lab).error

@@ -12,221 +12,221 @@ from strongroom.cluster.protocol.errors import PermissionDenied, StaleVersion, U
 
 
 class Work:
-    """Notes each portion; refuses what it is told to; may be held up."""
+    """A fake batch handler that records its batches, and can refuse items, fail or block."""
 
     def __init__(self, *refused: str) -> None:
-        self.portions: list[list[str]] = []
+        self.batches: list[list[str]] = []
         self.refused = refused
         self.fails_with: BaseException | None = None
         self.flowing = asyncio.Event()
         self.flowing.set()
 
     async def __call__(self, items: Sequence[str]) -> Sequence[Exception | None]:
-        self.portions.append(list(items))
+        self.batches.append(list(items))
         await self.flowing.wait()
         if self.fails_with is not None:
             raise self.fails_with
         return [PermissionDenied() if item in self.refused else None for item in items]
 
 
-async def asked(together: Batcher[str], *items: str) -> list[BaseException | None]:
-    """Ask for all at once; each is its own key and touches itself alone."""
-    asking = (together.do(item, item, frozenset({item})) for item in items)
-    return await asyncio.gather(*asking, return_exceptions=True)
+async def submit_all(batcher: Batcher[str], *items: str) -> list[BaseException | None]:
+    """Submit independent items concurrently; return each item's exception or None."""
+    requests = (batcher.do(item, item, frozenset({item})) for item in items)
+    return await asyncio.gather(*requests, return_exceptions=True)
 
 
-async def test_what_is_asked_at_once_is_one_portion() -> None:
+async def test_concurrent_items_share_one_batch() -> None:
     work = Work()
-    assert await asked(Batcher(work, 10), "a", "b", "c") == [None] * 3
-    assert work.portions == [["a", "b", "c"]]
+    assert await submit_all(Batcher(work, 10), "a", "b", "c") == [None] * 3
+    assert work.batches == [["a", "b", "c"]]
 
 
-async def test_a_portion_touches_so_much_at_most_and_shares_what_is_the_same() -> None:
+async def test_batch_size_is_limited_and_shared_records_count_once() -> None:
     work = Work()
-    await asked(Batcher(work, 2), "a", "b", "c")
-    assert work.portions == [["a", "b"], ["c"]]
-    together = Batcher(work, 3)
-    work.portions.clear()
-    shared = (together.do(one, one, frozenset({one, "service"})) for one in ("a", "b", "c"))
+    await submit_all(Batcher(work, 2), "a", "b", "c")
+    assert work.batches == [["a", "b"], ["c"]]
+    batcher = Batcher(work, 3)
+    work.batches.clear()
+    shared = (batcher.do(item, item, frozenset({item, "service"})) for item in ("a", "b", "c"))
     await asyncio.gather(*shared)
-    assert work.portions == [["a", "b"], ["c"]]
+    assert work.batches == [["a", "b"], ["c"]]
 
 
-async def test_what_is_too_much_for_a_portion_goes_alone() -> None:
+async def test_oversized_item_gets_its_own_batch() -> None:
     work = Work()
-    together = Batcher(work, 2)
-    large = together.do("large", "large", frozenset("xyz"))
-    await asyncio.gather(together.do("a", "a", frozenset("a")), large)
-    assert work.portions == [["a"], ["large"]]
+    batcher = Batcher(work, 2)
+    large = batcher.do("large", "large", frozenset("xyz"))
+    await asyncio.gather(batcher.do("a", "a", frozenset("a")), large)
+    assert work.batches == [["a"], ["large"]]
 
 
-async def test_no_portion_has_a_key_twice() -> None:
+async def test_items_with_the_same_key_go_into_separate_batches() -> None:
     work = Work()
-    together = Batcher(work, 10)
+    batcher = Batcher(work, 10)
     keys = {"first": "node", "second": "node", "other": "other"}
-    await asyncio.gather(*(together.do(i, k, frozenset({i})) for i, k in keys.items()))
-    assert work.portions == [["first", "other"], ["second"]]
+    await asyncio.gather(*(batcher.do(i, k, frozenset({i})) for i, k in keys.items()))
+    assert work.batches == [["first", "other"], ["second"]]
 
 
-async def turns(number: int = 20) -> None:
+async def yield_to_loop(number: int = 20) -> None:
     for _ in range(number):
         await asyncio.sleep(0)
 
 
-async def test_what_has_a_key_that_is_under_way_waits_and_goes_next() -> None:
-    """Another worker would carry it out beside it, and either may come last."""
+async def test_item_waits_while_a_batch_with_its_key_is_running() -> None:
+    """If two workers processed the same key concurrently, the order would be undefined."""
     work = Work()
-    together = Batcher(work, 1)
+    batcher = Batcher(work, 1)
     work.flowing.clear()
-    asking = [
-        asyncio.create_task(together.do(item, key, frozenset({item})))
+    requests = [
+        asyncio.create_task(batcher.do(item, key, frozenset({item})))
         for item, key in {"first": "node", "second": "node", "third": "node", "other": "o"}.items()
     ]
-    await turns()
-    assert work.portions == [["first"], ["other"]]
+    await yield_to_loop()
+    assert work.batches == [["first"], ["other"]]
     work.flowing.set()
-    await asyncio.gather(*asking)
-    assert work.portions == [["first"], ["other"], ["second"], ["third"]]
+    await asyncio.gather(*requests)
+    assert work.batches == [["first"], ["other"], ["second"], ["third"]]
 
 
 @pytest.mark.parametrize("failure", [Unavailable("no quorum"), asyncio.CancelledError()])
-async def test_what_waited_for_a_key_is_served_though_what_it_waited_for_failed(
+async def test_item_is_processed_after_an_earlier_item_with_its_key_fails(
     failure: BaseException,
 ) -> None:
-    portions: list[list[str]] = []
+    batches: list[list[str]] = []
     flowing = asyncio.Event()
 
     async def work(items: Sequence[str]) -> Sequence[Exception | None]:
-        portions.append(list(items))
+        batches.append(list(items))
         await flowing.wait()
         if "first" in items:
             raise failure
         return [None] * len(items)
 
-    together = Batcher(work, 1)
-    first = asyncio.create_task(together.do("first", "node", frozenset({"first"})))
-    await turns()
-    second = asyncio.create_task(together.do("second", "node", frozenset({"second"})))
-    await turns()
-    assert portions == [["first"]]
+    batcher = Batcher(work, 1)
+    first = asyncio.create_task(batcher.do("first", "node", frozenset({"first"})))
+    await yield_to_loop()
+    second = asyncio.create_task(batcher.do("second", "node", frozenset({"second"})))
+    await yield_to_loop()
+    assert batches == [["first"]]
     flowing.set()
     await asyncio.wait([first])
     assert first.cancelled() or first.exception() is failure
     async with asyncio.timeout(30):
         await second
-    assert portions == [["first"], ["second"]]
+    assert batches == [["first"], ["second"]]
 
 
-async def test_each_gets_its_own_outcome() -> None:
-    first, second = await asked(Batcher(Work("a"), 10), "a", "b")
+async def test_each_item_of_a_batch_gets_its_own_result() -> None:
+    first, second = await submit_all(Batcher(Work("a"), 10), "a", "b")
     assert isinstance(first, PermissionDenied)
     assert second is None
 
 
-async def test_a_failure_befalls_all_of_its_portion_and_none_after() -> None:
+async def test_batch_failure_fails_all_its_items_but_no_later_batch() -> None:
     work = Work()
-    together = Batcher(work, 2)
+    batcher = Batcher(work, 2)
     work.fails_with = Unavailable("no quorum")
-    assert [type(one) for one in await asked(together, "a", "b")] == [Unavailable] * 2
+    assert [type(result) for result in await submit_all(batcher, "a", "b")] == [Unavailable] * 2
     work.fails_with = None
-    assert await asked(together, "a") == [None]
+    assert await submit_all(batcher, "a") == [None]
 
 
-async def test_what_one_may_bring_upon_all_befalls_that_one_alone() -> None:
-    portions: list[list[str]] = []
+async def test_batch_with_a_conflict_is_retried_item_by_item() -> None:
+    batches: list[list[str]] = []
 
     async def work(items: Sequence[str]) -> Sequence[Exception | None]:
-        portions.append(list(items))
+        batches.append(list(items))
         if "restless" in items:
             raise StaleVersion
         return [PermissionDenied() if item == "denied" else None for item in items]
 
-    together = Batcher(work, 10, (StaleVersion,))
-    wrong = await asked(together, "a", "restless", "denied")
-    assert [type(one) for one in wrong] == [type(None), StaleVersion, PermissionDenied]
-    assert portions == [["a", "restless", "denied"], ["a"], ["restless"], ["denied"]]
+    batcher = Batcher(work, 10, (StaleVersion,))
+    wrong = await submit_all(batcher, "a", "restless", "denied")
+    assert [type(result) for result in wrong] == [type(None), StaleVersion, PermissionDenied]
+    assert batches == [["a", "restless", "denied"], ["a"], ["restless"], ["denied"]]
 
 
-async def test_who_gave_up_is_left_out_and_the_others_are_served() -> None:
+async def test_cancelled_item_is_skipped_and_the_others_are_processed() -> None:
     work = Work()
-    together = Batcher(work, 1)
+    batcher = Batcher(work, 1)
     work.flowing.clear()
-    busy = [asyncio.create_task(together.do(f"{n}", n, frozenset({str(n)}))) for n in range(9)]
+    busy = [asyncio.create_task(batcher.do(f"{n}", n, frozenset({str(n)}))) for n in range(9)]
     for _ in range(20):
         await asyncio.sleep(0)
-    assert len(work.portions) == MAX_CONCURRENT
+    assert len(work.batches) == MAX_CONCURRENT
     busy[0].cancel()
     busy[-1].cancel()
     await asyncio.sleep(0)
     work.flowing.set()
     results = await asyncio.gather(*busy, return_exceptions=True)
     assert results[1:-1] == [None] * 7
-    assert ["8"] not in work.portions
-    assert len(work.portions) == 8
+    assert ["8"] not in work.batches
+    assert len(work.batches) == 8
 
 
-async def test_so_many_portions_are_under_way_at_once() -> None:
+async def test_number_of_concurrent_batches_is_limited() -> None:
     work = Work()
-    together = Batcher(work, 1)
+    batcher = Batcher(work, 1)
     work.flowing.clear()
-    asking = asyncio.create_task(asked(together, *(str(number) for number in range(9))))
+    requests = asyncio.create_task(submit_all(batcher, *(str(number) for number in range(9))))
     for _ in range(20):
         await asyncio.sleep(0)
-    assert len(work.portions) == MAX_CONCURRENT
+    assert len(work.batches) == MAX_CONCURRENT
     work.flowing.set()
-    assert await asking == [None] * 9
+    assert await requests == [None] * 9
 
 
-async def test_a_worker_rests_after_a_batch_of_several_and_not_after_one() -> None:
+async def test_worker_pauses_only_after_a_batch_of_several_items() -> None:
     work = Work()
-    together = Batcher(work, 10, workers=1, rest_s=3_600)
+    batcher = Batcher(work, 10, workers=1, rest_s=3_600)
     for item in ("a", "b"):
-        await asked(together, item)
-    await asked(together, "c", "d")
-    later = asyncio.create_task(asked(together, "e"))
-    await turns()
-    assert work.portions == [["a"], ["b"], ["c", "d"]]
+        await submit_all(batcher, item)
+    await submit_all(batcher, "c", "d")
+    later = asyncio.create_task(submit_all(batcher, "e"))
+    await yield_to_loop()
+    assert work.batches == [["a"], ["b"], ["c", "d"]]
     later.cancel()
 
 
-async def test_nobody_waits_for_a_worker_that_was_ended() -> None:
+async def test_cancelled_worker_cancels_its_waiting_caller() -> None:
     work = Work()
-    together = Batcher(work, 2)
+    batcher = Batcher(work, 2)
     work.fails_with = asyncio.CancelledError()
     with pytest.raises(asyncio.CancelledError):
-        await together.do("a", "a", frozenset("a"))
+        await batcher.do("a", "a", frozenset("a"))
 
 
-async def at_once(items: Sequence[str]) -> Sequence[Exception | None]:
-    """Work that never suspends, as an update that finds nothing to write."""
+async def succeed_at_once(items: Sequence[str]) -> Sequence[Exception | None]:
+    """Handle a batch without suspending, like an update that has nothing to write."""
     return [None] * len(items)
 
 
-async def asked_in_turns(turns: Sequence[int]) -> int:
-    """Ask from as many tasks, each after so many turns of the loop; return how many wait on."""
-    together = Batcher(at_once, 10)
+async def count_stuck_items(turns: Sequence[int]) -> int:
+    """Submit an item after each given number of loop iterations; return how many never finish."""
+    batcher = Batcher(succeed_at_once, 10)
 
     async def ask(number: int, after: int) -> None:
         for _ in range(after):
             await asyncio.sleep(0)
-        await together.do(str(number), number, frozenset({str(number)}))
+        await batcher.do(str(number), number, frozenset({str(number)}))
 
-    asking = [asyncio.create_task(ask(number, after)) for number, after in enumerate(turns)]
+    requests = [asyncio.create_task(ask(number, after)) for number, after in enumerate(turns)]
     for _ in range(max(turns, default=0) + 10):
         await asyncio.sleep(0)
-    waiting = [task for task in asking if not task.done()]
+    waiting = [task for task in requests if not task.done()]
     for task in waiting:
         task.cancel()
-    await asyncio.gather(*asking, return_exceptions=True)
+    await asyncio.gather(*requests, return_exceptions=True)
     return len(waiting)
 
 
-async def test_who_asks_while_the_last_workers_end_is_served() -> None:
-    together = Batcher(at_once, 10)
+async def test_item_submitted_while_the_last_workers_exit_is_processed() -> None:
+    batcher = Batcher(succeed_at_once, 10)
     late: list[asyncio.Task[None]] = []
 
     async def ask(item: str) -> None:
-        await together.do(item, item, frozenset({item}))
+        await batcher.do(item, item, frozenset({item}))
 
     def ask_late() -> None:
         late.append(asyncio.create_task(ask("late")))
@@ -241,43 +241,43 @@ async def test_who_asks_while_the_last_workers_end_is_served() -> None:
 
 @settings(max_examples=40)
 @given(st.lists(st.integers(0, 6), max_size=12))
-def test_nobody_is_left_whatever_turn_it_asks_in(turns: list[int]) -> None:
-    assert asyncio.run(asked_in_turns(turns)) == 0
+def test_every_item_is_processed_whenever_it_is_submitted(turns: list[int]) -> None:
+    assert asyncio.run(count_stuck_items(turns)) == 0
 
 
-async def test_one_that_is_cancelled_before_its_first_step_keeps_nobody_from_a_worker() -> None:
-    together = Batcher(at_once, 10)
-    asking = asyncio.create_task(together.do("a", "a", frozenset("a")))
+async def test_worker_cancelled_before_it_starts_does_not_block_the_queue() -> None:
+    batcher = Batcher(succeed_at_once, 10)
+    requests = asyncio.create_task(batcher.do("a", "a", frozenset("a")))
     await asyncio.sleep(0)
     (worker,) = (task for task in asyncio.all_tasks() if task.get_name() == "batcher")
     worker.cancel()
     await asyncio.sleep(0)
-    assert await asked(together, "b") == [None]
-    await asking
+    assert await submit_all(batcher, "b") == [None]
+    await requests
 
 
-async def test_urgent_items_pass_in_every_second_batch_so_that_the_others_go_on() -> None:
+async def test_urgent_and_normal_items_alternate() -> None:
     work = Work()
-    await asked(Batcher(work, 1, workers=1, is_urgent=str.isupper), *"abcXYZ")
-    assert work.portions == [[one] for one in "XaYbZc"]
+    await submit_all(Batcher(work, 1, workers=1, is_urgent=str.isupper), *"abcXYZ")
+    assert work.batches == [[item] for item in "XaYbZc"]
 
 
-async def test_an_urgent_item_does_not_pass_one_with_its_key() -> None:
+async def test_urgent_item_does_not_overtake_an_item_with_the_same_key() -> None:
     work = Work()
-    together = Batcher(work, 1, workers=1, is_urgent=str.isupper)
+    batcher = Batcher(work, 1, workers=1, is_urgent=str.isupper)
     keys = {"a": "other", "b": "node", "X": "node"}
-    await together.do_all((item, key, frozenset(item)) for item, key in keys.items())
-    assert work.portions == [["b"], ["a"], ["X"]]
+    await batcher.do_all((item, key, frozenset(item)) for item, key in keys.items())
+    assert work.batches == [["b"], ["a"], ["X"]]
 
 
-async def test_a_worker_does_not_rest_while_it_is_behind_or_a_session_waits() -> None:
+async def test_worker_does_not_pause_with_a_backlog_or_a_waiting_session() -> None:
     work = Work()
-    together = Batcher(work, 2, workers=1, rest_s=3_600)
-    await asyncio.wait_for(asked(together, *"abcd"), 20)
-    later = asyncio.create_task(asked(together, "e"))
-    await turns()
-    together.end_rest_for("other")
-    await turns()
+    batcher = Batcher(work, 2, workers=1, rest_s=3_600)
+    await asyncio.wait_for(submit_all(batcher, *"abcd"), 20)
+    later = asyncio.create_task(submit_all(batcher, "e"))
+    await yield_to_loop()
+    batcher.end_rest_for("other")
+    await yield_to_loop()
     assert not later.done()
-    together.end_rest_for("e")
+    batcher.end_rest_for("e")
     await asyncio.wait_for(later, 20)

@@ -1,4 +1,4 @@
-"""Held containers, from an agent's report to what each operator is shown."""
+"""Tests what each operator sees when an agent reports containers that cannot start."""
 
 import msgspec
 import pytest
@@ -17,30 +17,30 @@ ELSEWHERE = BlockedContainer("shop-db-1", "shop_db", "db", "service db is not pl
 MISSPELT = BlockedContainer("pay-web-1", "pay_web", "paymnets", "service paymnets does not exist")
 
 
-def findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
+def list_findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]:
     found = [
         *blocked_containers.findings(lab.view, principal, unstored or {}),
         *manual_start_findings(lab.view, principal, unstored or {}),
     ]
-    return [one["why"] for one in found]
+    return [finding["why"] for finding in found]
 
 
-async def test_held_containers_are_named_to_those_who_may_see_their_service(lab) -> None:
+async def test_blocked_container_is_named_only_to_viewers_of_its_service(lab) -> None:
     node_id = await lab.join("n1")
     await lab.service("db", labels={"team": "red"})
-    async with lab.talk(node_id) as talk:
-        assert ENGINE_REPORTS in (await talk.link.next(Welcome)).capabilities
-        talk.link.say(EngineReport((ELSEWHERE, MISSPELT)))
-        await until(lambda: bool(findings(lab)))
+    async with lab.talk(node_id) as agent:
+        assert ENGINE_REPORTS in (await agent.link.next(Welcome)).capabilities
+        agent.link.say(EngineReport((ELSEWHERE, MISSPELT)))
+        await until(lambda: bool(list_findings(lab)))
 
         (held,) = lab.services.list_tasks(DEPLOYER, "db")["held"]
         assert held["node"] == "n1"
         assert held["container"] == "shop-db-1"
         assert held["volume"] == "shop_db"
-        own, misspelt = findings(lab)
+        own, misspelt = list_findings(lab)
         assert own.startswith("container shop-db-1 on node n1 is held: service db is not placed")
         assert misspelt.startswith("container pay-web-1 on node n1 is held")
-        assert findings(lab, DEPLOYER) == [
+        assert list_findings(lab, DEPLOYER) == [
             own,
             "containers that are held: 1 more; an admin sees which",
         ]
@@ -49,16 +49,16 @@ async def test_held_containers_are_named_to_those_who_may_see_their_service(lab)
         with pytest.raises(ClusterError, match=r"\A(?!.*pay-web)"):
             lab.services.tasks(DEPLOYER, "paymnets")
 
-        talk.link.say(EngineReport())
-        await until(lambda: not findings(lab))
+        agent.link.say(EngineReport())
+        await until(lambda: not list_findings(lab))
 
 
-async def test_node_that_cannot_start_containers_is_named_before_any_is_held(lab) -> None:
+async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
     node_id = await lab.join("n1")
-    async with lab.talk(node_id) as talk:
-        talk.link.say(EngineReport((), "its agent has no --engine-socket"))
-        await until(lambda: bool(findings(lab)))
-        (named,), (counted,) = findings(lab), findings(lab, DEPLOYER)
+    async with lab.talk(node_id) as agent:
+        agent.link.say(EngineReport((), "its agent has no --engine-socket"))
+        await until(lambda: bool(list_findings(lab)))
+        (named,), (counted,) = list_findings(lab), list_findings(lab, DEPLOYER)
         assert named.startswith(
             "node n1 cannot start containers (its agent has no --engine-socket)"
         )
@@ -67,24 +67,24 @@ async def test_node_that_cannot_start_containers_is_named_before_any_is_held(lab
         assert "n1" not in counted
         status = lab.view.node_statuses.get(node_id).record
         await lab.write(msgspec.structs.replace(status, state=NodeState.DOWN))
-        assert findings(lab) == []
+        assert list_findings(lab) == []
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
-async def test_manager_with_the_session_warns_before_the_upgrade_is_finished(lab) -> None:
+async def test_engine_report_is_shown_but_not_stored_in_format_2(lab) -> None:
     node_id = await lab.join("n1")
-    async with lab.talk(node_id) as talk:
-        talk.link.say(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
-        await talk.heard()
-        await talk.session.engine.write(lab.store, node_id, talk.session.session_id)
+    async with lab.talk(node_id) as agent:
+        agent.link.say(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
+        await agent.heard()
+        await agent.session.engine.write(lab.store, node_id, agent.session.session_id)
         assert lab.view.node_statuses.get(node_id).record.engine is None
-        assert len(findings(lab, unstored=lab.presence.engine_states())) == 2
+        assert len(list_findings(lab, unstored=lab.presence.engine_states())) == 2
 
 
-async def test_node_fills_no_manager_with_held_containers(lab) -> None:
+async def test_oversized_report_of_blocked_containers_is_truncated(lab) -> None:
     node_id = await lab.join("n1")
     huge = BlockedContainer(*(letter * 10_000 for letter in "cvsr"))
-    async with lab.talk(node_id) as talk:
-        talk.link.say(EngineReport((huge,) * 1_000, "e" * 10_000))
-        await until(lambda: bool(findings(lab)))
+    async with lab.talk(node_id) as agent:
+        agent.link.say(EngineReport((huge,) * 1_000, "e" * 10_000))
+        await until(lambda: bool(list_findings(lab)))
         assert len(msgspec.msgpack.encode(lab.view.node_statuses.get(node_id).record)) < 60_000

@@ -1,4 +1,4 @@
-"""What a node gets for its reports of use, true or not."""
+"""Tests what a returning node gets when it reports, truly or not, that its old task still runs."""
 
 from contextlib import asynccontextmanager
 
@@ -19,55 +19,58 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.components.running_agent import until
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.dispatcher.held_files import move, placed
+from tests.unit.dispatcher.held_files import fail_over_tasks, get_nodes_with_tasks
 from tests.unit.dispatcher.lab import hello_of
 
 
 @asynccontextmanager
-async def reporting(lab, node_id, use):
-    """Yield the link and the Snapshot of a node that reports `use` for web, asked or not."""
+async def report_use(lab, node_id, use):
+    """Connect a node that reports `use` for the service `web`; yield connection and Snapshot."""
     hello = hello_of(envelope_keys=NodeKeys.generate(node_id).public_keys())
     hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))
-    async with lab.talk(node_id, hello=hello) as talk:
-        first = await talk.link.next(wire.UseRequest | wire.Snapshot)
+    async with lab.talk(node_id, hello=hello) as agent:
+        first = await agent.link.next(wire.UseRequest | wire.Snapshot)
         is_asked = isinstance(first, wire.UseRequest)
         uses = {lab.view.service_by_name("web").record.id: use}
-        talk.link.say(wire.UseReport(first.number if is_asked else 0, uses))
+        agent.link.say(wire.UseReport(first.number if is_asked else 0, uses))
         if is_asked:
-            await talk.link.next(wire.Snapshot)
-        await talk.heard()
-        talk.link.say(wire.Resync(()))  # its response is decided after the report
-        yield talk.link, await talk.link.next(wire.Snapshot)
+            await agent.link.next(wire.Snapshot)
+        await agent.heard()
+        agent.link.say(wire.Resync(()))  # its response is decided after the report
+        yield agent.link, await agent.link.next(wire.Snapshot)
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT, FORMAT_3], indirect=True)
-async def test_task_moves_back_in_every_store_format(lab):
-    home, other = await move(lab)
-    async with reporting(lab, home, Use.RUNNING), reporting(lab, other, Use.IDLE):
-        assert placed(lab) == {home}
+async def test_task_moves_back_to_a_returned_node_in_old_store_formats(lab):
+    home, other = await fail_over_tasks(lab)
+    async with report_use(lab, home, Use.RUNNING), report_use(lab, other, Use.IDLE):
+        assert get_nodes_with_tasks(lab) == {home}
 
 
 @pytest.mark.threat("T-186")
 @pytest.mark.parametrize("use", [Use.RUNNING, Use.UNKNOWN])
-async def test_false_report_gets_no_value_and_displaces_no_program(lab, use):
-    home, other = await move(lab)
+async def test_false_use_report_gets_no_value_and_moves_no_task(lab, use):
+    home, other = await fail_over_tasks(lab)
     await lab.rotate("db", b"two")
-    async with reporting(lab, home, Use.RUNNING) as (link, _), reporting(lab, other, use):
-        assert placed(lab) == {other}
+    async with report_use(lab, home, Use.RUNNING) as (link, _), report_use(lab, other, use):
+        assert get_nodes_with_tasks(lab) == {other}
         assert not any(isinstance(message, wire.Values) for message in link.sent)
     assert lab.receipt(home, "db", 2, "web") is None
     assert lab.receipt(home, "db", 1, "web").dropped_at is None
 
 
 @pytest.mark.threat("T-186")
-async def test_node_without_an_open_claim_gets_nothing(lab):
-    home, other = await move(lab)
-    async with reporting(lab, home, Use.IDLE):
+async def test_node_cannot_reclaim_a_task_that_it_gave_up_or_never_had(lab):
+    home, other = await fail_over_tasks(lab)
+    async with report_use(lab, home, Use.IDLE):
         pass
     for liar in (home, await lab.join("stranger")):
-        async with reporting(lab, liar, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
+        async with (
+            report_use(lab, liar, Use.RUNNING) as (_, sent),
+            report_use(lab, other, Use.IDLE),
+        ):
             assert sent.services == ()
-            assert placed(lab) == {other}
+            assert get_nodes_with_tasks(lab) == {other}
 
 
 @pytest.mark.threat("T-186")
@@ -78,29 +81,29 @@ async def test_node_without_an_open_claim_gets_nothing(lab):
 async def test_drained_node_cannot_take_its_task_back(lab, monkeypatch, checks):
     if not checks:
         monkeypatch.setattr(returned_nodes, "is_permitted", lambda *_: True)
-    home, other = await move(lab)
+    home, other = await fail_over_tasks(lab)
     await lab.nodes.update(lab.context(), "home0", NodeChange(availability="drain"))
-    async with reporting(lab, home, Use.RUNNING) as (_, sent), reporting(lab, other, Use.IDLE):
+    async with report_use(lab, home, Use.RUNNING) as (_, sent), report_use(lab, other, Use.IDLE):
         assert len(sent.services) == (0 if checks else 1)
-        assert placed(lab) == {other if checks else home}
+        assert get_nodes_with_tasks(lab) == {other if checks else home}
 
 
-async def test_claim_from_before_a_restore_neither_gives_nor_takes(lab):
-    home, other = await move(lab)
+async def test_claim_to_a_task_from_before_a_restore_is_kept_but_moves_nothing(lab):
+    home, other = await fail_over_tasks(lab)
     stored = lab.view.cluster[CLUSTER_ID]
     restored = msgspec.structs.replace(
         stored.record, incarnation_counter=int(lab.clock.now_s()) + 1, previous_incarnation="lost"
     )
     await lab.store.commit(Write((Replace(stored, restored),)))
     for use in (Use.IDLE, Use.RUNNING):
-        async with reporting(lab, home, Use.RUNNING), reporting(lab, other, use):
-            assert placed(lab) == {other}
+        async with report_use(lab, home, Use.RUNNING), report_use(lab, other, use):
+            assert get_nodes_with_tasks(lab) == {other}
             assert returned_nodes.list_reported(lab.view)
 
 
-async def test_each_of_many_nodes_has_its_own_replacement(lab):
+async def test_each_failed_node_is_matched_to_a_distinct_replacement_task(lab):
     count = MAX_ENDED_TASKS + 1
-    nodes = await move(lab, count)
+    nodes = await fail_over_tasks(lab, count)
     found = [returned_nodes.list_of_node(lab.view, home)[0] for home in nodes[:count]]
     tasks = [task for claim in found for task in returned_nodes.find_replacements(lab.view, claim)]
     assert sorted(task.node_id for task in tasks) == sorted(nodes[count:])
@@ -112,24 +115,24 @@ async def test_status_says_that_a_task_which_cannot_move_is_still_placed(lab):
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
-async def test_older_agent_keeps_all_files_or_none(lab):
-    home, _ = await move(lab)
-    async with lab.talk(home, lab.key_of("db")) as talk:
-        (kept,) = (await talk.link.next(wire.Snapshot)).services
+async def test_old_agent_keeps_files_of_a_moved_task_until_a_secret_is_detached(lab):
+    home, _ = await fail_over_tasks(lab)
+    async with lab.talk(home, lab.key_of("db")) as agent:
+        (kept,) = (await agent.link.next(wire.Snapshot)).services
         assert kept.spec_number == wire.FORMER_TASK
         assert kept.files == ()
         assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
         assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
         await lab.services.update(lab.context(), "web", drafted("web"))
-        assert (await talk.link.next(wire.Delta)).removed == (kept.service_id,)
+        assert (await agent.link.next(wire.Delta)).removed == (kept.service_id,)
 
 
-async def test_program_without_files_is_named_to_those_who_see_its_service(lab):
+async def test_program_running_without_files_is_named_only_to_permitted_viewers(lab):
     def findings(principal):
-        return [one["why"] for one in without_files_findings(lab.view, principal, {})]
+        return [finding["why"] for finding in without_files_findings(lab.view, principal, {})]
 
-    async with lab.talk(await lab.join("n1")) as talk:
-        talk.link.say(wire.UseReport(0, {}, (wire.ProgramWithoutFiles("web", "process 7"),)))
+    async with lab.talk(await lab.join("n1")) as agent:
+        agent.link.say(wire.UseReport(0, {}, (wire.ProgramWithoutFiles("web", "process 7"),)))
         await until(lambda: findings(ADMIN))
         assert findings(ADMIN)[0].startswith("process 7 on node n1 runs without the files of")
         assert findings(DEPLOYER) == [

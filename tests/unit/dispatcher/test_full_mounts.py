@@ -1,4 +1,4 @@
-"""A service is taken back only from an older agent, and only if its mount cannot grow."""
+"""A service that overflows its mount is withheld only from old agents with kernel mounts."""
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +15,9 @@ SENT = {"r1": wire.ServiceAssignment("r1", "red", 21_000, 21_000, 1, (FILE,))}
     ("mounts", "capabilities", "files"),
     [("kernel", (), ()), ("kernel", (wire.PARTS,), (FILE,)), ("given", (), (FILE,))],
 )
-def test_only_an_older_agent_with_kernel_mounts_loses_what_did_not_fit(mounts, capabilities, files):
+def test_full_tmpfs_withholds_files_only_from_old_agent_with_kernel_mounts(
+    mounts, capabilities, files
+):
     full = FullMounts.of(replace(hello_of(), mounts=mounts, capabilities=capabilities))
     result = wire.ServiceResult("r1", (), "the tmpfs of service red is full")
     full.note(wire.Ack(wire.RevisionPair(1, "first", 1), (result,)), SENT)

@@ -1,4 +1,4 @@
-"""What an agent says of health: believed for its own tasks and what is in place there, no more."""
+"""An agent's health report counts only for its own tasks and their mounted versions."""
 
 from collections.abc import Callable
 
@@ -15,163 +15,171 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, OnChangeResult
 from strongroom.cluster.seal.keyring import FIRST_FORMAT
 from tests.unit.control.lab import ADMIN
-from tests.unit.dispatcher.deliveries import PAIR, ack, status
-from tests.unit.dispatcher.health_reports import in_place, mounted, notes, report, until, verdict
+from tests.unit.dispatcher.deliveries import PAIR, build_ack, get_task_status
+from tests.unit.dispatcher.health_reports import (
+    acknowledge_snapshot,
+    build_health_notes,
+    mounted,
+    report,
+    verdict,
+    wait_for_status,
+)
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
-async def test_verdict_on_what_is_in_place_is_kept_with_its_moment(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
+async def test_health_report_is_stored_with_its_time(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
     assert verdict(lab) == (None, "", 0.0)
     lab.clock.advance(5)
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
     since = lab.clock.now_s()
     assert verdict(lab) == (True, "", since)
     lab.clock.advance(5)
     failed = report(service_id, lab.key_of("db"), healthy=False, detail="exit status 3")
-    heard.take(failed)
-    await heard.write()
+    notes.take(failed)
+    await notes.write()
     assert verdict(lab) == (False, "exit status 3", since + 5)
 
 
-async def test_same_verdict_again_writes_nothing_and_keeps_its_moment(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
-    since, revision = status(lab).health_at, await lab.store.barrier()
+async def test_repeated_health_report_writes_nothing(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
+    since, revision = get_task_status(lab).health_at, await lab.store.barrier()
     lab.clock.advance(60)
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
     assert await lab.store.barrier() == revision
-    assert status(lab).health_at == since
+    assert get_task_status(lab).health_at == since
 
 
-async def test_newest_report_stands(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
-    heard.take(report(service_id, lab.key_of("db"), healthy=False, detail="not running"))
-    await heard.write()
+async def test_newest_health_report_wins(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
+    notes.take(report(service_id, lab.key_of("db"), healthy=False, detail="not running"))
+    await notes.write()
     assert verdict(lab)[:2] == (False, "not running")
 
 
-async def test_same_ack_again_keeps_the_verdict(lab: DispatchLab) -> None:
-    """An agent that comes back acknowledges what it already had."""
-    node_id, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
+async def test_repeated_ack_keeps_the_health_status(lab: DispatchLab) -> None:
+    """An agent that reconnects acknowledges the files that it already had."""
+    node_id, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
     before = verdict(lab)
     lab.clock.advance(60)
-    again = ack(service_id, lab.key_of("db"), error="disk")
+    again = build_ack(service_id, lab.key_of("db"), error="disk")
     await lab.receipts.acknowledge(node_id, again, {})
-    assert status(lab).error == "disk"
+    assert get_task_status(lab).error == "disk"
     assert verdict(lab) == before
 
 
 @pytest.mark.parametrize("what", ["version", "spec"])
-async def test_change_resets_the_verdict(lab: DispatchLab, what: str) -> None:
-    node_id, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
-    changed = ack(service_id, lab.key_of("db"), spec_number=0)
+async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, what: str) -> None:
+    node_id, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
+    changed = build_ack(service_id, lab.key_of("db"), spec_number=0)
     if what == "version":
         await lab.rotate("db", b"second")
         found = assignments_of(lab.view, node_id)
         await lab.receipts.ensure(node_id, found.values())
-        changed = ack(service_id, lab.key_of("db", 2))
+        changed = build_ack(service_id, lab.key_of("db", 2))
     await lab.receipts.acknowledge(node_id, changed, {})
     assert verdict(lab) == (None, "", 0.0)
 
 
 @pytest.mark.threat("T-36")
-async def test_ack_that_contradicts_itself_is_one_change(lab: DispatchLab) -> None:
-    """Writes are shared, so one node's nonsense would spoil the acks of others."""
-    node_id, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
-    said = ack(service_id, lab.key_of("db"), error="disk")
-    both = msgspec.structs.replace(said, dropped=(service_id,))
+async def test_ack_that_both_mounts_and_drops_a_service_is_stored(lab: DispatchLab) -> None:
+    """Acks share a write, so one node's contradictory ack must not make that write fail."""
+    node_id, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
+    message = build_ack(service_id, lab.key_of("db"), error="disk")
+    both = msgspec.structs.replace(message, dropped=(service_id,))
     await lab.receipts.acknowledge(node_id, both, {})
-    assert status(lab).error == "disk"
+    assert get_task_status(lab).error == "disk"
 
 
 @pytest.mark.threat("T-36")
 @pytest.mark.parametrize(
     "change",
     [
-        lambda lab, one: msgspec.structs.replace(one, mounted=(lab.key_of("db", 2),)),
-        lambda _, one: msgspec.structs.replace(one, mounted=()),
-        lambda _, one: msgspec.structs.replace(one, spec_number=2),
+        lambda lab, original: msgspec.structs.replace(original, mounted=(lab.key_of("db", 2),)),
+        lambda _, original: msgspec.structs.replace(original, mounted=()),
+        lambda _, original: msgspec.structs.replace(original, spec_number=2),
     ],
     ids=["versions", "nothing", "spec"],
 )
-async def test_report_on_what_is_not_in_place_counts_for_nothing(
+async def test_health_report_for_another_spec_or_version_is_ignored(
     lab: DispatchLab, change: Callable[[DispatchLab, HealthReport], HealthReport]
 ) -> None:
-    _, service_id, heard = await mounted(lab, "db")
+    _, service_id, notes = await mounted(lab, "db")
     truth = report(service_id, lab.key_of("db"))
-    heard.take(change(lab, truth))
-    await heard.write()
+    notes.take(change(lab, truth))
+    await notes.write()
     assert verdict(lab)[0] is None
-    heard.take(truth)
-    await heard.write()
+    notes.take(truth)
+    await notes.write()
     assert verdict(lab)[0] is True, "the control"
 
 
 @pytest.mark.threat("T-36")
-async def test_node_speaks_for_its_own_tasks_alone_and_fills_no_memory(lab: DispatchLab) -> None:
+async def test_health_reports_for_foreign_or_invented_tasks_are_discarded(lab: DispatchLab) -> None:
     node_id, service_id, own = await mounted(lab, "db")
-    stranger = notes(lab, await lab.join("other"))
+    stranger = build_health_notes(lab, await lab.join("other"))
     lie = report(service_id, lab.key_of("db"), healthy=False, detail="made up")
     stranger.take(lie)
     for number in range(100):
         own.take(report(f"made-up-{number}", lab.key_of("db")))
         own.take(report(service_id, wire.VersionKey(f"made-up-{number}", 1)))
-    assert (len(stranger._reports), len(own._reports)) == (0, 0)  # what is kept is the claim
+    assert not stranger._reports
+    assert not own._reports
     await stranger.write()
     assert verdict(lab)[0] is None
-    notes_of_owner = notes(lab, node_id)
+    notes_of_owner = build_health_notes(lab, node_id)
     notes_of_owner.take(lie)
     await notes_of_owner.write()
     assert verdict(lab)[0] is False, "the control: only the owner may say so"
 
 
-async def test_long_detail_is_cut_and_a_healthy_one_has_none(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db"), healthy=False, detail="x" * 10_000))
-    await heard.write()
+async def test_health_detail_is_truncated_and_is_empty_when_healthy(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db"), healthy=False, detail="x" * 10_000))
+    await notes.write()
     assert verdict(lab)[1] == "x" * 200
-    heard.take(report(service_id, lab.key_of("db"), detail="fine"))
-    await heard.write()
+    notes.take(report(service_id, lab.key_of("db"), detail="fine"))
+    await notes.write()
     assert verdict(lab)[:2] == (True, "")
 
 
-async def test_removed_task_drops_its_report(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
-    heard.take(report(service_id, lab.key_of("db")))
+async def test_health_report_of_a_removed_task_is_dropped(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(report(service_id, lab.key_of("db")))
     await lab.remove_service("red")
-    await heard.write()
+    await notes.write()
     assert len(lab.view.task_statuses) == 0
 
 
 # --- in a session -------------------------------------------------------------------------------
 
 
-async def test_report_over_a_session_is_written(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.running("db")) as talk:
-        service_id = await in_place(lab, talk)
-        talk.link.say(report(service_id, lab.key_of("db"), healthy=False, detail="exit status 1"))
-        await until(lab, lambda found: found.healthy is False)
+async def test_health_report_sent_in_a_session_is_stored(lab: DispatchLab) -> None:
+    async with lab.talk(await lab.running("db")) as agent:
+        service_id = await acknowledge_snapshot(lab, agent)
+        agent.link.say(report(service_id, lab.key_of("db"), healthy=False, detail="exit status 1"))
+        await wait_for_status(lab, lambda found: found.healthy is False)
 
 
-async def test_program_that_was_not_notified_is_shown_until_it_is(lab: DispatchLab) -> None:
+async def test_on_change_error_is_shown_until_the_action_succeeds(lab: DispatchLab) -> None:
     events = Events(lab.requests)
-    async with lab.talk(await lab.running("db")) as talk:
-        service_id = await in_place(lab, talk)
+    async with lab.talk(await lab.running("db")) as agent:
+        service_id = await acknowledge_snapshot(lab, agent)
         since = str(lab.store.revision(lab.view.revision))
         for error in ("the command ended with exit status 1", ""):
-            talk.link.say(OnChangeResult(service_id, (lab.key_of("db"),), error))
-            await until(lab, lambda found, error=error: found.on_change_error == error)
+            agent.link.say(OnChangeResult(service_id, (lab.key_of("db"),), error))
+            await wait_for_status(lab, lambda found, error=error: found.on_change_error == error)
             (service,) = (stored.record for stored in lab.view.services.values())
             (task,) = responses.describe_tasks(lab.view, service)
             assert task["error"] == (error and f"not notified of its files: {error}")
@@ -179,90 +187,94 @@ async def test_program_that_was_not_notified_is_shown_until_it_is(lab: DispatchL
         stream = await events.open(
             lambda: ADMIN, EventFilter(types=frozenset({"service"})), since=since
         )
-        told = [line["attributes"] async for line in stream if "type" in line]
-        assert [one["on_change_error.new"] for one in told] == [
+        changes = [line["attributes"] async for line in stream if "type" in line]
+        assert [attributes["on_change_error.new"] for attributes in changes] == [
             "the command ended with exit status 1", "",
         ]  # fmt: skip
 
 
-async def test_containers_that_see_the_files_are_named(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.running("db")) as talk:
-        service_id = await in_place(lab, talk)
+async def test_reported_volumes_and_containers_appear_in_tasks_and_receipts(
+    lab: DispatchLab,
+) -> None:
+    async with lab.talk(await lab.running("db")) as agent:
+        service_id = await acknowledge_snapshot(lab, agent)
         use = wire.VolumeUse("shop_db", ("3f2a9c81d0e4",), "the tmpfs is full")
-        talk.link.say(wire.VolumeReport(service_id, (use,)))
-        await until(lab, lambda found: bool(found.volumes))
+        agent.link.say(wire.VolumeReport(service_id, (use,)))
+        await wait_for_status(lab, lambda found: bool(found.volumes))
         (service,) = (stored.record for stored in lab.view.services.values())
         (task,) = responses.describe_tasks(lab.view, service)
         shown = {"name": "shop_db", "containers": ["3f2a9c81d0e4"], "error": "the tmpfs is full"}
         assert task["volumes"] == [shown]
         assert task["error"] == "volume shop_db: the tmpfs is full"
         assert responses.describe_service(lab.view, service)["tasks_failing"] == 1
-        (receipt,) = (one.record for one in lab.view.receipts.values())
+        (receipt,) = (stored.record for stored in lab.view.receipts.values())
         assert receipts_response(lab.view, [receipt])[0]["volumes"] == [shown]
-        talk.link.say(wire.VolumeReport(service_id, ()))
-        await until(lab, lambda found: not found.volumes)
+        agent.link.say(wire.VolumeReport(service_id, ()))
+        await wait_for_status(lab, lambda found: not found.volumes)
 
 
-async def test_node_fills_no_manager_with_names_of_containers(lab: DispatchLab) -> None:
-    _, service_id, heard = await mounted(lab, "db")
+async def test_oversized_volume_report_is_truncated(lab: DispatchLab) -> None:
+    _, service_id, notes = await mounted(lab, "db")
     use = wire.VolumeUse("v" * 10_000, ("c" * 10_000,) * 1_000, "e" * 10_000)
-    heard.take(wire.VolumeReport(service_id, (use,) * 1_000))
-    await heard.write()
-    assert len(msgspec.msgpack.encode(status(lab))) < 100_000
+    notes.take(wire.VolumeReport(service_id, (use,) * 1_000))
+    await notes.write()
+    assert len(msgspec.msgpack.encode(get_task_status(lab))) < 100_000
 
 
-async def test_other_versions_end_the_result_of_on_change(lab: DispatchLab) -> None:
-    """The agent notifies again after each change."""
-    node_id, service_id, heard = await mounted(lab, "db")
-    heard.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    await heard.write()
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
-    assert status(lab).on_change_error == "no program handles SIGHUP"
-    await lab.receipts.acknowledge(node_id, ack(service_id), {})
-    assert status(lab).on_change_error == ""
+async def test_change_of_mounted_versions_clears_the_on_change_error(lab: DispatchLab) -> None:
+    """The old error is obsolete, because the agent notifies the program after each change."""
+    node_id, service_id, notes = await mounted(lab, "db")
+    notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
+    await notes.write()
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
+    assert get_task_status(lab).on_change_error == "no program handles SIGHUP"
+    await lab.receipts.acknowledge(node_id, build_ack(service_id), {})
+    assert get_task_status(lab).on_change_error == ""
 
 
-async def test_another_spec_ends_the_result_of_on_change(lab: DispatchLab) -> None:
-    """It may notify in another way, or not at all; the agent repeats what still holds."""
-    node_id, service_id, heard = await mounted(lab, "db")
+async def test_change_of_spec_clears_the_on_change_error(lab: DispatchLab) -> None:
+    """The new spec may have another action. The agent reports the error again if it persists."""
+    node_id, service_id, notes = await mounted(lab, "db")
     failed = OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP")
-    heard.take(failed)
-    await heard.write()
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db"), spec_number=0), {})
-    assert status(lab).on_change_error == ""
-    heard.take(failed)
-    await heard.write()
-    assert status(lab).on_change_error == "no program handles SIGHUP"
+    notes.take(failed)
+    await notes.write()
+    await lab.receipts.acknowledge(
+        node_id, build_ack(service_id, lab.key_of("db"), spec_number=0), {}
+    )
+    assert get_task_status(lab).on_change_error == ""
+    notes.take(failed)
+    await notes.write()
+    assert get_task_status(lab).on_change_error == "no program handles SIGHUP"
 
 
-async def test_task_that_returns_to_a_node_begins_without_results(lab: DispatchLab) -> None:
-    node_id, service_id, heard = await mounted(lab, "db")
-    heard.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    heard.take(report(service_id, lab.key_of("db"), healthy=False))
-    await heard.write()
+async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: DispatchLab) -> None:
+    node_id, service_id, notes = await mounted(lab, "db")
+    notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
+    notes.take(report(service_id, lab.key_of("db"), healthy=False))
+    await notes.write()
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     await lab.receipts.ensure(node_id, assignments_of(lab.view, node_id).values())
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
-    assert status(lab).on_change_error == ""
-    assert status(lab).healthy is None
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
+    assert get_task_status(lab).on_change_error == ""
+    assert get_task_status(lab).healthy is None
 
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
-async def test_result_of_on_change_waits_for_the_upgrade(lab: DispatchLab) -> None:
-    """Managers of 0.1.0 would lose the field."""
-    _, service_id, heard = await mounted(lab, "db")
-    heard.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    heard.take(report(service_id, lab.key_of("db")))
-    await heard.write()
-    assert status(lab).on_change_error == ""
-    assert status(lab).healthy is True
+async def test_on_change_error_is_not_stored_in_format_1(lab: DispatchLab) -> None:
+    """Managers of release 0.1.0 do not know the field `on_change_error`, and would drop it."""
+    _, service_id, notes = await mounted(lab, "db")
+    notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
+    notes.take(report(service_id, lab.key_of("db")))
+    await notes.write()
+    assert get_task_status(lab).on_change_error == ""
+    assert get_task_status(lab).healthy is True
 
 
-async def test_report_waits_for_the_engine_and_the_session_lives_on(
+async def test_health_write_is_retried_after_no_quorum_and_session_stays_open(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with lab.talk(await lab.running("db")) as talk:
-        service_id = await in_place(lab, talk)
+    async with lab.talk(await lab.running("db")) as agent:
+        service_id = await acknowledge_snapshot(lab, agent)
         refused = 0
         transact = engine._engine.transact  # the port of the test
 
@@ -274,10 +286,10 @@ async def test_report_waits_for_the_engine_and_the_session_lives_on(
             return await transact(*args, **kwargs)  # type: ignore[arg-type]  # passed on as it came
 
         monkeypatch.setattr(engine, "transact", refuse_once)
-        talk.link.say(report(service_id, lab.key_of("db")))
-        await until(lab, lambda found: found.healthy is True)
+        agent.link.say(report(service_id, lab.key_of("db")))
+        await wait_for_status(lab, lambda found: found.healthy is True)
         assert refused > 1
-        await talk.heard()
+        await agent.heard()
 
 
 # --- what nodes and operators are shown ---------------------------------------------------------
@@ -298,7 +310,7 @@ async def test_report_waits_for_the_engine_and_the_session_lives_on(
         (None, None),
     ],
 )
-async def test_check_is_part_of_the_assignment(
+async def test_assignment_includes_the_health_check(
     lab: DispatchLab, draft: HealthDraft | None, check: HealthCheck | None
 ) -> None:
     node_id = await lab.join("one")
@@ -318,15 +330,15 @@ async def test_health_is_shown_with_each_task(lab: DispatchLab) -> None:
         return task["health"], task["health_detail"], task["health_since"]
 
     assert shown() == ("unknown", "", None)
-    await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, ack(red.record.id).services), {})
+    await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, build_ack(red.record.id).services), {})
     assert shown() == ("unknown", "", None)
-    heard = notes(lab, node_id)
-    heard.take(report(red.record.id, healthy=False, detail="not running"))
-    await heard.write()
+    notes = build_health_notes(lab, node_id)
+    notes.take(report(red.record.id, healthy=False, detail="not running"))
+    await notes.write()
     assert shown()[:2] == ("unhealthy", "not running")
     assert str(shown()[2]).endswith("Z")
-    heard.take(report(red.record.id))
-    await heard.write()
+    notes.take(report(red.record.id))
+    await notes.write()
     assert shown()[:2] == ("healthy", "")
 
 

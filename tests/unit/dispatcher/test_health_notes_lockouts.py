@@ -1,4 +1,4 @@
-"""From an agent's report of a fixed program to the warning of its lockout."""
+"""Operators are warned if a rotation would lock out a program that cannot reload its secret."""
 
 import pytest
 
@@ -8,12 +8,12 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import OnChangeResult, VolumeReport, VolumeUse
 from strongroom.cluster.seal.keyring import FORMAT_4
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.dispatcher.deliveries import ack
+from tests.unit.dispatcher.deliveries import build_ack
 from tests.unit.dispatcher.health_reports import mounted
 
 
-async def report(lab, programs, volumes, template="strongroom.sh", **of_db):
-    """Service red has the secrets db and api, and a template that inserts db."""
+async def report_programs(lab, programs, volumes, template="strongroom.sh", **of_db):
+    """Report programs and volumes of a service with `db`, `api` and a template that uses `db`."""
     node_id, service_id, notes = await mounted(lab, "db", "api")
     text = SecretBytes(b'{{ secret "db" }}')
     await lab.configs.create(lab.context(), "text", {}, text, is_template=True)
@@ -28,10 +28,10 @@ async def report(lab, programs, volumes, template="strongroom.sh", **of_db):
     uses = tuple(VolumeUse("files", (), is_fixed=is_fixed) for is_fixed in volumes)
     notes.take(VolumeReport(service_id, uses))
     await notes.write()
-    return node_id, ack(service_id, *keys)
+    return node_id, build_ack(service_id, *keys)
 
 
-def announced(lab, secret):
+def list_lockouts(lab, secret):
     found = announce_lockouts(lab.view, ADMIN, [lab.view.secret_by_name(secret).record])
     return [(lockout["kind"], lockout["certain"]) for lockout in found.get("lockouts", ())]
 
@@ -45,34 +45,38 @@ def announced(lab, secret):
         ((), {"version": 1}, False),
     ],
 )
-async def test_a_program_is_named_if_a_variable_follows_the_secret(lab, lacking, of_db, is_named):
-    await report(lab, {"npm": lacking}, (), "url", **of_db)
-    assert announced(lab, "db") == [("environment", True)] * is_named
+async def test_lockout_warning_covers_program_with_the_secret_in_its_environment(
+    lab, lacking, of_db, is_named
+):
+    await report_programs(lab, {"npm": lacking}, (), "url", **of_db)
+    assert list_lockouts(lab, "db") == [("environment", True)] * is_named
 
 
 @pytest.mark.parametrize(
     ("volumes", "certain"),
     [((True, False), [True]), ((False,), []), ((None,), [False]), ((), [False])],
 )
-async def test_a_wrapper_is_named_unless_it_is_known_to_restart(lab, volumes, certain):
-    await report(lab, {}, volumes)
-    assert announced(lab, "db") == [("wrapper", is_certain) for is_certain in certain]
-    assert announced(lab, "api") == []
+async def test_lockout_warning_covers_a_wrapper_unless_it_is_known_to_restart(
+    lab, volumes, certain
+):
+    await report_programs(lab, {}, volumes)
+    assert list_lockouts(lab, "db") == [("wrapper", is_certain) for is_certain in certain]
+    assert list_lockouts(lab, "api") == []
 
 
-async def test_a_program_that_ended_while_its_agent_was_away_is_forgotten(lab):
-    node_id, first_ack = await report(lab, {"npm": ()}, (), "url")
+async def test_lockout_warning_ends_if_a_program_exited_while_its_agent_was_away(lab):
+    node_id, first_ack = await report_programs(lab, {"npm": ()}, (), "url")
     await lab.receipts.acknowledge(node_id, first_ack, {})
-    assert announced(lab, "db") == []
+    assert list_lockouts(lab, "db") == []
 
 
-async def test_services_of_other_teams_are_only_counted(lab):
-    await report(lab, {"npm": ()}, ())
+async def test_lockouts_of_other_teams_are_counted_but_not_named(lab):
+    await report_programs(lab, {"npm": ()}, ())
     found = announce_lockouts(lab.view, DEPLOYER, [lab.view.secret_by_name("db").record])
     assert found == {"lockouts": [], "more_lockouts": 1}
 
 
 @pytest.mark.parametrize("stores", [FORMAT_4], indirect=True)
-async def test_before_the_upgrade_is_finished_only_a_wrapper_is_suspected(lab):
-    await report(lab, {"npm": ()}, (True,))
-    assert announced(lab, "db") == [("wrapper", False)]
+async def test_store_format_4_gives_only_an_uncertain_wrapper_lockout_warning(lab):
+    await report_programs(lab, {"npm": ()}, (True,))
+    assert list_lockouts(lab, "db") == [("wrapper", False)]

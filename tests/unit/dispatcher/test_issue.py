@@ -1,4 +1,4 @@
-"""Issuing one secret on demand: the rules of a session's push, for a single value."""
+"""A node's request for a single secret follows the same rules as delivery in a session."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.unit.dispatcher.deliveries import issue
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
-async def test_assigned_secret_is_issued_by_name_and_by_target(lab: DispatchLab) -> None:
+async def test_assigned_secret_is_issued_with_a_receipt(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     issued = await issue(lab, node_id, "red", "db")
     assert issued == (1, b"db")
@@ -15,16 +15,16 @@ async def test_assigned_secret_is_issued_by_name_and_by_target(lab: DispatchLab)
 
 
 @pytest.mark.threat("T-05")
-async def test_not_yours_and_not_there_read_the_same(lab: DispatchLab) -> None:
+async def test_unassigned_and_missing_secrets_get_the_same_error(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     await lab.running("theirs", service="blue")
-    answers = set()
-    asked = [("blue", "theirs"), ("red", "theirs"), ("red", "none"), ("none", "db")]
-    for service, secret in asked:
+    errors = set()
+    requests = [("blue", "theirs"), ("red", "theirs"), ("red", "none"), ("none", "db")]
+    for service, secret in requests:
         with pytest.raises(PermissionDenied) as refused:
             await issue(lab, node_id, service, secret)
-        answers.add((type(refused.value), refused.value.message))
-    assert len(answers) == 1
+        errors.add((type(refused.value), refused.value.message))
+    assert len(errors) == 1
     assert len(lab.view.receipts) == 0
 
 
@@ -36,7 +36,9 @@ async def test_evicted_node_is_issued_nothing(lab: DispatchLab) -> None:
 
 
 @pytest.mark.threat("T-09")
-async def test_eviction_before_the_barrier_wins(lab: DispatchLab, engine: WatchedEngine) -> None:
+async def test_node_evicted_during_its_request_gets_no_value(
+    lab: DispatchLab, engine: WatchedEngine
+) -> None:
     node_id = await lab.running("db")
 
     async def evict() -> None:
@@ -48,10 +50,10 @@ async def test_eviction_before_the_barrier_wins(lab: DispatchLab, engine: Watche
         await issue(lab, node_id, "red", "db")
 
 
-async def test_rotation_before_the_barrier_is_followed(
+async def test_rotation_during_a_request_issues_the_new_version(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """It would be refused as if it were not assigned, since the new version has no receipt yet."""
+    """The new version has no receipt yet, which must not make it look unassigned."""
     node_id = await lab.running("db")
 
     async def rotate() -> None:

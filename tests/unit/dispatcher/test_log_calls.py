@@ -1,4 +1,4 @@
-"""Asking a node for lines over its session."""
+"""A manager requests a service's log lines from a node through the agent's session."""
 
 import asyncio
 
@@ -13,13 +13,13 @@ from tests.unit.dispatcher.lab import DispatchLab
 SERVICE = ServiceId("s1")
 
 
-def chunk(number: int, *texts: str, error: str = "") -> wire.LogChunk:
+def build_chunk(number: int, *texts: str, error: str = "") -> wire.LogChunk:
     lines = tuple(wire.LogLine(1.0, "stdout", text) for text in texts)
     return wire.LogChunk(number, lines, 9.5, error)
 
 
-class Wire:
-    """The network port: requests arrive, and are answered as a test says."""
+class FakeConnection:
+    """A fake agent connection that queues the manager's log requests."""
 
     def __init__(self) -> None:
         self.sent: asyncio.Queue[wire.LogRequest] = asyncio.Queue()
@@ -32,90 +32,94 @@ class Wire:
         raise SessionExpired
 
 
-async def asked(calls: LogCalls, link: Wire) -> tuple[asyncio.Task[wire.LogChunk], int]:
-    task = asyncio.create_task(calls.ask(link, SERVICE, 10, None))
-    return task, (await link.sent.get()).number
+async def request_logs(
+    calls: LogCalls, connection: FakeConnection
+) -> tuple[asyncio.Task[wire.LogChunk], int]:
+    task = asyncio.create_task(calls.ask(connection, SERVICE, 10, None))
+    return task, (await connection.sent.get()).number
 
 
-async def test_each_answer_finds_who_asked() -> None:
-    calls, link = LogCalls(), Wire()
-    first, one = await asked(calls, link)
-    second, two = await asked(calls, link)
-    calls.take(chunk(two, "b"))
-    calls.take(chunk(one, "a"))
+async def test_log_responses_are_matched_to_their_requests() -> None:
+    calls, connection = LogCalls(), FakeConnection()
+    first, first_number = await request_logs(calls, connection)
+    second, second_number = await request_logs(calls, connection)
+    calls.take(build_chunk(second_number, "b"))
+    calls.take(build_chunk(first_number, "a"))
     assert [(await task).lines[0].text for task in (first, second)] == ["a", "b"]
 
 
-async def test_an_answer_that_nobody_waits_for_is_dropped() -> None:
-    calls, link = LogCalls(), Wire()
-    calls.take(chunk(1, "made up"))
-    task, number = await asked(calls, link)
-    calls.take(chunk(number + 1, "another's"))
-    calls.take(chunk(number, "a"))
-    calls.take(chunk(number, "twice"))
+async def test_unsolicited_log_response_is_dropped() -> None:
+    calls, connection = LogCalls(), FakeConnection()
+    calls.take(build_chunk(1, "made up"))
+    task, number = await request_logs(calls, connection)
+    calls.take(build_chunk(number + 1, "another's"))
+    calls.take(build_chunk(number, "a"))
+    calls.take(build_chunk(number, "twice"))
     assert (await task).lines[0].text == "a"
-    calls.take(chunk(number, "late"))
+    calls.take(build_chunk(number, "late"))
 
 
 @pytest.mark.threat("T-54")
-async def test_a_node_cannot_send_more_than_was_asked_for() -> None:
-    calls, link = LogCalls(), Wire()
-    task, number = await asked(calls, link)
-    calls.take(chunk(number, *["x"] * (wire.LOG_LINES + 1)))
+async def test_log_response_is_truncated_and_unknown_errors_are_dropped() -> None:
+    calls, connection = LogCalls(), FakeConnection()
+    task, number = await request_logs(calls, connection)
+    calls.take(build_chunk(number, *["x"] * (wire.LOG_LINES + 1)))
     assert len((await task).lines) == wire.LOG_LINES
-    task, number = await asked(calls, link)
-    calls.take(chunk(number, *["x" * wire.LOG_BYTES] * 4, error="\x1b[2Jmade up"))
+    task, number = await request_logs(calls, connection)
+    calls.take(build_chunk(number, *["x" * wire.LOG_BYTES] * 4, error="\x1b[2Jmade up"))
     found = await task
     assert len(found.lines) == 2
     assert found.error == ""
     for error in ("service_not_found", "too_many_requests", "unavailable"):
-        task, number = await asked(calls, link)
-        calls.take(chunk(number, error=error))
+        task, number = await request_logs(calls, connection)
+        calls.take(build_chunk(number, error=error))
         assert (await task).error == error
 
 
-async def test_the_end_of_a_session_ends_the_waiting() -> None:
-    calls, link = LogCalls(), Wire()
-    task, _ = await asked(calls, link)
+async def test_pending_log_request_fails_when_the_session_ends() -> None:
+    calls, connection = LogCalls(), FakeConnection()
+    task, _ = await request_logs(calls, connection)
     calls.end()
     with pytest.raises(SessionExpired):
         await task
 
 
-async def test_only_so_many_wait_for_one_node() -> None:
-    calls, link = LogCalls(), Wire()
-    tasks = [(await asked(calls, link))[0] for _ in range(PENDING)]
+async def test_pending_log_requests_per_node_are_limited() -> None:
+    calls, connection = LogCalls(), FakeConnection()
+    tasks = [(await request_logs(calls, connection))[0] for _ in range(PENDING)]
     with pytest.raises(Unavailable):
-        await calls.ask(link, SERVICE, 10, None)
+        await calls.ask(connection, SERVICE, 10, None)
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    task, number = await asked(calls, link)
-    calls.take(chunk(number, "a"))
+    task, number = await request_logs(calls, connection)
+    calls.take(build_chunk(number, "a"))
     assert (await task).lines
 
 
-async def test_a_node_without_a_session_here_is_not_asked(lab: DispatchLab) -> None:
+async def test_log_request_fails_if_the_node_has_no_session_with_this_manager(
+    lab: DispatchLab,
+) -> None:
     logs = NodeLogs(lab.presence)
     assert not logs.is_here(NodeId("n1"))
     with pytest.raises(Unavailable):
         await logs.fetch(NodeId("n1"), SERVICE, 10, None)
 
 
-async def test_lines_come_over_the_session_of_the_node(lab: DispatchLab) -> None:
+async def test_log_lines_are_fetched_through_the_nodes_session(lab: DispatchLab) -> None:
     node_id = await lab.running()
     logs = NodeLogs(lab.presence)
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         assert logs.is_here(node_id)
         task = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, 3.5))
-        request = await talk.link.next(wire.LogRequest)
+        request = await agent.link.next(wire.LogRequest)
         assert request.service_id == SERVICE
         assert request.tail == 10
         assert request.after_s == 3.5
-        talk.link.say(chunk(request.number, "a"))
+        agent.link.say(build_chunk(request.number, "a"))
         assert (await task).lines[0].text == "a"
         waiting = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, None))
-        await talk.link.next(wire.LogRequest)
+        await agent.link.next(wire.LogRequest)
     with pytest.raises(SessionExpired):
         await waiting

@@ -9,12 +9,16 @@ from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.operations.rotating import schedule
 from tests.unit.control.operations.trust_tokens import spend, token_for
 from tests.unit.control.restored_lab import admit, begin_incarnation
-from tests.unit.dispatcher.held_files import connected, held, operations
+from tests.unit.dispatcher.held_files import (
+    build_held_file,
+    build_lost_versions,
+    connect_with_files,
+)
 
 
 @pytest.fixture
 async def node_id(lab):
-    """Its service has `db` with a hook, `key` with only a schedule, and `plain`."""
+    """A node with the secrets `db` (rotated by a hook), `key` (scheduled, no hook) and `plain`."""
     node_id = await lab.running("db", "key", "plain")
     await schedule(lab, "key")
     hooked = RotationSchedule(60.0, "hex", hook="party")
@@ -22,46 +26,46 @@ async def node_id(lab):
     return node_id
 
 
-def named(lab):
-    return operations(lab).list(ADMIN)["old_passwords"]
+def list_old_passwords(lab):
+    return build_lost_versions(lab).list(ADMIN)["old_passwords"]
 
 
-def levels(lab, principal=ADMIN):
+def list_finding_levels(lab, principal=ADMIN):
     return [finding["level"] for finding in findings(lab.view, principal, lab.presence.lost)]
 
 
-async def test_status_is_unhealthy_without_a_survivor_until_the_rotation(lab, node_id):
+async def test_restored_password_is_unhealthy_until_rotated_if_no_node_survived(lab, node_id):
     await begin_incarnation(lab)
-    assert named(lab) == ["db"], "a drill cannot rotate"
-    assert levels(lab) == [], "a drill cannot rotate"
+    assert list_old_passwords(lab) == ["db"], "a drill cannot rotate"
+    assert list_finding_levels(lab) == [], "a drill cannot rotate"
     await spend(lab, await token_for(lab, "node-of-red"), node_id)
-    assert named(lab) == ["db"]
-    assert levels(lab) == ["unhealthy"]
-    assert levels(lab, DEPLOYER) == []
+    assert list_old_passwords(lab) == ["db"]
+    assert list_finding_levels(lab) == ["unhealthy"]
+    assert list_finding_levels(lab, DEPLOYER) == []
     await lab.rotate("db", b"fresh")
-    assert named(lab) == []
-    assert levels(lab) == []
+    assert list_old_passwords(lab) == []
+    assert list_finding_levels(lab) == []
 
 
-async def test_survivor_leaves_only_a_risk(lab, node_id):
-    """It reports a newer version, unless it has rebooted."""
+async def test_restored_password_is_only_a_warning_if_a_node_survived(lab, node_id):
+    """A surviving node would have reported any newer version, unless it has rebooted."""
     await begin_incarnation(lab)
     await admit(lab, node_id)
-    assert named(lab) == ["db"]
-    assert levels(lab) == ["weak"]
+    assert list_old_passwords(lab) == ["db"]
+    assert list_finding_levels(lab) == ["weak"]
 
 
-async def test_reported_version_has_its_own_advice(lab, node_id):
+async def test_secret_with_a_reported_lost_version_is_not_listed_as_old_password(lab, node_id):
     await begin_incarnation(lab)
-    async with connected(lab, node_id, held(lab, "db", 2)):
-        assert named(lab) == []
-        assert levels(lab) == []
+    async with connect_with_files(lab, node_id, build_held_file(lab, "db", 2)):
+        assert list_old_passwords(lab) == []
+        assert list_finding_levels(lab) == []
 
 
 @pytest.mark.usefixtures("node_id")
-async def test_store_that_lost_no_write_names_nothing(lab):
-    assert named(lab) == []
-    assert levels(lab) == []
+async def test_no_old_passwords_are_listed_if_the_store_lost_no_write(lab):
+    assert list_old_passwords(lab) == []
+    assert list_finding_levels(lab) == []
     await begin_incarnation(lab, is_restore=False, is_complete=True)
-    assert named(lab) == []
-    assert levels(lab) == []
+    assert list_old_passwords(lab) == []
+    assert list_finding_levels(lab) == []

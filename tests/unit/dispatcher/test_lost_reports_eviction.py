@@ -1,4 +1,4 @@
-"""What a node reports after a restore counts as its exposure, and outlives its eviction."""
+"""Secrets that a node reports after a restore count as exposed when the node is evicted."""
 
 import pytest
 
@@ -10,27 +10,39 @@ from tests.unit.control.duties.rotation_steps import run_managers
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import begin_incarnation
 from tests.unit.control.rotation_lab import RotationLab
-from tests.unit.dispatcher.held_files import GONE, call_unadmitted, connected, held, operations
+from tests.unit.dispatcher.held_files import (
+    GONE,
+    build_held_file,
+    build_lost_versions,
+    connect_with_files,
+    report_unadmitted,
+)
 from tests.unit.dispatcher.lab import DispatchLab
 
 NODE = "node-of-red"
 
 
 @pytest.mark.parametrize("state", ["unadmitted", "admitted", "removed"])
-async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) -> None:
+async def test_eviction_requires_rotating_secrets_reported_after_a_restore(
+    lab: DispatchLab, state: str
+) -> None:
     node_id = await lab.running("newer")
     await lab.secret("unassigned")
     await lab.secret("elsewhere")
     await begin_incarnation(lab)
-    files = held(lab, "newer", 2), held(lab, "unassigned", 1), held(lab, "late", 1, GONE)
+    files = (
+        build_held_file(lab, "newer", 2),
+        build_held_file(lab, "unassigned", 1),
+        build_held_file(lab, "late", 1, GONE),
+    )
     # The lab's own operations are those of a manager that has no report in its memory.
     evictions, exposure = lab.evictions, lab.exposure
     if state == "unadmitted":
-        await call_unadmitted(lab, node_id, *files)
+        await report_unadmitted(lab, node_id, *files)
         evictions = Evictions(lab.requests, lab.nodes, reported=lab.presence.lost.list_unissued)
         exposure = Exposure(lab.requests, lab.presence.lost.list_unissued)
     else:
-        async with connected(lab, node_id, *files):
+        async with connect_with_files(lab, node_id, *files):
             pass
     if state == "removed":
         await lab.nodes.remove(lab.context(), NODE)
@@ -41,7 +53,7 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
         report = (await manager.evict(lab.context(), NODE, Eviction(rotate=True))).body
         assert report["must_rotate"] == 3
         assert report["held"] == 3
-    assert {one.record.name for one in lab.view.secrets_exposed()} == {"newer", "unassigned"}
+    assert {stored.record.name for stored in lab.view.secrets_exposed()} == {"newer", "unassigned"}
     for name in ("newer", "unassigned"):
         await lab.rotate(name, b"fresh")
     await lab.receipts.record_wipe(node_id)
@@ -51,15 +63,17 @@ async def test_reported_secrets_must_be_rotated(lab: DispatchLab, state: str) ->
 
 
 @pytest.mark.parametrize("others", [(), ("one more password",)])
-async def test_lost_password_is_replaced_and_not_called_revoked(
+async def test_eviction_rotates_a_lost_password_without_claiming_it_is_revoked(
     lab: DispatchLab, others: tuple[str, ...]
 ) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
     rotating.party.result = HookResult(other_passwords=others)
     await begin_incarnation(lab)
-    async with connected(lab, rotating.node_id, held(lab, "db", 2, service="web")):
-        await operations(lab).resume(lab.context())
+    async with connect_with_files(
+        lab, rotating.node_id, build_held_file(lab, "db", 2, service="web")
+    ):
+        await build_lost_versions(lab).resume(lab.context())
     evictions = Evictions(lab.requests, lab.nodes, rotating.scheduled)
     await evictions.evict(lab.context(), "n1", Eviction(rotate=True))
     await run_managers(rotating)
@@ -68,16 +82,20 @@ async def test_lost_password_is_replaced_and_not_called_revoked(
     assert (others[0] if others else "not known whether version 2 was revoked") in row["detail"]
 
 
-async def test_report_longer_than_a_transaction_is_stored_whole(lab: DispatchLab) -> None:
+async def test_eviction_counts_more_lost_files_than_fit_in_one_transaction(
+    lab: DispatchLab,
+) -> None:
     node_id = await lab.running("db")
     await begin_incarnation(lab)
-    await call_unadmitted(lab, node_id, *(held(lab, "x", 1, lab.entropy.id()) for _ in range(150)))
+    await report_unadmitted(
+        lab, node_id, *(build_held_file(lab, "x", 1, lab.entropy.id()) for _ in range(150))
+    )
     evictions = Evictions(lab.requests, lab.nodes, reported=lab.presence.lost.list_unissued)
     assert (await evictions.evict(lab.context(), NODE, Eviction(rotate=False))).body["held"] == 150
 
 
 @pytest.mark.parametrize("is_migration", [False, True])
-async def test_records_from_before_a_loss_are_incomplete(
+async def test_exposure_is_marked_incomplete_after_the_store_lost_writes(
     lab: DispatchLab, is_migration: bool
 ) -> None:
     await lab.running("db")

@@ -1,4 +1,4 @@
-"""Which requests a node's log is told of: those that made what is new to it, when it gets it."""
+"""A manifest carries the ids of the requests that caused its changes, for the node's log."""
 
 import msgspec
 
@@ -19,7 +19,7 @@ REVISION = wire.RevisionPair(1, "first", 7)
 
 
 class _Old:
-    """The two manifests as release 0.1.0 knows them."""
+    """The Snapshot and Delta messages as release 0.1.0 defines them."""
 
     class Snapshot(msgspec.Struct, frozen=True, tag="snapshot"):
         revision: wire.RevisionPair
@@ -32,157 +32,169 @@ class _Old:
         removed: tuple[str, ...]
 
 
-def secret(lab: DispatchLab, name: str = "db") -> VersionedRecord:
+def get_secret(lab: DispatchLab, name: str = "db") -> VersionedRecord:
     stored = lab.view.secret_by_name(name)
     assert stored is not None
     return stored.record
 
 
-def service(lab: DispatchLab, name: str) -> ServiceRecord:
+def get_service(lab: DispatchLab, name: str) -> ServiceRecord:
     stored = lab.view.service_by_name(name)
     assert stored is not None
     return stored.record
 
 
-async def rotated(lab: DispatchLab, name: str = "db") -> str:
+async def rotate_secret(lab: DispatchLab, name: str = "db") -> str:
     """Rotate a secret and return the request's id."""
     context = lab.context()
     await lab.secrets.rotate(context, name, SecretBytes(b"next"))
     return context.request_id
 
 
-async def test_a_first_manifest_tells_of_the_service_and_of_its_secrets(lab: DispatchLab) -> None:
+async def test_first_snapshot_has_request_ids_of_the_service_and_its_secrets(
+    lab: DispatchLab,
+) -> None:
     node_id = await lab.running("db", "tls")
-    made = {one.request_id for name in ("db", "tls") for one in secret(lab, name).versions}
-    made.add(service(lab, "red").request_id)
+    made = {
+        version.request_id for name in ("db", "tls") for version in get_secret(lab, name).versions
+    }
+    made.add(get_service(lab, "red").request_id)
     assert len(made) == 3
     assert all(map(is_id, made))
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
     assert set(snapshot.request_ids) == made
 
 
-async def test_a_change_tells_of_its_own_request_alone(lab: DispatchLab) -> None:
+async def test_delta_has_only_the_id_of_the_request_that_caused_it(lab: DispatchLab) -> None:
     node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-        rotation = await rotated(lab)
-        delta = await talk.link.next(wire.Delta)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        rotation = await rotate_secret(lab)
+        delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (rotation,)
-        await talk.carry_out(delta)
+        await agent.carry_out(delta)
         update = lab.context()
         here = ("node.name==node-of-red",)
         draft = drafted("red", "db", "tls", uid=21_234, constraints=here)
         await lab.services.update(update, "red", draft)
-        delta = await talk.link.next(wire.Delta)
+        delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (update.request_id,)
-        await talk.carry_out(delta)
+        await agent.carry_out(delta)
         back = lab.context()
         await lab.versions.rollback(back, "db", Rollback())
-        assert (await talk.link.next(wire.Delta)).request_ids == (back.request_id,)
+        assert (await agent.link.next(wire.Delta)).request_ids == (back.request_id,)
 
 
-async def test_a_new_session_tells_of_what_happened_meanwhile_and_of_nothing_else(
+async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-    async with lab.talk(node_id) as talk:
-        assert (await talk.link.next(wire.Snapshot)).request_ids == ()
-    rotation = await rotated(lab)
-    async with lab.talk(node_id) as talk:
-        assert (await talk.link.next(wire.Snapshot)).request_ids == (rotation,)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        assert (await agent.link.next(wire.Snapshot)).request_ids == ()
+    rotation = await rotate_secret(lab)
+    async with lab.talk(node_id) as agent:
+        assert (await agent.link.next(wire.Snapshot)).request_ids == (rotation,)
 
 
-async def test_a_version_that_comes_back_from_the_file_before_is_told_of(lab: DispatchLab) -> None:
-    """The node has it under the other name already; a rotation does not name who made that one."""
+async def test_rollback_to_the_version_in_the_previous_file_has_its_request_id(
+    lab: DispatchLab,
+) -> None:
+    """The node already has that version in `db.previous`, which adds no request id of its own."""
     node_id = await lab.running("db")
     both = (ReferenceDraft(source="db", previous=True),)
     here = ("node.name==node-of-red",)
     await lab.services.update(
         lab.context(), "red", drafted("red", references=both, constraints=here)
     )
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-        rotation = await rotated(lab)
-        delta = await talk.link.next(wire.Delta)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        rotation = await rotate_secret(lab)
+        delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (rotation,)
         assert sorted(file.version for file in delta.changed[0].files) == [1, 2]
-        await talk.carry_out(delta)
+        await agent.carry_out(delta)
         back = lab.context()
         await lab.versions.rollback(back, "db", Rollback())
-        assert (await talk.link.next(wire.Delta)).request_ids == (back.request_id,)
+        assert (await agent.link.next(wire.Delta)).request_ids == (back.request_id,)
 
 
-async def test_a_spec_that_failed_is_told_of_by_the_next_session(lab: DispatchLab) -> None:
+async def test_request_id_of_a_failed_update_is_resent_in_the_next_session(
+    lab: DispatchLab,
+) -> None:
     node_id = await lab.running("db")
     update = lab.context()
     here = ("node.name==node-of-red",)
     draft = drafted("red", "db", uid=21_234, constraints=here)
     await lab.services.update(update, "red", draft)
     await lab.mounted("red", node_id, {"db": 1}, error="no room")
-    assert await told(lab, node_id) == (update.request_id,)
+    assert await fetch_request_ids(lab, node_id) == (update.request_id,)
     await lab.mounted("red", node_id, {"db": 1})
-    assert await told(lab, node_id) == ()
+    assert await fetch_request_ids(lab, node_id) == ()
 
 
-async def test_a_held_task_learns_of_the_request_when_it_is_released(lab: DispatchLab) -> None:
+async def test_node_gets_a_rotations_request_id_when_the_rollout_reaches_it(
+    lab: DispatchLab,
+) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     early = fleet.nodes[0]
-    async with lab.talk(early) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(early) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         rollout = await fleet.rotate()
-        rotation = secret(lab).primary.request_id
+        rotation = get_secret(lab).primary.request_id
         canary = fleet.changed()
         waiting = next(node for node in fleet.nodes if node not in {canary, early})
-        assert await told(lab, waiting) == ()
-        assert await told(lab, canary) == (rotation,)
+        assert await fetch_request_ids(lab, waiting) == ()
+        assert await fetch_request_ids(lab, canary) == (rotation,)
         while fleet.rollout(rollout).finished_at is None:
             await fleet.report()
-        assert (await talk.link.next(wire.Delta)).request_ids == (rotation,)
+        assert (await agent.link.next(wire.Delta)).request_ids == (rotation,)
 
 
-async def test_a_held_spec_is_told_of_when_it_is_released(lab: DispatchLab) -> None:
+async def test_only_the_canary_gets_the_request_id_of_a_staged_service_update(
+    lab: DispatchLab,
+) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     update = lab.context()
     await lab.secret("further", b"further")
     await lab.services.update(update, "app", fleet.draft("db", "further"))
     await fleet.settle()
-    seen = sorted([await told(lab, node) for node in fleet.nodes])
+    seen = sorted([await fetch_request_ids(lab, node) for node in fleet.nodes])
     assert seen[:2] == [(), ()]
-    assert set(seen[2]) == {update.request_id, secret(lab, "further").primary.request_id}
+    assert set(seen[2]) == {update.request_id, get_secret(lab, "further").primary.request_id}
 
 
-async def test_what_a_rollout_takes_back_by_itself_names_no_request(lab: DispatchLab) -> None:
+async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
     canary = fleet.changed()
-    async with lab.talk(canary) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(canary) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         await lab.mounted("app", canary, {"db": 2}, error="refused")
         await fleet.settle()
-        assert (await talk.link.next(wire.Delta)).request_ids == ()
+        assert (await agent.link.next(wire.Delta)).request_ids == ()
 
 
-async def test_a_status_of_a_task_before_does_not_count(lab: DispatchLab) -> None:
-    """The sweep forgets it later than the node may be given the service again."""
+async def test_status_of_an_earlier_task_does_not_suppress_request_ids(lab: DispatchLab) -> None:
+    """A node can get the service again before the old task's status has been cleaned up."""
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
     (task,) = lab.view.tasks_of_node(node_id)
     lab.clock.advance(5.0)
     await lab.write(msgspec.structs.replace(task.record, created_at=lab.clock.now_s()))
-    assert set(await told(lab, node_id)) == {
-        secret(lab).primary.request_id,
-        service(lab, "red").request_id,
+    assert set(await fetch_request_ids(lab, node_id)) == {
+        get_secret(lab).primary.request_id,
+        get_service(lab, "red").request_id,
     }
 
 
-async def test_a_manifest_takes_a_bounded_number(lab: DispatchLab) -> None:
+async def test_number_of_request_ids_in_a_manifest_is_limited(lab: DispatchLab) -> None:
     node_id = await lab.join("n1")
     names = [f"s{number}" for number in range(135)]
     for name in names:
@@ -197,9 +209,9 @@ async def test_a_manifest_takes_a_bounded_number(lab: DispatchLab) -> None:
 
 
 def test_release_0_1_0_and_this_one_read_each_others_manifests() -> None:
-    told_of = ("a" * 26,)
-    snapshot = wire.Snapshot(REVISION, (), told_of)
-    delta = wire.Delta(REVISION, REVISION, (), ("gone",), told_of)
+    request_ids = ("a" * 26,)
+    snapshot = wire.Snapshot(REVISION, (), request_ids)
+    delta = wire.Delta(REVISION, REVISION, (), ("gone",), request_ids)
     old = msgspec.msgpack.decode(wire.encode(snapshot), type=_Old.Snapshot | _Old.Delta)
     assert old == _Old.Snapshot(REVISION, ())
     old = msgspec.msgpack.decode(wire.encode(delta), type=_Old.Snapshot | _Old.Delta)
@@ -211,7 +223,7 @@ def test_release_0_1_0_and_this_one_read_each_others_manifests() -> None:
         assert wire.encode(read) == msgspec.msgpack.encode(before), "nothing new is said for it"
 
 
-async def told(lab: DispatchLab, node_id: NodeId) -> tuple[str, ...]:
-    """Return what a new session of a node is told of; it takes nothing in."""
-    async with lab.talk(node_id) as talk:
-        return (await talk.link.next(wire.Snapshot)).request_ids
+async def fetch_request_ids(lab: DispatchLab, node_id: NodeId) -> tuple[str, ...]:
+    """Open a session and return its Snapshot's request ids, without acknowledging it."""
+    async with lab.talk(node_id) as agent:
+        return (await agent.link.next(wire.Snapshot)).request_ids

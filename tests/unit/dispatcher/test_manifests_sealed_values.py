@@ -1,4 +1,4 @@
-"""Values on their way from the store to a node: portions of one message, and nothing left open."""
+"""Values for a node are encrypted and split into messages, and their plaintext is wiped."""
 
 from strongroom.cluster.dispatcher.manifests import sealed_values
 from strongroom.cluster.host.system import Entropy
@@ -11,8 +11,8 @@ SUITE = EnvelopeSuite.X25519
 NODE_KEYS = NodeKeys.generate("node1", (SUITE,))
 
 
-class Vault:
-    """Opens values of given sizes, and keeps what it opened."""
+class FakeValues:
+    """A source of secret values of given sizes, which records each value that it returns."""
 
     def __init__(self, *sizes: int) -> None:
         self.sizes = sizes
@@ -27,15 +27,15 @@ class Vault:
         return self.opened[-1]
 
 
-def messages_of(vault: Vault) -> list[wire.Values]:
+def build_messages(vault: FakeValues) -> list[wire.Values]:
     recipient = Recipient.choose(NODE_KEYS.public_keys(), "node1", "s")
     return sealed_values(vault.keys(), vault.open_value, recipient, Entropy())
 
 
 def test_messages_hold_every_value_once_and_in_order() -> None:
-    vault = Vault(1, 600_000, 500_000, 1, 600_000)
+    vault = FakeValues(1, 600_000, 500_000, 1, 600_000)
     found = {}
-    for message in messages_of(vault):
+    for message in build_messages(vault):
         assert len(wire.encode(message)) < wire.MAX_MESSAGE_BYTES
         with NODE_KEYS.opening() as open_value:
             for key, value in staged(message, SUITE, "s").items():
@@ -45,14 +45,14 @@ def test_messages_hold_every_value_once_and_in_order() -> None:
     assert [value[0] for value in found.values()] == [1, 2, 3, 4, 5]
 
 
-def test_one_message_takes_what_fits_and_no_more() -> None:
+def test_values_are_split_at_the_message_size_limit() -> None:
     half = wire.VALUES_PER_MESSAGE_BYTES // 2
-    assert [len(m.values) for m in messages_of(Vault(half, half, half))] == [2, 1]
-    assert [len(m.values) for m in messages_of(Vault(half, half + 1))] == [1, 1]
-    assert messages_of(Vault()) == []
+    assert [len(m.values) for m in build_messages(FakeValues(half, half, half))] == [2, 1]
+    assert [len(m.values) for m in build_messages(FakeValues(half, half + 1))] == [1, 1]
+    assert build_messages(FakeValues()) == []
 
 
-def test_opened_values_are_wiped_once_they_are_sealed() -> None:
-    vault = Vault(10, wire.VALUES_PER_MESSAGE_BYTES, 10)
-    assert len(messages_of(vault)) == 3
+def test_plaintext_values_are_wiped_after_encryption() -> None:
+    vault = FakeValues(10, wire.VALUES_PER_MESSAGE_BYTES, 10)
+    assert len(build_messages(vault)) == 3
     assert [any(value.reveal()) for value in vault.opened] == [False, False, False]

@@ -39,7 +39,7 @@ async def node_id(lab: DispatchLab) -> NodeId:
     return node_id
 
 
-async def damage(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
+async def damage_record(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
     """Overwrite the record of this kind that belongs to `red`."""
     secret, service = lab.view.secret_by_name("red").record, lab.view.service_by_name("red").record
     task = task_id(ServiceId(service.id), node_id)
@@ -53,69 +53,74 @@ async def damage(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
 
 
 @pytest.mark.parametrize("kind", [*SOURCES, Kind.TASK_STATUS, Kind.MANAGER, Kind.AUTHORITY])
-async def test_other_service_of_the_node_gets_its_new_version(
+async def test_damaged_record_does_not_stop_rotation_for_another_service(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-        await damage(lab, kind, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        await damage_record(lab, kind, node_id)
         await lab.rotate("blue", b"second")
-        delta = await talk.link.next(wire.Delta)
-        assert [one.name for one in delta.changed] == ["blue"]
+        delta = await agent.link.next(wire.Delta)
+        assert [assignment.name for assignment in delta.changed] == ["blue"]
         assert delta.removed == ()
-        await talk.carry_out(delta)
+        await agent.carry_out(delta)
     assert lab.receipt(node_id, "blue", 2, "blue").acked_at is not None
 
 
 @pytest.mark.parametrize("kind", SOURCES)
-async def test_new_session_gets_a_placeholder_and_the_other_service(
+async def test_snapshot_marks_only_the_service_with_a_damaged_secret_as_faulty(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
-    await damage(lab, kind, node_id)
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        assert {one.name: one.fault for one in snapshot.services} == {"red": DAMAGED, "blue": ""}
-        assert talk.link.values() == [b"blue"]
+    await damage_record(lab, kind, node_id)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        assert {assignment.name: assignment.fault for assignment in snapshot.services} == {
+            "red": DAMAGED,
+            "blue": "",
+        }
+        assert agent.link.values() == [b"blue"]
 
 
-async def test_damaged_status_of_one_task_loses_no_ack_of_another(
+async def test_damaged_task_status_does_not_block_the_ack_of_another_task(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    await damage(lab, Kind.TASK_STATUS, node_id)
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    await damage_record(lab, Kind.TASK_STATUS, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
     assert lab.receipt(node_id, "blue", 1, "blue").acked_at is not None
 
 
 async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: NodeId) -> None:
-    await damage(lab, Kind.SECRET_VALUE, node_id)
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    await damage_record(lab, Kind.SECRET_VALUE, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         await lab.rotate("red", b"second")
-        assert talk.link.opened(await talk.link.next(wire.Values)) == [b"second"]
+        assert agent.link.opened(await agent.link.next(wire.Values)) == [b"second"]
 
 
 @pytest.mark.parametrize("kind", [Kind.ROLLOUT, Kind.DELIVERY])
-async def test_session_that_can_deliver_nothing_prolongs_the_lease_and_orders_the_wipe(
+async def test_leases_and_wipes_still_work_when_damage_suspends_deliveries(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
-    await damage(lab, kind, node_id)
-    async with lab.talk(node_id) as talk:
-        await talk.heard()
+    await damage_record(lab, kind, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.heard()
         await lab.evict(node_id)
-        await talk.link.next(wire.Wipe)
-        assert not any(isinstance(one, wire.Snapshot | wire.Values) for one in talk.link.sent)
-        talk.link.say(wire.Ack(wire.RevisionPair(1, "first", 0), ()))
+        await agent.link.next(wire.Wipe)
+        assert not any(
+            isinstance(message, wire.Snapshot | wire.Values) for message in agent.link.sent
+        )
+        agent.link.say(wire.Ack(wire.RevisionPair(1, "first", 0), ()))
 
 
 @pytest.mark.parametrize("kind", [Kind.SECRET, Kind.ROLLOUT])
-async def test_session_ends_if_another_manager_is_intact(
+async def test_damaged_manager_ends_the_session_if_another_manager_is_intact(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
-    await damage(lab, kind, node_id)
+    await damage_record(lab, kind, node_id)
     lab.view.suspensions.has_intact_peer = True
-    async with lab.talk(node_id) as talk:
-        await talk.ended()
+    async with lab.talk(node_id) as agent:
+        await agent.ended()
 
 
 @pytest.mark.parametrize(
@@ -138,7 +143,7 @@ async def test_only_tasks_whose_files_can_be_delivered_move(
         await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     else:
         await lab.state(node_id, NodeState.DOWN)
-    await damage(lab, kind, node_id)
+    await damage_record(lab, kind, node_id)
     duty = lab.duty()
     lab.clock.advance(DOWN_AFTER_S)
     await lab.settle(duty)
@@ -152,30 +157,32 @@ async def wait_for_suspension(lab: DispatchLab) -> None:
             await asyncio.sleep(0.01)
 
 
-def status_of(lab: DispatchLab, principal: Principal = ADMIN) -> list[str]:
-    return [one["why"] for one in damage_findings(lab.view, principal, {}, ManagerId("m1"))]
+def list_damage_findings(lab: DispatchLab, principal: Principal = ADMIN) -> list[str]:
+    return [finding["why"] for finding in damage_findings(lab.view, principal, {}, ManagerId("m1"))]
 
 
 async def test_no_rollback_makes_a_damaged_value_primary(lab: DispatchLab, node_id: NodeId) -> None:
     await lab.rotate("red", b"second")
-    await damage(lab, Kind.SECRET_VALUE, node_id)
+    await damage_record(lab, Kind.SECRET_VALUE, node_id)
     with pytest.raises(IntegrityError, match="version 1 of secret 'red' is damaged"):
         await lab.versions.rollback(lab.context(), "red", Rollback())
-    (rollout,) = (one for one in lab.view.rollouts.values() if one.record.before_version == 1)
+    (rollout,) = (
+        stored for stored in lab.view.rollouts.values() if stored.record.before_version == 1
+    )
     with pytest.raises(Conflict, match="version 1 of secret 'red' is damaged"):
         rollbacks.begin(lab.view, rollout, "failed", lab.clock.now_s())
     assert lab.view.secret_by_name("red").record.primary.number == 2
 
 
-async def test_tasks_are_shown_beside_their_damaged_secret(
+async def test_tasks_are_listed_although_their_secret_is_damaged(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    await damage(lab, Kind.SECRET, node_id)
+    await damage_record(lab, Kind.SECRET, node_id)
     (task,) = lab.services.tasks(ADMIN, "red")
     assert not lab.services.list_tasks(ADMIN, "red")["waiting"]
-    assert [(one["source"], one["version_desired"]) for one in task["references"]] == [
-        ("red", None)
-    ]
+    assert [
+        (reference["source"], reference["version_desired"]) for reference in task["references"]
+    ] == [("red", None)]
 
 
 async def test_deliveries_are_reported_as_suspended_only_until_they_work(
@@ -186,48 +193,52 @@ async def test_deliveries_are_reported_as_suspended_only_until_they_work(
     row = lab.view.secret_values.rows[key]
     changed = row.sealed[:-1] + bytes([row.sealed[-1] ^ 1])
     lab.view.secret_values.rows[key] = msgspec.structs.replace(row, sealed=changed)
-    async with lab.talk(node_id) as talk:
+    async with lab.talk(node_id) as agent:
         await wait_for_suspension(lab)
         await lab.rotate("blue", b"second")
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-    (finding,) = status_of(lab)
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    (finding,) = list_damage_findings(lab)
     assert "(version 1 of red)" in finding
 
 
 async def test_agents_are_not_blamed_for_suspended_deliveries(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    await damage(lab, Kind.TASK, node_id)
-    async with lab.talk(node_id) as talk:
-        await talk.heard()
+    await damage_record(lab, Kind.TASK, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.heard()
         await wait_for_suspension(lab)
         lab.clock.advance(unacknowledged.OVERDUE_S)
-        (finding,) = (one["why"] for one in unacknowledged.findings(lab.view, lab.presence.acks))
+        (finding,) = (
+            finding["why"] for finding in unacknowledged.findings(lab.view, lab.presence.acks)
+        )
     assert "deliveries are suspended" in finding
     assert "restart" not in finding
 
 
-async def test_a_kind_that_is_damaged_as_a_whole_names_no_object(
+async def test_finding_for_a_wholly_untrusted_record_kind_names_no_object(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    """As after a broken audit chain."""
+    """A broken audit chain, for example, makes all records of a kind untrusted."""
     lab.view.report_fault(Kind.SERVICE, "a record is newer than in the audit chain")
-    (finding,) = status_of(lab)
+    (finding,) = list_damage_findings(lab)
     assert "kind service failed its integrity check (no record of this kind is trusted)" in finding
 
 
-async def test_only_those_who_may_verify_the_audit_are_told_to(
+async def test_damage_finding_advises_audit_verify_only_to_permitted_callers(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
-    await damage(lab, Kind.SECRET, node_id)
-    assert "(red); run `strongroom audit verify`, " in status_of(lab)[0]
-    assert "run `strongroom audit verify --admin-socket`" in status_of(lab, LOCAL_ROOT)[0]
-    assert "integrity check; tell an admin" in status_of(lab, DEPLOYER)[0]
+    await damage_record(lab, Kind.SECRET, node_id)
+    assert "(red); run `strongroom audit verify`, " in list_damage_findings(lab)[0]
+    assert (
+        "run `strongroom audit verify --admin-socket`" in list_damage_findings(lab, LOCAL_ROOT)[0]
+    )
+    assert "integrity check; tell an admin" in list_damage_findings(lab, DEPLOYER)[0]
 
 
 @pytest.mark.parametrize("kind", SOURCES)
-async def test_other_service_of_the_node_is_issued_its_value(lab, node_id, kind):
-    await damage(lab, kind, node_id)
+async def test_damaged_secret_does_not_stop_issuing_another_services_secret(lab, node_id, kind):
+    await damage_record(lab, kind, node_id)
     assert await issue(lab, node_id, "blue", "blue") == (1, b"blue")
     with pytest.raises(IntegrityError):
         await issue(lab, node_id, "red", "red")

@@ -1,4 +1,4 @@
-"""Presence: a node is down only if it has been gone for a while and came back nowhere."""
+"""A node is marked down only after it has had no session with any manager for a while."""
 
 import pytest
 
@@ -9,99 +9,101 @@ from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from tests.unit.dispatcher.lab import DispatchLab
 
 
-def status(lab: DispatchLab, node_id: NodeId) -> NodeStatusRecord:
+def get_node_status(lab: DispatchLab, node_id: NodeId) -> NodeStatusRecord:
     stored = lab.view.node_statuses.get(node_id)
     assert stored is not None
     return stored.record
 
 
-async def gone(lab: DispatchLab) -> NodeId:
+async def connect_and_disconnect(lab: DispatchLab) -> NodeId:
     """Return a node whose session has just ended."""
     node_id = await lab.join("one", ready=False)
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
     return node_id
 
 
 async def test_open_session_makes_a_node_ready(lab: DispatchLab) -> None:
     node_id = await lab.join("one", ready=False)
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
-        found = status(lab, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
+        found = get_node_status(lab, node_id)
         assert found.state == NodeState.READY
         assert found.manager_id == "m1"
         assert found.mounts == "kernel"
         assert found.strength == "secure"
-        assert found.session_id == talk.session.session_id
-        assert lab.presence.sessions_of(node_id) == (talk.session,)
+        assert found.session_id == agent.session.session_id
+        assert lab.presence.sessions_of(node_id) == (agent.session,)
 
 
 async def test_node_is_down_once_it_was_gone_long_enough(lab: DispatchLab) -> None:
-    node_id = await gone(lab)
+    node_id = await connect_and_disconnect(lab)
     await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
     await lab.presence._mark_silent_nodes_down()
-    assert status(lab, node_id).state is NodeState.READY
+    assert get_node_status(lab, node_id).state is NodeState.READY
     lab.clock.advance(1)
     await lab.presence._mark_silent_nodes_down()
-    assert status(lab, node_id).state is NodeState.DOWN
-    assert status(lab, node_id).since == lab.clock.now_s()
+    assert get_node_status(lab, node_id).state is NodeState.DOWN
+    assert get_node_status(lab, node_id).since == lab.clock.now_s()
 
 
-async def test_node_that_came_back_starts_anew(lab: DispatchLab) -> None:
-    node_id = await gone(lab)
+async def test_reconnecting_resets_the_timer_that_marks_a_node_down(lab: DispatchLab) -> None:
+    node_id = await connect_and_disconnect(lab)
     await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
         await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
     await lab.presence._mark_silent_nodes_down()
-    assert status(lab, node_id).state is NodeState.READY
+    assert get_node_status(lab, node_id).state is NodeState.READY
 
 
-async def test_node_that_went_to_another_manager_is_left_to_it(lab: DispatchLab) -> None:
-    node_id = await gone(lab)
+async def test_node_that_moved_to_another_manager_is_not_marked_down(lab: DispatchLab) -> None:
+    node_id = await connect_and_disconnect(lab)
     await lab.presence._mark_silent_nodes_down()
     await lab.state(node_id, NodeState.READY, manager_id=ManagerId("m2"))
     lab.clock.advance(DOWN_AFTER_S * 2)
     await lab.presence._mark_silent_nodes_down()
-    assert status(lab, node_id).state is NodeState.READY
+    assert get_node_status(lab, node_id).state is NodeState.READY
 
 
 async def test_node_that_came_back_to_the_same_manager_is_not_marked_down(
     lab: DispatchLab,
 ) -> None:
-    """It was found gone, and came back before that was written."""
-    node_id = await gone(lab)
-    before = status(lab, node_id)
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
+    """The node reconnects after it was found absent, but before that finding is written."""
+    node_id = await connect_and_disconnect(lab)
+    before = get_node_status(lab, node_id)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
         await mark_down(lab.store, before, lab.clock)
-        assert status(lab, node_id).state is NodeState.READY
-        await mark_down(lab.store, status(lab, node_id), lab.clock)
-        assert status(lab, node_id).state is NodeState.DOWN
+        assert get_node_status(lab, node_id).state is NodeState.READY
+        await mark_down(lab.store, get_node_status(lab, node_id), lab.clock)
+        assert get_node_status(lab, node_id).state is NodeState.DOWN
 
 
-async def test_restarted_manager_misses_the_nodes_it_had(lab: DispatchLab) -> None:
-    """Its sessions ended with it; nobody else would notice that they never came back."""
+async def test_restarted_manager_marks_down_nodes_that_do_not_reconnect(lab: DispatchLab) -> None:
+    """A manager's sessions end when it restarts, and no other manager watches those nodes."""
     node_id = await lab.join("one")
     again = Presence(lab.store, lab.clock, ManagerId("m1"))
     await again._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S)
     await again._mark_silent_nodes_down()
-    assert status(lab, node_id).state is NodeState.DOWN
+    assert get_node_status(lab, node_id).state is NodeState.DOWN
 
 
 @pytest.mark.parametrize("what", ["rotate", "remove", "evict"])
-async def test_change_wakes_the_node_it_concerns(lab: DispatchLab, what: str) -> None:
+async def test_rotation_removal_and_eviction_are_pushed_to_the_node(
+    lab: DispatchLab, what: str
+) -> None:
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         if what == "rotate":
             await lab.rotate("db", b"second")
         elif what == "remove":
             await lab.remove_service("red")
         else:
             await lab.evict(node_id)
-        await talk.link.next(wire.Wipe if what == "evict" else wire.Delta)
+        await agent.link.next(wire.Wipe if what == "evict" else wire.Delta)

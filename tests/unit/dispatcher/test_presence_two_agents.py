@@ -13,7 +13,7 @@ from tests.unit.control.lab import ADMIN
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 
 
-def rival(lab: DispatchLab, node_id: NodeId) -> str:
+def get_rival(lab: DispatchLab, node_id: NodeId) -> str:
     stored = lab.view.node_statuses.get(node_id)
     assert stored is not None
     return stored.record.rival
@@ -24,14 +24,14 @@ def is_acked(lab: DispatchLab, node_id: NodeId, number: int) -> bool:
     return receipt is not None and receipt.acked_at is not None
 
 
-async def test_neither_of_two_agents_acks_for_the_other(lab: DispatchLab) -> None:
+async def test_ack_does_not_count_while_two_agents_share_an_identity(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
     async with lab.talk(node_id) as copy:
         await copy.carry_out(await copy.link.next(wire.Snapshot))
         async with lab.talk(node_id) as original:
             await original.carry_out(await original.link.next(wire.Snapshot))
             await copy.carry_out(await copy.link.next(wire.Snapshot))
-            assert rival(lab, node_id).endswith(copy.session.session_id)
+            assert get_rival(lab, node_id).endswith(copy.session.session_id)
             await lab.rotate("db", b"new")
             await original.carry_out(await original.link.next(wire.Delta))
             assert not is_acked(lab, node_id, 2)
@@ -39,14 +39,14 @@ async def test_neither_of_two_agents_acks_for_the_other(lab: DispatchLab) -> Non
             copy.link.say(SessionExpired())
             await copy.ended()
             await lab.presence._clear_departed_rivals()
-            assert not rival(lab, node_id)
+            assert not get_rival(lab, node_id)
             await original.carry_out(await original.link.next(wire.Snapshot))
             assert is_acked(lab, node_id, 2)
 
 
 @pytest.mark.threat("T-78")
 @pytest.mark.control("T-78", without="cluster/dispatcher/presence.py::Presence.is_contested")
-async def test_copied_identity_confirms_nothing_for_its_node(
+async def test_cloned_agent_cannot_acknowledge_for_the_original_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node_id = await lab.running("db")
@@ -55,7 +55,7 @@ async def test_copied_identity_confirms_nothing_for_its_node(
         async with lab.talk(node_id) as copy:
             await copy.carry_out(await copy.link.next(wire.Snapshot))
             await original.carry_out(await original.link.next(wire.Snapshot))
-            assert rival(lab, node_id)
+            assert get_rival(lab, node_id)
             await lab.rotate("db", b"new")
             await copy.carry_out(await copy.link.next(wire.Delta))
             assert not is_acked(lab, node_id, 2)
@@ -66,10 +66,10 @@ async def test_copied_identity_confirms_nothing_for_its_node(
             assert is_acked(lab, node_id, 3)
 
 
-async def test_two_agents_of_one_machine_are_found_on_different_managers(
+async def test_cloned_agents_are_detected_on_different_managers(
     lab: DispatchLab, stores: StoreLab
 ) -> None:
-    """They have the same boot id, and no manager sees both sessions."""
+    """Both agents have the same boot id, and no manager sees both sessions."""
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     since, events = str(lab.store.revision(lab.view.revision)), Events(lab.requests)
     node_id = await lab.running("db")
@@ -79,16 +79,16 @@ async def test_two_agents_of_one_machine_are_found_on_different_managers(
         async with other.talk(node_id) as copy:
             await copy.carry_out(await copy.link.next(wire.Snapshot))
             await original.carry_out(await original.link.next(wire.Snapshot))
-            assert rival(lab, node_id) == f"m1/{original.session.session_id}"
+            assert get_rival(lab, node_id) == f"m1/{original.session.session_id}"
         await other.store.barrier()  # in a manager, the next sweep makes up for a view that lags
         await other.presence._clear_departed_rivals()
     stream = await events.open(lambda: ADMIN, EventFilter(types=frozenset({"node"})), since=since)
-    told = [line["attributes"] async for line in stream if "type" in line]
-    assert {"rival.old": None, "rival.new": "127.0.0.1"} in told
-    assert {"rival.old": "127.0.0.1", "rival.new": None} in told
+    changes = [line["attributes"] async for line in stream if "type" in line]
+    assert {"rival.old": None, "rival.new": "127.0.0.1"} in changes
+    assert {"rival.old": "127.0.0.1", "rival.new": None} in changes
 
 
-async def test_renewed_session_at_another_manager_is_no_second_agent(
+async def test_renewed_session_on_another_manager_is_not_taken_for_a_clone(
     lab: DispatchLab, stores: StoreLab
 ) -> None:
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
@@ -101,18 +101,21 @@ async def test_renewed_session_at_another_manager_is_no_second_agent(
             await renewed.carry_out(await renewed.link.next(wire.Snapshot))
             await lab.store.barrier()
             await before.heard()
-            assert len([one for one in before.link.sent if isinstance(one, wire.Snapshot)]) == 1
-            assert not rival(lab, node_id)
+            assert (
+                len([message for message in before.link.sent if isinstance(message, wire.Snapshot)])
+                == 1
+            )
+            assert not get_rival(lab, node_id)
 
 
-async def test_agent_that_restarted_is_no_second_one(lab: DispatchLab) -> None:
-    """Its earlier session may still be open, but nobody answers there."""
+async def test_restarted_agent_is_not_taken_for_a_clone(lab: DispatchLab) -> None:
+    """The agent's earlier session may still be open, but it no longer responds."""
     node_id = await lab.running("db")
     async with lab.talk(node_id) as before:
         await before.carry_out(await before.link.next(wire.Snapshot))
         async with lab.talk(node_id) as after:
             await after.carry_out(await after.link.next(wire.Snapshot))
-            assert not rival(lab, node_id)
+            assert not get_rival(lab, node_id)
             await lab.rotate("db", b"new")
             await after.carry_out(await after.link.next(wire.Delta))
             assert is_acked(lab, node_id, 2)

@@ -1,4 +1,4 @@
-"""Receipts: they come first, only the truth completes them, and a lagging manager writes none."""
+"""A receipt is written before each delivery, and only a valid ack from its node completes it."""
 
 import asyncio
 
@@ -13,49 +13,59 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
 from tests.harness.components.stores import StoreLab
-from tests.unit.dispatcher.deliveries import PAIR, ack, assigned, issued, lagging_manager, status
+from tests.unit.dispatcher.deliveries import (
+    PAIR,
+    build_ack,
+    get_assignments,
+    get_task_status,
+    place_and_issue,
+    run_lagging_manager,
+)
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+    node_id, service_id = await place_and_issue(lab, "db")
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.acked_at is None
     assert receipt.dropped_at is None
     assert receipt.issued_by == "m1"
     lab.clock.advance(5)
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.acked_at == lab.clock.now_s()
 
 
-async def test_issuing_is_audited_with_the_receipt(lab: DispatchLab) -> None:
+async def test_issuing_leaves_no_assigned_version_without_a_receipt(lab: DispatchLab) -> None:
+    node_id = await lab.running("db")
     before = lab.view.revision
-    node_id, _ = await issued(lab, "db")
+    await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     assert lab.view.revision > before
-    assert not lab.receipts.missing(node_id, assigned(lab, node_id).values())
+    assert not lab.receipts.missing(node_id, get_assignments(lab, node_id).values())
 
 
-async def test_ack_says_what_is_mounted_since_when(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+async def test_repeated_ack_keeps_the_original_mount_time(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     since = lab.clock.now_s()
     lab.clock.advance(60)
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db"), error="disk"), {})
-    assert [(m.version, m.since) for m in status(lab).mounted] == [(1, since)]
-    assert status(lab).error == "disk"
+    await lab.receipts.acknowledge(
+        node_id, build_ack(service_id, lab.key_of("db"), error="disk"), {}
+    )
+    assert [(m.version, m.since) for m in get_task_status(lab).mounted] == [(1, since)]
+    assert get_task_status(lab).error == "disk"
 
 
 @pytest.mark.parametrize(
     ("stores", "kept"), [(NEWEST_FORMAT, "no room"), (FIRST_FORMAT, "")], indirect=["stores"]
 )
-async def test_warning_of_a_full_mount_is_shown_after_the_upgrade(
+async def test_full_mount_warning_is_shown_only_after_the_store_upgrade(
     lab: DispatchLab, kept: str
 ) -> None:
-    """Managers of 0.1.0 would lose the field."""
-    node_id, service_id = await issued(lab, "db")
+    """Managers of release 0.1.0 do not know the warning's field, and would drop it."""
+    node_id, service_id = await place_and_issue(lab, "db")
     for warning in ("no room", ""):
         result = wire.ServiceResult(service_id, (lab.key_of("db"),), "", 1, warning)
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (result,)), {})
@@ -66,45 +76,47 @@ async def test_warning_of_a_full_mount_is_shown_after_the_upgrade(
 
 
 async def test_same_ack_again_writes_nothing(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+    node_id, service_id = await place_and_issue(lab, "db")
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     revision = await lab.store.barrier()
     lab.clock.advance(60)
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     assert await lab.store.barrier() == revision
 
 
-async def test_dropped_receipt_stays_and_what_comes_back_is_issued_anew(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_dropped_receipt_is_kept_and_reopened_by_the_next_delivery(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.dropped_at is not None
-    assert lab.receipts.missing(node_id, assigned(lab, node_id).values())
+    assert lab.receipts.missing(node_id, get_assignments(lab, node_id).values())
     lab.clock.advance(60)
-    await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
+    await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     again = lab.receipt(node_id, "db")
     assert again is not None
     assert again.dropped_at is None
     assert again.issued_at == lab.clock.now_s()
 
 
-async def test_what_a_node_has_after_all_is_shown_as_held(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_ack_of_a_dropped_version_reopens_its_receipt(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.dropped_at is None
-    assert [(m.secret_id, m.version) for m in status(lab).mounted] == [tuple_of(lab, "db")]
+    assert [(m.secret_id, m.version) for m in get_task_status(lab).mounted] == [
+        get_version_pair(lab, "db")
+    ]
 
 
-async def test_version_that_the_agent_let_go_is_dropped(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db")), {})
+async def test_ack_of_a_new_version_marks_the_old_receipt_dropped(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
     await lab.rotate("db", b"second")
-    await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
-    await lab.receipts.acknowledge(node_id, ack(service_id, lab.key_of("db", 2)), {})
+    await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db", 2)), {})
     first, second = lab.receipt(node_id, "db", 1), lab.receipt(node_id, "db", 2)
     assert first is not None
     assert second is not None
@@ -113,49 +125,51 @@ async def test_version_that_the_agent_let_go_is_dropped(lab: DispatchLab) -> Non
     assert second.dropped_at is None
 
 
-async def test_refusal_is_kept_with_the_open_receipt(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    await lab.receipts.acknowledge(node_id, ack(service_id, error="e" * 1_000), {})
+async def test_agent_error_is_truncated_and_stored_in_the_open_receipt(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, error="e" * 1_000), {})
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.error == "e" * 200
     assert receipt.acked_at is None
     assert receipt.dropped_at is None
-    assert status(lab).error == "e" * 200
+    assert get_task_status(lab).error == "e" * 200
 
 
 # --- what an agent makes up ---------------------------------------------------------------------
 
 
-async def test_versions_that_were_never_issued_are_not_believed(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_ack_of_versions_that_were_never_issued_is_ignored(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     await lab.secret("other")
     made_up = (lab.key_of("db"), lab.key_of("db", 7), lab.key_of("other"))
-    await lab.receipts.acknowledge(node_id, ack(service_id, *made_up), {})
-    assert [(m.secret_id, m.version) for m in status(lab).mounted] == [tuple_of(lab, "db")]
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, *made_up), {})
+    assert [(m.secret_id, m.version) for m in get_task_status(lab).mounted] == [
+        get_version_pair(lab, "db")
+    ]
     assert len(lab.view.receipts) == 1
 
 
-async def drain(lab: DispatchLab) -> None:
+async def drain_node(lab: DispatchLab) -> None:
     """Take every task off the node of service `red`."""
     await lab.nodes.update(lab.context(), "node-of-red", NodeChange(availability="drain"))
     await lab.settle(lab.duty())
 
 
-def tuple_of(lab: DispatchLab, name: str) -> tuple[str, int]:
+def get_version_pair(lab: DispatchLab, name: str) -> tuple[str, int]:
     key = lab.key_of(name)
     return key.secret_id, key.version
 
 
-async def test_spec_of_the_future_is_not_believed(lab: DispatchLab) -> None:
-    """Else this node would count as done in every rollout to come."""
-    node_id, service_id = await issued(lab, "db")
-    await lab.receipts.acknowledge(node_id, ack(service_id, spec_number=2**60), {})
-    assert status(lab).spec_number == 1
+async def test_acked_spec_number_is_capped_at_the_current_spec(lab: DispatchLab) -> None:
+    """With a huge spec number, the node would count as updated in every future rollout."""
+    node_id, service_id = await place_and_issue(lab, "db")
+    await lab.receipts.acknowledge(node_id, build_ack(service_id, spec_number=2**60), {})
+    assert get_task_status(lab).spec_number == 1
 
 
-async def test_agent_speaks_for_its_own_node_alone(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_agent_cannot_acknowledge_for_another_node(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     other = await lab.join("other")
     report = wire.Ack(
         PAIR, (wire.ServiceResult(service_id, (lab.key_of("db"),)),), (service_id, "made-up")
@@ -168,24 +182,24 @@ async def test_agent_speaks_for_its_own_node_alone(lab: DispatchLab) -> None:
     assert len(lab.view.task_statuses) == 0
 
 
-async def test_contradicting_reports_of_one_service_end_with_the_last(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_last_result_wins_if_an_ack_lists_a_service_twice(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     results = tuple(
         wire.ServiceResult(service_id, mounted) for mounted in ((), (lab.key_of("db"),))
     )
     async with asyncio.timeout(30):
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, results), {})
-    assert len(status(lab).mounted) == 1
+    assert len(get_task_status(lab).mounted) == 1
 
 
 async def test_ack_of_many_versions_is_written_in_pieces(lab: DispatchLab) -> None:
     names = [f"secret-{number}" for number in range(CHANGES_PER_WRITE + 10)]
-    node_id, service_id = await issued(lab, *names)
+    node_id, service_id = await place_and_issue(lab, *names)
     await lab.receipts.acknowledge(
-        node_id, ack(service_id, *(lab.key_of(name) for name in names)), {}
+        node_id, build_ack(service_id, *(lab.key_of(name) for name in names)), {}
     )
     assert all(stored.record.acked_at is not None for stored in lab.view.receipts.values())
-    assert len(status(lab).mounted) == len(names)
+    assert len(get_task_status(lab).mounted) == len(names)
 
 
 # --- two managers -------------------------------------------------------------------------------
@@ -197,15 +211,15 @@ async def test_lagging_manager_cannot_issue_after_a_removal(
     lab: DispatchLab, stores: StoreLab, what: str
 ) -> None:
     node_id = await lab.running("db")
-    async with lagging_manager(lab, stores) as (behind, engine):
-        before = assigned(behind, node_id)
+    async with run_lagging_manager(lab, stores) as (behind, engine):
+        before = get_assignments(behind, node_id)
         if what == "node":
             await lab.evict(node_id)
         elif what == "service":
             await lab.remove_service("red")
         else:
-            await drain(lab)
-        assert assigned(behind, node_id) == before, "its view shows nothing of it"
+            await drain_node(lab)
+        assert get_assignments(behind, node_id) == before, "its view shows nothing of it"
         issuing = asyncio.create_task(behind.receipts.ensure(node_id, before.values()))
         await asyncio.sleep(0.1)
         assert not issuing.done()
@@ -215,47 +229,49 @@ async def test_lagging_manager_cannot_issue_after_a_removal(
     assert len(lab.view.receipts) == 0
 
 
-async def test_receipts_of_many_nodes_are_one_write_and_each_node_has_its_outcome(
+async def test_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
     lab: DispatchLab,
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(4)]
     await lab.secret("db", b"x")
     await lab.service("red", "db", is_global=True)
     await lab.settle(lab.duty())
-    found = [assigned(lab, node_id) for node_id in nodes]
+    found = [get_assignments(lab, node_id) for node_id in nodes]
     await lab.evict(nodes[0])
     before = lab.view.revision
-    asking = (
-        lab.receipts.ensure(node_id, one.values())
-        for node_id, one in zip(nodes, found, strict=True)
+    requests = (
+        lab.receipts.ensure(node_id, assignments.values())
+        for node_id, assignments in zip(nodes, found, strict=True)
     )
-    refused, *issued_to = await asyncio.gather(*asking, return_exceptions=True)
+    refused, *issued_to = await asyncio.gather(*requests, return_exceptions=True)
     assert isinstance(refused, PermissionDenied)
     assert issued_to == [None] * 3
     assert lab.receipt(nodes[0], "db") is None
-    written = [lab.view.receipts.get(one.id) for n in nodes[1:] if (one := lab.receipt(n, "db"))]
+    written = [
+        lab.view.receipts.get(receipt.id) for n in nodes[1:] if (receipt := lab.receipt(n, "db"))
+    ]
     assert {stored.mod_revision for stored in written if stored} == {lab.view.revision}
     assert lab.view.revision > before
 
 
-async def test_one_node_that_was_moved_meanwhile_does_not_keep_the_others_from_their_receipts(
+async def test_concurrent_eviction_does_not_block_receipts_of_other_nodes(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(3)]
     await lab.secret("db", b"x")
     await lab.service("red", "db", is_global=True)
     await lab.settle(lab.duty())
-    found = [assigned(lab, node_id) for node_id in nodes]
+    found = [get_assignments(lab, node_id) for node_id in nodes]
     before = await engine.barrier()
     engine.flowing.clear()
     evicting = asyncio.create_task(lab.evict(nodes[0]))
     while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision
         await asyncio.sleep(0.01)
-    asking = (
-        lab.receipts.ensure(node_id, one.values())
-        for node_id, one in zip(nodes, found, strict=True)
+    requests = (
+        lab.receipts.ensure(node_id, assignments.values())
+        for node_id, assignments in zip(nodes, found, strict=True)
     )
-    issuing = asyncio.gather(*asking, return_exceptions=True)
+    issuing = asyncio.gather(*requests, return_exceptions=True)
     await asyncio.sleep(0)
     engine.flowing.set()
     refused, *issued_to = await issuing
@@ -271,29 +287,31 @@ async def test_acks_of_many_nodes_at_once_are_one_write(lab: DispatchLab) -> Non
     await lab.service("red", "db", is_global=True)
     await lab.settle(lab.duty())
     for node_id in nodes:
-        await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
-    (service_id,) = assigned(lab, nodes[0])
-    said = ack(service_id, lab.key_of("db"))
-    await asyncio.gather(*(lab.receipts.acknowledge(node_id, said, {}) for node_id in nodes))
+        await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
+    (service_id,) = get_assignments(lab, nodes[0])
+    message = build_ack(service_id, lab.key_of("db"))
+    await asyncio.gather(*(lab.receipts.acknowledge(node_id, message, {}) for node_id in nodes))
     assert len({stored.mod_revision for stored in lab.view.task_statuses.values()}) == 1
     receipts = [lab.receipt(node_id, "db") for node_id in nodes]
     assert all(receipt is not None and receipt.acked_at for receipt in receipts)
 
 
 async def test_two_sessions_of_a_node_may_ack_at_once(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    said = ack(service_id, lab.key_of("db"))
+    node_id, service_id = await place_and_issue(lab, "db")
+    message = build_ack(service_id, lab.key_of("db"))
     gone = wire.Ack(PAIR, (), (service_id,))
     await asyncio.gather(
-        lab.receipts.acknowledge(node_id, said, {}), lab.receipts.acknowledge(node_id, gone, {})
+        lab.receipts.acknowledge(node_id, message, {}), lab.receipts.acknowledge(node_id, gone, {})
     )
     receipt = lab.receipt(node_id, "db")
     assert receipt is not None
     assert receipt.dropped_at is not None
 
 
-async def test_what_is_acked_and_dropped_in_one_message_is_dropped(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
+async def test_service_both_mounted_and_dropped_in_one_ack_counts_as_dropped(
+    lab: DispatchLab,
+) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
     result = wire.ServiceResult(service_id, (lab.key_of("db"),), "", 1)
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (result,), (service_id,)), {})
     receipt = lab.receipt(node_id, "db")

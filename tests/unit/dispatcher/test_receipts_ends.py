@@ -1,4 +1,4 @@
-"""What no ack can complete any more ends with the next answer, and nothing else does."""
+"""A node's next ack closes the receipts of versions that it will never mount, and no others."""
 
 import asyncio
 
@@ -13,37 +13,37 @@ from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.deliveries import (
     InterruptedEngine,
-    ack,
-    assigned,
-    disturbed,
-    interrupted,
-    issued,
+    build_ack,
+    get_assignments,
+    hooked_engine,
+    hooked_lab,
+    place_and_issue,
 )
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
-__all__ = ["disturbed", "interrupted"]
+__all__ = ["hooked_engine", "hooked_lab"]
 
 
-def waiting(lab: DispatchLab, node_id: NodeId) -> list[int]:
-    """Return the versions of which nothing was reported yet."""
-    return [one.record.version for one in lab.view.receipts_waiting(node_id)]
+def list_pending_versions(lab: DispatchLab, node_id: NodeId) -> list[int]:
+    """Return the versions that the node has neither acknowledged nor dropped."""
+    return [stored.record.version for stored in lab.view.receipts_waiting(node_id)]
 
 
-def ended(lab: DispatchLab, node_id: NodeId, number: int) -> tuple[bool, bool]:
-    """Return whether a version was reported written, and whether it was reported gone."""
+def get_receipt_state(lab: DispatchLab, node_id: NodeId, number: int) -> tuple[bool, bool]:
+    """Return (acknowledged, dropped) for the node's receipt of this version of `db`."""
     receipt = lab.receipt(node_id, "db", number)
     assert receipt is not None
     return receipt.acked_at is not None, receipt.dropped_at is not None
 
 
-def now(lab: DispatchLab) -> wire.RevisionPair:
+def get_revision(lab: DispatchLab) -> wire.RevisionPair:
     return wire.RevisionPair(1, "first", lab.view.revision)
 
 
 # --- sessions -----------------------------------------------------------------------------------
 
 
-async def test_a_version_that_was_replaced_before_it_was_sent(
+async def test_receipt_of_a_version_replaced_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.running("db")
@@ -54,32 +54,38 @@ async def test_a_version_that_was_replaced_before_it_was_sent(
             await lab.rotate("db", b"second")
 
     engine.before_barrier = rotate
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        assert waiting(lab, node_id) == [1, 2]
-        await talk.carry_out(snapshot)
-    assert waiting(lab, node_id) == []
-    assert [ended(lab, node_id, number) for number in (1, 2)] == [(False, True), (True, False)]
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        assert list_pending_versions(lab, node_id) == [1, 2]
+        await agent.carry_out(snapshot)
+    assert list_pending_versions(lab, node_id) == []
+    assert [get_receipt_state(lab, node_id, number) for number in (1, 2)] == [
+        (False, True),
+        (True, False),
+    ]
 
 
-async def test_a_version_whose_ack_was_lost(lab: DispatchLab) -> None:
-    """It was sent, and may have been read: the record says so for good."""
+async def test_receipt_whose_ack_was_lost_is_closed_but_still_counts_as_issued(
+    lab: DispatchLab,
+) -> None:
+    """The value was sent and may have been read, so the exposure report must keep it."""
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
     sent = lab.receipt(node_id, "db")
     assert sent is not None
     lab.clock.advance(60)
     await lab.rotate("db", b"second")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-    assert waiting(lab, node_id) == []
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    assert list_pending_versions(lab, node_id) == []
     ended_at = lab.clock.now_s()
     assert lab.receipt(node_id, "db") == msgspec.structs.replace(sent, dropped_at=ended_at)
     versions = lab.exposure.where(AUDITOR, "db")["versions"]
     assert isinstance(versions, list)
     shown = [
-        {key: one[key] for key in ("version", "issued", "acknowledged", "held")} for one in versions
+        {key: version[key] for key in ("version", "issued", "acknowledged", "held")}
+        for version in versions
     ]
     assert shown == [
         {"version": 2, "issued": 1, "acknowledged": 1, "held": 1},
@@ -88,71 +94,71 @@ async def test_a_version_whose_ack_was_lost(lab: DispatchLab) -> None:
 
 
 @pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
-async def test_a_removal_that_the_store_missed(lab, report):
-    """As after a restore, a recovery or a reboot: the agent has nothing left to drop."""
+async def test_clean_current_ack_closes_the_receipt_of_a_removed_service(lab, report):
+    """After a restore, recovery or reboot, the agent has no files left to report as dropped."""
     node_id = await lab.running("db")
     await lab.mounted("red", node_id, {"db": 1})
-    receipt, earlier = lab.receipt(node_id, "db"), now(lab)
+    receipt, earlier = lab.receipt(node_id, "db"), get_revision(lab)
     await lab.remove_service("red")
     failure = wire.ServiceResult(receipt.service_id, (lab.key_of("db"),), "busy")
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         revision = earlier if report == "late" else snapshot.revision
-        talk.link.say(wire.Ack(revision, (failure,) if report == "removal failed" else ()))
-        await talk.heard()
+        agent.link.say(wire.Ack(revision, (failure,) if report == "removal failed" else ()))
+        await agent.heard()
     assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
 
 
-async def test_a_version_that_comes_back_is_issued_anew_first(lab: DispatchLab) -> None:
+async def test_rollback_reopens_the_receipt_before_resending_the_version(lab: DispatchLab) -> None:
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        await agent.link.next(wire.Snapshot)
     first = lab.receipt(node_id, "db")
     assert first is not None
     await lab.rotate("db", b"second")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         lab.clock.advance(60)
         await lab.versions.rollback(lab.context(), "db", Rollback(version=1))
-        delta = await talk.link.next(wire.Delta)
-        assert waiting(lab, node_id) == [1]
+        delta = await agent.link.next(wire.Delta)
+        assert list_pending_versions(lab, node_id) == [1]
         again = lab.receipt(node_id, "db")
         assert again is not None
         assert again.first_issued_at == first.issued_at
         assert again.dropped_at is None
-        await talk.carry_out(delta)
-    assert ended(lab, node_id, 1) == (True, False)
+        await agent.carry_out(delta)
+    assert get_receipt_state(lab, node_id, 1) == (True, False)
 
 
-async def test_a_service_that_was_removed_before_it_was_sent(
+async def test_receipt_of_a_service_removed_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     node_id = await lab.running("db")
 
     async def remove() -> None:
-        if waiting(lab, node_id):
+        if list_pending_versions(lab, node_id):
             engine.before_barrier = None
             await lab.remove_service("red")
 
     engine.before_barrier = remove
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         assert snapshot.services == ()
-        assert waiting(lab, node_id) == [1]
-        await talk.carry_out(snapshot)
-    assert waiting(lab, node_id) == []
+        assert list_pending_versions(lab, node_id) == [1]
+        await agent.carry_out(snapshot)
+    assert list_pending_versions(lab, node_id) == []
 
 
-async def test_what_was_issued_in_vain_is_settled_by_a_manifest_without_a_change(
+async def test_empty_delta_is_sent_to_close_the_receipt_of_an_unsent_value(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """Nothing is to be sent any more, and the node would never be asked."""
+    """Without the empty Delta, the node would never send the ack that closes the receipt."""
     node_id = await lab.running("db")
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
 
         async def remove() -> None:
-            if waiting(lab, node_id):
+            if list_pending_versions(lab, node_id):
                 engine.before_barrier = None
                 await lab.remove_service("blue")
                 raise NoQuorum
@@ -160,21 +166,21 @@ async def test_what_was_issued_in_vain_is_settled_by_a_manifest_without_a_change
         engine.before_barrier = remove
         await lab.service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
         await lab.settle(lab.duty())
-        delta = await talk.link.next(wire.Delta)
+        delta = await agent.link.next(wire.Delta)
         assert delta.changed == ()
         assert delta.removed == ()
-        assert waiting(lab, node_id) == [1]
-        await talk.carry_out(delta)
-        assert waiting(lab, node_id) == []
-        await talk.heard()
-        assert sum(isinstance(message, wire.Delta) for message in talk.link.sent) == 1
+        assert list_pending_versions(lab, node_id) == [1]
+        await agent.carry_out(delta)
+        assert list_pending_versions(lab, node_id) == []
+        await agent.heard()
+        assert sum(isinstance(message, wire.Delta) for message in agent.link.sent) == 1
 
 
-async def test_nothing_is_decided_while_an_ack_is_written(
-    disturbed: DispatchLab, interrupted: InterruptedEngine, stores: StoreLab
+async def test_no_delta_is_sent_while_an_ack_is_being_written(
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
 ) -> None:
-    """Else a version could be sent on a receipt that the ack is about to end."""
-    node_id = await disturbed.running("db")
+    """Otherwise a version could be sent under a receipt that the ack is about to close."""
+    node_id = await hooked_lab.running("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     held, released = asyncio.Event(), asyncio.Event()
 
@@ -183,88 +189,92 @@ async def test_nothing_is_decided_while_an_ack_is_written(
             held.set()
             await released.wait()
 
-    async with disturbed.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        interrupted.before_transaction = hold
-        acking = asyncio.create_task(talk.carry_out(snapshot))
+    async with hooked_lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        hooked_engine.before_transaction = hold
+        acking = asyncio.create_task(agent.carry_out(snapshot))
         await held.wait()
         await other.rotate("db", b"second")
-        await disturbed.view.wait_for(other.view.revision, 30.0)
+        await hooked_lab.view.wait_for(other.view.revision, 30.0)
         await asyncio.sleep(0.1)
-        assert not any(isinstance(message, wire.Delta) for message in talk.link.sent)
+        assert not any(isinstance(message, wire.Delta) for message in agent.link.sent)
         released.set()
-        await talk.link.next(wire.Delta)
+        await agent.link.next(wire.Delta)
         await acking
 
 
-# --- what says nothing of a receipt -------------------------------------------------------------
+# --- acks that leave a receipt open --------------------------------------------------------------
 
 
-async def told(lab: DispatchLab) -> tuple[NodeId, str]:
-    """Return a node that was issued a version which its session does not ask for any more."""
-    node_id, service_id = await issued(lab, "db")
+async def issue_two_versions(lab: DispatchLab) -> tuple[NodeId, str]:
+    """Write receipts for versions 1 and 2 of `db`; return the ids of node and service."""
+    node_id, service_id = await place_and_issue(lab, "db")
     await lab.rotate("db", b"second")
-    await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
+    await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     return node_id, service_id
 
 
 @pytest.mark.parametrize("behind", [True, False])
-async def test_the_answer_to_a_manifest_ends_what_is_older_than_it(
+async def test_ack_closes_no_receipt_that_is_newer_than_its_manifest(
     lab: DispatchLab, *, behind: bool
 ) -> None:
-    """A younger receipt is of a delivery under way, perhaps another manager's."""
-    node_id, service_id = await told(lab)
+    """A newer receipt belongs to a delivery in progress, possibly by another manager."""
+    node_id, service_id = await issue_two_versions(lab)
     first = lab.view.receipts_waiting(node_id)[0]
     assert first.record.version == 1
     last = wire.RevisionPair(1, "first", first.mod_revision - behind)
-    said = msgspec.structs.replace(ack(service_id, lab.key_of("db", 2)), revision=last)
-    await lab.receipts.acknowledge(node_id, said, assigned(lab, node_id), last)
-    assert waiting(lab, node_id) == ([1] if behind else [])
+    message = msgspec.structs.replace(build_ack(service_id, lab.key_of("db", 2)), revision=last)
+    await lab.receipts.acknowledge(node_id, message, get_assignments(lab, node_id), last)
+    assert list_pending_versions(lab, node_id) == ([1] if behind else [])
 
 
-async def test_a_late_answer_ends_nothing(lab: DispatchLab) -> None:
-    node_id, service_id = await told(lab)
-    last = now(lab)
+async def test_ack_of_an_outdated_manifest_leaves_old_receipts_open(lab: DispatchLab) -> None:
+    node_id, service_id = await issue_two_versions(lab)
+    last = get_revision(lab)
     late = msgspec.structs.replace(last, number=last.number - 1)
-    said = msgspec.structs.replace(ack(service_id, lab.key_of("db", 2)), revision=late)
-    await lab.receipts.acknowledge(node_id, said, assigned(lab, node_id), last)
-    assert waiting(lab, node_id) == [1]
+    message = msgspec.structs.replace(build_ack(service_id, lab.key_of("db", 2)), revision=late)
+    await lab.receipts.acknowledge(node_id, message, get_assignments(lab, node_id), last)
+    assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_a_failure_ends_nothing_and_the_success_after_it_does(lab: DispatchLab) -> None:
-    node_id, service_id = await told(lab)
-    last, sent = now(lab), assigned(lab, node_id)
-    failed = msgspec.structs.replace(ack(service_id, error="no room"), revision=last)
+async def test_receipts_stay_open_after_a_failed_ack_until_a_successful_ack(
+    lab: DispatchLab,
+) -> None:
+    node_id, service_id = await issue_two_versions(lab)
+    last, sent = get_revision(lab), get_assignments(lab, node_id)
+    failed = msgspec.structs.replace(build_ack(service_id, error="no room"), revision=last)
     await lab.receipts.acknowledge(node_id, failed, sent, last)
-    assert waiting(lab, node_id) == [1, 2]
+    assert list_pending_versions(lab, node_id) == [1, 2]
     second = lab.receipt(node_id, "db", 2)
     assert second is not None
     assert second.error == "no room"
-    said = msgspec.structs.replace(ack(service_id, lab.key_of("db", 2)), revision=last)
-    await lab.receipts.acknowledge(node_id, said, sent, last)
-    assert waiting(lab, node_id) == []
+    message = msgspec.structs.replace(build_ack(service_id, lab.key_of("db", 2)), revision=last)
+    await lab.receipts.acknowledge(node_id, message, sent, last)
+    assert list_pending_versions(lab, node_id) == []
 
 
-async def test_what_the_node_was_told_to_have_and_lacks_goes_on_waiting(lab: DispatchLab) -> None:
-    node_id, service_id = await issued(lab, "db")
-    last = now(lab)
-    said = msgspec.structs.replace(ack(service_id), revision=last)
-    await lab.receipts.acknowledge(node_id, said, assigned(lab, node_id), last)
-    assert waiting(lab, node_id) == [1]
+async def test_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: DispatchLab) -> None:
+    node_id, service_id = await place_and_issue(lab, "db")
+    last = get_revision(lab)
+    message = msgspec.structs.replace(build_ack(service_id), revision=last)
+    await lab.receipts.acknowledge(node_id, message, get_assignments(lab, node_id), last)
+    assert list_pending_versions(lab, node_id) == [1]
 
 
-async def test_one_service_answers_for_itself_alone(lab: DispatchLab) -> None:
-    """Two of them have the secret, on one node; the manifest brought both the new version."""
+async def test_ack_for_one_service_leaves_receipts_of_another_open(lab: DispatchLab) -> None:
+    """Two services on one node use the secret, and one manifest gave both its new version."""
     node_id = await lab.running("db")
     await lab.service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
     await lab.settle(lab.duty())
-    await lab.receipts.ensure(node_id, assigned(lab, node_id).values())
+    await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     await lab.rotate("db", b"second")
-    sent = assigned(lab, node_id)
+    sent = get_assignments(lab, node_id)
     await lab.receipts.ensure(node_id, sent.values())
-    last = now(lab)
+    last = get_revision(lab)
     for name, left in (("red", [1, 2]), ("blue", [])):
-        (service_id,) = (one.service_id for one in sent.values() if one.name == name)
-        said = msgspec.structs.replace(ack(service_id, lab.key_of("db", 2)), revision=last)
-        await lab.receipts.acknowledge(node_id, said, sent, last)
-        assert waiting(lab, node_id) == left
+        (service_id,) = (
+            assignment.service_id for assignment in sent.values() if assignment.name == name
+        )
+        message = msgspec.structs.replace(build_ack(service_id, lab.key_of("db", 2)), revision=last)
+        await lab.receipts.acknowledge(node_id, message, sent, last)
+        assert list_pending_versions(lab, node_id) == left

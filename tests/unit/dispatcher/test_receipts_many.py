@@ -1,4 +1,4 @@
-"""Many receipts at once: any number of references is served, and no node spoils another's write."""
+"""Receipts are written for any number of references, and one node cannot fail another's write."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -20,24 +20,24 @@ from tests.unit.control.lab import drafted
 from tests.unit.dispatcher.deliveries import (
     PAIR,
     InterruptedEngine,
-    assigned,
-    disturbed,
-    ensured,
-    interrupted,
+    ensure_receipts,
+    get_assignments,
+    hooked_engine,
+    hooked_lab,
 )
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
 
-__all__ = ["disturbed", "interrupted"]  # fixtures
+__all__ = ["hooked_engine", "hooked_lab"]  # fixtures
 
 NAMES = [f"secret-{number:02}" for number in range(MAX_REFERENCES)]
 
 
-def issued(lab: DispatchLab, node_id: NodeId) -> int:
-    return sum(one.record.dropped_at is None for one in lab.view.receipts_of_node(node_id))
+def count_open_receipts(lab: DispatchLab, node_id: NodeId) -> int:
+    return sum(stored.record.dropped_at is None for stored in lab.view.receipts_of_node(node_id))
 
 
-async def own_services(lab: DispatchLab, count: int, *sources: str) -> list[NodeId]:
-    """Give each node a service of its own, and the first one's as many secrets as there may be."""
+async def place_service_per_node(lab: DispatchLab, count: int, *sources: str) -> list[NodeId]:
+    """Give each of `count` nodes a service with `db`. The first service also uses `sources`."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     for name in dict.fromkeys(("db", *sources)):
         await lab.secret(name, b"x")
@@ -49,21 +49,23 @@ async def own_services(lab: DispatchLab, count: int, *sources: str) -> list[Node
     return nodes
 
 
-async def test_a_service_with_as_many_references_as_there_may_be_gets_them(
+async def test_service_with_the_maximum_of_references_gets_all_secrets(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.running(*NAMES)
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        await talk.carry_out(snapshot)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        await agent.carry_out(snapshot)
     assert len(snapshot.services[0].files) == MAX_REFERENCES
-    assert set(talk.link.values()) == {name.encode() for name in NAMES}
+    assert set(agent.link.values()) == {name.encode() for name in NAMES}
     receipts = [stored.record for stored in lab.view.receipts_of_node(node_id)]
     assert len(receipts) == MAX_REFERENCES
     assert all(receipt.acked_at is not None for receipt in receipts)
 
 
-async def test_so_it_does_with_the_previous_version_of_each(lab: DispatchLab) -> None:
+async def test_maximum_of_references_with_previous_versions_all_get_receipts(
+    lab: DispatchLab,
+) -> None:
     node_id = await lab.running(*NAMES)
     both = tuple(ReferenceDraft(source=name, previous=True) for name in NAMES)
     where = ("node.name==node-of-red",)
@@ -73,40 +75,40 @@ async def test_so_it_does_with_the_previous_version_of_each(lab: DispatchLab) ->
         value = SecretBytes(b"new " + name.encode())
         await lab.secrets.rotate(lab.context(), name, value, VersionTerms(overlap_s=60))
     await lab.settle(lab.duty())
-    (one,) = assigned(lab, node_id).values()
-    assert len(one.files) == 2 * MAX_REFERENCES
-    await lab.receipts.ensure(node_id, (one,))
-    assert not lab.receipts.missing(node_id, (one,))
-    assert issued(lab, node_id) == 2 * MAX_REFERENCES
+    (assignment,) = get_assignments(lab, node_id).values()
+    assert len(assignment.files) == 2 * MAX_REFERENCES
+    await lab.receipts.ensure(node_id, (assignment,))
+    assert not lab.receipts.missing(node_id, (assignment,))
+    assert count_open_receipts(lab, node_id) == 2 * MAX_REFERENCES
 
 
-async def test_what_is_missing_by_the_time_of_the_decision_was_not_reckoned_with(
+async def test_shared_receipt_write_succeeds_if_it_grows_during_a_retry(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    """One node drops all it has while a write for several is decided again: nobody fails."""
-    nodes = await own_services(lab, 4, *NAMES[:58])
+    """One node drops all its files before the retry, so it needs many more receipts."""
+    nodes = await place_service_per_node(lab, 4, *NAMES[:58])
     dropping = nodes[0]
-    (found,) = assigned(lab, dropping).values()
+    (found,) = get_assignments(lab, dropping).values()
     await lab.receipts.ensure(dropping, (found,))
     await lab.rotate("db", b"second")
     engine.flowing.clear()
     dropped = wire.Ack(PAIR, (), (found.service_id,))
     unseen = [
-        await committed(engine, lab.receipts.acknowledge(dropping, dropped, {})),
-        await committed(engine, lab.rotate("db", b"third")),
+        await commit_unseen(engine, lab.receipts.acknowledge(dropping, dropped, {})),
+        await commit_unseen(engine, lab.rotate("db", b"third")),
     ]
-    asking = asyncio.create_task(ensured(lab, nodes))
+    requests = asyncio.create_task(ensure_receipts(lab, nodes))
     await asyncio.sleep(0)
     engine.flowing.set()
-    assert await asking == [None] * 4
+    assert await requests == [None] * 4
     await asyncio.gather(*unseen)
     assert all(lab.receipt(nodes[n], "db", 2, f"service-{n}") for n in range(4))
 
 
-async def committed(
+async def commit_unseen(
     engine: WatchedEngine, change: Coroutine[object, object, None]
 ) -> asyncio.Task[None]:
-    """Return once the engine has a change that the view does not show."""
+    """Start `change`, and return its task once the engine has committed it."""
     before = await engine.barrier()
     changing = asyncio.create_task(change)
     while await engine.barrier() == before:  # noqa: ASYNC110  # the engine tells by its revision
@@ -114,22 +116,22 @@ async def committed(
     return changing
 
 
-async def test_a_node_whose_records_keep_changing_holds_up_no_other(
-    disturbed: DispatchLab, interrupted: InterruptedEngine, stores: StoreLab
+async def test_write_conflicts_of_one_node_do_not_block_receipts_of_others(
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
 ) -> None:
-    nodes = await own_services(disturbed, 3)
+    nodes = await place_service_per_node(hooked_lab, 3)
     other = await stores.open("m2", "b2")
-    interrupted.before_transaction = changing(other, nodes[0])
-    restless, *still = await ensured(disturbed, nodes)
-    interrupted.before_transaction = None
+    hooked_engine.before_transaction = build_conflict_hook(other, nodes[0])
+    restless, *still = await ensure_receipts(hooked_lab, nodes)
+    hooked_engine.before_transaction = None
     assert isinstance(restless, StaleVersion)
     assert still == [None] * 2
-    assert [issued(disturbed, node_id) for node_id in nodes] == [0, 1, 1]
-    assert await ensured(disturbed, nodes) == [None] * 3
+    assert [count_open_receipts(hooked_lab, node_id) for node_id in nodes] == [0, 1, 1]
+    assert await ensure_receipts(hooked_lab, nodes) == [None] * 3
 
 
-def changing(store: SealedStore, node_id: NodeId) -> Hook:
-    """Return what writes a node's record anew, as another manager does."""
+def build_conflict_hook(store: SealedStore, node_id: NodeId) -> Hook:
+    """Return a hook that rewrites the node's record, to cause a write conflict."""
 
     def decide(view: View) -> Write:
         stored = view.nodes.get(node_id)
@@ -143,9 +145,9 @@ def changing(store: SealedStore, node_id: NodeId) -> Hook:
 
 
 async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
-    disturbed: DispatchLab, interrupted: InterruptedEngine, stores: StoreLab
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
 ) -> None:
-    node_id = await disturbed.running("db")
+    node_id = await hooked_lab.running("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     refused = asyncio.Event()
 
@@ -153,34 +155,36 @@ async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
         refused.set()
         raise TransactionTooLarge
 
-    async with disturbed.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-        interrupted.before_transaction = too_large
+    async with hooked_lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        hooked_engine.before_transaction = too_large
         await other.rotate("db", b"second")
         await asyncio.wait_for(refused.wait(), 30)
-        interrupted.before_transaction = None
-        delta = await talk.link.next(wire.Delta)
-    assert [file.version for one in delta.changed for file in one.files] == [2]
+        hooked_engine.before_transaction = None
+        delta = await agent.link.next(wire.Delta)
+    assert [file.version for assignment in delta.changed for file in assignment.files] == [2]
 
 
 async def test_each_node_has_its_own_audit_entry(lab: DispatchLab, stores: StoreLab) -> None:
-    nodes = await own_services(lab, 3, "other")
-    assert await ensured(lab, nodes) == [None] * 3
-    told: dict[str, set[str]] = {}
+    nodes = await place_service_per_node(lab, 3, "other")
+    assert await ensure_receipts(lab, nodes) == [None] * 3
+    audited: dict[str, set[str]] = {}
     written: set[bytes] = set()
     for stream in lab.view.audit_streams.values():
         async for link in read_chain(stores.engine, lab.store.keyring, stream.record.id):
             issues = [entry for entry in link.entries if entry.action == "secret.issue"]
-            told.update((one.caller, set(one.detail.split())) for one in issues)
+            audited.update((entry.caller, set(entry.detail.split())) for entry in issues)
             written |= {key for key, _ in writes_of(link)}
-    assert told == {
+    assert audited == {
         f"node/{node_id}": {
-            f"{one.record.secret_id}/{one.record.version}"
-            for one in lab.view.receipts_of_node(node_id)
+            f"{stored.record.secret_id}/{stored.record.version}"
+            for stored in lab.view.receipts_of_node(node_id)
         }
         for node_id in nodes
     }
     keyring = lab.store.keyring
-    assert written >= {keyring.engine_key(Kind.DELIVERY, one) for one in lab.view.deliveries}
+    assert written >= {
+        keyring.engine_key(Kind.DELIVERY, delivery_id) for delivery_id in lab.view.deliveries
+    }
     await check_against_chains(lab.store)
     assert not lab.view.faults

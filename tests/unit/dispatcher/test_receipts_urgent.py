@@ -1,4 +1,4 @@
-"""A small rotation passes the receipts of many new tasks, which are still all written."""
+"""A small rotation overtakes the queued receipts of many new tasks, which are still all written."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ NODES, SERVICES = 32, 20
 @pytest.mark.threat("T-178")
 @pytest.mark.control("T-178", without="cluster/dispatcher/receipts.py::Receipts.hurry")
 @pytest.mark.parametrize("hurries", [True, False])
-async def test_a_rotation_passes_the_receipts_of_new_tasks(lab, monkeypatch, hurries):
+async def test_rotation_overtakes_queued_receipts_of_new_tasks(lab, monkeypatch, hurries):
     if not hurries:
         monkeypatch.setattr(Receipts, "hurry", lambda *_: None)
     small = await lab.running("db")
@@ -35,13 +35,13 @@ async def test_a_rotation_passes_the_receipts_of_new_tasks(lab, monkeypatch, hur
         if lab.receipt(small, "db", 2) is not None:
             issued_before.append(issued())
 
-    async with lab.talk(small) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(small) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         lab.view.subscribe(note)
         bulk = [lab.receipts.ensure(n, assignments_of(lab.view, n).values()) for n in nodes]
         await asyncio.gather(*bulk, lab.rotate("db", b"new"))
-        await talk.link.next(wire.Delta)
-        assert talk.link.values() == [b"db", b"new"]
+        await agent.link.next(wire.Delta)
+        assert agent.link.values() == [b"db", b"new"]
     assert (issued_before[0] < NODES * SERVICES // 2) is hurries
     assert issued() == NODES * SERVICES
 
@@ -51,14 +51,17 @@ async def test_a_rotation_is_sent_although_another_service_of_the_node_changed_m
     await lab.secret("other", b"other")
     await lab.service("blue", "other", uid=30_000)
     await lab.settle(lab.duty())
-    async with lab.talk(node_id) as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
-        async with talk.session._ack_lock:  # as while an ack is written
+    async with lab.talk(node_id) as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        async with agent.session._ack_lock:  # as while an ack is written
             await lab.rotate("db", b"db 2")
             while lab.receipt(node_id, "db", 2) is None:
                 await lab.view.wait_for(lab.view.revision + 1, 20)
             await lab.rotate("other", b"other 2")
-        first, second = [await talk.link.next(wire.Delta) for _ in range(2)]
-        assert [[one.name for one in d.changed] for d in (first, second)] == [["red"], ["blue"]]
+        first, second = [await agent.link.next(wire.Delta) for _ in range(2)]
+        assert [[assignment.name for assignment in d.changed] for d in (first, second)] == [
+            ["red"],
+            ["blue"],
+        ]
         assert first.removed == ()
-        assert talk.link.values()[2:] == [b"db 2", b"other 2"]
+        assert agent.link.values()[2:] == [b"db 2", b"other 2"]

@@ -1,4 +1,4 @@
-"""A node is told that the cluster has no record of it only by a manager that has caught up."""
+"""A manager catches up with the store before it refuses a node as unknown."""
 
 from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.control.rules.recovery.nodes_ahead import UNKNOWN_NODE
@@ -9,13 +9,13 @@ from tests.unit.control.lab import ControlLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
-async def hear(lab: DispatchLab, node_id: NodeId) -> str:
+async def fetch_refusal_reason(lab: DispatchLab, node_id: NodeId) -> str:
     presented = NodeCertificate("1f", "digest", 0.0)
     return await hear_refused(lab.parts, node_id, presented, None, "127.0.0.1")
 
 
 async def test_node_without_a_record_is_unknown(lab: DispatchLab) -> None:
-    assert await hear(lab, NodeId("nobody")) == UNKNOWN_NODE
+    assert await fetch_refusal_reason(lab, NodeId("nobody")) == UNKNOWN_NODE
 
 
 async def test_node_that_has_just_joined_at_another_manager_is_not_called_unknown(
@@ -29,4 +29,4 @@ async def test_node_that_has_just_joined_at_another_manager_is_not_called_unknow
         engine.flowing.set()
 
     engine.before_barrier = catch_up
-    assert await hear(lab, node_id) == NOT_ACCEPTED
+    assert await fetch_refusal_reason(lab, node_id) == NOT_ACCEPTED

@@ -1,4 +1,4 @@
-"""Configs on their way to nodes: the rules of secrets, by the same code."""
+"""Configs are delivered to nodes by the same rules and code as secrets."""
 
 import pytest
 
@@ -17,9 +17,11 @@ from tests.unit.dispatcher.lab import DispatchLab
 WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
-async def running(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
-    """Return a node with service red, which refers to secret `app` and to these; config `app` has
-    the secret's name."""
+async def deploy_with_references(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
+    """Create a secret and a config, both named `app`, and return the node of a service.
+
+    The service uses the secret and the given references.
+    """
     node_id = await lab.running("app")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"plain"))
     secret = ReferenceDraft(source="app", target="z-secret")
@@ -32,33 +34,34 @@ async def running(lab: DispatchLab, *references: ReferenceDraft) -> NodeId:
 APP = ReferenceDraft(source="app", target="a-config", config=True, uid=7, mode="0444")
 
 
-async def test_config_comes_among_the_files_of_its_service(lab: DispatchLab) -> None:
-    node_id = await running(lab, APP)
-    async with lab.talk(node_id) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+async def test_config_is_delivered_with_the_secrets_of_its_service(lab: DispatchLab) -> None:
+    node_id = await deploy_with_references(lab, APP)
+    async with lab.talk(node_id) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
-        told = [(one.target, one.name, one.config, one.uid, one.mode) for one in service.files]
-        assert told == [("a-config", "app", True, 7, 0o444), ("z-secret", "app", False, None, 288)]
-        assert set(talk.link.values()) == {b"plain", b"app"}
-        await talk.carry_out(snapshot)
+        shown = [
+            (file.target, file.name, file.config, file.uid, file.mode) for file in service.files
+        ]
+        assert shown == [("a-config", "app", True, 7, 0o444), ("z-secret", "app", False, None, 288)]
+        assert set(agent.link.values()) == {b"plain", b"app"}
+        await agent.carry_out(snapshot)
     (task,) = lab.services.tasks(ADMIN, "red")
-    assert [one["version_mounted"] for one in task["references"]] == [1, 1]  # type: ignore[index,union-attr,call-overload]  # JSON
+    assert [reference["version_mounted"] for reference in task["references"]] == [1, 1]  # type: ignore[index,union-attr,call-overload]  # JSON
 
 
 @pytest.mark.threat("T-53")
-async def test_node_without_a_task_that_refers_to_it_gets_no_config(lab: DispatchLab) -> None:
-    """Neither before the reference nor after it, by push and on request; with it, both."""
-    node_id = await running(lab)
+async def test_node_gets_a_config_only_while_its_task_refers_to_it(lab: DispatchLab) -> None:
+    node_id = await deploy_with_references(lab)
     stranger = await lab.join("stranger")
     with pytest.raises(PermissionDenied):
         await issue(lab, node_id, "red", "a-config")
-    async with lab.talk(node_id) as talk, lab.talk(stranger) as other:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with lab.talk(node_id) as agent, lab.talk(stranger) as other:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         await other.carry_out(await other.link.next(wire.Snapshot))
         draft = drafted("red", references=(APP,), **WHERE)
         await lab.services.update(lab.context(), "red", draft)
-        await talk.carry_out(await talk.link.next(wire.Delta))
-        assert b"plain" in talk.link.values()
+        await agent.carry_out(await agent.link.next(wire.Delta))
+        assert b"plain" in agent.link.values()
         await other.heard()
         assert other.link.values() == []
     assert await issue(lab, node_id, "red", "a-config") == (1, b"plain")
@@ -69,27 +72,27 @@ async def test_node_without_a_task_that_refers_to_it_gets_no_config(lab: Dispatc
         await issue(lab, node_id, "red", "a-config")
 
 
-async def test_where_both_have_a_name_it_is_the_secrets(lab: DispatchLab) -> None:
-    node_id = await running(lab, APP)
+async def test_issue_prefers_the_secret_if_a_config_has_the_same_name(lab: DispatchLab) -> None:
+    node_id = await deploy_with_references(lab, APP)
     assert await issue(lab, node_id, "red", "app") == (1, b"app")
     assert await issue(lab, node_id, "red", "a-config") == (1, b"plain")
 
 
 @pytest.mark.threat("T-53")
-async def test_exposure_of_a_node_tells_configs_from_secrets(lab: DispatchLab) -> None:
-    node_id = await running(lab, APP)
+async def test_node_exposure_distinguishes_configs_from_secrets(lab: DispatchLab) -> None:
+    node_id = await deploy_with_references(lab, APP)
     await deliver(lab, node_id)
     found = rows(lab.exposure.of_node(ADMIN, "node-of-red"))
-    told = [(one["secret"], one["config"], one["live"]) for one in found]
-    assert sorted(told) == [("app", False, True), ("app", True, True)]
+    shown = [(row["secret"], row["config"], row["live"]) for row in found]
+    assert sorted(shown) == [("app", False, True), ("app", True, True)]
     (secret,) = rows(lab.exposure.where(ADMIN, "app"))
     assert secret["config"] is False
     # A config needs no rotation: an eviction marks, and rotates, secrets alone.
-    answer = await lab.evictions.evict(lab.context(), "node-of-red", Eviction(rotate=True))
-    assert [row["secret"] for row in answer.body["secrets"]] == ["app"]  # type: ignore[index,union-attr,call-overload]  # JSON
+    response = await lab.evictions.evict(lab.context(), "node-of-red", Eviction(rotate=True))
+    assert [row["secret"] for row in response.body["secrets"]] == ["app"]  # type: ignore[index,union-attr,call-overload]  # JSON
 
 
-async def test_receipt_of_a_config_outlives_it_and_is_no_trace_of_a_secret(
+async def test_receipt_of_a_removed_config_is_retained_but_not_shown_as_a_secret(
     lab: DispatchLab,
 ) -> None:
     node_id = await lab.running("db")

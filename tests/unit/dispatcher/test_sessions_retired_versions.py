@@ -1,4 +1,4 @@
-"""What a node can still get of a version that was replaced."""
+"""A node can fetch a replaced version of a secret only until that version is retired."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 @pytest.mark.threat("T-39")
 async def test_a_version_is_issued_until_it_is_retired_and_not_after(lab: DispatchLab) -> None:
-    """Asked for again by a node that had it; its value is still in the store."""
+    """A retired version is refused even though the node had it and its value is still stored."""
     node_id, secret_id = await rotated(lab)
     assert await issue(lab, node_id, "red", "db.previous") == (1, b"db")
     lab.clock.advance(60)
@@ -23,7 +23,7 @@ async def test_a_version_is_issued_until_it_is_retired_and_not_after(lab: Dispat
 
 
 @pytest.mark.threat("T-39")
-async def test_a_destroyed_value_is_in_the_store_no_more(lab: DispatchLab) -> None:
+async def test_prune_removes_a_retired_value_from_the_store(lab: DispatchLab) -> None:
     node_id, secret_id = await rotated(lab)
     lab.clock.advance(60)
     await lab.settle(lab.duty())

@@ -1,4 +1,4 @@
-"""Templates on their way to nodes: their text, and which secrets the node inserts."""
+"""A node receives a template's text, and the list of secret versions to insert into it."""
 
 import msgspec
 import pytest
@@ -11,15 +11,15 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import LeaseLoss
 from tests.unit.control.lab import drafted
-from tests.unit.dispatcher.deliveries import issue, status
+from tests.unit.dispatcher.deliveries import get_task_status, issue
 from tests.unit.dispatcher.lab import DispatchLab, hello_of
 
 TEXT = b'{{ config "ca" }} {{ secret "pw" | json }} {{ secret "api" }}'
 WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
-async def templated(lab: DispatchLab) -> NodeId:
-    """Return a node with service red, which runs with a secret and then gets a template too."""
+async def deploy_with_template(lab: DispatchLab) -> NodeId:
+    """Return a node whose service `red` has a template that inserts two secrets and a config."""
     node_id = await lab.running("db", "api")
     text = SecretBytes(TEXT)
     await lab.configs.create(lab.context(), "app", {}, text, is_template=True)
@@ -36,16 +36,16 @@ async def templated(lab: DispatchLab) -> NodeId:
     return node_id
 
 
-def rendering(node_id: NodeId) -> wire.Hello:
+def build_rendering_hello(node_id: NodeId) -> wire.Hello:
     keys = NodeKeys.generate(node_id).public_keys()
     return msgspec.structs.replace(hello_of(envelope_keys=keys), knows_ids=True, renders=True)
 
 
-async def test_a_node_is_told_which_versions_to_insert(lab: DispatchLab) -> None:
-    """With a rotation, the new one; the text is not sent again."""
-    node_id = await templated(lab)
-    async with lab.talk(node_id, hello=rendering(node_id)) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+async def test_manifest_lists_the_versions_to_insert_into_a_template(lab: DispatchLab) -> None:
+    """After a rotation, the node gets the new version, but not the template's text again."""
+    node_id = await deploy_with_template(lab)
+    async with lab.talk(node_id, hello=build_rendering_hello(node_id)) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
         files = {file.target: file for file in service.files}
         db, api = lab.key_of("db"), lab.key_of("api")
@@ -55,43 +55,43 @@ async def test_a_node_is_told_which_versions_to_insert(lab: DispatchLab) -> None
             wire.Inserted("ca", files["ca"].secret_id, 1, False, None, config=True),
         )
         assert files["pw"].template is None
-        await talk.carry_out(snapshot)
+        await agent.carry_out(snapshot)
         await lab.rotate("db", b"new")
-        values = await talk.link.next(wire.Values)
-        assert [(one.secret_id, one.version) for one in values.values] == [(db.secret_id, 2)]
-        (changed,) = (await talk.link.next(wire.Delta)).changed
+        values = await agent.link.next(wire.Values)
+        assert [(value.secret_id, value.version) for value in values.values] == [(db.secret_id, 2)]
+        (changed,) = (await agent.link.next(wire.Delta)).changed
         (found,) = [file.template for file in changed.files if file.target == "app"]
         assert found is not None
-        assert [one.version for one in found] == [2, 1, 1]
+        assert [inserted.version for inserted in found] == [2, 1, 1]
 
 
 async def test_an_agent_that_cannot_render_gets_nothing_and_service_ps_says_why(
     lab: DispatchLab,
 ) -> None:
-    """It would write the text as it is. What it held before stays on record."""
-    async with lab.talk(await templated(lab)) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+    """An agent without template support would write the template's text unrendered."""
+    async with lab.talk(await deploy_with_template(lab)) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
         assert service.uid == -1
         assert service.files == ()
         refused = wire.ServiceResult(service.service_id, (), "a uid or gid is out of range", 2)
-        talk.link.say(wire.Ack(snapshot.revision, (refused,)))
-        await talk.heard()
-        assert talk.link.values() == []
-        assert status(lab).error == (
+        agent.link.say(wire.Ack(snapshot.revision, (refused,)))
+        await agent.heard()
+        assert agent.link.values() == []
+        assert get_task_status(lab).error == (
             "this agent cannot render the service's templates; upgrade the agent"
         )
 
 
-async def test_a_template_is_not_issued_by_itself(lab: DispatchLab) -> None:
-    node_id = await templated(lab)
+async def test_template_cannot_be_fetched_on_demand(lab: DispatchLab) -> None:
+    node_id = await deploy_with_template(lab)
     with pytest.raises(InvalidRequest, match="read its file"):
         await issue(lab, node_id, "red", "app")
     assert await issue(lab, node_id, "red", "pw") == (1, b"db")
 
 
 @pytest.mark.parametrize("capabilities", [(), ("template:dotenv",)])
-async def test_a_newer_format_goes_only_to_an_agent_that_announces_it(
+async def test_dotenv_template_is_sent_only_to_agents_that_support_it(
     lab: DispatchLab, capabilities: tuple[str, ...]
 ) -> None:
     node_id = await lab.running("db")
@@ -100,9 +100,10 @@ async def test_a_newer_format_goes_only_to_an_agent_that_announces_it(
     references = (ReferenceDraft(source="db"), ReferenceDraft(source="env", config=True))
     await lab.services.update(lab.context(), "red", drafted("red", references=references, **WHERE))
     await lab.settle(lab.duty())
-    hello = msgspec.structs.replace(rendering(node_id), capabilities=capabilities)
-    async with lab.talk(node_id, hello=hello) as talk:
-        (service,) = (await talk.link.next(wire.Snapshot)).services
-        has_values = any(isinstance(message, wire.Values) for message in talk.link.sent)
+    hello = msgspec.structs.replace(build_rendering_hello(node_id), capabilities=capabilities)
+    async with lab.talk(node_id, hello=hello) as agent:
+        (service,) = (await agent.link.next(wire.Snapshot)).services
+        has_values = any(isinstance(message, wire.Values) for message in agent.link.sent)
     refusal = "this agent cannot render env (dotenv); upgrade the agent"
-    assert (service.fault, has_values) == (("", True) if capabilities else (refusal, False))
+    assert service.fault == ("" if capabilities else refusal)
+    assert has_values == bool(capabilities)

@@ -14,7 +14,7 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
 from tests.harness.clients.signing import digest
 from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.dispatcher.deliveries import issue, next_change
+from tests.unit.dispatcher.deliveries import issue, receive_changed_service
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 
 
@@ -24,9 +24,9 @@ async def signing(lab, tmp_path):
 
 
 async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signing):
-    async with signing.talk() as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        await talk.carry_out(snapshot)
+    async with signing.talk() as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        await agent.carry_out(snapshot)
         (plain,) = snapshot.services
         assert plain.signing is None
         rollouts = len(lab.view.rollouts)
@@ -35,7 +35,9 @@ async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signi
             policy = (
                 SigningPolicy(teams, incarnation=lab.store.incarnation.unique) if teams else None
             )
-            assert await next_change(talk) == msgspec.structs.replace(plain, signing=policy)
+            assert await receive_changed_service(agent) == msgspec.structs.replace(
+                plain, signing=policy
+            )
 
         await signing.sign("rita", OLD)
         await signing.require("service", "db", "release")
@@ -56,7 +58,7 @@ async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signi
     assert len(lab.view.signing_policies) == 0
 
 
-async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
+async def test_signature_stays_valid_after_its_key_signer_and_team_are_removed(lab, signing):
     await signing.sign("rita", OLD)
     await signing.require("service", "db", "release")
     before, _ = await signing.snapshot()
@@ -70,44 +72,44 @@ async def test_nothing_but_a_withdrawal_takes_a_digest_away(lab, signing):
 
 
 @pytest.mark.threat("T-121")
-async def test_policy_of_a_secret_holds_for_a_pinned_version_in_another_service(lab, signing):
+async def test_signing_policy_of_a_secret_also_covers_pinned_versions(lab, signing):
     await signing.require("secret", "PASSWORD", "release")
     pinned = (ReferenceDraft(source="password", target="other", version=1),)
     await lab.service("web", references=pinned, uid=21_001)
     await lab.service("plain", uid=21_002)
     await lab.settle(lab.duty())
     services, _ = await signing.snapshot()
-    assert {name for name, one in services.items() if one.signing} == {"db", "web"}
+    assert {name for name, assignment in services.items() if assignment.signing} == {"db", "web"}
     with pytest.raises(PermissionDenied, match="signing policy"):
         await issue(lab, signing.node_id, "web", "other")
 
 
 @pytest.mark.threat("T-121")
-async def test_policy_stays_while_the_node_may_have_a_dropped_secret(lab, signing):
+async def test_signing_policy_applies_until_the_node_drops_a_detached_secret(lab, signing):
     await signing.require("secret", "password", "release")
-    async with signing.talk() as talk:
-        await talk.carry_out(await talk.link.next(wire.Snapshot))
+    async with signing.talk() as agent:
+        await agent.carry_out(await agent.link.next(wire.Snapshot))
         await lab.services.update(lab.context(DEPLOYER), "db", drafted("db", labels=RED))
         await lab.settle(lab.duty())
-        delta = await talk.link.next(wire.Delta)
+        delta = await agent.link.next(wire.Delta)
         (service,) = delta.changed
         assert service.files == ()
         assert len(service.signing.teams) == 1
         failed = wire.ServiceResult(service.service_id, (lab.key_of("password"),), "full", 2)
-        talk.link.say(wire.Ack(delta.revision, (failed,)))
-        await talk.heard()
-        assert talk.session.assignments.compute({}, set())[service.service_id].signing is not None
-        await talk.carry_out(delta)
-        assert (await next_change(talk)).signing is None
+        agent.link.say(wire.Ack(delta.revision, (failed,)))
+        await agent.heard()
+        assert agent.session.assignments.compute({}, set())[service.service_id].signing is not None
+        await agent.carry_out(delta)
+        assert (await receive_changed_service(agent)).signing is None
 
 
-async def test_agent_without_the_check_loses_the_service_and_its_task(lab, signing):
+async def test_agent_without_image_checks_loses_a_task_under_a_signing_policy(lab, signing):
     await signing.require("secret", "password", "release")
     assert (await signing.snapshot())[1] == 1
     assert await signing.snapshot(checks_images=False) == ({}, 0)
     await lab.settle(lab.duty())
     assert lab.placed("db") == set()
-    assert [one["reason"] for one in lab.services.list_tasks(ADMIN, "db")["ended"]] == [
+    assert [task["reason"] for task in lab.services.list_tasks(ADMIN, "db")["ended"]] == [
         NO_IMAGE_CHECK
     ]
     assert "no free node can check images" in lab.services.list_tasks(ADMIN, "db")["waiting"]
@@ -119,23 +121,23 @@ async def test_agent_without_the_check_loses_the_service_and_its_task(lab, signi
     assert lab.placed("db") == {"n2"}
 
 
-async def test_agent_without_the_check_drops_the_old_file_before_it_gets_the_service(lab, signing):
+async def test_agent_without_image_checks_must_drop_a_protected_secret_first(lab, signing):
     await signing.snapshot()
     await lab.services.update(lab.context(), "db", drafted("db"))
     await lab.settle(lab.duty())
     await signing.require("secret", "password", "release")
-    async with signing.talk(checks_images=False) as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
+    async with signing.talk(checks_images=False) as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
         assert snapshot.services == ()
-        await talk.carry_out(snapshot)
-        service = await next_change(talk)
+        await agent.carry_out(snapshot)
+        service = await receive_changed_service(agent)
         assert service.name == "db"
         assert service.files == ()
         assert service.signing is None
     assert lab.receipt(signing.node_id, "password", service="db").dropped_at is not None
 
 
-async def test_global_service_says_where_it_is_missing(lab, signing):
+async def test_global_service_reports_nodes_skipped_for_lack_of_image_checks(lab, signing):
     await lab.join("n2")
     await signing.require("service", "everywhere", "release")
     await lab.service("everywhere", global_=True, uid=21_001)
@@ -144,9 +146,9 @@ async def test_global_service_says_where_it_is_missing(lab, signing):
     assert "missing on 1 of the nodes" in lab.services.list_tasks(ADMIN, "everywhere")["waiting"]
 
 
-async def test_session_from_before_the_upgrade_keeps_its_task(lab, signing):
-    async with signing.talk() as talk:
-        await talk.link.next(wire.Snapshot)
+async def test_node_keeps_its_task_while_its_image_check_support_is_unrecorded(lab, signing):
+    async with signing.talk() as agent:
+        await agent.link.next(wire.Snapshot)
         status = lab.view.node_statuses[signing.node_id].record
         await lab.write(msgspec.structs.replace(status, checks_images=None))
         await signing.require("service", "db", "release")
@@ -157,17 +159,17 @@ async def test_session_from_before_the_upgrade_keeps_its_task(lab, signing):
 
 
 async def report_volume(lab, signing, use):
-    async with signing.talk() as talk:
-        snapshot = await talk.link.next(wire.Snapshot)
-        await talk.carry_out(snapshot)
-        talk.link.say(wire.VolumeReport(snapshot.services[0].service_id, (use,)))
-        await talk.heard()
+    async with signing.talk() as agent:
+        snapshot = await agent.link.next(wire.Snapshot)
+        await agent.carry_out(snapshot)
+        agent.link.say(wire.VolumeReport(snapshot.services[0].service_id, (use,)))
+        await agent.heard()
         while not lab.services.tasks(ADMIN, "db")[0]["volumes"]:
-            await talk.heard()
+            await agent.heard()
 
 
 @pytest.mark.threat("T-123")
-async def test_withdrawal_names_a_signature_of_another_digest_or_admits_doubt(lab, signing):
+async def test_withdrawal_preview_lists_other_signatures_of_the_image_if_known(lab, signing):
     manifest = digest("manifest")
     earlier = await signing.sign("rita", OLD)
     rebuilt = await signing.sign("rita", NEW, manifest)
@@ -186,7 +188,7 @@ async def test_withdrawal_names_a_signature_of_another_digest_or_admits_doubt(la
     assert list_remaining(signing.who("rita"), NEW) == ([], True), "she may not view the service"
 
 
-async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
+async def test_signing_previews_list_containers_that_would_lose_their_files(lab, signing):
     await signing.sign("rita", OLD)
     images = (ContainerImage("old", (OLD,)), ContainerImage("new", (NEW,)))
     use = wire.VolumeUse("data", ("old", "new", "unknown"), images=images)
@@ -196,7 +198,9 @@ async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
         (service,) = preview["services"]
         assert service["name"] == "db"
         assert service["nodes"] == ["n1"]
-        return {one["container"]: one["loses_files"] for one in service["containers"]}
+        return {
+            container["container"]: container["loses_files"] for container in service["containers"]
+        }
 
     preview = signing.policies.preview(
         ADMIN, "secret", "password", SigningPolicyUpdate(add=("release",))
@@ -214,7 +218,7 @@ async def test_previews_name_the_containers_that_lose_their_files(lab, signing):
     await signing.sign("sam", OLD)
     covered = signing.signatures.preview(ADMIN, SignatureSelection(signer="rita"))
     assert covered["services"] == []
-    assert [one["signer"] for one in covered["remaining"]] == ["sam"]
+    assert [signature["signer"] for signature in covered["remaining"]] == ["sam"]
 
 
 async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
@@ -248,7 +252,7 @@ async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_i
         signing.missing(OLD)
 
 
-async def test_policies_with_too_many_teams_together_admit_nothing(lab, signing):
+async def test_service_requiring_over_16_signing_teams_gets_no_files(lab, signing):
     teams = [f"team-{number}" for number in range(dispatched.MAX_SERVICE_TEAMS + 1)]
     for team in teams:
         await signing.create_team(team)

@@ -1,4 +1,4 @@
-"""What a seal file holds."""
+"""Sample contents of a manager's seal file, shared by several tests."""
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents

@@ -1,4 +1,4 @@
-"""The primitives: sizes, bindings and refusals. Known answers are in tests/vectors."""
+"""Tests key derivation, encryption and HPKE. Known-answer tests are in tests/vectors."""
 
 import pytest
 
@@ -16,7 +16,7 @@ LOW_ORDER_POINTS = [
 ]
 
 
-def test_framing_tells_where_a_part_ends() -> None:
+def test_framing_keeps_boundaries_between_parts_unambiguous() -> None:
     assert aead.frame(b"ab", b"c") != aead.frame(b"a", b"bc")
     assert aead.frame(b"a") != aead.frame(b"a", b"")
     assert aead.frame(b"ab") == b"\0\0\0\2ab"
@@ -38,7 +38,7 @@ def test_blinding_depends_on_key_and_label() -> None:
     assert len(blinded) == 4
 
 
-def test_salted_sealing_binds_its_purpose() -> None:
+def test_salted_ciphertext_opens_only_with_same_purpose_and_context() -> None:
     sealed = aead.seal_salted(KEY, b"purpose", b"value", b"place", SeededEntropy())
     assert aead.open_salted(KEY, b"purpose", sealed, b"place") == b"value"
     assert len(sealed) == len(b"value") + aead.SALTED_OVERHEAD
@@ -67,7 +67,7 @@ def test_hpke_binds_purpose_and_context(purpose: str, context: bytes) -> None:
         aead.hpke_open(recipient.private_key, purpose, context, sealed)
 
 
-def test_no_changed_or_missing_byte_of_an_hpke_message_goes_unnoticed() -> None:
+def test_modified_or_truncated_hpke_message_is_rejected() -> None:
     recipient = aead.hpke_keypair()
     sealed = aead.hpke_seal(recipient.public_key, "join", b"", SecretBytes(b"root key"))
     flipped = [
@@ -86,12 +86,12 @@ def test_hpke_refuses_a_message_from_a_point_of_low_order() -> None:
 
 
 @pytest.mark.parametrize("public_key", [b"", bytes(31), bytes(33), *LOW_ORDER_POINTS])
-def test_hpke_refuses_to_seal_to_a_key_that_anybody_could_open(public_key: bytes) -> None:
+def test_hpke_refuses_a_malformed_or_low_order_public_key(public_key: bytes) -> None:
     with pytest.raises(InvalidRequest):
         aead.hpke_seal(public_key, "join", b"", SecretBytes(b"root key"))
 
 
-def test_a_key_pair_does_not_show_its_private_half() -> None:
+def test_key_pair_repr_hides_the_private_key() -> None:
     pair = aead.hpke_keypair()
     assert "redacted" in repr(pair)
     assert repr(pair.private_key.reveal()) not in repr(pair)

@@ -10,7 +10,7 @@ from strongroom.cluster.seal import aead
     ("size", "padded"),
     [(0, 256), (255, 256), (256, 272), (511, 512), (512, 544), (999, 1024), (511_999, 516_096)],
 )
-def test_sizes_follow_the_minimum_and_then_padme(size: int, padded: int) -> None:
+def test_padded_size_is_at_least_256_and_follows_the_padme_scheme(size: int, padded: int) -> None:
     assert aead.padded_size(size) == padded
     assert len(aead.pad(bytes(size))) == padded
 
@@ -33,6 +33,6 @@ def test_content_that_looks_like_padding_survives(content: bytes) -> None:
     ],
     ids=["empty", "no mark", "no padding", "bare mark", "short", "long", "next class"],
 )
-def test_what_pad_does_not_make_is_refused(padded: bytes) -> None:
+def test_unpad_rejects_invalid_padding(padded: bytes) -> None:
     with pytest.raises(OpenFailed):
         aead.unpad(padded)

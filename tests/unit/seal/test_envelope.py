@@ -48,7 +48,7 @@ def sealed(keyring: Keyring, engine_key: bytes, entropy: SeededEntropy) -> bytes
     )
 
 
-def test_a_sealed_record_opens_to_what_went_in(
+def test_sealed_record_opens_to_its_plaintext(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     opened = open_record(keyring, kind=KIND, engine_key=engine_key, sealed=sealed)
@@ -64,7 +64,7 @@ def test_a_sealed_record_shows_format_epoch_and_generation_only(sealed: bytes) -
 
 
 @pytest.mark.parametrize("size", [0, 1, 254, 255, 256, 1_024, 100_000])
-def test_the_size_of_a_sealed_record_is_known_before(
+def test_sealed_size_predicts_the_length_of_a_sealed_record(
     keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, size: int
 ) -> None:
     sealed = seal_record(
@@ -74,7 +74,9 @@ def test_the_size_of_a_sealed_record_is_known_before(
     assert len(sealed) == sealed_size(size)
 
 
-def test_what_is_bound_is_framed(keyring: Keyring, engine_key: bytes, sealed: bytes) -> None:
+def test_associated_data_of_a_record_matches_aead_frame(
+    keyring: Keyring, engine_key: bytes, sealed: bytes
+) -> None:
     """The envelope has its own faster framing, which is compared with `aead.frame` here."""
     bound = aead.frame(b"\x01", KIND.encode(), engine_key, (1).to_bytes(4), (7).to_bytes(8))
     info = b"strongroom record 1|" + KIND.encode()
@@ -82,7 +84,9 @@ def test_what_is_bound_is_framed(keyring: Keyring, engine_key: bytes, sealed: by
     assert aead.unpad(padded) == PLAINTEXT
 
 
-def test_no_changed_byte_goes_unnoticed(keyring: Keyring, engine_key: bytes, sealed: bytes) -> None:
+def test_record_with_any_modified_byte_is_rejected(
+    keyring: Keyring, engine_key: bytes, sealed: bytes
+) -> None:
     for position in range(len(sealed)):
         for flip in (0x01, 0x80, 0xFF):
             tampered = bytearray(sealed)
@@ -133,7 +137,7 @@ def test_a_record_cannot_claim_another_epoch(
         )
 
 
-def test_one_record_sealed_twice_shares_no_bytes_but_the_header(
+def test_sealing_a_record_twice_gives_different_nonces_and_ciphertexts(
     keyring: Keyring, engine_key: bytes, sealed: bytes, entropy: SeededEntropy
 ) -> None:
     again = seal_record(
@@ -161,7 +165,7 @@ def test_old_epochs_open_until_they_are_destroyed(
         open_record(newer.without_epoch(1), kind=KIND, engine_key=engine_key, sealed=sealed)
 
 
-def test_every_failure_reads_the_same(
+def test_all_decryption_failures_have_the_same_message(
     keyring: Keyring, engine_key: bytes, sealed: bytes, entropy: SeededEntropy
 ) -> None:
     unknown_format = b"\x02" + sealed[1:]
@@ -179,7 +183,7 @@ def test_every_failure_reads_the_same(
     assert messages == {OpenFailed().message}
 
 
-def test_what_was_opened_does_not_show_itself(
+def test_opened_record_repr_hides_the_plaintext(
     keyring: Keyring, engine_key: bytes, sealed: bytes
 ) -> None:
     opened = open_record(keyring, kind=KIND, engine_key=engine_key, sealed=sealed)
@@ -187,7 +191,7 @@ def test_what_was_opened_does_not_show_itself(
 
 
 @pytest.mark.parametrize("generation", [-1, MAX_GENERATION + 1])
-def test_a_generation_out_of_range_is_our_own_bug(
+def test_generation_out_of_range_raises_invariant_violation(
     keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, generation: int
 ) -> None:
     with pytest.raises(InvariantViolation):
@@ -202,7 +206,7 @@ def test_a_generation_out_of_range_is_our_own_bug(
 
 
 @pytest.mark.parametrize("generation", [0, 2**64 - 1])
-def test_every_generation_of_64_bits_is_kept(
+def test_smallest_and_largest_64_bit_generation_round_trip(
     keyring: Keyring, engine_key: bytes, entropy: SeededEntropy, generation: int
 ) -> None:
     place = {"kind": KIND, "engine_key": engine_key}

@@ -1,4 +1,4 @@
-"""The keyring: blinded keys, epochs, wrapping."""
+"""Tests how the keyring hides record names, manages key epochs and is wrapped by the root key."""
 
 from dataclasses import replace
 
@@ -34,15 +34,15 @@ def keyring(entropy: SeededEntropy) -> Keyring:
     return new_keyring(entropy)
 
 
-def test_records_of_a_kind_share_a_prefix_and_nothing_else(keyring: Keyring) -> None:
-    one, two = keyring.engine_key("secret", "one"), keyring.engine_key("secret", "two")
-    assert len(one) == ENGINE_KEY_SIZE
-    assert one[:16] == two[:16] == keyring.kind_prefix("secret")
-    assert one[16:] != two[16:]
+def test_engine_keys_of_one_record_kind_share_only_their_prefix(keyring: Keyring) -> None:
+    first, second = keyring.engine_key("secret", "one"), keyring.engine_key("secret", "two")
+    assert len(first) == ENGINE_KEY_SIZE
+    assert first[:16] == second[:16] == keyring.kind_prefix("secret")
+    assert first[16:] != second[16:]
     assert keyring.kind_prefix("service") != keyring.kind_prefix("secret")
 
 
-def test_the_same_id_of_another_kind_blinds_to_something_else(keyring: Keyring) -> None:
+def test_same_id_gets_different_engine_keys_in_different_kinds(keyring: Keyring) -> None:
     assert keyring.engine_key("secret", "one")[16:] != keyring.engine_key("service", "one")[16:]
 
 
@@ -71,17 +71,19 @@ def test_stream_keys_sort_by_sequence(keyring: Keyring) -> None:
     assert {len(key) for key in keys} == {STREAM_KEY_SIZE}
 
 
-def test_a_stream_and_a_kind_of_one_name_do_not_meet(keyring: Keyring) -> None:
+def test_stream_and_record_kind_of_the_same_name_have_different_prefixes(keyring: Keyring) -> None:
     assert keyring.stream_prefix("audit") != keyring.kind_prefix("audit")
 
 
 @pytest.mark.parametrize("sequence", [-1, MAX_SEQUENCE + 1])
-def test_a_sequence_out_of_range_is_our_own_bug(keyring: Keyring, sequence: int) -> None:
+def test_sequence_out_of_range_raises_invariant_violation(keyring: Keyring, sequence: int) -> None:
     with pytest.raises(InvariantViolation):
         keyring.stream_key("audit", sequence)
 
 
-def test_a_new_epoch_keeps_names_and_older_keys(keyring: Keyring, entropy: SeededEntropy) -> None:
+def test_new_epoch_keeps_engine_keys_and_older_epoch_keys(
+    keyring: Keyring, entropy: SeededEntropy
+) -> None:
     newer = keyring.with_new_epoch(entropy)
     assert keyring.current == 1
     assert newer.current == 2
@@ -116,7 +118,7 @@ def test_a_wrapped_keyring_unwraps_to_itself(keyring: Keyring, entropy: SeededEn
 
 
 @pytest.mark.parametrize("number", [FIRST_FORMAT, NEWEST_FORMAT])
-def test_a_wrapped_keyring_tells_the_format_of_its_store(
+def test_wrapped_keyring_has_an_authenticated_store_format(
     number: int, entropy: SeededEntropy
 ) -> None:
     keyring = new_keyring(entropy, number).with_new_epoch(entropy)
@@ -127,7 +129,7 @@ def test_a_wrapped_keyring_tells_the_format_of_its_store(
         Keyring.unwrap(ROOT_KEY, other)
 
 
-def test_a_store_of_a_later_format_names_the_way_on(
+def test_error_for_a_newer_store_format_says_which_release_to_run(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     blob = bytes([NEWEST_FORMAT + 1]) + keyring.wrap(ROOT_KEY, entropy)[1:]
@@ -141,7 +143,7 @@ def test_another_root_key_does_not_unwrap(keyring: Keyring, entropy: SeededEntro
         Keyring.unwrap(SecretBytes(bytes(32)), blob)
 
 
-def test_no_changed_or_missing_byte_of_a_wrapped_keyring_goes_unnoticed(
+def test_modified_or_truncated_wrapped_keyring_is_rejected(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     blob = keyring.wrap(ROOT_KEY, entropy)
@@ -152,7 +154,7 @@ def test_no_changed_or_missing_byte_of_a_wrapped_keyring_goes_unnoticed(
 
 
 @pytest.mark.parametrize("content", [b"", b"\xc1", b"\x80", b"\x83\xa1a\x01\xa1b\x02\xa1c\x03"])
-def test_authentic_bytes_that_are_no_keyring_do_not_unwrap(
+def test_unwrap_rejects_valid_ciphertext_that_holds_no_keyring(
     content: bytes, entropy: SeededEntropy
 ) -> None:
     blob = b"\x01" + aead.seal_salted(
@@ -166,7 +168,7 @@ def test_authentic_bytes_that_are_no_keyring_do_not_unwrap(
         Keyring.unwrap(ROOT_KEY, blob)
 
 
-def test_what_is_encoded_on_the_way_does_not_show_itself() -> None:
+def test_repr_of_keyring_content_hides_the_keys() -> None:
     content = keyring_module._Content(index_key=b"in clear", epochs={1: b"in clear"}, current=1)
     assert "in clear" not in repr(content)
 
@@ -177,14 +179,14 @@ def test_a_wrapped_keyring_holds_no_key_in_clear(keyring: Keyring, entropy: Seed
     assert keyring.epoch_key(1).reveal() not in blob
 
 
-def test_a_root_key_of_another_size_is_our_own_bug(
+def test_root_key_of_wrong_size_raises_invariant_violation(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     with pytest.raises(InvariantViolation):
         keyring.wrap(SecretBytes(b""), entropy)
 
 
-def test_a_keyring_does_not_show_itself_and_cannot_be_changed(keyring: Keyring) -> None:
+def test_keyring_is_immutable_and_its_repr_is_redacted(keyring: Keyring) -> None:
     assert repr(keyring) == str(keyring) == "Keyring(<redacted>)"
     with pytest.raises(TypeError):
         keyring.epochs[2] = ROOT_KEY  # type: ignore[index]  # that it cannot is the claim
@@ -201,7 +203,9 @@ def test_a_keyring_does_not_show_itself_and_cannot_be_changed(keyring: Keyring) 
         ({MAX_EPOCH + 1: 32}, MAX_EPOCH + 1),
     ],
 )
-def test_an_impossible_keyring_is_our_own_bug(epochs: dict[int, int], current: int) -> None:
+def test_keyring_with_invalid_epochs_raises_invariant_violation(
+    epochs: dict[int, int], current: int
+) -> None:
     keys = {epoch: SecretBytes(bytes(size)) for epoch, size in epochs.items()}
     with pytest.raises(InvariantViolation):
         Keyring(ROOT_KEY, keys, current)
@@ -212,7 +216,9 @@ def test_released_formats_keep_their_numbers() -> None:
 
 
 @pytest.mark.parametrize("store_format", [FIRST_FORMAT - 1, NEWEST_FORMAT + 1])
-def test_a_keyring_of_an_unknown_format_is_our_own_bug(keyring: Keyring, store_format: int) -> None:
+def test_keyring_of_unknown_format_raises_invariant_violation(
+    keyring: Keyring, store_format: int
+) -> None:
     with pytest.raises(InvariantViolation):
         replace(keyring, format=store_format)
 
@@ -225,11 +231,11 @@ def test_epochs_count_from_1_and_take_32_bits(keyring: Keyring, entropy: SeededE
         last.with_new_epoch(entropy)
 
 
-def test_a_sequence_takes_64_bits(keyring: Keyring) -> None:
+def test_stream_key_accepts_the_largest_64_bit_sequence(keyring: Keyring) -> None:
     assert keyring.stream_key("audit", 2**64 - 1).endswith(8 * b"\xff")
 
 
-def test_a_keyring_with_another_index_key_remembers_no_name(keyring: Keyring) -> None:
+def test_keyring_copy_with_another_index_key_reuses_no_cached_prefix(keyring: Keyring) -> None:
     twin = replace(keyring)
     assert keyring.kind_prefix("secret") != replace(keyring, index_key=ROOT_KEY).kind_prefix(
         "secret"

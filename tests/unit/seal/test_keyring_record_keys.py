@@ -34,7 +34,9 @@ def keyring(entropy: SeededEntropy) -> Keyring:
     return new_keyring(entropy)
 
 
-def seal(keyring: Keyring, entropy: SeededEntropy, kind: str = "node", name: str = "n") -> bytes:
+def seal_sample(
+    keyring: Keyring, entropy: SeededEntropy, kind: str = "node", name: str = "n"
+) -> bytes:
     return seal_record(
         keyring,
         kind=kind,
@@ -45,33 +47,35 @@ def seal(keyring: Keyring, entropy: SeededEntropy, kind: str = "node", name: str
     )
 
 
-def opens(keyring: Keyring, sealed: bytes, kind: str = "node", name: str = "n") -> bytes:
+def open_sample(keyring: Keyring, sealed: bytes, kind: str = "node", name: str = "n") -> bytes:
     engine_key = keyring.engine_key(kind, name)
     return open_record(keyring, kind=kind, engine_key=engine_key, sealed=sealed).plaintext
 
 
-def test_no_nonce_comes_twice_under_a_key_however_bad_the_randomness() -> None:
+def test_nonces_do_not_repeat_even_with_a_broken_random_source() -> None:
     sealer, entropy = aead.Sealer(KEY, b"kind", ConstantEntropy()), ConstantEntropy()
     sealed = [sealer.seal(b"same", b"", entropy) for _ in range(aead.SEALS_PER_SALT)]
-    heads = {one[: aead.SALT_SIZE + aead.NONCE_SIZE] for one in sealed}
+    heads = {ciphertext[: aead.SALT_SIZE + aead.NONCE_SIZE] for ciphertext in sealed}
     assert len(heads) == aead.SEALS_PER_SALT
     assert sealer.spent
     with pytest.raises(InvariantViolation):
         sealer.seal(b"same", b"", entropy)
 
 
-def test_a_nonce_is_random_as_well(entropy: SeededEntropy) -> None:
-    """A cloned machine continues with the same salt and counter."""
+def test_nonce_has_a_random_part(entropy: SeededEntropy) -> None:
+    """A counter alone would repeat on a cloned machine, which has the same salt and count."""
     sealer = aead.Sealer(KEY, b"kind", entropy)
     counts = {sealer.seal(b"", b"", entropy)[36:44] for _ in range(100)}
     assert len(counts) == 100
 
 
-def test_a_salt_serves_its_share_of_one_kind(keyring: Keyring, entropy: SeededEntropy) -> None:
-    salts = [seal(keyring, entropy)[SALT] for _ in range(aead.SEALS_PER_SALT + 1)]
+def test_salt_is_used_for_a_limited_number_of_records_of_one_kind(
+    keyring: Keyring, entropy: SeededEntropy
+) -> None:
+    salts = [seal_sample(keyring, entropy)[SALT] for _ in range(aead.SEALS_PER_SALT + 1)]
     assert len(set(salts[:-1])) == 1
     assert salts[-1] != salts[0]
-    assert seal(keyring, entropy, "name")[SALT] not in salts
+    assert seal_sample(keyring, entropy, "name")[SALT] not in salts
 
 
 def test_managers_and_epochs_have_salts_of_their_own(
@@ -81,57 +85,60 @@ def test_managers_and_epochs_have_salts_of_their_own(
     other = Keyring.unwrap(root_key, keyring.wrap(root_key, entropy))
     later = keyring.with_new_epoch(entropy)
     assert other == keyring
-    assert len({seal(one, entropy)[SALT] for one in (keyring, other, later)}) == 3
-    assert opens(other, seal(keyring, entropy)) == b"n"
+    assert len({seal_sample(ring, entropy)[SALT] for ring in (keyring, other, later)}) == 3
+    assert open_sample(other, seal_sample(keyring, entropy)) == b"n"
 
 
-def test_a_key_that_is_remembered_opens_nothing_else(
+def test_cached_key_does_not_open_moved_or_modified_records(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
-    one, two = seal(keyring, entropy, name="one"), seal(keyring, entropy, name="two")
-    assert one[SALT] == two[SALT]
-    assert opens(keyring, one, name="one") == b"one"
-    assert opens(keyring, two, name="two") == b"two"
+    first, second = (
+        seal_sample(keyring, entropy, name="one"),
+        seal_sample(keyring, entropy, name="two"),
+    )
+    assert first[SALT] == second[SALT]
+    assert open_sample(keyring, first, name="one") == b"one"
+    assert open_sample(keyring, second, name="two") == b"two"
     with pytest.raises(OpenFailed):
-        opens(keyring, one, name="two")
+        open_sample(keyring, first, name="two")
     with pytest.raises(OpenFailed):
-        opens(keyring, one, kind="name", name="one")
-    for place in range(len(one)):
-        changed = bytearray(one)
+        open_sample(keyring, first, kind="name", name="one")
+    for place in range(len(first)):
+        changed = bytearray(first)
         changed[place] ^= 1
         with pytest.raises(OpenFailed):
-            opens(keyring, bytes(changed), name="one")
+            open_sample(keyring, bytes(changed), name="one")
     with pytest.raises(OpenFailed):
-        opens(keyring, one[: NONCE.stop], name="one")
+        open_sample(keyring, first[: NONCE.stop], name="one")
 
 
-def test_nothing_of_a_destroyed_epoch_is_remembered(
+def test_key_cache_does_not_open_records_of_a_destroyed_epoch(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
-    sealed = seal(keyring, entropy)
+    sealed = seal_sample(keyring, entropy)
     both = keyring.with_new_epoch(entropy)
-    assert opens(both, sealed) == b"n"
+    assert open_sample(both, sealed) == b"n"
     with pytest.raises(OpenFailed):
-        opens(both.without_epoch(1), sealed)
+        open_sample(both.without_epoch(1), sealed)
 
 
-def test_keys_are_remembered_up_to_a_number_and_only_those_that_open(
+def test_key_cache_is_bounded_and_ignores_failed_decryptions(
     keyring: Keyring, entropy: SeededEntropy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(record_keys, "MAX_OPENERS", 4)
     kinds = [f"kind-{number}" for number in range(10)]
-    sealed = [seal(keyring, entropy, kind) for kind in kinds]
-    for one in sealed:
+    sealed = [seal_sample(keyring, entropy, kind) for kind in kinds]
+    for ciphertext in sealed:
         with pytest.raises(OpenFailed):
-            opens(keyring, one, "other")
+            open_sample(keyring, ciphertext, "other")
     assert keyring.record_keys._openers == {}
     for _ in range(2):
-        for kind, one in zip(kinds, sealed, strict=True):
-            assert opens(keyring, one, kind) == b"n"
+        for kind, ciphertext in zip(kinds, sealed, strict=True):
+            assert open_sample(keyring, ciphertext, kind) == b"n"
             assert len(keyring.record_keys._openers) <= 4
 
 
-def test_a_record_with_a_salt_of_its_own_opens_and_is_not_remembered(
+def test_record_with_a_random_nonce_opens_without_caching_its_key(
     keyring: Keyring, entropy: SeededEntropy
 ) -> None:
     """Release 0.1.0 used random nonces; one in four million looks like a counter."""

@@ -49,12 +49,12 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "seal"
 
 
-def with_right_digest(file: bytes) -> bytes:
+def fix_digest(file: bytes) -> bytes:
     content = file[:-DIGEST_SIZE]
     return content + hashlib.sha256(content).digest()
 
 
-def flipped(file: bytes, position: int) -> bytes:
+def flip_bit(file: bytes, position: int) -> bytes:
     return file[:position] + bytes([file[position] ^ 1]) + file[position + 1 :]
 
 
@@ -68,14 +68,14 @@ def test_the_text_of_a_key_parses_to_the_key(unlock_key: UnlockKey) -> None:
     assert UnlockKey.parse(SecretBytes(text)) == unlock_key
 
 
-def test_case_white_space_and_grouping_do_not_matter(unlock_key: UnlockKey) -> None:
+def test_unlock_key_parsing_ignores_case_whitespace_and_grouping(unlock_key: UnlockKey) -> None:
     text = unlock_key.text().reveal()
     ungrouped = b"SRUNLK-1-" + text.removeprefix(b"SRUNLK-1-").replace(b"-", b"")
     for variant in (text.lower(), b"  " + text + b"\r\n", ungrouped):
         assert UnlockKey.parse(SecretBytes(variant)) == unlock_key
 
 
-def test_every_wrong_letter_is_told_as_a_typing_error(unlock_key: UnlockKey) -> None:
+def test_wrong_or_missing_letter_in_unlock_key_is_reported_as_a_typo(unlock_key: UnlockKey) -> None:
     text = unlock_key.text().reveal()
     start = len(b"SRUNLK-1-")
     for at in range(start, len(text)):
@@ -87,42 +87,42 @@ def test_every_wrong_letter_is_told_as_a_typing_error(unlock_key: UnlockKey) -> 
                 UnlockKey.parse(SecretBytes(typo))
 
 
-def test_two_swapped_letters_are_told_as_a_typing_error(unlock_key: UnlockKey) -> None:
+def test_swapped_letters_in_unlock_key_are_reported_as_a_typo(unlock_key: UnlockKey) -> None:
     text = unlock_key.text().reveal()
     for at in range(len(b"SRUNLK-1-"), len(text) - 1):
-        one, two = text[at : at + 1], text[at + 1 : at + 2]
-        if one == two or b"-" in (one, two):
+        first, second = text[at : at + 1], text[at + 1 : at + 2]
+        if first == second or b"-" in (first, second):
             continue
         with pytest.raises(InvalidRequest, match="typing error"):
-            UnlockKey.parse(SecretBytes(text[:at] + two + one + text[at + 2 :]))
+            UnlockKey.parse(SecretBytes(text[:at] + second + first + text[at + 2 :]))
 
 
 @pytest.mark.parametrize(
     "text", [b"", b"SRTKN-1-abc", b"SRUNLK-2-AAAA", b"\xff\xfe", b"SRUNLK1AAAA"]
 )
-def test_what_is_no_unlock_key_is_told_so(text: bytes) -> None:
+def test_text_with_a_wrong_prefix_is_reported_as_not_an_unlock_key(text: bytes) -> None:
     with pytest.raises(InvalidRequest, match="not an unlock key"):
         UnlockKey.parse(SecretBytes(text))
 
 
 @pytest.mark.parametrize("rest", [b"", b"-", b"A", b"0189", b"\xff" * 56, b"A" * 64, b"=" * 56])
-def test_a_key_of_another_length_or_alphabet_is_told_as_a_typing_error(rest: bytes) -> None:
+def test_unlock_key_of_wrong_length_or_alphabet_is_reported_as_a_typo(rest: bytes) -> None:
     with pytest.raises(InvalidRequest, match="typing error"):
         UnlockKey.parse(SecretBytes(b"SRUNLK-1-" + rest))
 
 
-def test_a_refused_text_is_not_repeated(unlock_key: UnlockKey) -> None:
+def test_parse_error_does_not_echo_the_unlock_key(unlock_key: UnlockKey) -> None:
     text = unlock_key.text().reveal()[:-1]
     with pytest.raises(InvalidRequest) as caught:
         UnlockKey.parse(SecretBytes(text))
     assert text.decode()[9:] not in caught.value.message
 
 
-def test_a_key_does_not_show_itself(unlock_key: UnlockKey) -> None:
+def test_unlock_key_repr_is_redacted(unlock_key: UnlockKey) -> None:
     assert repr(unlock_key) == "UnlockKey(key=SecretBytes(<redacted>))"
 
 
-def test_a_key_of_another_size_is_our_own_bug() -> None:
+def test_unlock_key_of_wrong_size_raises_invariant_violation() -> None:
     with pytest.raises(InvariantViolation):
         UnlockKey(SecretBytes(b"short"))
 
@@ -137,7 +137,7 @@ def test_the_verifier_matches_its_key_alone(unlock_key: UnlockKey, entropy: Seed
 # --- the file ---------------------------------------------------------------------------------
 
 
-def test_a_seal_file_opens_to_what_went_in(
+def test_seal_file_round_trips_and_has_mode_0600(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -161,7 +161,7 @@ def test_a_seal_file_holds_nothing_in_clear(
 
 
 @pytest.mark.control("T-24", without="cluster/seal/unlock.py::open_seal_file")
-def test_seal_file_is_an_open_book_without_the_unlock_key_in_it(
+def test_any_key_opens_the_seal_file_if_derivation_ignores_the_unlock_key(
     path: Path,
     unlock_key: UnlockKey,
     entropy: SeededEntropy,
@@ -190,7 +190,7 @@ def test_a_seal_file_is_never_created_over_another(
     assert open_seal_file(path, unlock_key)[0] == CONTENTS
 
 
-def test_rewriting_needs_no_unlock_key_and_keeps_it(
+def test_rewritten_seal_file_opens_with_the_same_unlock_key(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -203,7 +203,7 @@ def test_rewriting_needs_no_unlock_key_and_keeps_it(
     assert after[SLOT.stop :] != before[SLOT.stop :]
 
 
-def test_a_key_that_was_opened_rewrites_as_the_created_one_does(
+def test_seal_key_from_opening_the_file_can_rewrite_it(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -225,77 +225,79 @@ def test_first_advice_after_a_wrong_key_needs_no_unlocked_manager(
 
 
 @pytest.mark.threat("T-24")
-def test_a_wrong_key_is_told_from_a_damaged_file(
+def test_wrong_unlock_key_and_damaged_file_give_different_errors(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     other = UnlockKey.generate(entropy)
     with pytest.raises(PermissionDenied, match="does not open"):
         open_seal_file(path, other)
-    path.write_bytes(flipped(path.read_bytes(), 200))
+    path.write_bytes(flip_bit(path.read_bytes(), 200))
     for key in (other, unlock_key):
         with pytest.raises(IntegrityError, match="damaged"):
             open_seal_file(path, key)
 
 
-def test_no_changed_byte_goes_unnoticed(
+def test_seal_file_with_any_modified_byte_is_rejected(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     file = path.read_bytes()
     for position in range(len(file)):
-        path.write_bytes(flipped(file, position))
+        path.write_bytes(flip_bit(file, position))
         with pytest.raises(IntegrityError):
             open_seal_file(path, unlock_key)
 
 
-def test_no_byte_changed_under_a_forged_digest_goes_unnoticed(
+def test_modified_seal_file_is_rejected_despite_a_matching_digest(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     file = path.read_bytes()
     for position in range(len(file) - DIGEST_SIZE):
-        path.write_bytes(with_right_digest(flipped(file, position)))
+        path.write_bytes(fix_digest(flip_bit(file, position)))
         in_slot = SLOT.start <= position < SLOT.stop
         with pytest.raises(PermissionDenied if in_slot else IntegrityError):
             open_seal_file(path, unlock_key)
 
 
-def test_a_cut_file_is_damaged(path: Path, unlock_key: UnlockKey, entropy: SeededEntropy) -> None:
+def test_truncated_seal_file_is_rejected(
+    path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
+) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     file = path.read_bytes()
     for size in [*range(0, len(file), 7), len(file) - 1]:
         path.write_bytes(file[:size])
         with pytest.raises(IntegrityError):
             open_seal_file(path, unlock_key)
-        path.write_bytes(with_right_digest(file[:size]))
+        path.write_bytes(fix_digest(file[:size]))
         with pytest.raises(IntegrityError):
             open_seal_file(path, unlock_key)
 
 
-def test_the_body_of_another_file_does_not_open_under_this_slot(
+def test_seal_file_spliced_from_two_files_is_rejected(
     tmp_path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
-    one, two = tmp_path / "one", tmp_path / "two"
-    create_seal_file(one, unlock_key, CONTENTS, entropy)
-    create_seal_file(two, unlock_key, CONTENTS, entropy)
-    mixed = one.read_bytes()[: SLOT.stop] + two.read_bytes()[SLOT.stop :]
-    one.write_bytes(with_right_digest(mixed))
+    first, second = tmp_path / "one", tmp_path / "two"
+    create_seal_file(first, unlock_key, CONTENTS, entropy)
+    create_seal_file(second, unlock_key, CONTENTS, entropy)
+    mixed = first.read_bytes()[: SLOT.stop] + second.read_bytes()[SLOT.stop :]
+    first.write_bytes(fix_digest(mixed))
     with pytest.raises(IntegrityError):
-        open_seal_file(one, unlock_key)
+        open_seal_file(first, unlock_key)
 
 
-def test_a_later_format_is_refused_with_what_to_do(
+def test_error_for_a_newer_seal_file_format_says_which_version_to_run(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     create_seal_file(path, unlock_key, CONTENTS, entropy)
     file = path.read_bytes()
-    path.write_bytes(with_right_digest(file[:6] + (3).to_bytes(2) + file[8:]))
+    path.write_bytes(fix_digest(file[:6] + (3).to_bytes(2) + file[8:]))
     with pytest.raises(IntegrityError, match="run the version that wrote it"):
         open_seal_file(path, unlock_key)
 
 
-def test_a_missing_or_huge_file_is_told(path: Path, unlock_key: UnlockKey) -> None:
+def test_missing_or_oversized_seal_file_raises_an_error(path: Path, unlock_key: UnlockKey) -> None:
     with pytest.raises(NotFound):
         open_seal_file(path, unlock_key)
     path.write_bytes(bytes(unlock.SIZE_LIMIT + 1))
@@ -303,7 +305,7 @@ def test_a_missing_or_huge_file_is_told(path: Path, unlock_key: UnlockKey) -> No
         open_seal_file(path, unlock_key)
 
 
-def test_contents_that_could_not_be_read_again_are_not_written(
+def test_oversized_contents_do_not_overwrite_the_seal_file(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -313,7 +315,7 @@ def test_contents_that_could_not_be_read_again_are_not_written(
     assert open_seal_file(path, unlock_key)[0] == CONTENTS
 
 
-def test_contents_and_seal_key_do_not_show_themselves(
+def test_reprs_of_seal_file_contents_and_seal_key_hide_the_keys(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -323,7 +325,7 @@ def test_contents_and_seal_key_do_not_show_themselves(
     assert repr(seal_key.key.reveal())[2:-1] not in shown
 
 
-def test_exactly_what_can_be_read_again_is_written(
+def test_seal_file_size_limit_is_the_same_for_reading_and_writing(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -338,11 +340,11 @@ def test_exactly_what_can_be_read_again_is_written(
 
 
 @pytest.mark.parametrize("file", [bytes(1_000), b"SRSEAL\0\1".ljust(191, b"\0")], ids=len)
-def test_a_file_without_the_magic_or_a_body_is_damaged_although_its_digest_fits(
+def test_seal_file_without_magic_or_body_is_reported_as_damaged(
     path: Path, unlock_key: UnlockKey, file: bytes
 ) -> None:
-    """Neither another key nor another version would help."""
-    path.write_bytes(with_right_digest(file))
+    """The error must not suggest another unlock key or release, because neither would help."""
+    path.write_bytes(fix_digest(file))
     with pytest.raises(IntegrityError, match="damaged"):
         open_seal_file(path, unlock_key)
 
@@ -351,7 +353,7 @@ def test_a_file_without_the_magic_or_a_body_is_damaged_although_its_digest_fits(
 
 
 @pytest.mark.parametrize("count", [1, 32])
-def test_a_file_for_several_keys_opens_with_these_alone(
+def test_seal_file_rewritten_for_new_unlock_keys_opens_only_with_them(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, count: int
 ) -> None:
     first = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -368,7 +370,7 @@ def test_a_file_for_several_keys_opens_with_these_alone(
 
 
 @pytest.mark.parametrize("count", [0, 33])
-def test_a_file_for_no_key_or_too_many_is_our_own_bug(
+def test_zero_or_too_many_unlock_keys_raise_invariant_violation(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy, count: int
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -376,24 +378,26 @@ def test_a_file_for_no_key_or_too_many_is_our_own_bug(
         seal_key.for_keys(count * [unlock_key.half], entropy)
 
 
-def test_a_file_with_more_slots_than_bytes_is_damaged_whatever_the_key(
+def test_truncated_multi_key_file_is_reported_as_damaged_for_a_wrong_key(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
     start = seal_key.for_keys([unlock_key.half], entropy).start
-    path.write_bytes(with_right_digest(start + bytes(aead.SALTED_OVERHEAD - 1 + DIGEST_SIZE)))
+    path.write_bytes(fix_digest(start + bytes(aead.SALTED_OVERHEAD - 1 + DIGEST_SIZE)))
     with pytest.raises(IntegrityError):
         open_seal_file(path, UnlockKey.generate(entropy))
 
 
 @pytest.mark.parametrize("wrong", [{"verifier": SecretBytes(bytes(31))}, {"public_key": bytes(32)}])
-def test_a_half_to_which_nothing_can_be_sealed_is_refused(unlock_key: UnlockKey, wrong) -> None:
+def test_unlock_key_with_invalid_verifier_or_public_key_is_refused(
+    unlock_key: UnlockKey, wrong
+) -> None:
     unlock_key.half.check()
     with pytest.raises(InvalidRequest):
         replace(unlock_key.half, **wrong).check()
 
 
-def test_neither_the_verifier_nor_the_slots_show_themselves(
+def test_seal_key_repr_hides_the_verifier_and_key_slots(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key = create_seal_file(path, unlock_key, CONTENTS, entropy)
@@ -401,7 +405,7 @@ def test_neither_the_verifier_nor_the_slots_show_themselves(
     assert repr(seal_key.start) not in repr(seal_key)
 
 
-def test_a_secret_beside_the_file_opens_with_its_one_key_and_for_its_purpose(
+def test_seal_beside_needs_a_single_unlock_key_and_binds_associated_data(
     path: Path, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     seal_key, secret = create_seal_file(path, unlock_key, CONTENTS, entropy), SecretBytes(b"s")

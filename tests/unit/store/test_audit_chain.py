@@ -1,4 +1,4 @@
-"""Audit chains: creating, verifying and reading links."""
+"""Tests creating, verifying and reading the hash-chained records of the audit log."""
 
 from dataclasses import replace
 from hashlib import sha256
@@ -20,29 +20,29 @@ from tests.harness.components.stores import StoreLab, node
 START = ChainHead(ManagerId("m1"), "b1", 0)
 
 
-def entry(resource: str, *writes: tuple[bytes, int]) -> AuditEntry:
+def build_entry(resource: str, *writes: tuple[bytes, int]) -> AuditEntry:
     return AuditEntry(
         at=0.0, caller="c", action="a", resource=resource, allowed=True, writes=writes
     )
 
 
-def chain(length: int) -> list[AuditRecord]:
+def build_chain(length: int) -> list[AuditRecord]:
     head, records = START, []
     for number in range(length):
-        record = head.build_next_record((entry(str(number)),), ())
+        record = head.build_next_record((build_entry(str(number)),), ())
         records.append(record)
         head = head.after(record)
     return records
 
 
 def test_a_whole_chain_verifies() -> None:
-    records = chain(5)
+    records = build_chain(5)
     verify_chain(records)
     assert records[1].previous == sha256(encode(records[0])).digest()
 
 
-def test_a_chain_verifies_behind_a_checkpoint_only() -> None:
-    records = chain(5)
+def test_trimmed_chain_verifies_only_with_the_right_checkpoint() -> None:
+    records = build_chain(5)
     head = START.after(records[0]).after(records[1])
     verify_chain(records[2:], checkpoint=head)
     with pytest.raises(AuditChainBroken):
@@ -56,23 +56,26 @@ def test_a_chain_verifies_behind_a_checkpoint_only() -> None:
     [[0, 1, 3, 4], [0, 1, 3, 2, 4], [0, 1, 2, 2, 3, 4], [1, 2, 3, 4]],
     ids=["gap", "order", "twice", "start"],
 )
-def test_a_chain_whose_links_moved_does_not_verify(places: list[int]) -> None:
-    records = chain(5)
+def test_chain_with_missing_reordered_or_repeated_records_does_not_verify(
+    places: list[int],
+) -> None:
+    records = build_chain(5)
     with pytest.raises(AuditChainBroken):
         verify_chain([records[place] for place in places])
 
 
 @pytest.mark.parametrize(
-    "changed", [{"entries": (entry("forged"),)}, {"lane": 1}, {"boot": "b2"}, {"previous": b""}]
+    "changed",
+    [{"entries": (build_entry("forged"),)}, {"lane": 1}, {"boot": "b2"}, {"previous": b""}],
 )
-def test_a_chain_with_a_changed_link_does_not_verify(changed: dict[str, object]) -> None:
-    records = chain(5)
+def test_chain_with_a_modified_record_does_not_verify(changed: dict[str, object]) -> None:
+    records = build_chain(5)
     records[2] = msgspec.structs.replace(records[2], **changed)
     with pytest.raises(AuditChainBroken):
         verify_chain(records)
 
 
-def test_links_of_an_older_format_keep_their_digest() -> None:
+def test_audit_records_of_an_older_format_keep_their_encoding() -> None:
     # A field added later has a default, which is left out: an old link encodes as it did when it
     # was written.
     old = {"manager_id": "m1", "boot": "b1", "lane": 0, "sequence": 1, "previous": bytes(32)}
@@ -80,48 +83,54 @@ def test_links_of_an_older_format_keep_their_digest() -> None:
     assert encode(msgspec.msgpack.decode(plaintext, type=AuditRecord)) == plaintext
 
 
-def test_a_link_tells_all_that_was_written() -> None:
-    one = START.build_next_record((entry("x", (b"a", 1), (b"b", 2)),), ((b"c", 4),))
-    assert sorted(writes_of(one)) == [(b"a", 1), (b"b", 2), (b"c", 4)]
+def test_audit_record_lists_all_written_keys_and_generations() -> None:
+    record = START.build_next_record((build_entry("x", (b"a", 1), (b"b", 2)),), ((b"c", 4),))
+    assert sorted(writes_of(record)) == [(b"a", 1), (b"b", 2), (b"c", 4)]
 
 
-async def links(lab: StoreLab, store: SealedStore, stream: str) -> list[AuditRecord]:
+async def read_audit_records(lab: StoreLab, store: SealedStore, stream: str) -> list[AuditRecord]:
     return [link async for link in read_chain(lab.engine, store.keyring, stream)]
 
 
-async def filled(store: SealedStore, count: int) -> str:
-    """Commit writes one by one; return a stream with several of them."""
+async def commit_audited_writes(store: SealedStore, count: int) -> str:
+    """Commit `count` audited writes, and return the id of an audit stream that has several."""
     for number in range(count):
-        await store.commit(Write((Create(node(f"n{number}")),), audit=(entry(f"n{number}"),)))
+        await store.commit(Write((Create(node(f"n{number}")),), audit=(build_entry(f"n{number}"),)))
     await store.barrier()
     return next(iter(store.view.audit_streams))
 
 
-async def test_a_stream_reads_back_in_pages(lab: StoreLab, store: SealedStore) -> None:
-    await filled(store, 30)
+async def test_all_committed_audit_records_are_read_back_and_verify(
+    lab: StoreLab, store: SealedStore
+) -> None:
+    await commit_audited_writes(store, 30)
     records = []
     for stream in store.view.audit_streams:
-        chain_records = await links(lab, store, stream)
+        chain_records = await read_audit_records(lab, store, stream)
         verify_chain(chain_records)
         records += chain_records
     assert len(records) == 30
 
 
-async def test_a_link_cut_out_of_the_engine_is_missed(lab: StoreLab, store: SealedStore) -> None:
-    stream = await filled(store, 30)
-    assert len(await links(lab, store, stream)) > 3
+async def test_audit_record_deleted_from_the_engine_breaks_the_chain(
+    lab: StoreLab, store: SealedStore
+) -> None:
+    stream = await commit_audited_writes(store, 30)
+    assert len(await read_audit_records(lab, store, stream)) > 3
     await lab.write_raw(Delete(store.keyring.stream_key(stream, 2)))
     with pytest.raises(AuditChainBroken):
-        verify_chain(await links(lab, store, stream))
+        verify_chain(await read_audit_records(lab, store, stream))
 
 
-async def test_a_link_moved_or_damaged_does_not_open(lab: StoreLab, store: SealedStore) -> None:
-    stream = await filled(store, 30)
+async def test_moved_or_damaged_audit_record_cannot_be_read(
+    lab: StoreLab, store: SealedStore
+) -> None:
+    stream = await commit_audited_writes(store, 30)
     second, third = (store.keyring.stream_key(stream, number) for number in (2, 3))
     sealed = (await lab.entry(third)).value
     await lab.put_raw(second, sealed)
     with pytest.raises(AuditChainBroken):
-        await links(lab, store, stream)
+        await read_audit_records(lab, store, stream)
     await lab.put_raw(second, bytes([*sealed[:-1], sealed[-1] ^ 1]))
     with pytest.raises(AuditChainBroken):
-        await links(lab, store, stream)
+        await read_audit_records(lab, store, stream)

@@ -15,7 +15,7 @@ ENTROPY = SeededEntropy(1)
 KEYRING = new_keyring(ENTROPY)
 
 
-def pending(
+def build_pending(
     *,
     puts: tuple[bytes, ...] = (),
     deletes: tuple[bytes, ...] = (),
@@ -37,7 +37,7 @@ def pending(
     )
 
 
-def taken(*writes: Pending) -> list[list[int]]:
+def split_into_batches(*writes: Pending) -> list[list[int]]:
     """Return the batches of a queue, as indexes of its writes."""
     queue, batches = deque(writes), []
     while batch := take_batch(queue):
@@ -46,61 +46,71 @@ def taken(*writes: Pending) -> list[list[int]]:
 
 
 async def test_writes_of_different_keys_merge() -> None:
-    assert taken(*(pending(puts=(b"%d" % n,)) for n in range(5))) == [[0, 1, 2, 3, 4]]
+    assert split_into_batches(*(build_pending(puts=(b"%d" % n,)) for n in range(5))) == [
+        [0, 1, 2, 3, 4]
+    ]
 
 
-async def test_a_batch_has_a_largest_count() -> None:
-    batches = taken(*(pending(puts=(b"%d" % n,)) for n in range(MAX_WRITES + 1)))
+async def test_number_of_writes_per_batch_is_limited() -> None:
+    batches = split_into_batches(*(build_pending(puts=(b"%d" % n,)) for n in range(MAX_WRITES + 1)))
     assert [len(batch) for batch in batches] == [MAX_WRITES, 1]
 
 
-async def test_a_batch_ends_before_a_key_that_it_writes_is_touched_again() -> None:
-    writer = pending(puts=(b"a",))
+async def test_write_that_touches_an_already_written_key_starts_a_new_batch() -> None:
+    writer = build_pending(puts=(b"a",))
     for second in (
-        pending(puts=(b"a",)),
-        pending(deletes=(b"a",)),
-        pending(compares=(Unchanged(b"a", 1),)),
+        build_pending(puts=(b"a",)),
+        build_pending(deletes=(b"a",)),
+        build_pending(compares=(Unchanged(b"a", 1),)),
     ):
-        assert taken(writer, second, pending(puts=(b"b",))) == [[0], [1, 2]]
-    assert taken(pending(deletes=(b"a",)), pending(compares=(Absent(b"a"),))) == [[0], [1]]
+        assert split_into_batches(writer, second, build_pending(puts=(b"b",))) == [[0], [1, 2]]
+    assert split_into_batches(
+        build_pending(deletes=(b"a",)), build_pending(compares=(Absent(b"a"),))
+    ) == [[0], [1]]
 
 
-async def test_a_compare_may_go_before_a_write_of_its_key() -> None:
-    reader = pending(puts=(b"b",), compares=(Unchanged(b"a", 1),))
-    assert taken(reader, pending(puts=(b"a",), compares=(Unchanged(b"a", 1),))) == [[0, 1]]
+async def test_compare_shares_a_batch_with_a_later_write_of_its_key() -> None:
+    reader = build_pending(puts=(b"b",), compares=(Unchanged(b"a", 1),))
+    assert split_into_batches(
+        reader, build_pending(puts=(b"a",), compares=(Unchanged(b"a", 1),))
+    ) == [[0, 1]]
 
 
-async def test_operations_and_compares_are_counted() -> None:
+async def test_operations_and_compares_per_batch_are_limited() -> None:
     many = tuple(b"a%d" % n for n in range(100))
-    assert taken(pending(puts=many), pending(puts=tuple(b"b" + key for key in many))) == [[0], [1]]
+    assert split_into_batches(
+        build_pending(puts=many), build_pending(puts=tuple(b"b" + key for key in many))
+    ) == [[0], [1]]
     compares = tuple(Absent(key) for key in many)
-    assert taken(pending(compares=compares), pending(compares=compares)) == [[0], [1]]
+    assert split_into_batches(
+        build_pending(compares=compares), build_pending(compares=compares)
+    ) == [[0], [1]]
 
 
-async def test_a_large_write_goes_alone() -> None:
-    small, large = pending(puts=(b"s",)), pending(puts=(b"l",), size=400_000)
-    assert taken(small, large, pending(puts=(b"t",))) == [[0], [1], [2]]
+async def test_large_write_gets_its_own_batch() -> None:
+    small, large = build_pending(puts=(b"s",)), build_pending(puts=(b"l",), size=400_000)
+    assert split_into_batches(small, large, build_pending(puts=(b"t",))) == [[0], [1], [2]]
 
 
-async def test_a_write_whose_caller_left_is_dropped() -> None:
-    left = pending(puts=(b"a",))
+async def test_cancelled_write_is_dropped_from_the_queue() -> None:
+    left = build_pending(puts=(b"a",))
     left.done.cancel()
-    queue = deque([left, pending(puts=(b"b",))])
+    queue = deque([left, build_pending(puts=(b"b",))])
     assert len(take_batch(queue)) == 1
     assert not queue
 
 
-async def test_a_merged_again_write_keeps_its_seal_until_the_keyring_changes() -> None:
-    write = pending(puts=(b"a",))
+async def test_retried_write_reuses_its_ciphertext_until_the_keyring_changes() -> None:
+    write = build_pending(puts=(b"a",))
     first = write.seal_operations(KEYRING, ENTROPY)
     assert write.seal_operations(KEYRING, ENTROPY) == first
     newer = KEYRING.with_new_epoch(ENTROPY)
     assert write.seal_operations(newer, ENTROPY) != first
 
 
-async def test_a_violation_is_told_by_what_was_met() -> None:
+async def test_failed_compare_determines_the_type_of_conflict_error() -> None:
     create, require, guard = Absent(b"c"), Unchanged(b"r", 4), Unchanged(b"g", 2)
-    write = pending(
+    write = build_pending(
         compares=(create, require), guards=(guard,), creates=frozenset({b"c"}), puts=(b"c",)
     )
     held: dict[Compare, Entry | None] = {
@@ -121,8 +131,8 @@ async def test_a_violation_is_told_by_what_was_met() -> None:
     assert type(write.find_conflict({**held, guard: None})) is Conflict
 
 
-async def test_a_caller_who_left_is_not_answered() -> None:
-    write = pending()
+async def test_completing_a_cancelled_write_has_no_effect() -> None:
+    write = build_pending()
     write.done.cancel()
     write.succeed(1)
     write.fail(OutcomeUnknown())
@@ -133,9 +143,9 @@ async def test_a_caller_who_left_is_not_answered() -> None:
     ("puts", "size", "fits"),
     [(1, 10, True), (124, 10, True), (125, 10, False), (3, 480_000, False)],
 )
-async def test_what_an_engine_cannot_commit_is_known_before(
+async def test_write_too_large_for_the_engine_is_detected_before_sending(
     puts: int, size: int, *, fits: bool
 ) -> None:
-    write = pending(puts=tuple(b"%d" % n for n in range(puts)), size=size)
+    write = build_pending(puts=tuple(b"%d" % n for n in range(puts)), size=size)
     assert write.fits_alone is fits
     assert all(isinstance(operation, Put) for operation in write.seal_operations(KEYRING, ENTROPY))

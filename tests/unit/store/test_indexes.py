@@ -26,7 +26,7 @@ SECRET, SERVICE = SecretId("db"), ServiceId("web")
 ONE, TWO, NEW = NodeId("one"), NodeId("two"), NodeId("new")
 
 
-def task(node: NodeId) -> TaskRecord:
+def build_task(node: NodeId) -> TaskRecord:
     return TaskRecord(
         id=task_id(SERVICE, node),
         service_id=SERVICE,
@@ -36,8 +36,8 @@ def task(node: NodeId) -> TaskRecord:
     )
 
 
-def rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
-    """Return a rotation from version 1 that is released to `one` and not to `two`."""
+def build_rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
+    """Return the rollout of a rotation from version 1 that has reached node ONE, but not TWO."""
     record = RolloutRecord(
         id=rollout_id,
         what=RolloutKind.ROTATE,
@@ -53,48 +53,57 @@ def rotation(rollout_id: str = "r1", **fields: object) -> RolloutRecord:
     return msgspec.structs.replace(record, **fields)
 
 
-def held(*rollouts: RolloutRecord) -> list[int | None]:
-    """Return the versions that `one`, `two` and a task placed later are held at."""
+def list_held_versions(*rollouts: RolloutRecord) -> list[int | None]:
+    """Return the version at which the rollouts hold the tasks on the nodes ONE, TWO and NEW."""
     holds = RolloutHolds(rollouts)
-    return [holds.version(task(node), SECRET) for node in (ONE, TWO, NEW)]
+    return [holds.version(build_task(node), SECRET) for node in (ONE, TWO, NEW)]
 
 
-def test_unreleased_tasks_and_newcomers_keep_the_version_before() -> None:
-    assert held(rotation()) == [None, 1, 1]
-    assert held(rotation(canary_passed=True)) == [None, 1, None]
-    assert held(rotation(canary_passed=True, state=RolloutState.PAUSED)) == [None, 1, 1]
-    assert RolloutHolds([rotation()]).version(task(TWO), SecretId("other")) is None
+def test_rollout_holds_waiting_and_new_tasks_at_the_old_version() -> None:
+    assert list_held_versions(build_rotation()) == [None, 1, 1]
+    assert list_held_versions(build_rotation(canary_passed=True)) == [None, 1, None]
+    assert list_held_versions(build_rotation(canary_passed=True, state=RolloutState.PAUSED)) == [
+        None,
+        1,
+        1,
+    ]
+    assert RolloutHolds([build_rotation()]).version(build_task(TWO), SecretId("other")) is None
 
 
-def test_a_target_may_keep_a_version_of_its_own() -> None:
+def test_rollout_target_can_be_held_at_its_own_old_version() -> None:
     targets = (RolloutTarget(SERVICE, ONE, before=3), RolloutTarget(SERVICE, TWO))
-    assert held(rotation(targets=targets)) == [3, 1, 1]
+    assert list_held_versions(build_rotation(targets=targets)) == [3, 1, 1]
 
 
-def test_nothing_is_held_by_what_is_over_goes_back_or_has_no_policy() -> None:
-    assert held(rotation(finished_at=9.0, state=RolloutState.FINISHED)) == [None] * 3
-    assert held(rotation(state=RolloutState.ROLLING_BACK)) == [None] * 3
-    assert held(rotation(policy=None)) == [None] * 3
+def test_finished_reverting_or_unstaged_rollout_holds_no_task() -> None:
+    assert (
+        list_held_versions(build_rotation(finished_at=9.0, state=RolloutState.FINISHED))
+        == [None] * 3
+    )
+    assert list_held_versions(build_rotation(state=RolloutState.ROLLING_BACK)) == [None] * 3
+    assert list_held_versions(build_rotation(policy=None)) == [None] * 3
 
 
 def test_the_end_of_an_older_rollout_does_not_end_the_newer_one() -> None:
-    """Both change in one revision, in either order."""
-    older, newer = rotation("older"), rotation("newer", before_version=VersionNumber(4))
+    """Both rollouts change in the same revision, so the index can see them in either order."""
+    older, newer = build_rotation("older"), build_rotation("newer", before_version=VersionNumber(4))
     over = msgspec.structs.replace(older, finished_at=9.0, state=RolloutState.SUPERSEDED)
     for order in ((over, newer), (newer, over)):
         holds = RolloutHolds([older])
         for record in order:
             holds.put(record)
-        assert holds.version(task(TWO), SECRET) == 4
+        assert holds.version(build_task(TWO), SECRET) == 4
         holds.drop(older)
-        assert holds.version(task(TWO), SECRET) == 4
+        assert holds.version(build_task(TWO), SECRET) == 4
         holds.drop(newer)
-        assert holds.version(task(TWO), SECRET) is None
+        assert holds.version(build_task(TWO), SECRET) is None
 
 
-def update(rollout_id: str = "r1", *, references: tuple[SecretReference, ...]) -> RolloutRecord:
-    """Return an update from spec 7, which has these references."""
-    return rotation(
+def build_update(
+    rollout_id: str = "r1", *, references: tuple[SecretReference, ...]
+) -> RolloutRecord:
+    """Return the rollout of a service update whose old spec, number 7, has these references."""
+    return build_rotation(
         rollout_id,
         what=RolloutKind.SERVICE,
         secret_id=None,
@@ -105,27 +114,30 @@ def update(rollout_id: str = "r1", *, references: tuple[SecretReference, ...]) -
     )
 
 
-def reference(secret_id: SecretId) -> SecretReference:
+def build_reference(secret_id: SecretId) -> SecretReference:
     return SecretReference(secret_id=secret_id, source="db", target="db")
 
 
-def test_a_held_spec_counts_with_its_uid_and_its_secrets() -> None:
-    holds = RolloutHolds([update(references=(reference(SECRET),))])
-    found = holds.spec(task(TWO))
+def test_uid_and_secrets_of_a_rollouts_old_spec_are_indexed() -> None:
+    holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
+    found = holds.spec(build_task(TWO))
     assert found is not None
     assert found.number == 7
-    assert holds.spec(task(ONE)) is None
+    assert holds.spec(build_task(ONE)) is None
     assert holds.earlier_uids() == {SERVICE: {1234}}
     assert holds.services_holding(SECRET) == {SERVICE}
     assert holds.services_holding(SecretId("other")) == frozenset()
 
 
-def test_a_service_is_found_by_the_secrets_it_holds_now() -> None:
+def test_index_of_held_secrets_follows_the_newest_open_rollout() -> None:
     other = SecretId("other")
-    holds = RolloutHolds([update(references=(reference(SECRET),))])
-    newer = update("newer", references=(reference(other),))
+    holds = RolloutHolds([build_update(references=(build_reference(SECRET),))])
+    newer = build_update("newer", references=(build_reference(other),))
     holds.put(newer)
-    assert [holds.services_holding(one) for one in (SECRET, other)] == [frozenset(), {SERVICE}]
+    assert [holds.services_holding(secret_id) for secret_id in (SECRET, other)] == [
+        frozenset(),
+        {SERVICE},
+    ]
     holds.put(msgspec.structs.replace(newer, finished_at=9.0, state=RolloutState.FINISHED))
     assert holds.services_holding(other) == frozenset()
 
@@ -141,9 +153,9 @@ class CountedReferences(tuple[SecretReference, ...]):
         return super().__iter__()
 
 
-def test_a_list_of_secrets_looks_at_no_held_spec() -> None:
-    """Otherwise many held updates would slow down the lists of all operators."""
-    holds = RolloutHolds([update(references=CountedReferences([reference(SECRET)]))])
+def test_lookup_of_services_holding_a_secret_scans_no_specs() -> None:
+    """A scan would slow down every listing of secrets while many rollouts are open."""
+    holds = RolloutHolds([build_update(references=CountedReferences([build_reference(SECRET)]))])
     CountedReferences.looks = 0
     for number in range(100):
         holds.services_holding(SecretId(f"s{number}"))
@@ -151,12 +163,12 @@ def test_a_list_of_secrets_looks_at_no_held_spec() -> None:
     assert CountedReferences.looks == 0
 
 
-def test_a_change_concerns_the_nodes_it_releases() -> None:
-    before = rotation()
+def test_rollout_change_affects_only_nodes_that_it_holds_or_releases() -> None:
+    before = build_rotation()
     released = tuple(msgspec.structs.replace(t, released_at=6.0) for t in before.targets)
-    assert nodes_moved(before, rotation(targets=released)) == (frozenset({TWO}), False)
-    assert nodes_moved(before, rotation(canary_passed=True)) == (frozenset(), True)
-    assert nodes_moved(before, rotation(started_by="other")) == (frozenset(), False)
+    assert nodes_moved(before, build_rotation(targets=released)) == (frozenset({TWO}), False)
+    assert nodes_moved(before, build_rotation(canary_passed=True)) == (frozenset(), True)
+    assert nodes_moved(before, build_rotation(started_by="other")) == (frozenset(), False)
     assert nodes_moved(None, before) == (frozenset({TWO}), True)
-    over = rotation(finished_at=9.0, state=RolloutState.FINISHED)
+    over = build_rotation(finished_at=9.0, state=RolloutState.FINISHED)
     assert nodes_moved(before, over) == (frozenset({TWO}), True)

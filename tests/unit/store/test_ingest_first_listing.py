@@ -1,4 +1,4 @@
-"""The first listing: applied page by page, and completed after an interruption."""
+"""A starting store loads its records page by page, and recovers from interruptions."""
 
 import asyncio
 import gc
@@ -44,7 +44,7 @@ class CompactedEngine(UnreliableEngine):
 
 
 @pytest.mark.parametrize("after", [2, 5, 9, 14])
-async def test_a_listing_that_broke_off_is_made_good_by_the_next(lab: StoreLab, after: int) -> None:
+async def test_initial_load_restarts_after_a_compaction(lab: StoreLab, after: int) -> None:
     store = await lab.open()
     await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(6))))
 
@@ -54,80 +54,80 @@ async def test_a_listing_that_broke_off_is_made_good_by_the_next(lab: StoreLab, 
         await store.commit(Write((Remove(stored), Create(node("later")))))
 
     engine = CompactedEngine(lab, after, change)
-    other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # a port
+    other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
     assert set(other.view.nodes) == {"later", *(f"n{number}" for number in range(1, 6))}
     assert other.view.faults == ()
     assert gc.isenabled()
 
 
-class StandingEngine(UnreliableEngine):
-    """Wraps a real engine, and fails for a while some pages after the first."""
+class StallingEngine(UnreliableEngine):
+    """Wraps a real engine, and fails `pages` page reads, starting with read number `after`."""
 
     def __init__(self, lab: StoreLab, *, after: int, pages: int) -> None:
         super().__init__(lab.engine)
         self._still = range(after, after + pages)
-        self.asked = 0
+        self.page_reads = 0
 
     async def list_page(self, *args: object, **kwargs: object) -> Page:
         """Forward the call, or fail while the engine is stalled."""
-        self.asked += 1
-        if self.asked in self._still:
+        self.page_reads += 1
+        if self.page_reads in self._still:
             raise NoQuorum
         page: Page = await self._engine.list_page(*args, **kwargs)  # type: ignore[arg-type]  # as they came
         return page
 
 
-async def test_a_listing_goes_on_where_the_engine_stood_still(
+async def test_initial_load_resumes_at_the_page_that_failed(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "RETRY_S", 0)
     store = await lab.open()
     await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(6))))
-    whole = StandingEngine(lab, after=0, pages=0)
-    await lab.open("m2", "b2", engine=whole)  # type: ignore[arg-type]  # a port
-    engine = StandingEngine(lab, after=5, pages=4)
-    other = await lab.open("m3", "b3", engine=engine)  # type: ignore[arg-type]  # a port
+    whole = StallingEngine(lab, after=0, pages=0)
+    await lab.open("m2", "b2", engine=whole)  # type: ignore[arg-type]  # an engine wrapper
+    engine = StallingEngine(lab, after=5, pages=4)
+    other = await lab.open("m3", "b3", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
     assert set(other.view.nodes) == {f"n{number}" for number in range(6)}
-    assert engine.asked == whole.asked + 4
+    assert engine.page_reads == whole.page_reads + 4
 
 
-async def test_the_engine_reads_the_next_page_while_one_is_opened(
+async def test_next_page_is_prefetched_while_a_page_is_processed(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "PAGE", 2)
     store = await lab.open()
     revision = await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(5))))
-    engine = StandingEngine(lab, after=0, pages=0)
-    other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # a port
-    engine.asked = 0
+    engine = StallingEngine(lab, after=0, pages=0)
+    other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
+    engine.page_reads = 0
     prefix = lab.keyring.kind_prefix(Kind.NODE.value)
     seen = []
     async for entries in other._ingest._fetch_entries(prefix, revision):
         await asyncio.sleep(0)
-        seen.append((len(entries), engine.asked))
+        seen.append((len(entries), engine.page_reads))
     assert seen == [(2, 2), (2, 3), (1, 3)]
 
 
-async def test_a_listing_does_not_wait_for_ever(
+async def test_initial_load_fails_if_the_quorum_never_returns(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "RETRY_S", 0)
     await lab.open()
-    engine = StandingEngine(lab, after=5, pages=1_000_000)
+    engine = StallingEngine(lab, after=5, pages=1_000_000)
     with pytest.raises(NoQuorum):
-        await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # a port
+        await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
 
 
-async def test_the_collector_runs_again_after_a_listing_that_failed(lab: StoreLab) -> None:
+async def test_garbage_collector_is_reenabled_after_a_failed_load(lab: StoreLab) -> None:
     async def nothing() -> None:
         raise RuntimeError("the engine is gone")
 
     with pytest.raises(RuntimeError):
-        await lab.open("m3", "b3", engine=CompactedEngine(lab, 3, nothing))  # type: ignore[arg-type]  # a port
+        await lab.open("m3", "b3", engine=CompactedEngine(lab, 3, nothing))  # type: ignore[arg-type]  # an engine wrapper
     assert gc.isenabled()
 
 
-async def test_a_closed_store_leaves_the_memory(
+async def test_closed_store_is_garbage_collected(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that changes its engine must not keep two stores in memory."""
@@ -148,7 +148,7 @@ async def test_a_closed_store_leaves_the_memory(
     assert view() is None
 
 
-async def test_a_store_that_was_empty_tells_its_subscribers_of_the_next_listing(
+async def test_reloading_an_initially_empty_store_notifies_subscribers(
     tmp_path: Path, seed: int
 ) -> None:
     engine = await SqliteEngine.open(tmp_path / "store.db", ManualClock())
@@ -157,11 +157,13 @@ async def test_a_store_that_was_empty_tells_its_subscribers_of_the_next_listing(
     lab = StoreLab(engine, keyring, root_key, seed)
     try:
         store = await lab.open()
-        heard: list[str] = []
-        store.view.subscribe(lambda change: heard.extend(one.id for one in change.changed))
+        changed_ids: list[str] = []
+        store.view.subscribe(
+            lambda change: changed_ids.extend(record_change.id for record_change in change.changed)
+        )
         wrapped = keyring.wrap(root_key, entropy)
         await bootstrap_store(engine, keyring, wrapped, [cluster_record()], entropy)
         await store._ingest.load()
-        assert heard == [CLUSTER_ID]
+        assert changed_ids == [CLUSTER_ID]
     finally:
         await lab.close()

@@ -21,18 +21,18 @@ from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.components.stores import StoreLab, cluster_record, node, secret, value
 
 
-async def fill(store: SealedStore, count: int) -> None:
+async def fill_store(store: SealedStore, count: int) -> None:
     writes = [Write((Create(node(f"n{number}")),)) for number in range(count)]
     writes.append(Write((Create(secret("s", 1)), Create(value("s", 1, b"v")))))
     await asyncio.gather(*map(store.commit, writes))
 
 
-async def rotate(lab: StoreLab, store: SealedStore) -> int:
+async def rotate_key(lab: StoreLab, store: SealedStore) -> int:
     return await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
 
 
 async def trim_audit(lab: StoreLab, store: SealedStore) -> None:
-    """Remove the audit links, as trimming does."""
+    """Delete all audit records from the engine, as trimming the audit log does."""
     for stream in store.view.audit_streams:
         page = await lab.engine.list_page(store.keyring.stream_prefix(stream))
         await lab.write_raw(*(Delete(entry.key) for entry in page.entries))
@@ -61,8 +61,8 @@ async def test_the_wrapped_keyring_opens_the_store(lab: StoreLab) -> None:
 
 async def test_every_manager_learns_a_new_epoch(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    await fill(first, 5)
-    await second.view.wait_for(await rotate(lab, first), 30)
+    await fill_store(first, 5)
+    await second.view.wait_for(await rotate_key(lab, first), 30)
     await second.commit(Write((Create(node("new")),)))
     await first.barrier()
     stored = first.view.nodes.get("new")
@@ -74,7 +74,7 @@ async def test_every_manager_learns_a_new_epoch(lab: StoreLab) -> None:
 async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     writes = [Write((Create(node(f"n{number}")),)) for number in range(100)]
-    rotation = asyncio.create_task(rotate(lab, first))
+    rotation = asyncio.create_task(rotate_key(lab, first))
     await asyncio.gather(*(second.commit(write) for write in writes), rotation)
     await second.barrier()
     for stored in second.view.nodes.values():
@@ -84,17 +84,19 @@ async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(lab: 
 
 async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    results = await asyncio.gather(rotate(lab, first), rotate(lab, second), return_exceptions=True)
+    results = await asyncio.gather(
+        rotate_key(lab, first), rotate_key(lab, second), return_exceptions=True
+    )
     assert sorted(type(result).__name__ for result in results) == ["StaleVersion", "int"]
     assert any(isinstance(result, StaleVersion) for result in results)
 
 
-async def test_resealing_leaves_no_older_record_and_changes_none(lab: StoreLab) -> None:
+async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: StoreLab) -> None:
     store = await lab.open()
-    await fill(store, 90)
-    before = {stored.record for stored in store.view.join_tokens.values()}
+    await fill_store(store, 90)
+    before = store.view.secrets["s"].record
     names = {stored.record.id: stored.record.name for stored in store.view.nodes.values()}
-    await rotate(lab, store)
+    await rotate_key(lab, store)
     steps = [done async for done in reseal(store, batch=20)]
     assert len(steps) > 4
     assert {
@@ -105,15 +107,15 @@ async def test_resealing_leaves_no_older_record_and_changes_none(lab: StoreLab) 
     } == {2}
     assert {row.epoch for row in store.view.secret_values.rows.values()} == {2}
     assert {s.record.id: s.record.name for s in store.view.nodes.values()} == names
-    assert before == set()
+    assert store.view.secrets["s"].record == before
     assert store.open_value("s", 1).reveal() == b"v"  # type: ignore[arg-type]  # plain ids
     assert [done async for done in reseal(store)] == []
 
 
-async def test_resealing_goes_on_where_it_was_stopped_beside_other_writes(lab: StoreLab) -> None:
+async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    await fill(first, 50)
-    await second.view.wait_for(await rotate(lab, first), 30)
+    await fill_store(first, 50)
+    await second.view.wait_for(await rotate_key(lab, first), 30)
     async for _ in reseal(first, batch=10):
         break
 
@@ -137,13 +139,13 @@ async def test_resealing_goes_on_where_it_was_stopped_beside_other_writes(lab: S
 
 async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreLab) -> None:
     store, other = await lab.open("m1"), await lab.open("m2")
-    await fill(store, 10)
-    await rotate(lab, store)
+    await fill_store(store, 10)
+    await rotate_key(lab, store)
     with pytest.raises(Conflict):
         await drop_epoch(store, 1)
     async for _ in reseal(store):
         pass
-    # The links of before the rotation still need it.
+    # Audit records from before the rotation still need epoch 1.
     assert await epochs_in_use(store) == {1, 2}
     with pytest.raises(Conflict):
         await drop_epoch(store, 1)
@@ -156,11 +158,11 @@ async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreLab) -> None:
     assert fresh.view.faults == ()
 
 
-async def test_a_keyring_that_went_back_is_a_fault(lab: StoreLab) -> None:
+async def test_rolled_back_keyring_is_reported_as_a_fault(lab: StoreLab) -> None:
     store = await lab.open()
     old = await load_wrapped_keyring(lab.engine)
     assert old is not None
-    await rotate(lab, store)
+    await rotate_key(lab, store)
     await store.view.wait_for(await lab.put_raw(b"strongroom/keyring", old), 30)
     assert [kind for kind, _ in store.view.faults] == ["keyring"]
     assert store.keyring.current == 2
@@ -171,19 +173,19 @@ async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(lab: 
     store = await lab.open()
     lab.root_key = root_key
     with pytest.raises(Locked):
-        await rotate(lab, store)
+        await rotate_key(lab, store)
 
 
-async def test_resealing_scans_the_records_no_more_often_for_more_batches(
+async def test_number_of_table_scans_in_resealing_is_independent_of_batch_size(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open()
-    await fill(store, 30)
+    await fill_store(store, 30)
     scans, values = [], store.view.nodes.values
     monkeypatch.setattr(store.view.nodes, "values", lambda: scans.append(1) or values())
     counts = []
     for batch in (40, 1):
-        await rotate(lab, store)
+        await rotate_key(lab, store)
         scans.clear()
         async for _ in reseal(store, batch):
             pass

@@ -1,4 +1,4 @@
-"""When a manager counts as cut off, and what the store does then."""
+"""Tests when a manager considers itself cut off from the majority, and how writes then fail."""
 
 import asyncio
 import time
@@ -15,7 +15,7 @@ from tests.harness.components.stores import StoreLab, node
 from tests.harness.simulation.skipping_loop import SkippingLoop
 
 
-class Unconfirming:
+class QuorumlessEngine:
     """An engine whose reads time out; without a `leader` its status hangs too."""
 
     def __init__(self, leader: str | None) -> None:
@@ -32,11 +32,13 @@ class Unconfirming:
 
 
 @pytest.mark.parametrize(("leader", "after_s"), [("", 10), (None, 10), ("m2", 30)])
-def test_member_that_knows_a_leader_gets_more_time(leader, after_s) -> None:
+def test_majority_counts_as_lost_later_if_a_leader_is_known(leader, after_s) -> None:
     async def measure() -> float:
         state, loop = Majority(), asyncio.get_running_loop()
         began_s = loop.time()
-        watch = asyncio.create_task(MajorityWatch(Unconfirming(leader), state, lambda: None).run())
+        watch = asyncio.create_task(
+            MajorityWatch(QuorumlessEngine(leader), state, lambda: None).run()
+        )
         await asyncio.wait_for(state.wait_until_lost(), 60)
         watch.cancel()
         return loop.time() - began_s
@@ -45,11 +47,11 @@ def test_member_that_knows_a_leader_gets_more_time(leader, after_s) -> None:
         assert round(runner.run(measure())) == after_s
 
 
-async def test_stall_of_the_process_does_not_count(monkeypatch) -> None:
+async def test_process_stall_is_not_taken_for_a_lost_majority(monkeypatch) -> None:
     for name, seconds in (("TICK_S", 0.001), ("CUT_OFF_S", 0.02), ("LEADERLESS_S", 0.01)):
         monkeypatch.setattr(majority, name, seconds)
     state = Majority()
-    watch = asyncio.create_task(MajorityWatch(Unconfirming(""), state, lambda: None).run())
+    watch = asyncio.create_task(MajorityWatch(QuorumlessEngine(""), state, lambda: None).run())
     await asyncio.sleep(0)
     time.sleep(0.05)  # noqa: ASYNC251  # the stall
     await asyncio.sleep(0.002)
@@ -58,14 +60,14 @@ async def test_stall_of_the_process_does_not_count(monkeypatch) -> None:
     watch.cancel()
 
 
-async def test_other_timeouts_pass_through() -> None:
+async def test_unrelated_timeout_is_not_converted_to_no_quorum() -> None:
     with pytest.raises(TimeoutError):
         async with Majority().required():
             raise TimeoutError
 
 
 async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab) -> None:
-    """Else each would wait until its time is up, and might take effect when the quorum is back."""
+    """Otherwise each write would time out, and might still take effect when the quorum returns."""
     store = await lab.open("m1")
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
@@ -76,7 +78,9 @@ async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab
 
 
 @pytest.mark.parametrize("active", [1, 2, 3])
-async def test_store_gives_way_only_if_the_others_are_a_majority(lab: StoreLab, active) -> None:
+async def test_give_way_fails_writes_only_if_other_managers_form_a_majority(
+    lab: StoreLab, active
+) -> None:
     store = await lab.open("m1")
     for number, name in enumerate(("m1", "m2", "m3")):
         state = ManagerState.ACTIVE if number < active else ManagerState.PENDING
@@ -94,10 +98,10 @@ async def test_store_gives_way_only_if_the_others_are_a_majority(lab: StoreLab, 
 
 
 @pytest.mark.parametrize("leader", ["", None, "m2"])
-def test_only_a_member_without_a_status_is_silent(leader) -> None:
+def test_engine_is_reported_silent_only_if_its_status_call_hangs(leader) -> None:
     async def is_silent() -> bool:
         silence = asyncio.Event()
-        watch = MajorityWatch(Unconfirming(leader), Majority(), silence.set)
+        watch = MajorityWatch(QuorumlessEngine(leader), Majority(), silence.set)
         running = asyncio.create_task(watch.run())
         await asyncio.sleep(60)
         running.cancel()

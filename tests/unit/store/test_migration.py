@@ -1,4 +1,4 @@
-"""Copying a store to another engine: same records, links and generations, different record keys."""
+"""Copying a store to another engine keeps its records and audit log, under new encryption keys."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -26,8 +26,8 @@ CANARY = b"canary-value"
 Content = dict[bytes, tuple[str, int, bytes]]
 
 
-async def content_of(engine: Engine, keyring: Keyring) -> Content:
-    """Return kind, generation and opened content of every record and link, by key."""
+async def read_content(engine: Engine, keyring: Keyring) -> Content:
+    """Return kind, generation and plaintext of every record, including audit records, by key."""
     found = {}
     async for kind, key, sealed in engine_source(engine, keyring)():
         opened = open_record(keyring, kind=kind, engine_key=key, sealed=sealed)
@@ -36,29 +36,29 @@ async def content_of(engine: Engine, keyring: Keyring) -> Content:
 
 
 @dataclass
-class Two:
-    """A store with removed and replaced records, and an empty engine."""
+class Migration:
+    """A filled store, and the empty engine and new keyring for its copy."""
 
     lab: StoreLab
     target: SqliteEngine
     fresh: Keyring
 
-    def copy(self) -> StoreCopy:
+    def build_copy(self) -> StoreCopy:
         source = engine_source(self.lab.engine, self.lab.keyring)
         return StoreCopy(source, self.target, self.lab.keyring, self.fresh, self.lab.entropy)
 
-    async def before(self) -> Content:
-        return await content_of(self.lab.engine, self.lab.keyring)
+    async def read_source(self) -> Content:
+        return await read_content(self.lab.engine, self.lab.keyring)
 
-    async def after(self) -> Content:
-        return await content_of(self.target, self.fresh)
+    async def read_target(self) -> Content:
+        return await read_content(self.target, self.fresh)
 
     async def run(self) -> list[int]:
-        return [done async for done in self.copy().run(self.lab.root_key)]
+        return [done async for done in self.build_copy().run(self.lab.root_key)]
 
 
 @pytest.fixture
-async def two(tmp_path: Path, seed: int) -> AsyncIterator[Two]:
+async def migration(tmp_path: Path, seed: int) -> AsyncIterator[Migration]:
     async with sqlite_lab(tmp_path, seed) as lab:
         store = await lab.open("m1")
         entry = AuditEntry(at=0.0, caller="c", action="a", resource="r", allowed=True)
@@ -72,20 +72,22 @@ async def two(tmp_path: Path, seed: int) -> AsyncIterator[Two]:
         await store.close()
         (tmp_path / "target").mkdir()
         target = await SqliteEngine.open(tmp_path / "target" / "store.db", ManualClock())
-        yield Two(lab, target, keyring_for_copy(lab.keyring, lab.entropy))
+        yield Migration(lab, target, keyring_for_copy(lab.keyring, lab.entropy))
         await target.close()
 
 
-async def test_copy_is_the_store(two: Two) -> None:
-    before = await two.before()
-    told = await two.run()
-    assert told == sorted(told)
-    assert told[-1] == len(before)
-    assert await two.after() == before
-    wrapped = await load_wrapped_keyring(two.target)
+async def test_copied_store_has_the_same_records_and_valid_audit_chains(
+    migration: Migration,
+) -> None:
+    before = await migration.read_source()
+    progress = await migration.run()
+    assert progress == sorted(progress)
+    assert progress[-1] == len(before)
+    assert await migration.read_target() == before
+    wrapped = await load_wrapped_keyring(migration.target)
     assert wrapped is not None
-    keyring = Keyring.unwrap(two.lab.root_key, wrapped)
-    copied = await two.lab.open("m1", keyring=keyring, engine=two.target, boot="later")
+    keyring = Keyring.unwrap(migration.lab.root_key, wrapped)
+    copied = await migration.lab.open("m1", keyring=keyring, engine=migration.target, boot="later")
     stored = copied.view.nodes.get("n0")
     assert stored is not None
     assert stored.record.name == "three"
@@ -99,32 +101,32 @@ async def test_copy_is_the_store(two: Two) -> None:
 
 
 @pytest.mark.threat("T-51")
-async def test_nothing_sealed_before_opens_afterwards(two: Two) -> None:
-    """No record of the copy opens with the old keyring."""
-    await two.run()
-    key = two.lab.key(Kind.NODE, "n0")
-    old, new = await two.lab.engine.read(key), await two.target.read(key)
+async def test_original_and_copy_cannot_decrypt_each_others_records(migration: Migration) -> None:
+    await migration.run()
+    key = migration.lab.key(Kind.NODE, "n0")
+    old, new = await migration.lab.engine.read(key), await migration.target.read(key)
     assert old is not None
     assert new is not None
-    assert peek(new.value).epoch == two.fresh.current == two.lab.keyring.current + 1
-    for keyring, sealed in ((two.fresh, old.value), (two.lab.keyring, new.value)):
+    assert peek(new.value).epoch == migration.fresh.current == migration.lab.keyring.current + 1
+    for keyring, sealed in ((migration.fresh, old.value), (migration.lab.keyring, new.value)):
         with pytest.raises(OpenFailed):
             open_record(keyring, kind="node", engine_key=key, sealed=sealed)
 
 
-async def test_links_keep_the_order_of_their_transactions(two: Two) -> None:
-    """The copy keeps the commit order of links across all chains."""
-    other = await two.lab.open("m2")
+async def test_copy_keeps_the_commit_order_of_audit_records_across_chains(
+    migration: Migration,
+) -> None:
+    other = await migration.lab.open("m2")
     for number in range(3):
         await other.commit(Write((Create(node(f"by-m2-{number}")),)))
         stored = other.view.nodes.get("n0")
         assert stored is not None
     await other.close()
-    await two.run()
+    await migration.run()
     orders = []
-    for engine in (two.lab.engine, two.target):
+    for engine in (migration.lab.engine, migration.target):
         page = await engine.list_page(b"")
-        streams = [two.fresh.stream_prefix(s) for s in other.view.audit_streams]
+        streams = [migration.fresh.stream_prefix(s) for s in other.view.audit_streams]
         links = [e for e in page.entries if e.key[:16] in streams]
         revisions = [link.mod_revision for link in links]
         assert len(set(revisions)) == len(revisions)
@@ -133,32 +135,37 @@ async def test_links_keep_the_order_of_their_transactions(two: Two) -> None:
     assert len(orders[0]) > 120
 
 
-async def test_engine_that_does_not_have_what_was_written_is_noticed(two: Two) -> None:
-    copy = two.copy()
-    assert [done async for done in copy.run(two.lab.root_key)]
+async def test_comparison_detects_a_missing_or_altered_record_in_the_copy(
+    migration: Migration,
+) -> None:
+    copy = migration.build_copy()
+    assert [done async for done in copy.run(migration.lab.root_key)]
     await copy.compare()
-    key = two.lab.key(Kind.NODE, "n7")
-    entry, other = await two.target.read(key), await two.target.read(two.lab.key(Kind.NODE, "n8"))
+    key = migration.lab.key(Kind.NODE, "n7")
+    entry, other = (
+        await migration.target.read(key),
+        await migration.target.read(migration.lab.key(Kind.NODE, "n8")),
+    )
     assert entry is not None
     assert other is not None
     for wrong in (Delete(key), Put(key, other.value)):
-        await two.target.transact(two.lab.entropy.token(16), (), [wrong])
+        await migration.target.transact(migration.lab.entropy.token(16), (), [wrong])
         with pytest.raises(IntegrityError, match="differs"):
             await copy.compare()
-    await two.target.transact(two.lab.entropy.token(16), (), [Put(key, entry.value)])
+    await migration.target.transact(migration.lab.entropy.token(16), (), [Put(key, entry.value)])
     await copy.compare()
 
 
-async def test_an_engine_that_holds_a_store_is_not_written_over(two: Two) -> None:
-    await two.run()
+async def test_an_engine_that_holds_a_store_is_not_written_over(migration: Migration) -> None:
+    await migration.run()
     with pytest.raises(AlreadyExists):
-        await two.run()
+        await migration.run()
 
 
-async def test_what_does_not_open_is_not_copied(two: Two) -> None:
-    key = two.lab.key(Kind.NODE, "n3")
-    sealed = bytearray((await two.lab.entry(key)).value)
+async def test_copy_fails_on_a_damaged_record(migration: Migration) -> None:
+    key = migration.lab.key(Kind.NODE, "n3")
+    sealed = bytearray((await migration.lab.entry(key)).value)
     sealed[-1] ^= 1
-    await two.lab.put_raw(key, bytes(sealed))
+    await migration.lab.put_raw(key, bytes(sealed))
     with pytest.raises(IntegrityError):
-        await two.run()
+        await migration.run()

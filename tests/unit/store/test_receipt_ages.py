@@ -1,4 +1,4 @@
-"""The sweep finds the same receipts by their index as by reading all, and reads only those."""
+"""The cleanup of old receipts uses an index, which must give the same result as a full scan."""
 
 import random
 
@@ -29,7 +29,7 @@ def put_source(view: View, name: str, numbers) -> None:
     view.put(Stored(record, 1, 1))
 
 
-def deliver(view: View, node: str, keys, *, together: bool = True) -> None:
+def put_receipts(view: View, node: str, keys, *, together: bool = True) -> None:
     receipts = tuple(
         ReceiptRecord(
             id=receipt_id(name, number, node, "web"),
@@ -46,7 +46,7 @@ def deliver(view: View, node: str, keys, *, together: bool = True) -> None:
         view.put(Stored(record, 1, 1))
 
 
-def sweep(view: View, now_s: float) -> None:
+def sweep_receipts(view: View, now_s: float) -> None:
     steps = list(unneeded_receipts(view, now_s))
     assert len({step.stored.record.id for step in steps}) == len(steps)
     for step in steps:
@@ -56,22 +56,22 @@ def sweep(view: View, now_s: float) -> None:
             view.put(Stored(step.record, 1, 1))
 
 
-def marks(view: View) -> dict[str, float | None]:
-    return {one.record.id: one.record.orphaned_at for one in view.receipts.values()}
+def get_orphan_times(view: View) -> dict[str, float | None]:
+    return {stored.record.id: stored.record.orphaned_at for stored in view.receipts.values()}
 
 
-def marks_after_reading_all(view: View, now_s: float) -> dict[str, float | None]:
+def predict_orphan_times(view: View, now_s: float) -> dict[str, float | None]:
     after = {}
     for receipt in (stored.record for stored in view.receipts.values()):
         source, at = view.source(receipt.secret_id), receipt.orphaned_at
-        if source and any(one.number == receipt.version for one in source.record.versions):
+        if source and any(version.number == receipt.version for version in source.record.versions):
             after[receipt.id] = at
         elif at is None or at + RECEIPT_RETENTION_S > now_s:
             after[receipt.id] = now_s if at is None else at
     return after
 
 
-def test_sweep_marks_and_removes_what_reading_all_receipts_would(seed: int) -> None:
+def test_indexed_receipt_sweep_matches_a_full_scan(seed: int) -> None:
     draw, view, now_s = random.Random(seed), View(str.encode), 0.0
     keys = [(name, number) for name in SOURCES for number in range(4)]
     for turn in range(1_000):
@@ -82,15 +82,15 @@ def test_sweep_marks_and_removes_what_reading_all_receipts_would(seed: int) -> N
             case 1:
                 view.drop(SOURCES[name], name)
             case 2 | 3:
-                deliver(view, f"n{turn}", draw.sample(keys, 3), together=draw.random() < 0.7)
+                put_receipts(view, f"n{turn}", draw.sample(keys, 3), together=draw.random() < 0.7)
             case _:
                 now_s += draw.choice(
                     [0, 1, 1_799, RECEIPT_RETENTION_S / 2, RECEIPT_RETENTION_S / 2 - 1]
                 )
-                expected = marks_after_reading_all(view, now_s)
+                expected = predict_orphan_times(view, now_s)
                 list(unneeded_receipts(view, now_s))  # a write that failed
-                sweep(view, now_s)
-                assert marks(view) == expected
+                sweep_receipts(view, now_s)
+                assert get_orphan_times(view) == expected
 
 
 def test_sweep_reads_only_the_unmarked_receipts_of_a_changed_secret(
@@ -101,11 +101,11 @@ def test_sweep_reads_only_the_unmarked_receipts_of_a_changed_secret(
     put_source(view, "b", range(100))
     for name in "ab":
         for number in range(100):
-            deliver(view, f"{name}{number}", [(name, number)])
-    sweep(view, 0.0)
-    sweep(view, 30.0)
+            put_receipts(view, f"{name}{number}", [(name, number)])
+    sweep_receipts(view, 0.0)
+    sweep_receipts(view, 30.0)
     read, versions = [], receipt_ages._versions
-    monkeypatch.setattr(receipt_ages, "_versions", lambda one: read.append(one.id) or versions(one))
+    monkeypatch.setattr(receipt_ages, "_versions", lambda row: read.append(row.id) or versions(row))
     assert list(unneeded_receipts(view, 60.0)) == read == []
     put_source(view, "a", [99, 100])
     assert len(list(unneeded_receipts(view, 90.0))) == 1

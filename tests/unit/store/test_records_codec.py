@@ -27,7 +27,9 @@ NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"
         (Kind.CONFIG, {}),
     ],
 )
-def test_new_kinds_and_fields_wait_for_their_format(kind: Kind, record: dict[str, object]) -> None:
+def test_new_kinds_and_fields_are_refused_in_an_older_store_format(
+    kind: Kind, record: dict[str, object]
+) -> None:
     plaintext = msgspec.msgpack.encode(record)
     with pytest.raises(InvariantViolation):
         check_writable(kind, plaintext, FIRST_FORMAT, NEW)
@@ -43,16 +45,16 @@ def test_a_field_of_format_3_is_refused_in_every_older_format(older: int) -> Non
     check_writable(Kind.NODE, plaintext, FORMAT_3, NEW)
 
 
-def test_a_record_without_what_is_new_is_written_in_every_format() -> None:
+def test_record_without_new_fields_is_writable_in_the_first_format() -> None:
     check_writable(Kind.NODE, encode(node("n1")), FIRST_FORMAT, NEW)
 
 
-def test_what_is_new_is_a_kind_or_a_field_that_exists() -> None:
+def test_every_entry_of_the_format_table_names_an_existing_kind_or_field() -> None:
     for path in (path for paths in INTRODUCED.values() for path in paths):
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]
         for name in fields:
-            (field,) = [one for one in _fields(found) if one.encode_name == name]
+            (field,) = [declared for declared in _fields(found) if declared.encode_name == name]
             found = field.type
 
 
@@ -70,6 +72,6 @@ def test_no_field_since_format_3_has_a_float_as_its_default() -> None:
         kind, *fields = path.split(".")
         found: object = RECORD_TYPES[Kind(kind)]
         for name in fields:
-            (field,) = [one for one in _fields(found) if one.encode_name == name]
+            (field,) = [declared for declared in _fields(found) if declared.encode_name == name]
             assert not isinstance(field.default, float), path
             found = field.type

@@ -1,4 +1,4 @@
-"""Records of deliveries, of which an old cluster has hundreds of thousands."""
+"""Delivery records must use little memory, since an old cluster has hundreds of thousands."""
 
 from strongroom.cluster.store.records.codec import decode, encode
 from strongroom.cluster.store.records.deliveries import (
@@ -10,13 +10,13 @@ from strongroom.cluster.store.records.deliveries import (
 from strongroom.cluster.store.records.kinds import Kind
 
 
-def repeated_strings(record: DeliveryRecord) -> tuple[str, ...]:
+def list_repeated_strings(record: DeliveryRecord) -> tuple[str, ...]:
     (node,), (version,) = record.nodes, record.versions
     own = (record.service_id, record.service_name, record.issued_by)
     return (*own, node.id, node.name, version.secret_id, version.name)
 
 
-def test_deliveries_share_their_names_and_ids() -> None:
+def test_decoded_delivery_records_intern_their_names_and_ids() -> None:
     record = DeliveryRecord(
         id="delivery",
         service_id="service id",
@@ -27,5 +27,5 @@ def test_deliveries_share_their_names_and_ids() -> None:
         nodes=(DeliveredNode("node id", "n1"),),
         states=(DeliveryState(),),
     )
-    first, second = (repeated_strings(decode(Kind.DELIVERY, encode(record))) for _ in range(2))
-    assert [one for one, other in zip(first, second, strict=True) if one is not other] == []
+    first, second = (list_repeated_strings(decode(Kind.DELIVERY, encode(record))) for _ in range(2))
+    assert [text for text, other in zip(first, second, strict=True) if text is not other] == []

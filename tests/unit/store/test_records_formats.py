@@ -24,7 +24,11 @@ RELEASED = {
 """The format that introduced each field."""
 NEXT_FORMAT = max(RELEASED.values()) + 1
 FIELDS = [
-    *(one for kind, record in RECORD_TYPES.items() for one in list_fields(record, kind.value)),
+    *(
+        declared
+        for kind, record in RECORD_TYPES.items()
+        for declared in list_fields(record, kind.value)
+    ),
     *list_fields(AuditRecord, "audit"),
 ]
 GATED_BY_THEIR_WRITER = {"audit.entries.node": FORMAT_3, "audit.entries.delivered": FORMAT_3}
@@ -43,30 +47,32 @@ def _declared_format(path: str) -> int:
 
 def test_every_field_is_declared_for_the_format_that_introduced_it() -> None:
     wrong = [
-        f"{one.path} belongs in NEW_IN_{needed} (store/records/codec.py)"
-        for one in FIELDS
-        if _declared_format(one.path) != (needed := RELEASED.get(one.path, NEXT_FORMAT))
+        f"{declared.path} belongs in NEW_IN_{needed} (store/records/codec.py)"
+        for declared in FIELDS
+        if _declared_format(declared.path) != (needed := RELEASED.get(declared.path, NEXT_FORMAT))
     ]
     assert not wrong, "\n".join(wrong)
 
 
 def test_no_field_of_a_released_format_is_removed_or_renamed() -> None:
-    assert sorted(RELEASED.keys() - {one.path for one in FIELDS}) == []
+    assert sorted(RELEASED.keys() - {declared.path for declared in FIELDS}) == []
 
 
-def test_a_field_added_to_an_older_record_is_not_written_while_it_has_its_default() -> None:
-    """Otherwise no such record could be written before `upgrade finish`. In an array, the check of
-    the format would not see the field at all."""
+def test_field_added_to_an_older_record_is_omitted_at_its_default() -> None:
+    """If the default were written, the record could not be stored before `upgrade finish`.
+
+    The record must not be encoded as an array, where the format check cannot see the field.
+    """
     added = {entry for entries in INTRODUCED.values() for entry in entries}
     added |= GATED_BY_THEIR_WRITER.keys()
     wrong = [
-        one.path
-        for one in FIELDS
-        if one.path in added
+        declared.path
+        for declared in FIELDS
+        if declared.path in added
         and (
-            one.field.required
-            or one.struct.array_like
-            or not one.struct.cls.__struct_config__.omit_defaults
+            declared.field.required
+            or declared.struct.array_like
+            or not declared.struct.cls.__struct_config__.omit_defaults
         )
     ]
     assert wrong == []

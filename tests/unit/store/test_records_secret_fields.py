@@ -1,4 +1,4 @@
-"""A key in a record is stored as plain bytes or text, and shows in no field that is logged."""
+"""Secret fields of records keep their released encoding, and never appear in logs."""
 
 import json
 import re
@@ -54,9 +54,9 @@ STORED = [
     (Kind.SIGN_ON, {**SIGN_ON, "client_secret": TEXT}),
     (Kind.SIGN_ON, {**SIGN_ON, "directory": DIRECTORY}),
 ]
-"""Records as the releases have them, in which these fields are `bytes` and `str`."""
+"""Records with secret fields, in the stored form, where those fields are `bytes` and `str`."""
 RELEASED = json.loads((Path(__file__).parents[2] / "vectors/records_with_keys_v5.json").read_text())
-"""The same records, as release 0.5.0 encoded them."""
+"""The records of `STORED`, as release 0.5.0 encoded them."""
 
 NOT_SECRET = re.compile(
     r"public_key|certificate|anchor|\.control|digest|\.sealed|\.reply|\.answer|\.writes|\.present"
@@ -64,26 +64,28 @@ NOT_SECRET = re.compile(
 """Fields of type `bytes` that are public, one-way, or encrypted for somebody else."""
 
 
-def stored_as(kind: Kind, fields: dict[str, object]) -> object:
+def decode_fields(kind: Kind, fields: dict[str, object]) -> object:
     return codec.decode(kind, msgspec.msgpack.encode(fields))
 
 
 def test_records_are_read_and_written_as_the_releases_do() -> None:
     for (kind, fields), released in zip(STORED, RELEASED["records"], strict=True):
         record = codec.decode(kind, bytes.fromhex(released))
-        assert record == stored_as(kind, fields)
+        assert record == decode_fields(kind, fields)
         assert codec.encode(record).hex() == released
 
 
-def test_the_secrets_are_what_was_stored() -> None:
-    assert stored_as(*STORED[4]) == SecretValueRecord(id="s/1", value=SECRET)
-    assert stored_as(*STORED[4]) != SecretValueRecord(id="s/1", value=SecretBytes(b"other"))
-    assert stored_as(*STORED[5]).client_secret is None
-    assert stored_as(*STORED[6]).client_secret == SecretText(TEXT.encode())
-    assert stored_as(*STORED[7]).directory == Directory(**{**DIRECTORY, "reader_password": SECRET})
+def test_secret_fields_decode_to_their_stored_values() -> None:
+    assert decode_fields(*STORED[4]) == SecretValueRecord(id="s/1", value=SECRET)
+    assert decode_fields(*STORED[4]) != SecretValueRecord(id="s/1", value=SecretBytes(b"other"))
+    assert decode_fields(*STORED[5]).client_secret is None
+    assert decode_fields(*STORED[6]).client_secret == SecretText(TEXT.encode())
+    assert decode_fields(*STORED[7]).directory == Directory(
+        **{**DIRECTORY, "reader_password": SECRET}
+    )
 
 
-def test_parked_keys_are_the_json_that_the_releases_write() -> None:
+def test_parked_unlock_and_recovery_keys_keep_their_released_json() -> None:
     released = msgspec.json.encode({"unlock_keys": [UNLOCK], "recovery_keys": [RECOVERY]}).decode()
     parked = ParkedKeys(
         (cluster.UnlockKeyEntry(**{**UNLOCK, "verifier": SECRET}),),
@@ -100,9 +102,11 @@ def test_parked_keys_are_the_json_that_the_releases_write() -> None:
         (Kind.SIGN_ON, {**SIGN_ON, "client_secret": b"bytes"}),
     ],
 )
-def test_a_secret_of_another_type_is_damage(kind: Kind, fields: dict[str, object]) -> None:
+def test_secret_field_of_the_wrong_type_fails_to_decode(
+    kind: Kind, fields: dict[str, object]
+) -> None:
     with pytest.raises(OpenFailed):
-        stored_as(kind, fields)
+        decode_fields(kind, fields)
 
 
 @pytest.fixture
@@ -127,7 +131,7 @@ def test_logging_the_fields_of_a_record_shows_no_key(
     configure_logs(log_format)
     log = structlog.get_logger()
     for kind, fields in STORED:
-        record = stored_as(kind, fields)
+        record = decode_fields(kind, fields)
         log.info("planted", record=record, **msgspec.structs.asdict(record))
         assert find_secrets() == set(), kind
         if fields is not SIGN_ON:
@@ -135,7 +139,7 @@ def test_logging_the_fields_of_a_record_shows_no_key(
             assert find_secrets(), "the control: the same line with plain fields"
 
 
-def test_no_other_field_of_a_record_is_plain_bytes() -> None:
+def test_only_known_public_record_fields_are_plain_bytes() -> None:
     plain = [
         declared.path
         for kind, record in codec.RECORD_TYPES.items()

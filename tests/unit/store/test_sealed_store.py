@@ -1,4 +1,4 @@
-"""The sealed store over a real engine: conditions, visibility, values, ciphertext only."""
+"""Tests the sealed store on a real engine: conditional writes, reads, encryption and damage."""
 
 import asyncio
 import contextlib
@@ -67,7 +67,7 @@ from tests.harness.fakes.clock import ManualClock
 WAIT_S = 30.0
 
 
-async def created(store: SealedStore, record: NodeRecord) -> Stored[NodeRecord]:
+async def create_node(store: SealedStore, record: NodeRecord) -> Stored[NodeRecord]:
     await store.commit(Write((Create(record),)))
     stored = store.view.nodes.get(record.id)
     assert stored is not None
@@ -80,7 +80,7 @@ async def test_a_committed_record_is_in_the_view_at_once(store: SealedStore) -> 
     assert store.view.nodes.get("n1") == Stored(node("n1"), 1, revision, 1)
 
 
-async def test_a_second_manager_shows_it_after_waiting_for_the_revision(lab: StoreLab) -> None:
+async def test_second_manager_sees_a_write_after_waiting_for_its_revision(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     for number in range(20):
         revision = await first.commit(Write((Create(node(f"n{number}")),)))
@@ -98,7 +98,7 @@ async def test_a_store_opened_later_shows_what_was_written(lab: StoreLab) -> Non
 
 
 async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> None:
-    stored = await created(store, node("n1"))
+    stored = await create_node(store, node("n1"))
     renamed = msgspec.structs.replace(stored.record, name="other")
     await store.commit(Write((Replace(stored, renamed),)))
     now = store.view.nodes.get("n1")
@@ -107,9 +107,9 @@ async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> Non
     assert now.generation == stored.generation + 1
 
 
-async def test_a_stale_replacement_is_refused_and_tells_where_to_look(lab: StoreLab) -> None:
+async def test_stale_replacement_fails_with_the_conflicting_revision(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    stored = await created(first, node("n1"))
+    stored = await create_node(first, node("n1"))
     newer = await second.update(
         lambda view: Write((Replace(view.nodes.get("n1") or stored, node("n1", name="b")),))
     )
@@ -123,21 +123,21 @@ async def test_a_stale_replacement_is_refused_and_tells_where_to_look(lab: Store
     assert current.record.name == "b"
 
 
-async def test_creating_what_exists_is_told_apart(store: SealedStore) -> None:
-    stored = await created(store, node("n1"))
+async def test_creating_an_existing_record_raises_already_exists(store: SealedStore) -> None:
+    stored = await create_node(store, node("n1"))
     with pytest.raises(AlreadyExists) as caught:
         await store.commit(Write((Create(node("n1")),)))
     assert caught.value.revision == stored.mod_revision
 
 
-async def test_what_was_removed_cannot_be_replaced(lab: StoreLab) -> None:
+async def test_removed_record_cannot_be_replaced(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    stored = await created(first, node("n1"))
+    stored = await create_node(first, node("n1"))
     await second.view.wait_for(stored.mod_revision, WAIT_S)
     removal = await second.commit(Write((Remove(stored),)))
     with pytest.raises(StaleVersion) as caught:
         await first.commit(Write((Replace(stored, node("n1", name="c")),)))
-    # A removal has no revision of its own to meet: what is told lies behind it all the same.
+    # A removed record has no revision, but the error's revision still includes the removal.
     assert caught.value.revision >= removal
     assert first.view.nodes.get("n1") is None
 
@@ -146,7 +146,7 @@ async def test_what_was_removed_cannot_be_replaced(lab: StoreLab) -> None:
 async def test_a_write_whose_requirement_fails_changes_nothing(
     store: SealedStore, changed: str
 ) -> None:
-    stored = await created(store, node("n1"))
+    stored = await create_node(store, node("n1"))
     await store.commit(Write((Replace(stored, node("n1", name="b")),)))
     wrong = Require(stored) if changed == "required" else RequireAbsent(Kind.NODE, "n1")
     with pytest.raises(StaleVersion):
@@ -158,9 +158,9 @@ async def test_a_write_whose_requirement_fails_changes_nothing(
     assert store.view.nodes.get("n2") is not None
 
 
-async def test_update_decides_again_until_it_holds(lab: StoreLab) -> None:
+async def test_update_retries_conflicts_between_managers_until_it_succeeds(lab: StoreLab) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    await created(first, node("n1"))
+    await create_node(first, node("n1"))
 
     def relabel(view: View) -> Write:
         stored = view.nodes.get("n1")
@@ -179,7 +179,7 @@ async def test_update_decides_again_until_it_holds(lab: StoreLab) -> None:
 
 
 async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -> None:
-    await created(store, node("n1", name="0"))
+    await create_node(store, node("n1", name="0"))
 
     def count(view: View) -> Write:
         stored = view.nodes.get("n1")
@@ -192,10 +192,10 @@ async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -
     assert final.record.name == "60"
 
 
-async def test_an_update_outlasts_those_who_come_before_it(lab: StoreLab) -> None:
-    """Other managers and new callers do not queue with it, so it may lose many times by chance."""
+async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreLab) -> None:
+    """Other managers and new callers bypass the retry queue, so an update can lose many races."""
     rival = await lab.open("m1")
-    await created(rival, node("n1", name="0"))
+    await create_node(rival, node("n1", name="0"))
     lost: list[int] = []
 
     def count(view: View) -> Write:
@@ -212,7 +212,7 @@ async def test_an_update_outlasts_those_who_come_before_it(lab: StoreLab) -> Non
                 lost.append(await rival.commit(count(rival.view)))
             return await lab.engine.transact(*arguments)
 
-    store = await lab.open("m2", engine=Overtaken())  # type: ignore[arg-type]  # a port by delegation
+    store = await lab.open("m2", engine=Overtaken())  # type: ignore[arg-type]  # an engine wrapper
     await store.update(count)
     final = store.view.nodes.get("n1")
     assert final is not None
@@ -221,17 +221,17 @@ async def test_an_update_outlasts_those_who_come_before_it(lab: StoreLab) -> Non
 
 
 async def test_update_gives_up_after_its_attempts(store: SealedStore) -> None:
-    stored = await created(store, node("n1"))
+    stored = await create_node(store, node("n1"))
     await store.commit(Write((Replace(stored, node("n1", name="b")),)))
-    asked = []
+    called = []
 
     def stubborn(view: View) -> Write:
-        asked.append(view.revision)
+        called.append(view.revision)
         return Write((Replace(stored, node("n1", name="c")),))
 
     with pytest.raises(StaleVersion):
         await store.update(stubborn, attempts=3)
-    assert len(asked) == 3
+    assert len(called) == 3
 
 
 async def test_update_with_nothing_to_do_writes_nothing(store: SealedStore) -> None:
@@ -240,7 +240,7 @@ async def test_update_with_nothing_to_do_writes_nothing(store: SealedStore) -> N
     assert await store.barrier() == before
 
 
-async def test_one_name_goes_to_one_of_many_callers(lab: StoreLab) -> None:
+async def test_only_one_concurrent_claim_of_a_name_succeeds(lab: StoreLab) -> None:
     stores = [await lab.open("m1"), await lab.open("m2")]
 
     async def claim(number: int) -> bool:
@@ -265,14 +265,16 @@ async def test_a_name_can_be_claimed_again_after_it_was_freed(lab: StoreLab) -> 
         assert stored is not None
         generations.append(stored.generation)
         await store.commit(Write((Remove(stored),)))
-    # Each life stands above the one before, so that no state of an earlier life can follow it.
+    # Each new record has a higher generation, so that no earlier record can be replayed.
     assert generations == sorted(set(generations))
     await first.barrier()
     assert first.view.faults == ()
     assert second.view.faults == ()
 
 
-async def test_a_lost_duty_fails_the_write(lab: StoreLab, store: SealedStore) -> None:
+async def test_write_guarded_by_a_duty_fails_after_resigning_the_duty(
+    lab: StoreLab, store: SealedStore
+) -> None:
     duty = await lab.engine.campaign("placement", "m1", 10.0)
     await store.commit(Write((Create(node("n1")),), guards=(duty.guard,)))
     await duty.resign()
@@ -298,8 +300,8 @@ async def test_a_barrier_shows_what_another_manager_acknowledged(lab: StoreLab) 
         assert second.view.nodes.get(f"n{number}") is not None
 
 
-async def test_barriers_that_arrive_together_share_two_rounds(lab: StoreLab) -> None:
-    asked = []
+async def test_concurrent_barriers_share_two_quorum_reads(lab: StoreLab) -> None:
+    called = []
     began = asyncio.Event()
 
     class Counting:
@@ -307,18 +309,18 @@ async def test_barriers_that_arrive_together_share_two_rounds(lab: StoreLab) -> 
             return getattr(lab.engine, name)
 
         async def barrier(self) -> int:
-            asked.append(1)
+            called.append(1)
             began.set()
             return await lab.engine.barrier()
 
-    store = await lab.open(engine=Counting())  # type: ignore[arg-type]  # a port by delegation
+    store = await lab.open(engine=Counting())  # type: ignore[arg-type]  # an engine wrapper
     first = asyncio.create_task(store.barrier())
     await began.wait()
     await asyncio.gather(first, *(store.barrier() for _ in range(50)))
-    assert len(asked) == 2
+    assert len(called) == 2
 
 
-async def test_waiting_for_a_revision_that_does_not_come_ends(store: SealedStore) -> None:
+async def test_waiting_for_a_future_revision_times_out(store: SealedStore) -> None:
     with pytest.raises(Unavailable, match="has not caught up"):
         await store.view.wait_for(store.view.revision + 1, 0.01)
 
@@ -354,7 +356,7 @@ async def test_a_write_over_the_limits_is_refused_and_harms_no_other(store: Seal
     assert len(store.view.nodes) == 1
 
 
-async def test_a_write_changes_each_record_once(store: SealedStore) -> None:
+async def test_write_that_changes_a_record_twice_is_refused(store: SealedStore) -> None:
     with pytest.raises(InvariantViolation):
         await store.commit(Write((Create(node("n1")), Create(node("n1")))))
 
@@ -373,22 +375,24 @@ async def test_the_engine_holds_no_plaintext(tmp_path: Path, lab: StoreLab) -> N
     assert b"canary" not in files
 
 
-async def test_a_store_on_a_reopened_file_goes_on(tmp_path: Path, lab: StoreLab) -> None:
+async def test_store_keeps_its_records_when_the_database_is_reopened(
+    tmp_path: Path, lab: StoreLab
+) -> None:
     store = await lab.open("m1", "b1")
-    await created(store, node("n1"))
+    await create_node(store, node("n1"))
     await store.close()
     await lab.engine.close()
     lab.engine = await SqliteEngine.open(tmp_path / "store.db", ManualClock())
     again = await lab.open("m1", "b2")
-    await created(again, node("n2"))
+    await create_node(again, node("n2"))
     assert set(again.view.nodes) == {"n1", "n2"}
     assert len(again.view.audit_streams) == 2
 
 
-async def test_a_compacted_watch_lists_again(lab: StoreLab) -> None:
+async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: StoreLab) -> None:
     store, other = await lab.open("m1"), await lab.open("m2")
-    kept = await created(store, node("kept"))
-    gone = await created(store, node("gone"))
+    kept = await create_node(store, node("kept"))
+    gone = await create_node(store, node("gone"))
     await other.barrier()
     changes: list[RecordChange] = []
     other.view.subscribe(lambda change: changes.extend(change.changed))
@@ -396,7 +400,7 @@ async def test_a_compacted_watch_lists_again(lab: StoreLab) -> None:
     other._running.cancel()  # it falls behind
     await asyncio.wait([other._running])
     await store.commit(Write((Replace(kept, node("kept", name="b")), Remove(gone))))
-    await created(store, node("new"))
+    await create_node(store, node("new"))
     await lab.engine.compact(store.view.revision)
     other._running = asyncio.create_task(other._run())
     await other.view.wait_for(store.view.revision, WAIT_S)
@@ -428,10 +432,10 @@ async def test_a_compacted_watch_lists_again(lab: StoreLab) -> None:
     ],
     ids=lambda record: record.kind,
 )  # fmt: skip
-async def test_what_people_name_can_be_removed_and_made_again(
+async def test_record_with_a_reusable_id_can_be_removed_and_recreated(
     lab: StoreLab, record: Record
 ) -> None:
-    """On a manager that saw the removal, on one that started since, and at its check."""
+    """Neither running managers nor a newly started manager take the new record for a replay."""
     first, second = await lab.open("m1"), await lab.open("m2")
     for store in (first, second, first):
         await store.commit(Write((Create(record),)))
@@ -448,17 +452,17 @@ async def test_what_people_name_can_be_removed_and_made_again(
         assert store.view.table(record.kind).get(record.id) is not None
 
 
-async def test_an_id_that_would_pass_for_a_replay_is_not_written(store: SealedStore) -> None:
-    stored = await created(store, node("n1"))
+async def test_id_of_a_removed_node_cannot_be_reused(store: SealedStore) -> None:
+    stored = await create_node(store, node("n1"))
     await store.commit(Write((Remove(stored),)))
     with pytest.raises(StaleVersion):
         await store.commit(Write((Create(node("n1")),)))
-    await created(store, node("n2"))
+    await create_node(store, node("n2"))
     assert not store.view.faults
 
 
-class Lagging:
-    """A port to an engine whose watch delivers nothing until somebody asks for a barrier."""
+class LaggingEngine:
+    """An engine wrapper whose watch delivers nothing until the first call of `barrier`."""
 
     def __init__(self, lab: StoreLab) -> None:
         self._engine = lab.engine
@@ -478,7 +482,7 @@ class Lagging:
 
 
 async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreLab) -> None:
-    port = Lagging(lab)
+    port = LaggingEngine(lab)
     first, behind = await lab.open("m1"), await lab.open("m2", engine=port)
     seen = first.revision(await first.commit(Write((Create(node("n1")),))))
     await behind.catch_up(behind.revision(behind.view.revision))
@@ -496,17 +500,17 @@ async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreLab) -
         (Revision(Incarnation(2, "later"), 1), "older incarnation"),
     ],
 )
-async def test_a_store_that_is_older_than_what_a_caller_has_seen_does_not_serve(
+async def test_catch_up_fails_if_the_caller_saw_a_newer_store(
     store: SealedStore, seen: Revision, why: str
 ) -> None:
     with pytest.raises(Unavailable, match=why):
         await store.catch_up(seen)
 
 
-async def test_a_write_that_the_view_does_not_show_is_not_reported_as_done(
+async def test_commit_that_never_reaches_the_view_raises_outcome_unknown(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = await lab.open(engine=Lagging(lab))
+    store = await lab.open(engine=LaggingEngine(lab))
     monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
     with pytest.raises(OutcomeUnknown):
         await store.commit(Write((Create(node("n1")),)))
@@ -514,23 +518,23 @@ async def test_a_write_that_the_view_does_not_show_is_not_reported_as_done(
         await store.mark()
 
 
-async def test_an_update_decides_again_only_when_the_view_shows_the_conflict(
+async def test_update_retries_only_after_the_view_shows_the_conflict(
     lab: StoreLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    behind, decisions = await lab.open("m2", engine=Lagging(lab)), []
-    await created(await lab.open("m1"), node("n1"))
+    behind, decisions = await lab.open("m2", engine=LaggingEngine(lab)), []
+    await create_node(await lab.open("m1"), node("n1"))
     monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
     with pytest.raises(Unavailable):
         await behind.update(lambda view: decisions.append(view) or Write((Create(node("n1")),)))
     assert len(decisions) == 1
 
 
-async def test_an_update_without_attempts_is_our_own_bug(store: SealedStore) -> None:
+async def test_update_with_zero_attempts_raises_invariant_violation(store: SealedStore) -> None:
     with pytest.raises(InvariantViolation):
         await store.update(lambda _view: None, attempts=0)
 
 
-async def test_a_write_of_nothing_is_not_sent_but_one_of_an_audit_entry_is(
+async def test_empty_write_is_skipped_but_audit_only_write_is_committed(
     store: SealedStore,
 ) -> None:
     before = store.view.revision
@@ -541,7 +545,7 @@ async def test_a_write_of_nothing_is_not_sent_but_one_of_an_audit_entry_is(
     assert await store.commit(Write(shares=(Share((Create(node("n1")),), entry),))) > audited
 
 
-async def test_without_a_majority_neither_writes_nor_barriers_wait(store: SealedStore) -> None:
+async def test_writes_and_barriers_fail_at_once_without_a_majority(store: SealedStore) -> None:
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
         await store.commit(Write((Create(node("n1")),)))
@@ -575,7 +579,7 @@ async def test_damage_stops_only_the_writes_that_depend_on_it(lab: StoreLab, dam
     assert store.view.faults
 
 
-async def test_a_keyring_is_stored_with_its_write_and_under_the_next_root_key(
+async def test_keyring_can_be_replaced_within_a_write_and_under_a_new_root_key(
     lab: StoreLab,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -592,7 +596,7 @@ async def test_a_keyring_is_stored_with_its_write_and_under_the_next_root_key(
     assert Keyring.unwrap(root_key, second.wrap(keyring)) == keyring
 
 
-async def test_a_keyring_that_was_not_read_from_the_store_replaces_none(lab: StoreLab) -> None:
+async def test_keyring_cannot_be_replaced_if_the_stored_keyring_is_missing(lab: StoreLab) -> None:
     await lab.write_raw(Delete(KEYRING_KEY))
     store = await lab.open()
     with pytest.raises(Locked):
@@ -606,17 +610,17 @@ async def test_a_store_without_a_cluster_record_is_unavailable(store: SealedStor
 
 
 async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreLab) -> None:
-    asked = asyncio.Event()
+    called = asyncio.Event()
 
-    class Silent(Lagging):
+    class Silent(LaggingEngine):
         async def barrier(self) -> int:
-            asked.set()
+            called.set()
             return await asyncio.Future()
 
     before = asyncio.all_tasks()
     store = await lab.open(engine=Silent(lab))
     barrier = asyncio.create_task(store.barrier())
-    await asked.wait()
+    await called.wait()
     await store.close()
     left = asyncio.all_tasks() - before - {barrier}
     barrier.cancel()
@@ -624,8 +628,8 @@ async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreLa
     assert left == set()
 
 
-async def test_the_owner_learns_what_has_stopped_the_store(lab: StoreLab) -> None:
-    class Broken(Lagging):
+async def test_failure_raises_the_exception_that_stopped_the_store(lab: StoreLab) -> None:
+    class Broken(LaggingEngine):
         def watch(self, *arguments: Any):
             raise ZeroDivisionError
 
@@ -636,7 +640,7 @@ async def test_the_owner_learns_what_has_stopped_the_store(lab: StoreLab) -> Non
 
 
 async def test_updates_queue_only_after_conflicts(store: SealedStore) -> None:
-    """Otherwise those of different records wait for each other, or each round has one winner."""
+    """Always queueing would delay unrelated updates. Never queueing would repeat many conflicts."""
     seen = []
 
     def create(name: str, view: View) -> Write:

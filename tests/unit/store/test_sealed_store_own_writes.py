@@ -1,4 +1,4 @@
-"""A manager's own writes are compared instead of opened, only while their writer waits."""
+"""While a write is pending, its manager caches the plaintext, to avoid decrypting it again."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ ENTROPY = SeededEntropy(1)
 KEYRING = new_keyring(ENTROPY)
 
 
-def pending(*keys: bytes, plaintext: bytes = b"content") -> Pending:
+def build_pending(*keys: bytes, plaintext: bytes = b"content") -> Pending:
     return Pending(
         done=asyncio.get_running_loop().create_future(),
         compares=(),
@@ -31,27 +31,27 @@ def pending(*keys: bytes, plaintext: bytes = b"content") -> Pending:
     )
 
 
-def sealed(write: Pending, place: int) -> bytes:
+def seal_put(write: Pending, place: int) -> bytes:
     write.seal_operations(KEYRING, ENTROPY)
     found = write.get_ciphertext(place)
     assert found is not None
     return found
 
 
-async def test_each_put_is_known_by_its_own_bytes_under_its_own_key() -> None:
-    own, write = OwnWrites(), pending(b"a", b"b")
+async def test_cached_plaintext_needs_the_matching_key_and_ciphertext() -> None:
+    own, write = OwnWrites(), build_pending(b"a", b"b")
     own.expect(write)
-    first, second = sealed(write, 0), sealed(write, 1)
+    first, second = seal_put(write, 0), seal_put(write, 1)
     assert own.get_plaintext(b"a", first) == b"contenta"
     assert own.get_plaintext(b"b", second) == b"contentb"
     assert own.get_plaintext(b"a", second) is own.get_plaintext(b"b", first) is None
     assert own.get_plaintext(b"c", first) is None
 
 
-async def test_every_byte_counts() -> None:
-    own, write = OwnWrites(), pending(b"a")
+async def test_modified_ciphertext_misses_the_plaintext_cache() -> None:
+    own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
-    bytes_ = sealed(write, 0)
+    bytes_ = seal_put(write, 0)
     for place in range(len(bytes_)):
         changed = bytearray(bytes_)
         changed[place] ^= 1
@@ -60,31 +60,31 @@ async def test_every_byte_counts() -> None:
     assert own.get_plaintext(b"a", bytes_) == b"contenta", "the control"
 
 
-async def test_nothing_is_known_before_it_is_sealed() -> None:
-    own, write = OwnWrites(), pending(b"a")
+async def test_unsealed_write_is_not_in_the_plaintext_cache() -> None:
+    own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
     assert own.get_plaintext(b"a", b"") is None
 
 
-async def test_what_was_sealed_under_an_earlier_keyring_is_not_known_any_more() -> None:
-    own, write = OwnWrites(), pending(b"a")
+async def test_resealing_a_write_drops_its_old_ciphertext_from_the_cache() -> None:
+    own, write = OwnWrites(), build_pending(b"a")
     own.expect(write)
-    before = sealed(write, 0)
+    before = seal_put(write, 0)
     write.seal_operations(KEYRING.with_new_epoch(ENTROPY), ENTROPY)
     assert own.get_plaintext(b"a", before) is None
 
 
-async def test_a_forgotten_write_is_not_known_and_another_of_its_key_stays() -> None:
-    own, first, second = OwnWrites(), pending(b"a"), pending(b"a", plaintext=b"later")
+async def test_forgetting_a_write_keeps_a_later_write_of_the_same_key_cached() -> None:
+    own, first, second = OwnWrites(), build_pending(b"a"), build_pending(b"a", plaintext=b"later")
     own.expect(first)
     own.expect(second)
     own.forget(first)
-    assert own.get_plaintext(b"a", sealed(second, 0)) == b"latera"
+    assert own.get_plaintext(b"a", seal_put(second, 0)) == b"latera"
     own.forget(second)
-    assert own.get_plaintext(b"a", sealed(second, 0)) is None
+    assert own.get_plaintext(b"a", seal_put(second, 0)) is None
 
 
-async def test_a_manager_reads_of_its_own_write_what_another_opens(
+async def test_writing_manager_and_other_manager_see_the_same_records(
     lab: StoreLab, store: SealedStore
 ) -> None:
     other = await lab.open("m2")
@@ -96,10 +96,9 @@ async def test_a_manager_reads_of_its_own_write_what_another_opens(
         assert len(mine) == 1
 
 
-async def test_only_what_others_wrote_is_opened(
+async def test_manager_does_not_decrypt_its_own_writes(
     lab: StoreLab, store: SealedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only the call of the cipher is wrapped, to count it."""
     other = await lab.open("m2")
     opened: list[bytes] = []
     open_ = aead.Opener.open
@@ -116,7 +115,7 @@ async def test_only_what_others_wrote_is_opened(
 
 
 @pytest.mark.parametrize("end", ["committed", "refused", "given up"])
-async def test_nothing_is_kept_longer_than_its_writer_waits(store: SealedStore, end: str) -> None:
+async def test_plaintext_cache_is_emptied_when_the_write_ends(store: SealedStore, end: str) -> None:
     write = Write((Create(node("n1")),))
     if end == "refused":
         await store.commit(write)

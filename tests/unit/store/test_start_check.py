@@ -13,8 +13,8 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from tests.harness.components.stores import StoreLab, node
 
 
-async def history(store: SealedStore) -> None:
-    """Write, replace, remove and return."""
+async def write_history(store: SealedStore) -> None:
+    """Create ten nodes and a name, remove a node and the name, and create the name again."""
     name = NameRecord(id="node/a", owner="n1")
     for number in range(10):
         await store.commit(Write((Create(node(f"n{number}")),)))
@@ -26,45 +26,47 @@ async def history(store: SealedStore) -> None:
     await store.commit(Write((Create(name),)))
 
 
-async def revoke(store: SealedStore) -> None:
+async def revoke_node(store: SealedStore) -> None:
     stored = store.view.nodes.get("n1")
     assert stored is not None
     revoked = NodeRecord(id="n1", name="n1", created_at=0.0, revoked_at=1.0)
     await store.commit(Write((Replace(stored, revoked),)))
 
 
-async def faults_at_start(lab: StoreLab) -> list[str]:
+async def list_faults_at_start(lab: StoreLab) -> list[str]:
     store = await lab.open("m2")
     assert not store.view.faults
     await check_against_chains(store)
     return [kind for kind, _ in store.view.faults]
 
 
-async def test_an_honest_store_passes(lab: StoreLab, store: SealedStore) -> None:
-    await history(store)
-    await revoke(store)
+async def test_untampered_store_passes_the_start_check(lab: StoreLab, store: SealedStore) -> None:
+    await write_history(store)
+    await revoke_node(store)
     assert await check_against_chains(store) == 14
-    assert await faults_at_start(lab) == []
+    assert await list_faults_at_start(lab) == []
 
 
-async def test_an_older_state_is_found(lab: StoreLab, store: SealedStore) -> None:
-    await history(store)
+async def test_start_check_detects_a_rolled_back_record(lab: StoreLab, store: SealedStore) -> None:
+    await write_history(store)
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
-    await revoke(store)
+    await revoke_node(store)
     await store.close()
     await lab.put_raw(key, old)
-    assert await faults_at_start(lab) == [Kind.NODE]
+    assert await list_faults_at_start(lab) == [Kind.NODE]
 
 
-async def test_a_missing_record_is_found(lab: StoreLab, store: SealedStore) -> None:
-    await history(store)
+async def test_start_check_detects_a_deleted_record(lab: StoreLab, store: SealedStore) -> None:
+    await write_history(store)
     await store.close()
     await lab.write_raw(Delete(lab.key(Kind.NODE, "n5")))
-    assert await faults_at_start(lab) == [Kind.NODE]
+    assert await list_faults_at_start(lab) == [Kind.NODE]
 
 
-async def test_a_removed_record_that_is_back_is_found(lab: StoreLab, store: SealedStore) -> None:
+async def test_start_check_detects_a_replayed_removed_record(
+    lab: StoreLab, store: SealedStore
+) -> None:
     await store.commit(Write((Create(node("n0")),)))
     old = (await lab.entry(lab.key(Kind.NODE, "n0"))).value
     await store.barrier()
@@ -73,21 +75,23 @@ async def test_a_removed_record_that_is_back_is_found(lab: StoreLab, store: Seal
     await store.commit(Write((Remove(stored),)))
     await store.close()
     await lab.put_raw(lab.key(Kind.NODE, "n0"), old)
-    assert await faults_at_start(lab) == [Kind.NODE]
+    assert await list_faults_at_start(lab) == [Kind.NODE]
 
 
 @pytest.mark.parametrize("cut", ["first", "middle", "all"])
-async def test_a_cut_chain_is_found(lab: StoreLab, store: SealedStore, cut: str) -> None:
-    await history(store)
+async def test_start_check_detects_deleted_audit_records(
+    lab: StoreLab, store: SealedStore, cut: str
+) -> None:
+    await write_history(store)
     stream = next(iter(store.view.audit_streams))
     length = len([link async for link in read_chain(lab.engine, lab.keyring, stream)])
     places = {"first": [1], "middle": [2], "all": list(range(1, length + 1))}[cut]
     await store.close()
     await lab.write_raw(*(Delete(lab.keyring.stream_key(stream, place)) for place in places))
-    assert "audit" in await faults_at_start(lab)
+    assert "audit" in await list_faults_at_start(lab)
 
 
-async def test_a_barrier_notices_an_engine_that_went_back(lab: StoreLab) -> None:
+async def test_barrier_detects_a_rolled_back_engine(lab: StoreLab) -> None:
     class Restored:
         back = False
 
@@ -98,7 +102,7 @@ async def test_a_barrier_notices_an_engine_that_went_back(lab: StoreLab) -> None
             return 1 if self.back else await lab.engine.barrier()
 
     engine = Restored()
-    store = await lab.open(engine=engine)  # type: ignore[arg-type]  # a port by delegation
+    store = await lab.open(engine=engine)  # type: ignore[arg-type]  # an engine wrapper
     await store.commit(Write((Create(node("n1")),)))
     await store.barrier()
     engine.back = True

@@ -1,4 +1,4 @@
-"""The order of names is created once and follows every change."""
+"""A table sorts its records by name once, and keeps that order up to date."""
 
 import random
 
@@ -24,17 +24,17 @@ class CountedName(str):
     __hash__ = str.__hash__
 
 
-def put(view: View, record_id: str, name: str, revoked_at: float | None = None) -> None:
+def put_node(view: View, record_id: str, name: str, revoked_at: float | None = None) -> None:
     record = NodeRecord(id=record_id, name=name, created_at=0.0, revoked_at=revoked_at)
     view.put(Stored(record, 1, 1))
 
 
-def listed(view: View, after: str = "", prefix: str = "") -> list[tuple[str, str]]:
+def list_nodes(view: View, after: str = "", prefix: str = "") -> list[tuple[str, str]]:
     found = view.nodes.by_name(after, prefix)
     return [(stored.record.name, stored.record.id) for stored in found]
 
 
-def test_it_follows_what_comes_goes_and_is_renamed(seed: int) -> None:
+def test_name_order_follows_creation_removal_and_renaming(seed: int) -> None:
     draw, view, known = random.Random(seed), View(str.encode), dict[str, str]()
     for turn in range(500):
         record_id, name = f"n{draw.randrange(40)}", f"{draw.choice('ab')}{draw.randrange(15)}"
@@ -42,58 +42,58 @@ def test_it_follows_what_comes_goes_and_is_renamed(seed: int) -> None:
             view.drop(Kind.NODE, record_id)
             known.pop(record_id, None)
         else:
-            put(view, record_id, name)
+            put_node(view, record_id, name)
             known[record_id] = name
         if turn > 50:
-            found = listed(view)
+            found = list_nodes(view)
             assert [name for name, _ in found] == sorted(known.values())
             assert {record_id: name for name, record_id in found} == known
             after = draw.choice(["", "a", "a7", "b", "zz"])
             expected = sorted(n for n in known.values() if n > after and n.startswith("b1"))
-            assert [name for name, _ in listed(view, after, "b1")] == expected
+            assert [name for name, _ in list_nodes(view, after, "b1")] == expected
 
 
 def test_an_evicted_node_and_its_successor_share_a_name() -> None:
     view = View(str.encode)
-    put(view, "old", "n1")
-    assert listed(view) == [("n1", "old")]
-    put(view, "old", "n1", revoked_at=1.0)
-    put(view, "new", "n1")
-    assert {record_id for _, record_id in listed(view)} == {"old", "new"}
+    put_node(view, "old", "n1")
+    assert list_nodes(view) == [("n1", "old")]
+    put_node(view, "old", "n1", revoked_at=1.0)
+    put_node(view, "new", "n1")
+    assert {record_id for _, record_id in list_nodes(view)} == {"old", "new"}
     view.drop(Kind.NODE, "old")
-    assert listed(view) == [("n1", "new")]
+    assert list_nodes(view) == [("n1", "new")]
 
 
-def test_names_are_sorted_once_whatever_comes_and_is_asked() -> None:
+def test_inserts_and_listings_do_not_sort_all_names_again() -> None:
     view, count = View(str.encode), 2_000
     for number in range(count):
-        put(view, f"n{number}", CountedName(f"{number * 7_919 % count:05}"))
+        put_node(view, f"n{number}", CountedName(f"{number * 7_919 % count:05}"))
     CountedName.compared = 0
-    listed(view)
+    list_nodes(view)
     first = CountedName.compared
     assert first >= count
     CountedName.compared = 0
     for number in range(100):
-        put(view, f"more{number}", CountedName(f"x{number}"))
-        assert len(listed(view, CountedName("01000"))) == 999 + number + 1
+        put_node(view, f"more{number}", CountedName(f"x{number}"))
+        assert len(list_nodes(view, CountedName("01000"))) == 999 + number + 1
     assert CountedName.compared < 100 * 50
 
 
-def test_a_poisoned_kind_is_not_listed() -> None:
+def test_listing_a_record_kind_with_an_integrity_fault_fails() -> None:
     view = View(str.encode)
-    put(view, "a", "a")
+    put_node(view, "a", "a")
     view.report_fault(Kind.NODE.value, "a test")
     with pytest.raises(IntegrityError):
         view.nodes.by_name()
 
 
-def test_what_has_no_name_is_not_listed_by_name() -> None:
+def test_name_order_refuses_records_without_a_name() -> None:
     operator = OperatorRecord(id="n1", role=OperatorRole.ADMIN, created_at=0.0)
     with pytest.raises(InvariantViolation):
         NameOrder([operator])
 
 
-def test_each_scope_has_an_order_that_follows_labels(seed: int) -> None:
+def test_listing_by_label_scope_stays_sorted_as_labels_change(seed: int) -> None:
     draw, view, known = random.Random(seed), View(str.encode), dict[str, NodeRecord]()
     scopes = [{}, {"team": "red"}, {"team": "red", "env": "prod"}, {"team": "none"}]
     for turn in range(500):
@@ -106,7 +106,10 @@ def test_each_scope_has_an_order_that_follows_labels(seed: int) -> None:
             view.drop(Kind.NODE, record_id)
             del known[record_id]
         for scope in scopes if turn > 50 else ():
-            found = [(one.record.name, one.record.id) for one in view.nodes.by_name(scopes=[scope])]
+            found = [
+                (stored.record.name, stored.record.id)
+                for stored in view.nodes.by_name(scopes=[scope])
+            ]
             carrying = [n for n in known.values() if scope.items() <= n.labels.items()]
             assert sorted(found) == sorted((node.name, node.id) for node in carrying)
             assert [name for name, _ in found] == sorted(name for name, _ in found)

@@ -1,4 +1,4 @@
-"""The view: names, indexes, changes and poisoned kinds."""
+"""Tests the store's in-memory view: lookups, indexes, subscribers and integrity faults."""
 
 from collections.abc import Callable
 
@@ -27,15 +27,19 @@ def view() -> View:
     return View(str.encode)
 
 
-def put(view: View, *records: Record) -> None:
+def put_records(view: View, *records: Record) -> None:
     for record in records:
         view.put(Stored(record, 1, 1))
 
 
-def service(service_id: str, *secret_ids: str, previous: tuple[str, ...] = ()) -> ServiceRecord:
+def build_service(
+    service_id: str, *secret_ids: str, previous: tuple[str, ...] = ()
+) -> ServiceRecord:
     def spec(ids: tuple[str, ...]) -> ServiceSpec:
         return ServiceSpec(
-            references=tuple(SecretReference(SecretId(one), one, one) for one in ids)
+            references=tuple(
+                SecretReference(SecretId(secret_id), secret_id, secret_id) for secret_id in ids
+            )
         )
 
     return ServiceRecord(
@@ -48,7 +52,7 @@ def service(service_id: str, *secret_ids: str, previous: tuple[str, ...] = ()) -
     )
 
 
-def task(service_id: str, node_id: str) -> TaskRecord:
+def build_task(service_id: str, node_id: str) -> TaskRecord:
     return TaskRecord(
         id=task_id(ServiceId(service_id), NodeId(node_id)),
         service_id=ServiceId(service_id),
@@ -58,7 +62,7 @@ def task(service_id: str, node_id: str) -> TaskRecord:
     )
 
 
-def receipt(service_id: str, node_id: str) -> ReceiptRecord:
+def build_receipt(service_id: str, node_id: str) -> ReceiptRecord:
     return ReceiptRecord(
         id=f"s/1/{node_id}/{service_id}",
         secret_id=SecretId("s"),
@@ -70,69 +74,74 @@ def receipt(service_id: str, node_id: str) -> ReceiptRecord:
     )
 
 
-def ids(stored: tuple[Stored[Record], ...]) -> list[str]:
-    return [one.record.id for one in stored]
+def list_ids(stored: tuple[Stored[Record], ...]) -> list[str]:
+    return [row.record.id for row in stored]
 
 
 def test_an_object_is_found_by_its_name_whatever_the_case(view: View) -> None:
-    put(
+    put_records(
         view,
         secret("s1", 1),
-        service("v1"),
+        build_service("v1"),
         node("n1"),
         NameRecord(id=name_id(Kind.SECRET, "Db"), owner="s1"),
         NameRecord(id=name_id(Kind.SERVICE, "db"), owner="v1"),
         NameRecord(id=name_id(Kind.NODE, "DB"), owner="n1"),
     )
     found = [view.secret_by_name("dB"), view.service_by_name("DB"), view.node_by_name("db")]
-    assert [one.record.id for one in found if one is not None] == ["s1", "v1", "n1"]
+    assert [row.record.id for row in found if row is not None] == ["s1", "v1", "n1"]
     assert view.secret_by_name("other") is None
 
 
 def test_tasks_are_found_by_node_and_by_service(view: View) -> None:
-    put(view, task("a", "n1"), task("a", "n2"), task("b", "n1"))
-    assert ids(view.tasks_of_node(NodeId("n1"))) == ["a.n1", "b.n1"]
-    assert ids(view.tasks_of_service(ServiceId("a"))) == ["a.n1", "a.n2"]
+    put_records(view, build_task("a", "n1"), build_task("a", "n2"), build_task("b", "n1"))
+    assert list_ids(view.tasks_of_node(NodeId("n1"))) == ["a.n1", "b.n1"]
+    assert list_ids(view.tasks_of_service(ServiceId("a"))) == ["a.n1", "a.n2"]
     view.drop(Kind.TASK, "a.n1")
-    assert ids(view.tasks_of_node(NodeId("n1"))) == ["b.n1"]
-    assert ids(view.tasks_of_service(ServiceId("a"))) == ["a.n2"]
+    assert list_ids(view.tasks_of_node(NodeId("n1"))) == ["b.n1"]
+    assert list_ids(view.tasks_of_service(ServiceId("a"))) == ["a.n2"]
     assert view.tasks_of_node(NodeId("n9")) == ()
 
 
 def test_receipts_are_found_by_node_and_by_task(view: View) -> None:
-    put(view, receipt("a", "n1"), receipt("b", "n1"), receipt("a", "n2"))
-    assert ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b"]
-    assert ids(view.receipts_of_task(ServiceId("a"), NodeId("n2"))) == ["s/1/n2/a"]
+    put_records(view, build_receipt("a", "n1"), build_receipt("b", "n1"), build_receipt("a", "n2"))
+    assert list_ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b"]
+    assert list_ids(view.receipts_of_task(ServiceId("a"), NodeId("n2"))) == ["s/1/n2/a"]
 
 
-def test_what_a_node_dropped_is_found_by_node_and_no_more_by_task(view: View) -> None:
-    put(view, msgspec.structs.replace(receipt("a", "n1"), dropped_at=1.0))
-    assert ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a"]
+def test_dropped_receipt_is_indexed_by_node_but_not_by_task(view: View) -> None:
+    put_records(view, msgspec.structs.replace(build_receipt("a", "n1"), dropped_at=1.0))
+    assert list_ids(view.receipts_of_node(NodeId("n1"))) == ["s/1/n1/a"]
     assert view.receipts_of_task(ServiceId("a"), NodeId("n1")) == ()
 
 
-def test_a_receipt_waits_until_something_is_reported_of_it(view: View) -> None:
-    waiting = [receipt(service_id, "n1") for service_id in ("a", "b", "c")]
-    put(view, *waiting, receipt("a", "n2"))
-    assert ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b", "s/1/n1/c"]
-    put(view, msgspec.structs.replace(waiting[0], acked_at=1.0))
-    put(view, msgspec.structs.replace(waiting[1], dropped_at=1.0))
-    assert ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/c"]
+def test_receipt_is_pending_until_it_is_acked_or_dropped(view: View) -> None:
+    waiting = [build_receipt(service_id, "n1") for service_id in ("a", "b", "c")]
+    put_records(view, *waiting, build_receipt("a", "n2"))
+    assert list_ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/a", "s/1/n1/b", "s/1/n1/c"]
+    put_records(view, msgspec.structs.replace(waiting[0], acked_at=1.0))
+    put_records(view, msgspec.structs.replace(waiting[1], dropped_at=1.0))
+    assert list_ids(view.receipts_waiting(NodeId("n1"))) == ["s/1/n1/c"]
 
 
-def test_services_are_found_by_the_secrets_of_both_specs(view: View) -> None:
-    put(view, service("v1", "s1"), service("v2", "s2", previous=("s1",)), service("v3", "s2"))
-    assert ids(view.services_referring_to(SecretId("s1"))) == ["v1", "v2"]
-    put(view, service("v2", "s2"))
-    assert ids(view.services_referring_to(SecretId("s1"))) == ["v1"]
+def test_services_are_found_by_secrets_of_current_and_previous_spec(view: View) -> None:
+    put_records(
+        view,
+        build_service("v1", "s1"),
+        build_service("v2", "s2", previous=("s1",)),
+        build_service("v3", "s2"),
+    )
+    assert list_ids(view.services_referring_to(SecretId("s1"))) == ["v1", "v2"]
+    put_records(view, build_service("v2", "s2"))
+    assert list_ids(view.services_referring_to(SecretId("s1"))) == ["v1"]
 
 
 def test_a_table_iterates_over_ids(view: View) -> None:
-    put(view, node("n1"), node("n2"))
+    put_records(view, node("n1"), node("n2"))
     assert list(view.nodes) == ["n1", "n2"]
     assert len(view.nodes) == 2
     assert "n1" in view.nodes
-    assert ids(view.nodes.values()) == ["n1", "n2"]
+    assert list_ids(view.nodes.values()) == ["n1", "n2"]
 
 
 def test_every_kind_but_values_has_a_table(view: View) -> None:
@@ -142,21 +151,21 @@ def test_every_kind_but_values_has_a_table(view: View) -> None:
         view.check(kind)
 
 
-def test_a_subscriber_hears_each_revision_once_until_it_leaves(view: View) -> None:
-    heard: list[ViewChange] = []
-    leave = view.subscribe(heard.append)
+def test_subscriber_gets_each_revision_once_until_it_unsubscribes(view: View) -> None:
+    changes: list[ViewChange] = []
+    leave = view.subscribe(changes.append)
     before, after = node("n1"), msgspec.structs.replace(node("n1"), name="b")
     view.publish(5, view.put(Stored(before, 1, 5)))
     view.publish(6, view.put(Stored(after, 2, 6)))
     leave()
     leave()
     view.publish(7, ())
-    assert [change.revision for change in heard] == [5, 6]
-    assert heard[1].changed == ((Kind.NODE, "n1", before, after),)
+    assert [change.revision for change in changes] == [5, 6]
+    assert changes[1].changed == ((Kind.NODE, "n1", before, after),)
 
 
-def test_a_poisoned_kind_is_never_served_and_others_are(view: View) -> None:
-    put(view, node("n1"), secret("s1", 1), task("a", "n1"))
+def test_integrity_fault_blocks_reads_of_that_record_kind_only(view: View) -> None:
+    put_records(view, node("n1"), secret("s1", 1), build_task("a", "n1"))
     view.report_fault(Kind.NODE, "went back")
     reads: list[Callable[[], object]] = [
         lambda: view.nodes.get("n1"),
@@ -175,20 +184,20 @@ def test_a_poisoned_kind_is_never_served_and_others_are(view: View) -> None:
     assert view.faults == ((Kind.NODE, "went back"),)
 
 
-def test_a_fault_of_the_whole_store_poisons_every_kind(view: View) -> None:
+def test_a_fault_of_the_whole_store_blocks_reads_of_every_kind(view: View) -> None:
     view.report_fault(ALL_KINDS, "went back")
     for kind in Kind:
         with pytest.raises(IntegrityError):
             view.check(kind)
 
 
-def test_a_subscriber_that_meets_poison_does_not_keep_others_from_hearing(view: View) -> None:
-    heard: list[ViewChange] = []
+def test_integrity_error_in_a_subscriber_does_not_block_other_subscribers(view: View) -> None:
+    changes: list[ViewChange] = []
     view.subscribe(lambda _change: view.check(Kind.NODE))
-    view.subscribe(heard.append)
+    view.subscribe(changes.append)
     view.report_fault(Kind.NODE, "went back")
     view.publish(3, ())
-    assert len(heard) == 1
+    assert len(changes) == 1
 
 
 def test_open_rollouts_are_listed_oldest_first_until_they_finish() -> None:
