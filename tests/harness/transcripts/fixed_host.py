@@ -21,7 +21,7 @@ _NO_CHECK_TIME = 0x200000
 
 @contextlib.contextmanager
 def fix_host() -> Iterator[None]:
-    """Fix the time zone, host name, swap, free disk space, order of ports and random draws."""
+    """Fix time zone, host name, swap, disk space and random draws; hide an installed manager."""
     flags = ssl.SSLContext.verify_flags
     ports = iter(sorted(free_ports(21)))
     replacements = {
@@ -30,8 +30,11 @@ def fix_host() -> Iterator[None]:
         "ssl.SSLContext.verify_flags": flags.setter(
             lambda context, value: flags.fset(context, value | _NO_CHECK_TIME)
         ),
+        "strongroom.cluster.client.failures.explain.__defaults__": ("/nonexistent",),
+        "strongroom.cluster.client.failures.explanation.__defaults__": ("/nonexistent",),
         "strongroom.cluster.host.memory.active_swaps": tuple,
         "strongroom.cluster.host.system.Entropy.token": SeededEntropy().token,
+        "strongroom.cluster.protocol.fallback_addresses.MANAGER_PATHS": ("/nonexistent",),
         "tests.harness.simulation.cluster.free_ports": lambda count: [
             next(ports) for _ in range(count)
         ],
