@@ -1,4 +1,4 @@
-"""A manager's place on the network: real TLS, or a real unix socket, with answers given before."""
+"""A fake manager that returns canned responses over real TLS or a real unix socket."""
 
 import contextlib
 import json
@@ -14,12 +14,12 @@ from typing import Any
 from tests.harness.documentation.api_schema import canned_errors
 
 Reply = tuple[int, Any]
-"""Status and JSON content; bytes go out as they are, None ends the connection without an answer."""
+"""An HTTP status and a JSON body. Bytes are sent unchanged; None closes the connection instead."""
 
 
 @dataclass
 class Asked:
-    """A request that arrived."""
+    """A request that the fake manager received."""
 
     method: str
     path: str
@@ -33,52 +33,52 @@ class Asked:
 
 @dataclass
 class Canned:
-    """Answers by method and path, in turn; the last one is given again and again."""
+    """A fake manager's canned responses, by method and path, and the requests that it received."""
 
     endpoint: str = ""
     asked: list[Asked] = field(default_factory=list)
     revision: str = ""
     managers: str = ""
     asks_to_renew: bool = False
-    """Whether answers ask the operator to renew their certificate early."""
+    """Whether responses ask the operator to renew their certificate early."""
     follows_declarations: bool = True
     """Whether a successful response with an undeclared or mistyped field fails the test."""
     mismatches: list[str] = field(default_factory=list)
-    _answers: dict[str, list[Reply | Callable[[Asked], Reply]]] = field(default_factory=dict)
+    _responses: dict[str, list[Reply | Callable[[Asked], Reply]]] = field(default_factory=dict)
 
-    def on(self, request: str, *answers: Reply | Callable[[Asked], Reply]) -> None:
-        """Answer `METHOD /path` (without its query) so."""
-        self._answers[request] = list(answers)
+    def on(self, request: str, *responses: Reply | Callable[[Asked], Reply]) -> None:
+        """Set the responses to `METHOD /path`, whatever its query. The last one is repeated."""
+        self._responses[request] = list(responses)
 
-    def answer(self, asked: Asked) -> Reply:
-        self.asked.append(asked)
-        known = self._answers.get(f"{asked.method} {asked.path.partition('?')[0]}")
-        if known is None and asked.path.endswith("/preview"):  # as a manager that lacks it
+    def respond(self, request: Asked) -> Reply:
+        self.asked.append(request)
+        known = self._responses.get(f"{request.method} {request.path.partition('?')[0]}")
+        if known is None and request.path.endswith("/preview"):  # imitate an older manager
             return 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
         if known is None:
             return 404, {"code": "not_found", "message": "no canned answer", "retryable": False}
-        answer = known.pop(0) if len(known) > 1 else known[0]
-        status, content = answer(asked) if callable(answer) else answer
+        response = known.pop(0) if len(known) > 1 else known[0]
+        status, content = response(request) if callable(response) else response
         if status < 300 and isinstance(content, dict):
             sent = json.loads(json.dumps(content))
-            self.mismatches += canned_errors(asked.method, asked.path, sent)
+            self.mismatches += canned_errors(request.method, request.path, sent)
         return status, content
 
     def only(self) -> Asked:
-        """Return the one request that arrived."""
-        (asked,) = self.asked
-        return asked
+        """Return the only request received, and fail if there are more or none."""
+        (request,) = self.asked
+        return request
 
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def _handle(self) -> None:
-        canned: Canned = self.server.canned  # type: ignore[attr-defined]  # set by `listening`
+        canned: Canned = self.server.canned  # type: ignore[attr-defined]  # set by `_serve_in_thread`
         size = int(self.headers.get("content-length", 0))
         headers = {key.lower(): value for key, value in self.headers.items()}
         body = self.rfile.read(size)
-        status, content = canned.answer(Asked(self.command, self.path, headers, body))
+        status, content = canned.respond(Asked(self.command, self.path, headers, body))
         self.close_connection = True
         if content is None:
             return
@@ -132,21 +132,21 @@ class _UnixServer(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
 
 @contextlib.contextmanager
 def tls_manager(context: ssl.SSLContext) -> Iterator[Canned]:
-    """Answer on loopback over TLS while the block lasts."""
+    """Run a fake manager that listens with TLS on a loopback port."""
     server = _Server(context)
-    with _listening(server, f"127.0.0.1:{server.server_address[1]}") as canned:
+    with _serve_in_thread(server, f"127.0.0.1:{server.server_address[1]}") as canned:
         yield canned
 
 
 @contextlib.contextmanager
 def admin_manager(path: Path) -> Iterator[Canned]:
-    """Answer on a unix socket while the block lasts."""
-    with _listening(_UnixServer(str(path), _Handler), str(path)) as canned:
+    """Run a fake manager that listens on the admin socket at `path`."""
+    with _serve_in_thread(_UnixServer(str(path), _Handler), str(path)) as canned:
         yield canned
 
 
 @contextlib.contextmanager
-def _listening(server: socketserver.BaseServer, endpoint: str) -> Iterator[Canned]:
+def _serve_in_thread(server: socketserver.BaseServer, endpoint: str) -> Iterator[Canned]:
     canned = Canned(endpoint)
     server.canned = canned  # type: ignore[attr-defined]  # read by the handler
     thread = threading.Thread(target=lambda: server.serve_forever(poll_interval=0.01))

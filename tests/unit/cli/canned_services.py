@@ -1,4 +1,4 @@
-"""A manager's canned responses about a service."""
+"""Canned responses about the service `web`, for tests of `strongroom service`."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ SPEC: dict[str, Any] = {
 SERVICE = {"id": "s", "name": "web", "spec": SPEC, "previous_spec": None, "spec_number": 1}
 
 
-def answering(manager: Canned) -> None:
+def stub_service(manager: Canned) -> None:
     manager.on("POST /v1/services", (201, CHANGED))
     manager.on("GET /v1/services/web", (200, SERVICE))
     manager.on("PUT /v1/services/web", (200, CHANGED))

@@ -1,4 +1,4 @@
-"""A command line in this process, an operator with a context, and a manager with canned answers."""
+"""Fixtures that run `strongroom` in this process, against managers with canned responses."""
 
 import base64
 import io
@@ -27,7 +27,7 @@ from tests.unit.cli.canned import Canned, admin_manager, tls_manager
 
 @dataclass
 class Transcript:
-    """What a command left behind."""
+    """A finished command's exit code, standard output and standard error."""
 
     code: int
     out: str
@@ -44,7 +44,7 @@ def authority() -> ClusterAuthority:
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The directory contexts lie in; nothing of the real environment shows through."""
+    """A temporary configuration directory, which hides the real user's contexts."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
     return tmp_path / "config" / "strongroom"
@@ -57,7 +57,7 @@ def files(home: Path) -> ContextFiles:
 
 @pytest.fixture
 def run(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
-    """Run a command: `run("secret", "ls", stdin=b"...")`."""
+    """A function that runs a command in this process: `run("secret", "ls", stdin=b"...")`."""
 
     def run_command(*words: str, stdin: bytes = b"") -> Transcript:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
@@ -73,7 +73,7 @@ def run(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
 
 @pytest.fixture
 def manager(authority: ClusterAuthority) -> Iterator[Canned]:
-    """A manager that demands a certificate."""
+    """A fake manager with canned responses, which requires a client certificate."""
     served = authority.issue(Kind.MANAGER, "m1")
     context = server_context(served.chain_pem, served.key_pem, authority.control_der)
     with tls_manager(context) as canned:
@@ -90,7 +90,7 @@ def second_manager(authority: ClusterAuthority) -> Iterator[Canned]:
 
 @pytest.fixture
 def admin(tmp_path: Path) -> Iterator[Canned]:
-    """A local manager's admin socket."""
+    """A fake manager with canned responses, which listens on an admin socket."""
     with admin_manager(tmp_path / "admin.sock") as canned:
         yield canned
 
@@ -104,7 +104,7 @@ def context_for(
     renew_in_s: float = 600.0,
     ends_in_s: float = 3600.0,
 ) -> Context:
-    """Return a context of operator alice."""
+    """Return a client context with which the admin `alice` connects to `endpoints`."""
     held = credential or authority.issue(Kind.OPERATOR, "alice")
     now_s = authority.clock.now_s()
     return Context(
@@ -123,14 +123,14 @@ def context_for(
 
 @pytest.fixture
 def context(authority: ClusterAuthority, files: ContextFiles, manager: Canned) -> Context:
-    """Alice's way to `manager`."""
+    """A saved client context that connects the operator `alice` to the fixture `manager`."""
     context = context_for(authority, (manager.endpoint,))
     files.save(context)
     return context
 
 
 def enter_dev(context: Context, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Go on as in the shell of `strongroom dev`, with this context."""
+    """Set up the environment of a `strongroom dev` shell, with `context` as its saved context."""
     ContextFiles(Settings(directory / dev_paths.CONTEXTS, None)).save(context)
     monkeypatch.setenv(dev_paths.VARIABLE, str(directory))
 
@@ -138,7 +138,7 @@ def enter_dev(context: Context, directory: Path, monkeypatch: pytest.MonkeyPatch
 def reply_to(
     authority: ClusterAuthority, csr: str, endpoint: str, subject: str = "alice"
 ) -> dict[str, Any]:
-    """Return what a manager answers to an operator's certificate request."""
+    """Return a manager's response to an operator's certificate request."""
     key = check_csr(base64.b64decode(csr))
     identity = SpiffeId(authority.trust_domain, Kind.OPERATOR, subject)
     leaf = issue_leaf(

@@ -1,4 +1,4 @@
-"""What people type who know `docker` and `vault`: it works, or the error names what does."""
+"""Tests that habits from `docker` and `vault` either work or get the right command suggested."""
 
 import json
 import os
@@ -25,7 +25,7 @@ NODES = {"nodes": [{"name": "n1", "labels": {"zone": "a"}}, {"name": "n2", "labe
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("secret list", "did you mean `ls`?"),
         ("secret delete x", "did you mean `rm`?"),
@@ -43,13 +43,13 @@ NODES = {"nodes": [{"name": "n1", "labels": {"zone": "a"}}, {"name": "n2", "labe
         ("secret ls --filter team=x", "name=PART, label=KEY=VALUE or label=KEY"),
     ],
 )
-def test_a_word_of_another_tool_leads_to_the_right_one(
-    run: Run, context: Context, typed: str, told: str
+def test_docker_or_vault_command_gets_the_equivalent_suggested(
+    run: Run, context: Context, typed: str, message: str
 ) -> None:
     done = run(*typed.split(" "))
     assert done.code == 2
     assert done.out == ""
-    assert told in done.err
+    assert message in done.err
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_a_word_of_another_tool_leads_to_the_right_one(
         "--context nosuch --verbose secret ls --context lab --format json",
     ],
 )
-def test_common_flags_stand_before_inside_or_behind_the_command(
+def test_global_flags_work_before_inside_and_after_the_command(
     run: Run, manager: Canned, context: Context, typed: str
 ) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
@@ -72,7 +72,7 @@ def test_common_flags_stand_before_inside_or_behind_the_command(
     assert ("request" in done.err) is ("-v" in typed)
 
 
-def test_common_flags_before_a_command_leave_its_help(run: Run) -> None:
+def test_subcommand_help_works_after_a_global_flag(run: Run) -> None:
     done = run("--format", "json", "secret", "--help")
     assert done.code == 0
     assert done.err == ""
@@ -80,7 +80,7 @@ def test_common_flags_before_a_command_leave_its_help(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("--format", "unknown flag --format"),
         ("--format yaml secret ls", "choose from"),
@@ -89,17 +89,17 @@ def test_common_flags_before_a_command_leave_its_help(run: Run) -> None:
         ("--labels x secret ls", "--labels"),
     ],
 )
-def test_a_flag_in_the_wrong_place_is_named(
-    run: Run, context: Context, typed: str, told: str
+def test_usage_error_explains_a_misplaced_or_incomplete_flag(
+    run: Run, context: Context, typed: str, message: str
 ) -> None:
     done = run(*typed.split(" "))
     assert done.code == 2
     assert done.out == ""
-    assert told in done.err
+    assert message in done.err
 
 
-def test_an_unknown_word_is_not_repeated(run: Run, context: Context) -> None:
-    """It may be a value in the wrong place."""
+def test_error_does_not_echo_an_unknown_command(run: Run, context: Context) -> None:
+    """The unknown word may be a secret value that was typed in the wrong place."""
     assert "canary" not in run("secret", "canary-4711").err
     assert "canary" not in run("canary-4711").err
 
@@ -108,7 +108,7 @@ def test_an_unknown_word_is_not_repeated(run: Run, context: Context) -> None:
 def test_inspect_and_rm_take_several_names(
     run: Run, manager: Canned, context: Context, noun: str
 ) -> None:
-    """The ones that are there are removed, and the missing one is named."""
+    """`rm` removes the objects that exist, and its error names the missing object."""
     missing = (404, {"code": "not_found", "message": f"there is no {noun} b"})
     for name in ("a", "b", "c"):
         found = missing if name == "b" else (200, {"name": name})
@@ -121,16 +121,6 @@ def test_inspect_and_rm_take_several_names(
     assert done.code == 1
     assert done.out == "a\nc\n"
     assert f"there is no {noun} b" in done.err
-
-
-def test_service_ps_takes_several_names(run: Run, manager: Canned, context: Context) -> None:
-    for name in ("web", "db"):
-        answer = {"tasks": [{"node": f"n-{name}", "references": []}], "ended": [], "waiting": ""}
-        manager.on(f"GET /v1/services/{name}/tasks", (200, answer))
-    lines = run("service", "ps", "web", "db").out.splitlines()
-    assert [line.split()[:2] for line in lines] == [
-        ["SERVICE", "NODE"], ["web", "n-web"], ["db", "n-db"],
-    ]  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -156,7 +146,7 @@ def test_lists_are_filtered_by_name_and_label(
 @pytest.mark.parametrize(
     "words", [("a=b",), ("--label-add", "a=b"), ("--add", "a=b")], ids=lambda words: words[0]
 )
-def test_a_label_is_set_in_each_spelling(
+def test_secret_label_accepts_a_bare_pair_label_add_and_add(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db"}))
@@ -164,11 +154,13 @@ def test_a_label_is_set_in_each_spelling(
     assert manager.only().json == {"add": {"a": "b"}, "remove": ["c"]}
 
 
-def test_nothing_to_change_is_said(run: Run, manager: Canned, context: Context) -> None:
+def test_service_update_without_changes_succeeds_even_if_rollouts_are_damaged(
+    run: Run, manager: Canned, context: Context
+) -> None:
     spec: dict[str, Any] = {"references": [], "constraints": [], "labels": {}}
     manager.on("GET /v1/services/web", (200, {"name": "web", "spec": spec, "spec_number": 3}))
-    answer = {"name": "web", "spec_number": 3, "unchanged": True, "rollout": None}
-    manager.on("PUT /v1/services/web", (200, answer))
+    response = {"name": "web", "spec_number": 3, "unchanged": True, "rollout": None}
+    manager.on("PUT /v1/services/web", (200, response))
     manager.on("GET /v1/rollouts", (200, {"rollouts": []}))
     manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "ended": []}))
     done = run("service", "update", "web")
@@ -181,7 +173,7 @@ def test_nothing_to_change_is_said(run: Run, manager: Canned, context: Context) 
 
 
 class Terminal:
-    """A command on a terminal of its own, with somebody who types."""
+    """Runs a `strongroom` command on a pseudo-terminal, so that a test can reply to its prompts."""
 
     def __init__(self, *words: str) -> None:
         self._terminal, inside = pty.openpty()
@@ -193,13 +185,13 @@ class Terminal:
         )  # fmt: skip
         os.close(inside)
 
-    def answer(self, prompt: bytes, line: bytes) -> None:
+    def reply(self, prompt: bytes, line: bytes) -> None:
         while prompt not in self.shown:
             self.shown += os.read(self._terminal, 1024)
         os.write(self._terminal, line + b"\n")
 
     def end(self) -> int:
-        """Return the exit code, once everything is read."""
+        """Read the command's remaining output, and return its exit code."""
         try:
             while data := os.read(self._terminal, 1024):
                 self.shown += data
@@ -209,10 +201,12 @@ class Terminal:
         return self.process.wait()
 
 
-def test_a_value_is_typed_without_being_shown(manager: Canned, context: Context) -> None:
+def test_secret_create_prompts_for_the_value_without_echo(
+    manager: Canned, context: Context
+) -> None:
     manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
     typing = Terminal("secret", "create", "db")
-    typing.answer(b"Value: ", b"canary-4711")
+    typing.reply(b"Value: ", b"canary-4711")
     assert typing.end() == 0, typing.shown
     assert manager.only().body == b"canary-4711"
     assert b"canary" not in typing.shown
@@ -227,18 +221,18 @@ def test_removing_a_node_in_use_asks_on_a_terminal(
     manager.on("GET /v1/nodes/n1", (200, {"name": "n1", "state": "ready", "tasks": 2}))
     manager.on("DELETE /v1/nodes/n1", (200, {"name": "n1"}))
     typing = Terminal("node", "rm", "n1")
-    typing.answer(b"[y/N] ", typed)
+    typing.reply(b"[y/N] ", typed)
     assert typing.end() == code, typing.shown
     assert b"n1 is ready and has 2 tasks" in typing.shown
-    assert [asked.method for asked in manager.asked] == ["GET", "DELETE"][: 2 - code]
+    assert [request.method for request in manager.asked] == ["GET", "DELETE"][: 2 - code]
 
 
-def test_scripts_remove_a_node_without_a_question(
+def test_node_rm_needs_no_confirmation_without_a_terminal(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    def removed(_asked: Asked) -> tuple[int, Any]:
+    def respond(_asked: Asked) -> tuple[int, Any]:
         return 200, {"name": "n1"}
 
-    manager.on("DELETE /v1/nodes/n1", removed)
+    manager.on("DELETE /v1/nodes/n1", respond)
     assert run("node", "rm", "n1").code == 0
     assert manager.only().method == "DELETE"

@@ -1,4 +1,4 @@
-"""The help on a terminal leads a newcomer, and in a pipe it stays complete."""
+"""Tests that the top-level help is a short introduction on a terminal, and complete in a pipe."""
 
 import re
 import sys
@@ -21,7 +21,7 @@ def use_terminal(monkeypatch, *streams):
 
 
 @pytest.mark.parametrize("words", [(), ("-h",), ("--help",)])
-def test_a_terminal_gets_one_screen_with_the_example_and_ten_commands(run, monkeypatch, words):
+def test_help_on_a_terminal_is_one_screen_with_an_example_and_ten_commands(run, monkeypatch, words):
     piped = run(*words)
     use_terminal(monkeypatch)
     done = run(*words)
@@ -47,7 +47,7 @@ def test_help_lists_everything_within_the_width_of_a_terminal(run, monkeypatch):
     assert max(map(len, shown.splitlines())) <= 80
 
 
-def test_a_pipe_gets_each_command_on_one_line_although_errors_go_to_a_terminal(run, monkeypatch):
+def test_piped_help_has_one_line_per_command_even_if_stderr_is_a_terminal(run, monkeypatch):
     use_terminal(monkeypatch, sys.stderr)
     lines = run("--help").out.splitlines()
     assert {f"  {name:<11} {line}" for name, line in COMMANDS.items()} <= set(lines)
@@ -59,7 +59,7 @@ def test_no_paragraph_of_any_page_is_wider_than_a_terminal(monkeypatch):
     assert [line for page in pages for line in re.findall(r"(?m)^(?!usage)\S.{80,}", page)] == []
 
 
-def test_a_command_without_a_context_mentions_the_line_for_a_second_terminal(run):
+def test_missing_context_error_suggests_exporting_strongroom_dev(run):
     done = run("secret", "ls")
     assert done.code == 1
     assert "export STRONGROOM_DEV=" in done.err

@@ -1,4 +1,4 @@
-"""Every `args.NAME` is the name of some flag: mypy accepts any attribute of a Namespace."""
+"""Checks that each `args.NAME` in the source is a declared flag, which mypy cannot check."""
 
 import argparse
 import ast
@@ -9,18 +9,18 @@ from tools.docs_commands import agent_parsers, operator_parsers
 ROOT = Path(__file__).parents[3]
 
 
-def declared_names(parser):
+def list_declared_names(parser):
     yield from parser._defaults
     for action in parser._actions:
         yield action.dest
         if isinstance(action, argparse._SubParsersAction):
             for verb in action.choices.values():
-                yield from declared_names(verb)
+                yield from list_declared_names(verb)
 
 
 def test_commands_read_only_declared_flags():
     parsers = (*operator_parsers(), *agent_parsers())
-    known = {name for parser, _ in parsers for name in declared_names(parser)}
+    known = {name for parser, _ in parsers for name in list_declared_names(parser)}
     uses = [
         (path.relative_to(ROOT), node)
         for package in ("cluster", "agent")

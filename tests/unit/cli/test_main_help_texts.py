@@ -12,7 +12,7 @@ from tests.unit.cli.fixtures import Run
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 
-def unexplained(parser: argparse.ArgumentParser, summary: str) -> Iterator[str]:
+def list_missing_help(parser: argparse.ArgumentParser, summary: str) -> Iterator[str]:
     """Yield the commands, flags and arguments below a parser that have no help text."""
     for command, help_line in leaves(parser, summary):
         command.format_help()  # raises if a help text has a stray %
@@ -23,18 +23,20 @@ def unexplained(parser: argparse.ArgumentParser, summary: str) -> Iterator[str]:
                 yield f"{command.prog} {'/'.join(action.option_strings) or action.dest}"
 
 
-def test_everything_has_a_help_text() -> None:
+def test_every_command_flag_and_argument_has_a_help_text() -> None:
     parsers = [*operator_parsers(), *agent_parsers()]
-    assert [name for parser, summary in parsers for name in unexplained(parser, summary)] == []
+    assert [
+        name for parser, summary in parsers for name in list_missing_help(parser, summary)
+    ] == []
 
 
-def test_a_missing_help_text_is_found() -> None:
+def test_help_check_detects_a_missing_help_text() -> None:
     parser = argparse.ArgumentParser(prog="noun")
     verb = parser.add_subparsers(required=True).add_parser("verb")
     verb.add_argument("name")
     verb.add_argument("--bare")
     verb.add_argument("--explained", help="does something")
-    assert list(unexplained(parser, "a noun")) == [
+    assert list(list_missing_help(parser, "a noun")) == [
         "noun verb",
         "noun verb name",
         "noun verb --bare",
@@ -52,7 +54,7 @@ def test_descriptions_are_wrapped_and_examples_are_not(
     )
 
 
-def test_each_command_is_under_one_of_five_headings_and_daily_work_is_first(run):
+def test_help_groups_all_commands_under_five_headings(run):
     sections = dict(re.findall(r"^([a-z ]+):\n((?:  [a-z].*\n)+)", run("--help").out, re.MULTILINE))
     assert list(sections) == [
         "daily work",

@@ -1,4 +1,4 @@
-"""What people type and save, as transcripts: nothing is misread without a word."""
+"""Tests that unusual arguments, files and streams are never misread silently."""
 
 import json
 import os
@@ -24,7 +24,7 @@ COMMAND = "from strongroom.cluster.cli.main import main; raise SystemExit(main()
         *("secret inspect", "service rm", "config rm", "token rm", "manager rm"),
     ],
 )
-def test_an_empty_name_asks_no_manager(
+def test_empty_name_is_refused_before_any_request(
     run: Run, manager: Canned, context: Context, words: str
 ) -> None:
     done = run(*words.split(), "")
@@ -34,7 +34,7 @@ def test_an_empty_name_asks_no_manager(
     assert manager.asked == []
 
 
-def test_a_redirect_is_no_success(run: Run, manager: Canned, context: Context) -> None:
+def test_http_redirect_makes_the_command_fail(run: Run, manager: Canned, context: Context) -> None:
     manager.on("DELETE /v1/operators/bob", (307, b""))
     done = run("operator", "rm", "bob")
     assert done.code == 1
@@ -45,7 +45,7 @@ def test_a_redirect_is_no_success(run: Run, manager: Canned, context: Context) -
     "words",
     [("FILE", "--label", "a=b"), ("--label", "a=b", "FILE"), ("--keep", "2", "FILE", "-q")],
 )
-def test_the_file_comes_before_or_after_flags(
+def test_secret_create_accepts_the_file_before_or_after_flags(
     run: Run, manager: Canned, context: Context, tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/secrets", CREATED)
@@ -63,7 +63,7 @@ def test_a_dash_after_flags_is_standard_input(run: Run, manager: Canned, context
 
 
 @pytest.mark.parametrize(
-    ("value", "said"),
+    ("value", "message"),
     [
         (b"s3cret\n", "newline"),
         (b"s3cret\r\n", "newline"),
@@ -72,15 +72,15 @@ def test_a_dash_after_flags_is_standard_input(run: Run, manager: Canned, context
         (b"-----BEGIN-----\nx\n-----END-----\n", ""),
     ],
 )
-def test_a_value_is_stored_as_it_is_and_what_an_editor_added_is_named(
-    run: Run, manager: Canned, context: Context, value: bytes, said: str
+def test_trailing_newline_or_byte_order_mark_is_stored_with_a_warning(
+    run: Run, manager: Canned, context: Context, value: bytes, message: str
 ) -> None:
     manager.on("POST /v1/secrets", CREATED)
     done = run("secret", "create", "db", stdin=value)
     assert done.code == 0
     assert manager.only().body == value
-    assert said in done.err
-    assert bool(said) == bool(done.err)
+    assert message in done.err
+    assert bool(message) == bool(done.err)
 
 
 def test_output_dash_is_standard_output(
@@ -94,17 +94,12 @@ def test_output_dash_is_standard_output(
     assert not (tmp_path / "-").exists()
 
 
-def test_a_label_has_one_value(run: Run, context: Context) -> None:
-    """Labels are rights: the one that was left out would be missed late."""
-    done = run("secret", "create", "db", "-l", "team=red", "-l", "team=blue", "-", stdin=b"x")
-    assert done.code == 2
-    assert "team has two values" in done.err
-
-
-def test_labels_that_are_not_there_are_named(run: Run, manager: Canned, context: Context) -> None:
-    answer = {"name": "n1", "labels": {"zone": "a"}, "absent_labels": ["zone=b"]}
-    manager.on("PATCH /v1/nodes/n1", (200, answer))
-    manager.on("PATCH /v1/secrets/n1/labels", (200, answer))
+def test_removing_an_absent_label_warns_and_lists_the_present_labels(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    response = {"name": "n1", "labels": {"zone": "a"}, "absent_labels": ["zone=b"]}
+    manager.on("PATCH /v1/nodes/n1", (200, response))
+    manager.on("PATCH /v1/secrets/n1/labels", (200, response))
     assert (
         "no label zone=b; it has zone=a" in run("node", "update", "n1", "--label-rm", "zone=b").err
     )
@@ -113,7 +108,7 @@ def test_labels_that_are_not_there_are_named(run: Run, manager: Canned, context:
     )
 
 
-def test_removals_from_a_service_match_as_the_spec_is_shown(
+def test_constraint_rm_and_label_rm_remove_matches_and_warn_of_the_rest(
     run: Run, manager: Canned, context: Context
 ) -> None:
     spec = {
@@ -127,7 +122,7 @@ def test_removals_from_a_service_match_as_the_spec_is_shown(
     flags = ["--constraint-rm", "node.labels.zone == a", "--constraint-rm", "node.id==x"]
     flags += ["--label-rm", "team=red", "--label-rm", "env=test"]
     done = run("service", "update", "web", *flags, "--detach")
-    sent = next(asked for asked in manager.asked if asked.method == "PUT").json["spec"]
+    sent = next(request for request in manager.asked if request.method == "PUT").json["spec"]
     assert sent["constraints"] == ["node.name!=n1"]
     assert sent["labels"] == {"env": "prod"}
     assert "has no constraint node.id==x; it has node.labels.zone==a, node.name!=n1" in done.err
@@ -135,7 +130,7 @@ def test_removals_from_a_service_match_as_the_spec_is_shown(
 
 
 @pytest.mark.parametrize("flag", ["--on-change-command", "--health-cmd"])
-def test_a_command_line_is_not_taken_for_a_program(
+def test_command_flag_with_spaces_is_refused_and_a_json_list_is_suggested(
     run: Run, manager: Canned, context: Context, flag: str
 ) -> None:
     done = run("service", "create", "web", flag, "/usr/sbin/nginx -s reload")
@@ -144,7 +139,7 @@ def test_a_command_line_is_not_taken_for_a_program(
     assert manager.asked == []
 
 
-def test_programs_and_arguments_come_one_by_one_or_as_a_list(
+def test_on_change_command_accepts_repeated_flags_or_a_json_list(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/services", (201, {"name": "web", "spec_number": 1, "rollout": "r"}))
@@ -156,7 +151,9 @@ def test_programs_and_arguments_come_one_by_one_or_as_a_list(
     assert manager.asked.pop().json["on_change"] == {"command": ["/bin/a", "x y"]}
 
 
-def test_several_removals_are_one_json_list(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_rm_of_several_names_prints_one_json_list(
+    run: Run, manager: Canned, context: Context
+) -> None:
     for name in ("a", "b"):
         manager.on(f"DELETE /v1/secrets/{name}", (200, {"name": name}))
     both = run("secret", "rm", "a", "b", "--format", "json")
@@ -164,7 +161,9 @@ def test_several_removals_are_one_json_list(run: Run, manager: Canned, context: 
     assert json.loads(run("secret", "rm", "a", "--format", "json").out) == {"name": "a"}
 
 
-def test_a_date_is_not_a_number_of_seconds(run: Run, manager: Canned, context: Context) -> None:
+def test_audit_since_reads_eight_digits_as_a_date(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("GET /v1/audit", (200, {"entries": [], "up_to": 0}))
     assert run("audit", "query", "--since", "20261218").code == 0
     assert "since=2026-12-18T00" in manager.only().path
@@ -184,7 +183,7 @@ def test_a_damaged_context_can_be_removed(run: Run, home: Path, context: Context
 
 @pytest.mark.parametrize("closed", ["<&-", "2>&-", "<&- 2>&-"])
 def test_closed_streams_do_not_stop_a_command(home: Path, context: Context, closed: str) -> None:
-    done = in_shell(f'exec "$0" -c "$1" context ls -q {closed}')
+    done = run_in_shell(f'exec "$0" -c "$1" context ls -q {closed}')
     assert done.returncode == 0
     assert done.stdout == b"lab\n"
 
@@ -192,38 +191,40 @@ def test_closed_streams_do_not_stop_a_command(home: Path, context: Context, clos
 def test_closed_output_is_refused_before_anything_changes(
     home: Path, context: Context, manager: Canned
 ) -> None:
-    done = in_shell('exec "$0" -c "$1" secret rm db >&-')
+    done = run_in_shell('exec "$0" -c "$1" secret rm db >&-')
     assert done.returncode == 1
     assert b"standard output is closed" in done.stderr
     assert manager.asked == []
 
 
-def test_a_terminal_in_latin_1_shows_what_it_cannot_write(
+def test_characters_outside_the_output_encoding_are_escaped(
     home: Path, context: Context, manager: Canned
 ) -> None:
     manager.on(
         "GET /v1/secrets", (200, {"secrets": [{"name": "gr\u00fc\u00df\u6f22", "versions": []}]})
     )
-    done = in_shell('exec "$0" -c "$1" secret ls -q', PYTHONIOENCODING="iso-8859-1")
+    done = run_in_shell('exec "$0" -c "$1" secret ls -q', PYTHONIOENCODING="iso-8859-1")
     assert done.returncode == 0
     assert done.stdout == b"gr\xfc\xdf\\u6f22\n"
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o1777])
-def test_a_manager_leaves_directories_of_others_alone(tmp_path: Path, mode: int) -> None:
+def test_manager_run_refuses_a_shared_directory_and_keeps_its_mode(
+    tmp_path: Path, mode: int
+) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     (shared / "of-others").touch()
     shared.chmod(mode)
     for flags in (f"--data-dir {shared}", f"--data-dir {tmp_path}/data --run-dir {shared}"):
-        done = in_shell(f'exec "$0" -c "$1" manager run --name m --advertise h {flags}')
+        done = run_in_shell(f'exec "$0" -c "$1" manager run --name m --advertise h {flags}')
         assert done.returncode == 1
         assert f"{shared} must belong".encode() in done.stderr
         assert stat.S_IMODE(shared.stat().st_mode) == mode
 
 
-def in_shell(line: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
-    """Run a command line in which $0 -c $1 is `strongroom`."""
+def run_in_shell(line: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
+    """Run `line` with /bin/sh. In the line, `"$0" -c "$1"` starts `strongroom`."""
     return subprocess.run(
         ["/bin/sh", "-c", line, sys.executable, COMMAND],
         env={**os.environ, **environment}, capture_output=True, check=False,

@@ -1,7 +1,7 @@
-"""How many modules the commands load: a count that no machine changes, where times do.
+"""Limits how many modules commands import, as a measure of start-up time on any machine.
 
-The bounds are what it takes now; those of the standard library have room for another Python. The
-project's own modules have no bound, so that a file can always be split.
+The limits are the current counts, with a margin for the standard library of other Python versions.
+The project's own modules have no limit, so that a file can always be split.
 """
 
 import json
@@ -31,9 +31,9 @@ print("\\n" + json.dumps(sorted(found)))
 OURS: Final = "strongroom"
 ROOM: Final = 1.25
 COLOUR_THEME: Final = 16 if sys.version_info >= (3, 14) else 0
-"""Modules that argparse loads to print help in colour."""
+"""The number of modules that argparse loads to print help in colour."""
 CTYPES: Final = 0 if hasattr(os, "memfd_create") else 3
-"""Modules through which a Python without that function, such as conda's, makes the system call."""
+"""The number of ctypes modules that a Python without `os.memfd_create`, such as conda's, needs."""
 
 
 def list_loaded(package: str, *words: str) -> list[str]:
@@ -45,8 +45,8 @@ def list_loaded(package: str, *words: str) -> list[str]:
     return json.loads(done.stdout.splitlines()[-1])
 
 
-def loaded(package: str, *words: str) -> Counter[str]:
-    """Return how many modules a command loads, by whose they are."""
+def count_loaded(package: str, *words: str) -> Counter[str]:
+    """Count the modules that a command imports: ours, the standard library's and third parties'."""
     tops = (name.partition(".")[0] for name in list_loaded(package, *words))
     return Counter(
         "ours" if top == OURS else "standard" if top in sys.stdlib_module_names else "others"
@@ -54,18 +54,20 @@ def loaded(package: str, *words: str) -> Counter[str]:
     )
 
 
-def keeps_to(found: Counter[str], *, others: int, standard: int) -> None:
-    """Fail where a command loads more than it did."""
+def assert_within_limits(found: Counter[str], *, others: int, standard: int) -> None:
+    """Fail if `found` has too many modules of third parties or of the standard library."""
     assert found["others"] <= others
     assert found["standard"] <= standard * ROOM
 
 
-def test_a_list_of_secrets(manager: Canned, context: Context) -> None:
+def test_secret_ls_stays_within_its_import_limits(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
-    keeps_to(loaded("cluster", "secret", "ls", "-q"), others=9, standard=57 + CTYPES)
+    assert_within_limits(
+        count_loaded("cluster", "secret", "ls", "-q"), others=9, standard=57 + CTYPES
+    )
 
 
-def test_a_pipe_loads_nothing_for_terminals(manager: Canned, context: Context) -> None:
+def test_piped_command_imports_no_terminal_modules(manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     found = list_loaded("cluster", "secret", "ls")
     assert "strongroom.cluster.client.output" in found
@@ -73,13 +75,13 @@ def test_a_pipe_loads_nothing_for_terminals(manager: Canned, context: Context) -
 
 
 @pytest.mark.parametrize("package", ["cluster", "agent"])
-def test_help(package: str) -> None:
-    keeps_to(loaded(package, "--help"), others=0, standard=43 + COLOUR_THEME)
+def test_help_stays_within_its_import_limits(package: str) -> None:
+    assert_within_limits(count_loaded(package, "--help"), others=0, standard=43 + COLOUR_THEME)
 
 
-def test_a_get_that_nobody_answers() -> None:
-    found = loaded("agent", "get", "db", "--socket", "/nothing")
-    keeps_to(found, others=0, standard=13)
+def test_agent_get_stays_within_its_import_limits() -> None:
+    found = count_loaded("agent", "get", "db", "--socket", "/nothing")
+    assert_within_limits(found, others=0, standard=13)
 
 
 def test_exec_loads_no_library_for_archives_or_dates() -> None:
@@ -89,8 +91,7 @@ def test_exec_loads_no_library_for_archives_or_dates() -> None:
     assert {"shutil", "datetime"}.isdisjoint(found)
 
 
-def test_what_is_counted_is_there() -> None:
-    """The control: the probe sees what a command with everything loads."""
-    found = loaded("cluster", "manager", "run", "--config", "/nothing")
+def test_import_counter_sees_the_many_modules_of_manager_run() -> None:
+    found = count_loaded("cluster", "manager", "run", "--config", "/nothing")
     assert found["others"] > 20
     assert found["ours"] > 50

@@ -42,7 +42,7 @@ def run(tmp_path, home):
         ("agent.programs.restart", "_blake2", "blake2b"),
     ],
 )
-def test_public_name_replaces_a_missing_private_one(module, private, name):
+def test_module_falls_back_to_the_public_api_if_a_private_module_is_missing(module, private, name):
     lines = [
         f"import hashlib, importlib, sys, threading, strongroom.{module} as module",
         f"del module.{name}",
@@ -52,7 +52,7 @@ def test_public_name_replaces_a_missing_private_one(module, private, name):
     subprocess.run([sys.executable, "-c", "; ".join(lines)], check=True)
 
 
-def test_a_command_runs(run):
+def test_command_runs_without_argparses_private_names(run):
     done = run("cluster", "context", "ls", "--format", "json")
     assert done.returncode == 0
     assert done.stderr == ""
@@ -62,7 +62,7 @@ def test_a_command_runs(run):
     ("package", "words", "flag"),
     [("cluster", "service create", "--replicas"), ("agent", "exec", "--service")],
 )
-def test_help_lists_the_flags(run, package, words, flag):
+def test_help_lists_flags_without_argparses_private_names(run, package, words, flag):
     done = run(package, *words.split(), "--help")
     assert done.returncode == 0
     assert done.stderr == ""
@@ -78,7 +78,7 @@ def test_help_lists_the_flags(run, package, words, flag):
         ("agent", "ls --nope=canary"),
     ],
 )
-def test_wrong_usage_is_refused_and_not_repeated(run, package, words):
+def test_usage_error_echoes_no_input_without_argparses_private_names(run, package, words):
     done = run(package, *words.split())
     assert done.returncode == 2, done.stderr
     assert "canary" not in done.stderr

@@ -1,4 +1,4 @@
-"""What root starts imports nothing that lies in the current directory or in PYTHONPATH."""
+"""Tests that programs started by root import nothing from the current directory or PYTHONPATH."""
 
 import os
 import subprocess
@@ -15,14 +15,14 @@ PROGRAMS = ("strongroom", "strongroom-agent")
 
 
 @pytest.fixture
-def elsewhere(tmp_path: Path) -> Path:
-    """A directory with modules of somebody else, named as some that both programs import."""
+def hostile_directory(tmp_path: Path) -> Path:
+    """A directory of hostile modules that have the names of modules that both programs import."""
     for name in ("strongroom", "argparse", "json", "signal"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of somebody else ran')\n")
     return tmp_path
 
 
-def start(command: list[str], directory: Path) -> subprocess.CompletedProcess[str]:
+def run_version(command: list[str], directory: Path) -> subprocess.CompletedProcess[str]:
     environment = os.environ | {"PYTHONPATH": str(directory)}
     return subprocess.run(
         [*command, "--version"],
@@ -30,18 +30,18 @@ def start(command: list[str], directory: Path) -> subprocess.CompletedProcess[st
     )  # fmt: skip
 
 
-def started_by_unit(program: str) -> list[str]:
-    """Return what the unit starts, up to the program, from this venv."""
+def read_unit_command(program: str) -> list[str]:
+    """Return the systemd unit's ExecStart up to the program's name, with paths in this venv."""
     name = {"strongroom": "strongroom-manager", "strongroom-agent": "strongroom-agent"}[program]
     unit = (PACKAGING / "systemd" / f"{name}.service").read_text()
-    (line,) = [one for one in unit.splitlines() if one.startswith("ExecStart=")]
+    (line,) = [line for line in unit.splitlines() if line.startswith("ExecStart=")]
     shipped = line.removeprefix("ExecStart=").split()
     words = [word.replace("/opt/strongroom/bin", str(SCRIPTS)) for word in shipped]
     return words[: words.index(str(SCRIPTS / program)) + 1]
 
 
-def launched(program: str) -> list[str]:
-    """Return how the kernel starts the launcher, with this venv's Python."""
+def read_launcher_command(program: str) -> list[str]:
+    """Return the command that the launcher's shebang line would run, with this venv's Python."""
     launcher = PACKAGING / "bin" / program
     interpreter = launcher.read_text().splitlines()[0]
     assert interpreter.startswith("#!/opt/strongroom/bin/python ")
@@ -51,8 +51,10 @@ def launched(program: str) -> list[str]:
 
 @pytest.mark.threat("T-76")
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
-    done = start(started_by_unit(program), elsewhere)
+def test_systemd_units_ignore_modules_in_cwd_and_pythonpath(
+    program: str, hostile_directory: Path
+) -> None:
+    done = run_version(read_unit_command(program), hostile_directory)
     assert done.returncode == 0, done.stderr
     assert done.stdout == f"{program} {__version__}\n", done.stderr
 
@@ -60,10 +62,12 @@ def test_units_import_nothing_of_others(program: str, elsewhere: Path) -> None:
 @pytest.mark.threat("T-76")
 @pytest.mark.control("T-76", without="packaging/bin/strongroom")
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_launchers_import_nothing_of_others(program: str, elsewhere: Path) -> None:
-    done = start(launched(program), elsewhere)
+def test_launchers_ignore_modules_in_cwd_and_pythonpath(
+    program: str, hostile_directory: Path
+) -> None:
+    done = run_version(read_launcher_command(program), hostile_directory)
     assert done.returncode == 0, done.stderr
     assert done.stdout == f"{program} {__version__}\n", done.stderr
-    # Without the launcher's way to start Python.
-    shadowed = start([sys.executable, str(PACKAGING / "bin" / program)], elsewhere)
+    # Without the flags of the launcher's shebang line, the hostile module runs.
+    shadowed = run_version([sys.executable, str(PACKAGING / "bin" / program)], hostile_directory)
     assert "a module of somebody else ran" in shadowed.stderr

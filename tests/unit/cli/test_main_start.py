@@ -1,4 +1,4 @@
-"""The command as a process: how it starts, what it loads, how it ends."""
+"""Tests the start-up, imports and exit behaviour of the `strongroom` process."""
 
 import argparse
 import json
@@ -46,8 +46,8 @@ NEVER_FOR_LS = {
 }
 
 
-def test_ls_loads_only_what_it_needs(home: Path, manager: Canned, context: Context) -> None:
-    """80 ms of imports are what an operator feels; each of these costs ten or more."""
+def test_secret_ls_imports_no_slow_module(home: Path, manager: Canned, context: Context) -> None:
+    """Operators notice 80 ms of imports, and each module of `NEVER_FOR_LS` costs 10 ms or more."""
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     done = subprocess.run(
         [sys.executable, "-c", PROBE, "secret", "ls", "-q"],
@@ -62,58 +62,59 @@ def test_ls_loads_only_what_it_needs(home: Path, manager: Canned, context: Conte
 
 
 @pytest.mark.parametrize("command", [[], *([name] for name in COMMANDS)], ids=str)
-def test_every_help_is_there(run: Run, command: list[str]) -> None:
+def test_every_command_has_a_help_page(run: Run, command: list[str]) -> None:
     done = run(*command, "--help")
     assert done.code == 0
     assert done.err == ""
     assert done.out.startswith("usage: strongroom")
 
 
-def verbs(noun: str, asked: str | None) -> dict[str, Parser]:
-    """Return the parsers of a noun's verbs, as they are when one of them is asked for."""
+def build_verb_parsers(noun: str, asked: str | None) -> dict[str, Parser]:
+    """Return the subcommand parsers that the command `noun` builds if the user typed `asked`."""
     parser = Parser(prog=f"strongroom {noun}")
     parser.asked = asked
     command_module(noun).add_commands(parser)
-    added = [one for one in parser._actions if isinstance(one, argparse._SubParsersAction)]
+    added = [action for action in parser._actions if isinstance(action, argparse._SubParsersAction)]
     return added[0].choices if added else {}
 
 
-def defaults(parser):
-    """Return a verb's defaults; of a handler that is bound to its parser, the function."""
+def get_defaults(parser):
+    """Return a parser's defaults, with each `partial` replaced by its function for comparison."""
     return {name: getattr(value, "func", value) for name, value in parser._defaults.items()}
 
 
 @pytest.mark.parametrize("noun", COMMANDS)
-def test_a_verb_is_the_same_without_the_others(noun: str) -> None:
-    """The flags of the others are not made: that took longer than the request."""
-    everything = verbs(noun, None)
-    assert list(verbs(noun, "misspelt")) == list(everything)  # one of them is suggested
+def test_subcommand_parser_is_the_same_when_built_alone(noun: str) -> None:
+    """Only the typed subcommand gets its flags, because building all of them is slow."""
+    everything = build_verb_parsers(noun, None)
+    assert list(build_verb_parsers(noun, "misspelt")) == list(
+        everything
+    )  # one of them is suggested
     for name, parser in everything.items():
-        alone = verbs(noun, name)
+        alone = build_verb_parsers(noun, name)
         assert alone[name].format_help() == parser.format_help()
         assert [other for other in alone if len(alone[other]._actions)] == [name]
-        assert defaults(alone[name]) == defaults(parser)
+        assert get_defaults(alone[name]) == get_defaults(parser)
 
 
-def test_wrong_words_exit_2(run: Run) -> None:
+def test_missing_or_unknown_command_or_flag_exits_2(run: Run) -> None:
     for words in ([], ["bogus"], ["secret"], ["secret", "bogus"], ["secret", "ls", "--nope"]):
         done = run(*words)
         assert done.code == 2
         assert done.out == ""
 
 
-def test_a_flag_is_never_guessed(run: Run, context: Context) -> None:
+def test_abbreviated_flag_is_refused(run: Run, context: Context) -> None:
     assert run("secret", "ls", "--form", "json").code == 2
 
 
-def test_version(run: Run) -> None:
+def test_version_flag_prints_the_version(run: Run) -> None:
     assert run("--version").out.startswith("strongroom 0.")
 
 
-def test_the_unexpected_is_one_line_without_its_text(
+def test_malformed_response_gives_one_error_line_that_does_not_quote_it(
     run: Run, home: Path, context: Context, manager: Canned
 ) -> None:
-    """A name that is no text of ours: whatever happens, no traceback and no quoting."""
     manager.follows_declarations = False
     manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "x", "versions": "canary"}]}))
     done = run("secret", "ls")
@@ -124,7 +125,7 @@ def test_the_unexpected_is_one_line_without_its_text(
 
 
 @pytest.mark.needs_root
-def test_a_value_in_memory_ends_in_no_core_dump(home: Path) -> None:
+def test_command_disables_core_dumps(home: Path) -> None:
     probe = (
         "import resource, sys; sys.argv = ['strongroom', 'context', 'ls']\n"
         "resource.setrlimit(resource.RLIMIT_CORE, (4096, 4096))\n"
@@ -136,7 +137,9 @@ def test_a_value_in_memory_ends_in_no_core_dump(home: Path) -> None:
     assert done.stdout.splitlines()[-1] == "(0, 1)", "no dump fits 1 byte"
 
 
-def test_a_closed_pipe_is_no_traceback(home: Path, manager: Canned, context: Context) -> None:
+def test_closed_output_pipe_exits_1_without_a_traceback(
+    home: Path, manager: Canned, context: Context
+) -> None:
     many = [{"name": f"secret-{number}", "versions": []} for number in range(20_000)]
     manager.on("GET /v1/secrets", (200, {"secrets": many}))
     reader, writer = os.pipe()
@@ -155,7 +158,7 @@ def test_a_closed_pipe_is_no_traceback(home: Path, manager: Canned, context: Con
     assert done.stderr == ""
 
 
-def test_what_a_node_reports_cannot_draw_on_the_screen(
+def test_service_ps_escapes_control_characters_from_a_node(
     run: Run, manager: Canned, context: Context
 ) -> None:
     hostile = {"node": "n1\x1b[2J", "error": "a\r\nb\u202e", "references": []}

@@ -1,4 +1,4 @@
-"""What both programs suggest for an unknown word: never its opposite, and never the word."""
+"""Tests the "did you mean" suggestions for unknown commands and flags, in both programs."""
 
 import re
 
@@ -14,14 +14,14 @@ REMOVING = (
     *("--drop-{}", "--without-{}", "--un{}", "--remove-{}s", "--{}_rm", "--remov-{}"),
 )
 UNCLEAR = ("--{}rm", "--{}-rn", "--erase-{}", "--{}-purge", "--de{}")
-"""Removals that may get no suggestion."""
+"""Misspelt removal flags that are too unclear to require a suggestion."""
 REMOVAL = re.compile(r"--(?:no|remove|drop)-(.+)|--(.+)-(?:rm|none)")
 
 
 @pytest.fixture(scope="module")
 def commands():
     parsers = (*operator_parsers(), *agent_parsers())
-    return {leaf.prog: leaf._option_string_actions for one in parsers for leaf, _ in leaves(*one)}
+    return {leaf.prog: leaf._option_string_actions for pair in parsers for leaf, _ in leaves(*pair)}
 
 
 @pytest.fixture
@@ -39,34 +39,34 @@ def refusal(run, capsys):
     return refuse
 
 
-def noun_of(flag):
+def extract_noun(flag):
     found = REMOVAL.fullmatch(flag)
     return found[1] or found[2] if found else flag.removeprefix("--").removesuffix("-add")
 
 
-def guess(patterns, flag, known):
-    guesses = (pattern.format(noun_of(flag)) for pattern in patterns)
+def suggest_for_spellings(patterns, flag, known):
+    guesses = (pattern.format(extract_noun(flag)) for pattern in patterns)
     return {typed: suggest_flags(typed, known) for typed in guesses if typed not in known}
 
 
-def test_no_guess_at_any_flag_leads_in_the_opposite_direction(commands):
+def test_flag_suggestions_never_confuse_adding_with_removing(commands):
     distinct = {flag: known for known in commands.values() for flag in known if flag[1] == "-"}
     pairs = [*distinct.items()]
     pairs += [(flag, known) for known in commands.values() for flag in known if REMOVAL.match(flag)]
     assert len(pairs) > 200
     for flag, known in pairs:
-        for typed, found in guess(REMOVING + UNCLEAR, flag, known).items():
+        for typed, found in suggest_for_spellings(REMOVING + UNCLEAR, flag, known).items():
             assert len(found) > 1 or all(map(REMOVAL.fullmatch, found)), (typed, found)
-        for typed, found in guess(ADDING, flag, known).items():
+        for typed, found in suggest_for_spellings(ADDING, flag, known).items():
             assert not any(map(REMOVAL.fullmatch, found)), (typed, found)
 
 
-def test_every_removal_and_addition_is_found_by_each_spelling(commands):
+def test_each_misspelling_of_an_add_or_remove_flag_suggests_that_flag(commands):
     for known in commands.values():
         for flag in known:
             if REMOVAL.fullmatch(flag) or (flag.endswith("-add") and flag != "--add"):
                 patterns = ADDING if flag.endswith("-add") else REMOVING
-                for typed, found in guess(patterns, flag, known).items():
+                for typed, found in suggest_for_spellings(patterns, flag, known).items():
                     assert found == [flag], typed
 
 
@@ -78,7 +78,7 @@ def test_no_verb_is_suggested_for_its_opposite(commands):
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("service update web --remove-secret x", "; did you mean `--secret-rm`?"),
         ("service update web --add-secret x", "; did you mean `--secret-add`?"),
@@ -111,12 +111,12 @@ def test_no_verb_is_suggested_for_its_opposite(commands):
         ("service create --name web", "`strongroom service create NAME`"),
     ],
 )
-def test_operators_are_led_to_the_right_word_or_to_the_help(refusal, typed, told):
-    assert told in refusal(f"strongroom {typed}")
+def test_unknown_command_or_flag_gets_a_suggestion_or_a_pointer_to_help(refusal, typed, message):
+    assert message in refusal(f"strongroom {typed}")
 
 
 @pytest.mark.parametrize(
-    ("typed", "told"),
+    ("typed", "message"),
     [
         ("get db --new-line", "--new-line; see `strongroom-agent get --help`"),
         ("get db --no-newline", "--no-newline; see"),
@@ -127,8 +127,10 @@ def test_operators_are_led_to_the_right_word_or_to_the_help(refusal, typed, told
         ("unjoin", "unknown command; see"),
     ],
 )
-def test_the_agent_suggests_by_the_same_rules(refusal, typed, told):
-    assert told in refusal(f"strongroom-agent {typed}")
+def test_unknown_agent_command_or_flag_gets_a_suggestion_or_a_pointer_to_help(
+    refusal, typed, message
+):
+    assert message in refusal(f"strongroom-agent {typed}")
 
 
 @pytest.mark.parametrize(
@@ -147,5 +149,5 @@ def test_the_agent_suggests_by_the_same_rules(refusal, typed, told):
         "strongroom-agent get db --newline=canary",
     ],
 )
-def test_a_word_that_may_be_a_value_is_not_repeated(refusal, typed):
+def test_usage_error_does_not_echo_an_argument_that_may_be_a_secret(refusal, typed):
     assert "anary" not in refusal(typed)

@@ -1,4 +1,4 @@
-"""`secret where`, `node exposure`, `node evict`, as transcripts."""
+"""Tests `secret where`, `node exposure` and `node evict` against canned responses."""
 
 import json
 import sys
@@ -67,20 +67,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exposure, "WIPE_S", 0.0)
 
 
-def test_where_prints_a_row_for_each_node(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/secrets/db/where", (200, WHERE))
-    done = run("secret", "where", "db")
-    assert done.code == 0
-    assert done.err == ""
-    heading, first, second = done.out.splitlines()
-    assert heading.split("  ")[0] == "VERSION"
-    assert first.split()[:5] == ["2", "primary", "n1", "ready", "web"]
-    assert second.split()[:3] == ["1", "retired", "n2"]
-    assert run("secret", "where", "db", "-q").out == "n1\nn2\n"
-    assert json.loads(run("secret", "where", "db", "--format", "json").out) == WHERE
-
-
-def test_where_asks_for_one_version(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_where_sends_the_version_filter(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets/db/where", (200, {**WHERE, "receipts": []}))
     done = run("secret", "where", "db", "--version", "2")
     assert manager.only().path == f"/v1/secrets/db/where?version=2&max_bytes={RESPONSE_LIMIT}"
@@ -88,7 +75,9 @@ def test_where_asks_for_one_version(run: Run, manager: Canned, context: Context)
     assert run("secret", "where", "db", "--version", "0").code == 2
 
 
-def test_where_says_what_the_table_does_not(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_where_warns_of_omitted_rows_removal_and_needed_rotation(
+    run: Run, manager: Canned, context: Context
+) -> None:
     more = {"removed": True, "left_out": 7, "must_rotate": "must be rotated: node n1 was evicted"}
     manager.on("GET /v1/secrets/db/where", (200, {**WHERE, **more}))
     err = run("secret", "where", "db").err
@@ -97,20 +86,22 @@ def test_where_says_what_the_table_does_not(run: Run, manager: Canned, context: 
     assert "secret db must be rotated: node n1 was evicted" in err
 
 
-def test_a_terminal_gets_the_unit_of_each_count(
+def test_node_exposure_on_a_terminal_labels_counts_as_versions_or_files(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     manager.on("GET /v1/nodes/n1/exposure", (200, {**EXPOSURE, "held": 3}))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    said = run("node", "exposure", "n1").out
-    assert "1 version, 1 in use\nstill holds  3 files by its own report\n" in said
+    output = run("node", "exposure", "n1").out
+    assert "1 version, 1 in use\nstill holds  3 files by its own report\n" in output
     for held, text in ((3, "at least 3 files\n"), (0, "unknown: ")):
         restored = {**EXPOSURE, "held": held, "incomplete": True}
         manager.on("GET /v1/nodes/n1/exposure", (200, restored))
         assert f"still holds  {text}" in run("node", "exposure", "n1").out
 
 
-def test_exposure_of_a_node(run: Run, manager: Canned, context: Context) -> None:
+def test_node_exposure_prints_a_summary_and_the_received_versions(
+    run: Run, manager: Canned, context: Context
+) -> None:
     same = {**EXPOSURE, "same_name": ["m" * 26]}
     manager.on("GET /v1/nodes/n1/exposure", (200, same))
     done = run("node", "exposure", "n1")
@@ -126,7 +117,7 @@ def test_exposure_of_a_node(run: Run, manager: Canned, context: Context) -> None
     assert done.out.splitlines()[-1].split()[:4] == ["db", "2", "primary", "yes"]
 
 
-def test_evict_tells_of_the_wipe_and_what_stays(
+def test_node_evict_reports_whether_the_agent_wiped_its_files(
     run: Run, manager: Canned, context: Context
 ) -> None:
     quiet = {**EVICTED, "secrets": [], "must_rotate": 0}
@@ -147,7 +138,7 @@ def test_evict_tells_of_the_wipe_and_what_stays(
     assert "it may keep 2 files until it contacts a manager" in run("node", "evict", "n1").out
 
 
-def test_evict_and_rotate_reports_and_exits_with_0(
+def test_evict_rotate_lists_secrets_to_rotate_by_hand_and_exits_0(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
@@ -167,7 +158,7 @@ def test_evict_and_rotate_reports_and_exits_with_0(
     assert shown["exposure"]["held"] == 0
 
 
-def test_evict_waits_for_what_rotates_by_itself(
+def test_evict_rotate_waits_for_automatic_rotations(
     run: Run, manager: Canned, context: Context
 ) -> None:
     report = [{"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}]
@@ -183,13 +174,15 @@ def test_evict_waits_for_what_rotates_by_itself(
     assert "still rotating after 0 s: db; the rotations continue" in done.err
 
 
-def test_evict_detached_asks_nothing_more(run: Run, manager: Canned, context: Context) -> None:
+def test_evict_detach_sends_only_one_request(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     assert run("node", "evict", "n1", "--rotate", "--detach").code == 0
     assert len(manager.asked) == 1
 
 
-def test_ls_warns_of_what_must_be_rotated(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_ls_warns_of_secrets_that_must_be_rotated(
+    run: Run, manager: Canned, context: Context
+) -> None:
     why = "must be rotated: node n1 was evicted"
     listed = {"name": "db", "labels": {}, "versions": [], "used_by": [], "must_rotate": why}
     manager.on("GET /v1/secrets", (200, {"secrets": [listed, {**listed, "must_rotate": ""}]}))
@@ -197,10 +190,10 @@ def test_ls_warns_of_what_must_be_rotated(run: Run, manager: Canned, context: Co
     assert run("secret", "ls", "-q").err == ""
 
 
-def test_configs_of_a_node_are_told_from_secrets(
+def test_exposure_and_evict_distinguish_configs_from_secrets(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """A name alone may be of both; what is to be rotated are secrets."""
+    """A config and a secret can have the same name, but only the secret needs a rotation."""
     config = {**ROW, "config": True, "secret_id": "c" * 26}
     exposed = {**EXPOSURE, "receipts": [{**ROW, "config": False}, config]}
     manager.on("GET /v1/nodes/n1/exposure", (200, exposed))
@@ -218,7 +211,7 @@ def test_configs_of_a_node_are_told_from_secrets(
 
 
 @pytest.mark.parametrize("flags", [(), ("--detach",)])
-def test_evict_beside_damage_prints_its_report_and_fails(
+def test_evict_prints_its_report_and_fails_if_store_records_are_damaged(
     run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "damaged": ["rotation"]}))
@@ -229,7 +222,7 @@ def test_evict_beside_damage_prints_its_report_and_fails(
     assert "kind rotation" in done.err
 
 
-def test_evict_prints_its_report_if_damage_hides_the_progress(
+def test_evict_prints_its_report_if_polling_fails_with_an_integrity_error(
     run: Run, manager: Canned, context: Context
 ) -> None:
     report = [{"secret": "db", "versions": [2], "outcome": "rotating", "detail": ""}]
@@ -250,7 +243,7 @@ def test_evict_prints_its_report_if_damage_hides_the_progress(
         ({"version_state": "lost"}, "unknown"),
     ],
 )
-def test_exposure_does_not_deny_that_a_value_may_work(
+def test_exposure_shows_whether_a_retired_removed_or_lost_version_may_work(
     run: Run, manager: Canned, context: Context, fields: dict[str, object], shown: str
 ) -> None:
     receipts = [{**ROW, "live": False, **fields}]
@@ -267,7 +260,7 @@ def test_evict_names_removed_secrets(run: Run, manager: Canned, context: Context
 
 
 @pytest.mark.parametrize("receipts", [[], [{**ROW, "dropped_at": "2026-01-01T12:00:00.000Z"}]])
-def test_no_open_receipt_is_no_report_of_a_wipe(
+def test_evict_with_incomplete_receipts_reports_the_wipe_as_unknown(
     run: Run, manager: Canned, context: Context, receipts: list[object]
 ) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, {**EVICTED, "incomplete": True}))

@@ -1,4 +1,4 @@
-"""The command on changes that go out in groups: what it tells, how it ends, what its flags mean."""
+"""Tests the output, exit codes, flags and progress bars of commands that wait for a rollout."""
 
 import io
 import json
@@ -16,8 +16,8 @@ from tests.unit.cli.fixtures import Run
 POLICY = {"canary": 1, "parallelism": 1}
 
 
-def shown(state: str, *tasks: str, step: int = 1, **more: object) -> dict[str, object]:
-    """Return a rollout whose tasks on n1, n2, ... stand so."""
+def build_rollout(state: str, *tasks: str, step: int = 1, **more: object) -> dict[str, object]:
+    """Return a rollout response. `tasks` are the states of its tasks on n1, n2 and so on."""
     targets = [
         {"node": f"n{number}", "service": "web", "state": task, "error": ""}
         for number, task in enumerate(tasks, 1)
@@ -41,20 +41,20 @@ def shown(state: str, *tasks: str, step: int = 1, **more: object) -> dict[str, o
     }
 
 
-def follow(manager: Canned, *progress: dict[str, object]) -> None:
+def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
     manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 3, "rollout": "r1"}))
-    manager.on("GET /v1/rollouts/r1", *((200, one) for one in progress))
+    manager.on("GET /v1/rollouts/r1", *((200, response) for response in progress))
 
 
-def test_each_task_is_told_as_its_state_changes(
+def test_staged_rotate_polls_for_changes_and_prints_each_new_task_state(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    follow(
+    stub_rotation(
         manager,
-        shown("running", "pending", "pending"),
-        shown("running", "released", "pending", step=2),
-        shown("running", "done", "released", step=3),
-        shown("finished", "done", "done", step=4),
+        build_rollout("running", "pending", "pending"),
+        build_rollout("running", "released", "pending", step=2),
+        build_rollout("running", "done", "released", step=3),
+        build_rollout("finished", "done", "done", step=4),
     )
     done = run("secret", "rotate", "db", stdin=b"value")
     assert done.code == 0
@@ -66,15 +66,18 @@ def test_each_task_is_told_as_its_state_changes(
         "n2 (service web): done",
         "version 3 on 2 of 2 nodes in 2.0 s",
     ]
-    asked = [one.path.rpartition("after=")[2] for one in manager.asked[1:]]
-    assert asked == ["0", "1&changes=true", "2&changes=true", "3&changes=true"]
+    queries = [request.path.rpartition("after=")[2] for request in manager.asked[1:]]
+    assert queries == ["0", "1&changes=true", "2&changes=true", "3&changes=true"]
 
 
 @pytest.mark.parametrize(("state", "code"), [("running", 4), ("paused", 6)])
-def test_retained_files_are_given_as_the_cause(
+def test_unfinished_rotate_names_files_that_a_node_retains_as_the_cause(
     run: Run, manager: Canned, context: Context, state: str, code: int
 ) -> None:
-    follow(manager, shown(state, "released", waiting="for health", retained="n1 retains a file"))
+    stub_rotation(
+        manager,
+        build_rollout(state, "released", waiting="for health", retained="n1 retains a file"),
+    )
     done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=b"value")
     assert done.code == code
     assert done.out == "n1 (service web): released\n"
@@ -82,26 +85,27 @@ def test_retained_files_are_given_as_the_cause(
     assert "node ls" not in done.err
 
 
-def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before(
+def test_partial_rollout_response_is_merged_with_the_previous_response(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    whole = shown("running", "done", "pending", "released", step=2)
+    whole = build_rollout("running", "done", "pending", "released", step=2)
+    paused = whole | {"state": "paused", "done": True}
     first, _, added = whole["targets"]
-    follow(
+    stub_rotation(
         manager,
-        shown("running", "released", "pending"),
+        build_rollout("running", "released", "pending"),
         whole | {"targets": [first, added], "places": [0, 2]},
-        whole | {"targets": [], "places": []},
+        paused | {"targets": [], "places": []},
     )
-    done = run("secret", "rotate", "db", "--timeout", "0.3s", "--format", "json", stdin=b"value")
-    assert json.loads(done.out)["progress"] == whole
+    done = run("secret", "rotate", "db", "--format", "json", stdin=b"value")
+    assert json.loads(done.out)["progress"] == paused
 
 
 @pytest.mark.parametrize(
-    ("end", "code", "said"),
+    ("end", "code", "message"),
     [
         (
-            shown("paused", "failed", "pending", reason="web on n1: unhealthy"),
+            build_rollout("paused", "failed", "pending", reason="web on n1: unhealthy"),
             6,
             (
                 "version 3 is paused on 0 of 2 nodes: web on n1: unhealthy; the change was already "
@@ -112,7 +116,7 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             ),
         ),
         (
-            shown("failed", "done", "failed", reason="api on n1", nodes=1, nodes_reached=0),
+            build_rollout("failed", "done", "failed", reason="api on n1", nodes=1, nodes_reached=0),
             6,
             (
                 "version 3 ended as failed on 0 of 1 node (1 of 2 tasks): api on n1; "
@@ -120,7 +124,7 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             ),
         ),
         (
-            shown("rolled_back", "back", "back", reason="web on n1: unhealthy"),
+            build_rollout("rolled_back", "back", "back", reason="web on n1: unhealthy"),
             6,
             (
                 "version 3 was rolled back: web on n1: unhealthy; the nodes have what they had "
@@ -128,7 +132,7 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             ),
         ),
         (
-            shown("failed", "failed", "done", reason="web on n1: unhealthy"),
+            build_rollout("failed", "failed", "done", reason="web on n1: unhealthy"),
             6,
             (
                 "version 3 ended as failed on 1 of 2 nodes: web on n1: unhealthy; "
@@ -136,57 +140,28 @@ def test_a_response_with_only_the_changed_tasks_is_completed_from_the_one_before
             ),
         ),
         (
-            shown("finished", "unreachable", "done", reason="left behind: web on n1"),
+            build_rollout("finished", "unreachable", "done", reason="left behind: web on n1"),
             4,
             "version 3 on 1 of 2 nodes; left behind: web on n1; these get it when they reconnect",
         ),
     ],
 )
-def test_what_did_not_reach_every_node_says_so_and_what_to_do(
-    run: Run, manager: Canned, context: Context, end: dict[str, object], code: int, said: str
+def test_incomplete_rollout_fails_with_its_cause_and_the_next_step(
+    run: Run, manager: Canned, context: Context, end: dict[str, object], code: int, message: str
 ) -> None:
-    follow(manager, end)
+    stub_rotation(manager, end)
     done = run("secret", "rotate", "db", "--quiet", stdin=b"value")
     assert done.code == code
-    assert done.err == f"strongroom: error: {said}\n"
+    assert done.err == f"strongroom: error: {message}\n"
     done = run("secret", "rotate", "db", "--format", "json", stdin=b"value")
     assert done.code == code
     assert json.loads(done.out)["progress"] == end
 
 
-def test_ls_names_what_goes_where(run: Run, manager: Canned, context: Context) -> None:
-    listed = shown("running", "done", "pending")
-    del listed["targets"]
-    manager.on("GET /v1/rollouts", (200, {"rollouts": [listed]}))
-    done = run("rollout", "ls")
-    assert done.out.split()[5] == "TASKS"
-    assert done.out.splitlines()[1].split() == [
-        "r1", "rotate", "db", "version", "3", "running", "1/2", "-", "-",
-    ]  # fmt: skip
-    assert run("rollout", "ls", "-q").out == "r1\n"
-
-
-def test_pause_resume_and_rollback(run: Run, manager: Canned, context: Context) -> None:
-    for verb in ("pause", "resume", "rollback"):
-        manager.on(f"POST /v1/rollouts/r1/{verb}", (200, {"name": "db", "rollout": "r1"}))
-    assert run("rollout", "pause", "r1").code == 0
-    manager.on("GET /v1/rollouts/r1", (200, shown("finished", "done")))
-    assert run("rollout", "resume", "r1").out.endswith("version 3 on 1 of 1 node in 2.0 s\n")
-    assert run("rollout", "wait", "r1").code == 0
-    back = shown("rolled_back", "back", reason="taken back by ada")
-    manager.on("GET /v1/rollouts/r1", (200, back))
-    done = run("rollout", "rollback", "r1")
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out.endswith("version 3 is rolled back; taken back by ada\n")
-    assert run("rollout", "wait", "r1").code == 6
-    done = run("rollout", "rollback", "r1", "--format", "json")
-    assert done.code == 0
-    assert json.loads(done.out)["progress"]["state"] == "rolled_back"
-
-
-def test_flags_of_one_rotation(run: Run, manager: Canned, context: Context) -> None:
-    follow(manager, shown("finished", "done"))
+def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_rotation(manager, build_rollout("finished", "done"))
     words = ("--canary", "1", "--monitor", "30s", "--on-failure", "rollback")
     assert run("secret", "rotate", "db", *words, stdin=b"value").code == 0
     assert manager.asked[0].path.endswith("?canary=1&monitor_s=30.0&on_failure=rollback")
@@ -195,7 +170,7 @@ def test_flags_of_one_rotation(run: Run, manager: Canned, context: Context) -> N
     assert run("secret", "rotate", "db", "--generate", "hex", "--canary", "1").code == 2
 
 
-def created(run: Run, manager: Canned, *words: str) -> object:
+def capture_create_request(run: Run, manager: Canned, *words: str) -> object:
     """Return the body that `service create web` sends."""
     manager.on("POST /v1/services", (201, {"name": "web"}))
     manager.asked.clear()
@@ -203,17 +178,21 @@ def created(run: Run, manager: Canned, *words: str) -> object:
     return manager.only().json
 
 
-def test_flags_of_policies_and_health_checks(run: Run, manager: Canned, context: Context) -> None:
+def test_service_create_validates_and_sends_update_and_health_flags(
+    run: Run, manager: Canned, context: Context
+) -> None:
     words = (
         "--update-canary", "1", "--update-delay", "10s", "--update-failure-action", "pause",
         "--health-cmd", '["/bin/check", "-q"]', "--health-interval", "2s", "--health-retries", "2",
     )  # fmt: skip
-    assert created(run, manager, *words) == {
+    assert capture_create_request(run, manager, *words) == {
         "name": "web",
         "update": {"canary": 1, "delay_s": 10.0, "on_failure": "pause"},
         "health": {"command": ["/bin/check", "-q"], "interval_s": 2.0, "retries": 2},
     }
-    assert created(run, manager, "--health-cmd", "/bin/check", "--health-cmd=-q") == {
+    assert capture_create_request(
+        run, manager, "--health-cmd", "/bin/check", "--health-cmd=-q"
+    ) == {
         "name": "web",
         "health": {"command": ["/bin/check", "-q"]},
     }
@@ -230,10 +209,9 @@ def test_flags_of_policies_and_health_checks(run: Run, manager: Canned, context:
     assert "need a health check" in alone.err
 
 
-def test_update_changes_parts_of_policy_and_check(
+def test_service_update_keeps_policy_and_health_fields_that_have_no_flag(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """What no flag names stays; another kind of check keeps the terms; `--health-none` ends it."""
     timing = {"interval_s": 3.0, "timeout_s": 4.0, "retries": 2, "replace_after_s": 0.0}
     spec = {
         "references": [],
@@ -246,28 +224,28 @@ def test_update_changes_parts_of_policy_and_check(
     manager.on("GET /v1/services/web", (200, {"spec": spec, "spec_number": 1}))
     manager.on("PUT /v1/services/web", (200, {"name": "web", "spec_number": 2}))
 
-    def sent(*words: str) -> dict[str, object]:
+    def send_update(*words: str) -> dict[str, object]:
         assert run("service", "update", "web", *words).code == 0
         return dict(manager.asked[-1].json["spec"])
 
-    changed = sent("--update-canary", "3", "--health-url", "http://127.0.0.1/up")
+    changed = send_update("--update-canary", "3", "--health-url", "http://127.0.0.1/up")
     assert changed["update"] == {"canary": 3, "parallelism": 2}
     assert changed["health"] == {"url": "http://127.0.0.1/up", **timing}
-    assert sent("--health-retries", "5")["health"] == {**spec["health"], "retries": 5}  # type: ignore[dict-item]  # a dict, two lines above
-    assert sent("--health-none")["health"] is None
+    assert send_update("--health-retries", "5")["health"] == {**spec["health"], "retries": 5}  # type: ignore[dict-item]  # a dict, two lines above
+    assert send_update("--health-none")["health"] is None
 
 
 _PIECES = re.compile(r"\x1b\[(\d*)([AJ])|([\r\n])|([^\x1b\r\n]+)")
 
 
 class Terminal(io.StringIO):
-    """A terminal as far as it is used: returns, line feeds, cursor up, erase to the end."""
+    """A fake terminal that supports carriage return, line feed, cursor up and erase to the end."""
 
     def isatty(self) -> bool:
         return True
 
     def screen(self) -> list[str]:
-        """Return what is left standing on it."""
+        """Return the non-empty lines that are visible on the terminal."""
         lines, row, column = [""], 0, 0
         for amount, command, control, text in _PIECES.findall(self.getvalue()):
             if command == "A":
@@ -285,8 +263,8 @@ class Terminal(io.StringIO):
         return [line for line in lines if line]
 
 
-def opened(monkeypatch: pytest.MonkeyPatch) -> Terminal:
-    """Return a screen that shows standard output and standard error; call it within the test."""
+def open_terminal(monkeypatch: pytest.MonkeyPatch) -> Terminal:
+    """Send stdout and stderr to a new fake terminal. In a fixture, pytest would undo this."""
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
     monkeypatch.setattr(sys, "stdout", terminal)
@@ -294,7 +272,7 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Terminal:
     return terminal
 
 
-def progress(*states: str, error: str = "") -> dict[str, object]:
+def build_progress(*states: str, error: str = "") -> dict[str, object]:
     targets = [
         {"node": f"n{n}", "service": "web", "state": state, "error": error if n == 1 else ""}
         for n, state in enumerate(states, 1)
@@ -302,8 +280,8 @@ def progress(*states: str, error: str = "") -> dict[str, object]:
     return {"targets": targets}
 
 
-def test_each_task_has_a_bar_that_fills() -> None:
-    assert bars(progress("done", "released", "pending"), "spec 2", 80, 24) == [
+def test_progress_bar_of_each_task_reflects_its_state() -> None:
+    assert bars(build_progress("done", "released", "pending"), "spec 2", 80, 24) == [
         "spec 2",
         f"n2 (web)  [{'=' * 10}>{' ' * 9}]  released",
         f"n3 (web)  [>{' ' * 19}]  pending",
@@ -311,26 +289,28 @@ def test_each_task_has_a_bar_that_fills() -> None:
     ]
 
 
-def test_failed_task_stands_first_and_says_why() -> None:
-    shown = bars(progress("failed", "released", error="unhealthy"), "spec 2", 80, 24)
+def test_progress_bars_list_a_failed_task_first_with_its_error() -> None:
+    shown = bars(build_progress("failed", "released", error="unhealthy"), "spec 2", 80, 24)
     assert shown[1] == f"n1 (web)  [{'!' * BAR}]  failed: unhealthy"
 
 
-def test_tasks_that_are_gone_are_left_out() -> None:
-    assert bars(progress("gone"), "spec 2", 80, 24) == ["spec 2"]
+def test_progress_bars_omit_removed_tasks() -> None:
+    assert bars(build_progress("gone"), "spec 2", 80, 24) == ["spec 2"]
 
 
 @pytest.mark.parametrize("height", [1, 2, 3, 6, 12])
-def test_the_screen_is_never_overrun(height: int) -> None:
-    lines = bars(progress(*["pending"] * 10), "spec 2", 20, height)
+def test_progress_bars_fit_the_terminals_width_and_height(height: int) -> None:
+    lines = bars(build_progress(*["pending"] * 10), "spec 2", 20, height)
     assert len(lines) <= max(height - 1, 2)
     assert max(map(len, lines)) < 20
     shown = sum("[" in line for line in lines)
     assert lines[-1] == f"... and {10 - shown} more" if shown < 10 else shown == 10
 
 
-def test_a_drawing_replaces_the_one_before(monkeypatch: pytest.MonkeyPatch) -> None:
-    terminal = opened(monkeypatch)
+def test_show_progress_overwrites_the_previous_progress_lines(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    terminal = open_terminal(monkeypatch)
     show_progress("spec 2", "a", "b", "c")
     assert terminal.screen() == ["spec 2", "a", "b", "c"]
     show_progress("spec 2", "x")
@@ -342,27 +322,27 @@ def test_a_drawing_replaces_the_one_before(monkeypatch: pytest.MonkeyPatch) -> N
     assert terminal.screen() == ["n1: released"]
 
 
-def test_a_name_cannot_move_the_cursor(monkeypatch: pytest.MonkeyPatch) -> None:
-    terminal = opened(monkeypatch)
+def test_show_progress_escapes_control_characters(monkeypatch: pytest.MonkeyPatch) -> None:
+    terminal = open_terminal(monkeypatch)
     show_progress("spec 2", "n1\x1b[2J")
     assert terminal.screen() == ["spec 2", "n1\\x1b[2J"]
 
 
-def draw_bars(manager: Canned) -> None:
+def stub_slow_rollback(manager: Canned) -> None:
     counts: dict[str, object] = {"total": 1, "elapsed_s": 1.0}
     manager.on("POST /v1/services/web/rollback", (200, {"spec_number": 3, "rollout": "r1"}))
     manager.on(
         "GET /v1/rollouts/r1",
-        (200, {**counts, **progress("pending"), "done": False, "reached": 0}),
-        (200, {**counts, **progress("done"), "done": True, "reached": 1}),
+        (200, {**counts, **build_progress("pending"), "done": False, "reached": 0}),
+        (200, {**counts, **build_progress("done"), "done": True, "reached": 1}),
     )
 
 
 def test_bars_are_drawn_on_a_terminal_and_removed(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    terminal = opened(monkeypatch)
-    draw_bars(manager)
+    terminal = open_terminal(monkeypatch)
+    stub_slow_rollback(manager)
     assert run("service", "rollback", "web").code == 0
     drawn = terminal.getvalue()
     assert "spec 3: 0 of 1 node" in drawn
@@ -371,10 +351,10 @@ def test_bars_are_drawn_on_a_terminal_and_removed(
 
 
 @pytest.mark.parametrize("flag", ["--quiet", "--format=json"])
-def test_no_bars_where_they_were_not_asked_for(
+def test_quiet_and_json_output_have_no_progress_bars(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch, flag: str
 ) -> None:
-    terminal = opened(monkeypatch)
-    draw_bars(manager)
+    terminal = open_terminal(monkeypatch)
+    stub_slow_rollback(manager)
     assert run("service", "rollback", "web", flag).code == 0
     assert "[>" not in terminal.getvalue()

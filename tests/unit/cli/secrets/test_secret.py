@@ -1,4 +1,4 @@
-"""`strongroom secret`, as transcripts."""
+"""Tests the requests of `strongroom secret`, and its output for unusual responses."""
 
 import json
 from pathlib import Path
@@ -10,32 +10,16 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 VALUE = b"\x00canary-4711\xff\n\r\x00"
-SECRETS = {
-    "secrets": [
-        {
-            "id": "a" * 26,
-            "name": "db-password",
-            "labels": {"team": "red"},
-            "versions": [
-                {"number": 1, "state": "active", "size": 9},
-                {"number": 2, "state": "primary", "size": 17},
-            ],
-            "updated_at": "2026-01-01T00:00:00.000Z",
-            "used_by": ["web", "worker"],
-        },
-        {"id": "b" * 26, "name": "key", "labels": {}, "versions": [], "used_by": []},
-    ]
-}
 PROGRESS = {"done": True, "reached": 12, "total": 12, "elapsed_s": 0.041, "targets": []}
 
 
-def rotated(manager: Canned, *progress: dict[str, object]) -> None:
+def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
     manager.on("POST /v1/secrets/db/versions", (201, {"name": "db", "version": 3, "rollout": "r1"}))
-    manager.on("GET /v1/rollouts/r1", *((200, one) for one in progress))
+    manager.on("GET /v1/rollouts/r1", *((200, response) for response in progress))
 
 
 @pytest.mark.parametrize("source", ["file", "-", "stdin"])
-def test_create_sends_the_value_as_it_is(
+def test_secret_create_sends_the_value_unchanged(
     run: Run, manager: Canned, context: Context, tmp_path: Path, source: str
 ) -> None:
     manager.on("POST /v1/secrets", (201, {"id": "x", "name": "db", "version": 1}))
@@ -46,15 +30,15 @@ def test_create_sends_the_value_as_it_is(
     assert done.code == 0
     assert done.out == "secret db created, version 1\n"
     assert done.err == ""
-    asked = manager.only()
-    assert asked.body == VALUE
-    assert asked.path == "/v1/secrets?name=db&label=team%3Dred"
-    assert asked.headers["content-type"] == "application/octet-stream"
-    assert len(asked.headers["strongroom-request-id"]) == 26
+    request = manager.only()
+    assert request.body == VALUE
+    assert request.path == "/v1/secrets?name=db&label=team%3Dred"
+    assert request.headers["content-type"] == "application/octet-stream"
+    assert len(request.headers["strongroom-request-id"]) == 26
 
 
 @pytest.mark.parametrize(("size", "code"), [(0, 1), (1, 0), (511_999, 0), (512_000, 1)])
-def test_sizes_at_the_limits(
+def test_secret_create_accepts_only_1_to_511999_bytes(
     run: Run, manager: Canned, context: Context, size: int, code: int
 ) -> None:
     manager.on("POST /v1/secrets", (201, {"id": "x", "name": "db", "version": 1}))
@@ -63,7 +47,9 @@ def test_sizes_at_the_limits(
     assert len(manager.asked) == (code == 0)
 
 
-def test_a_value_typed_where_a_file_belongs_is_not_repeated(run: Run, context: Context) -> None:
+def test_error_does_not_echo_a_secret_value_given_as_an_argument(
+    run: Run, context: Context
+) -> None:
     done = run("secret", "create", "db", "canary-4711")
     assert done.code == 1
     assert "canary" not in done.out + done.err
@@ -76,71 +62,19 @@ def test_a_value_typed_where_a_file_belongs_is_not_repeated(run: Run, context: C
     assert "canary" not in done.err
 
 
-def test_a_refusal_is_one_line_with_the_managers_words(
+def test_secret_rotate_polls_until_the_rollout_is_done(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    manager.on(
-        "POST /v1/secrets", (409, {"code": "already_exists", "message": "the name db is taken"})
-    )
-    done = run("secret", "create", "db", stdin=VALUE)
-    assert done.code == 1
-    assert done.out == ""
-    assert done.err.startswith("strongroom: error: the name db is taken (request ")
-    assert done.err.count("\n") == 1
-
-
-def test_ls(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/secrets", (200, SECRETS))
-    assert run("secret", "ls", "--filter", "label=team=red", "-q").out == "db-password\n"
-    assert manager.only().path == "/v1/secrets?label=team%3Dred&limit=1000"
-    done = run("secret", "ls")
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out.splitlines() == [
-        "NAME         VERSION  SIZE  USED BY     LABELS    EXPIRES  UPDATED",
-        "db-password  2        17    web,worker  team=red  -        2026-01-01T00:00:00.000Z",
-        "key          -        -     -           -         -        -",
-    ]
-    assert "strongroom-request-id" in manager.asked[-1].headers
-
-
-def test_ls_names_only_and_json(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/secrets", (200, SECRETS))
-    assert run("secret", "ls", "-q").out == "db-password\nkey\n"
-    assert json.loads(run("secret", "ls", "--format", "json").out) == SECRETS["secrets"]
-
-
-def test_inspect(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/secrets/db", (200, SECRETS["secrets"][0]))
-    lines = run("secret", "inspect", "db").out.splitlines()
-    assert lines[1:6] == [
-        "name: db-password",
-        "labels: team=red",
-        "versions:",
-        "  NUMBER  STATE    SIZE",
-        "  1       active   9",
-    ]
-
-
-def test_rotate_waits_and_says_how_far_it_came(run: Run, manager: Canned, context: Context) -> None:
-    rotated(manager, {**PROGRESS, "done": False, "reached": 3}, PROGRESS)
+    stub_rotation(manager, {**PROGRESS, "done": False, "reached": 3}, PROGRESS)
     done = run("secret", "rotate", "db", stdin=VALUE)
     assert done.code == 0
     assert done.out == "version 3 on 12 of 12 nodes in 41 ms\n"
     assert done.err == ""
     assert manager.asked[0].body == VALUE
-    assert [one.path.partition("=")[0] for one in manager.asked[1:]] == [
+    assert [request.path.partition("=")[0] for request in manager.asked[1:]] == [
         "/v1/rollouts/r1?wait",
         "/v1/rollouts/r1?wait",
     ]
-
-
-def test_rotate_counts_nodes_and_not_their_tasks(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    rotated(manager, {**PROGRESS, "nodes_reached": 1, "nodes": 1})
-    done = run("secret", "rotate", "db", stdin=VALUE)
-    assert done.out == "version 3 on 1 of 1 node in 41 ms\n"
 
 
 def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
@@ -151,7 +85,7 @@ def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
         {"node": "n2", "service": "web", "state": "pending", "error": ""},
         {"node": "n3", "service": "web", "state": "failed", "error": "no space\x1b[2J"},
     ]
-    rotated(manager, {"done": False, "reached": 1, "total": 3, "targets": targets})
+    stub_rotation(manager, {"done": False, "reached": 1, "total": 3, "targets": targets})
     done = run("secret", "rotate", "db", "--timeout", "50ms", stdin=VALUE)
     assert done.code == 4
     assert done.out == ""
@@ -162,30 +96,17 @@ def test_rotate_names_the_missing_nodes_when_the_time_runs_out(
     )
 
 
-def test_rotate_that_nothing_uses_says_so(run: Run, manager: Canned, context: Context) -> None:
-    rotated(manager, {"done": True, "reached": 0, "total": 0, "targets": [], "elapsed_s": 0.0})
-    done = run("secret", "rotate", "db", stdin=VALUE)
-    assert done.code == 0
-    assert done.out == "version 3 is stored; no running task uses it yet\n"
-
-
 def test_a_superseded_rotation_fails(run: Run, manager: Canned, context: Context) -> None:
-    rotated(manager, {**PROGRESS, "reached": 2, "superseded_by": "r2"})
+    stub_rotation(manager, {**PROGRESS, "reached": 2, "superseded_by": "r2"})
     done = run("secret", "rotate", "db", stdin=VALUE)
     assert done.code == 1
     assert "superseded" in done.err
 
 
-def test_detach_does_not_wait(run: Run, manager: Canned, context: Context) -> None:
-    rotated(manager, PROGRESS)
-    done = run("secret", "rotate", "db", "--detach", stdin=VALUE)
-    assert done.code == 0
-    assert done.out == "version 3 is stored; not waiting for nodes\n"
-    assert len(manager.asked) == 1
-
-
-def test_json_holds_the_progress(run: Run, manager: Canned, context: Context) -> None:
-    rotated(manager, PROGRESS)
+def test_secret_rotate_json_includes_the_rollouts_progress(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_rotation(manager, PROGRESS)
     done = run("secret", "rotate", "db", "--format", "json", stdin=VALUE)
     assert json.loads(done.out) == {
         "name": "db",
@@ -195,16 +116,20 @@ def test_json_holds_the_progress(run: Run, manager: Canned, context: Context) ->
     }
 
 
-def test_label_and_rm(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_label_sends_its_changes_and_keep_services(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {}}))
-    manager.on("DELETE /v1/secrets/db", (200, {"name": "db"}))
-    in_use = {"code": "secret_in_use", "message": "web refers to it"}
-    manager.on("DELETE /v1/secrets/other", (409, in_use))
     assert run("secret", "label", "db", "--add", "a=b", "--remove", "c").code == 0
     assert manager.only().json == {"add": {"a": "b"}, "remove": ["c"]}
     assert run("secret", "label", "db", "--remove", "c", "--keep-services").code == 0
     assert manager.asked.pop().json["keep_services"] is True
-    assert manager.asked[0].json == {"add": {"a": "b"}, "remove": ["c"]}
+
+
+def test_secret_rm_names_the_refused_secret_if_the_error_does_not(run, manager, context):
+    manager.on("DELETE /v1/secrets/db", (200, {"name": "db"}))
+    in_use = {"code": "secret_in_use", "message": "web refers to it"}
+    manager.on("DELETE /v1/secrets/other", (409, in_use))
     done = run("secret", "rm", "db", "other")
     assert done.code == 1
     assert done.out == "secret db removed\n"
@@ -212,12 +137,14 @@ def test_label_and_rm(run: Run, manager: Canned, context: Context) -> None:
     assert done.err.count("\n") == 1
 
 
-def test_a_name_cannot_reach_another_route(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_name_with_path_traversal_is_refused_before_any_request(
+    run: Run, manager: Canned, context: Context
+) -> None:
     assert run("secret", "inspect", "../services/web").code == 1
     assert manager.asked == []
 
 
-def test_services_that_are_not_named_are_counted(
+def test_secret_ls_counts_the_services_that_the_caller_cannot_see(
     run: Run, manager: Canned, context: Context
 ) -> None:
     rows = [
@@ -236,3 +163,10 @@ def test_services_that_are_not_named_are_counted(
         "api (rollback only: web)",
         "(rollback only: 1 of others)",
     ]
+
+
+def test_secret_rotate_prints_json_even_after_a_timeout(run, manager, context):
+    stub_rotation(manager, {**PROGRESS, "done": False, "reached": 3})
+    done = run("secret", "rotate", "db", "--timeout", "50ms", "--format", "json", stdin=VALUE)
+    assert done.code == 4
+    assert json.loads(done.out)["progress"]["reached"] == 3

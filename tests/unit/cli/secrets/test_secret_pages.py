@@ -1,4 +1,4 @@
-"""Lists of any length, as transcripts: as many requests as there are pages, one list."""
+"""Tests that list commands fetch every page of a paginated response."""
 
 import json
 from collections.abc import Callable
@@ -16,58 +16,61 @@ SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}
 FIELDS = {"secrets": {"versions": []}, "services": {"spec": SPEC}}
 
 
-def paging(key: str, count: int, most: int = 1_000) -> Callable[[Asked], Reply]:
-    """Answer as a manager with so many entries does, `most` of which fit into an answer."""
+def build_paginator(key: str, count: int, most: int = 1_000) -> Callable[[Asked], Reply]:
+    """Return a request handler that serves `count` entries, at most `most` per page."""
     entries = [{"name": f"n{number:05}", **FIELDS.get(key, {})} for number in range(count)]
 
-    def answer(asked: Asked) -> Reply:
-        query = {name: found[0] for name, found in parse_qs(urlsplit(asked.path).query).items()}
-        left = [one for one in entries if str(one["name"]) > query.get("after", "")]
+    def respond(request: Asked) -> Reply:
+        query = {name: found[0] for name, found in parse_qs(urlsplit(request.path).query).items()}
+        left = [entry for entry in entries if str(entry["name"]) > query.get("after", "")]
         shown: list[dict[str, Any]] = left[: min(int(query["limit"]), most)]
         return 200, {key: shown, "next": shown[-1]["name"] if len(left) > len(shown) else None}
 
-    return answer
+    return respond
 
 
 @pytest.mark.parametrize(("noun", "key"), LISTS)
 @pytest.mark.parametrize(("count", "requests"), [(0, 1), (1_000, 1), (1_001, 2)])
-def test_a_list_of_any_length_is_one_list(
+def test_ls_joins_all_pages_into_one_list(
     run: Run, manager: Canned, context: Context, noun: str, key: str, count: int, requests: int
 ) -> None:
-    manager.on(f"GET /v1/{key}", paging(key, count))
+    manager.on(f"GET /v1/{key}", build_paginator(key, count))
     expected = [f"n{number:05}" for number in range(count)]
     assert run(noun, "ls", "-q").out.splitlines() == expected
     assert len(manager.asked) == requests
     shown = json.loads(run(noun, "ls", "--format", "json").out)
-    assert [one["name"] for one in shown] == expected
+    assert [entry["name"] for entry in shown] == expected
     lines = run(noun, "ls").out.splitlines()
     assert [line.split()[0] for line in lines] == ["NAME", *expected]
 
 
-def test_a_filter_is_asked_for_with_every_page(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/secrets", paging("secrets", 1_500))
-    run("secret", "ls", "--filter", "label=team=red", "-q")
-    assert [asked.path for asked in manager.asked] == [
-        "/v1/secrets?label=team%3Dred&limit=1000",
-        "/v1/secrets?label=team%3Dred&limit=1000&after=n00999",
+@pytest.mark.parametrize(("noun", "key"), LISTS[:2])
+def test_ls_sends_its_filter_and_a_request_id_with_every_page(run, manager, context, noun, key):
+    manager.on(f"GET /v1/{key}", build_paginator(key, 1_500))
+    assert run(noun, "ls", "--filter", "label=team=red", "-q").out == ""
+    assert [request.path for request in manager.asked] == [
+        f"/v1/{key}?label=team%3Dred&limit=1000",
+        f"/v1/{key}?label=team%3Dred&limit=1000&after=n00999",
     ]
+    assert all("strongroom-request-id" in request.headers for request in manager.asked)
 
 
-def test_all_is_all(run: Run, manager: Canned, context: Context) -> None:
-    """Also where a page ends before its limit."""
-    manager.on("GET /v1/secrets", paging("secrets", 5, most=2))
+def test_prune_all_follows_pages_that_are_shorter_than_the_limit(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("GET /v1/secrets", build_paginator("secrets", 5, most=2))
     for number in range(5):
-        answer = {"name": f"n{number:05}", "destroyed": [], "kept": []}
-        manager.on(f"POST /v1/secrets/n{number:05}/prune", (200, answer))
+        response = {"name": f"n{number:05}", "destroyed": [], "kept": []}
+        manager.on(f"POST /v1/secrets/n{number:05}/prune", (200, response))
     done = run("secret", "prune", "--all", "--format", "json")
     assert done.code == 0
     assert len(json.loads(done.out)) == 5
 
 
-def test_a_manager_that_knows_no_pages_tells_everything_at_once(
+def test_ls_works_with_an_older_manager_without_pagination(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """Operators are upgraded before the last manager is."""
+    """Operators may upgrade their command line before the last manager is upgraded."""
     many = [{"name": f"n{number:05}"} for number in range(3_000)]
     manager.on("GET /v1/nodes", (200, {"nodes": many}))
     assert len(run("node", "ls", "-q").out.splitlines()) == 3_000
@@ -75,7 +78,7 @@ def test_a_manager_that_knows_no_pages_tells_everything_at_once(
 
 
 @pytest.mark.parametrize("again", ["n1", "n0", "", 7, ["n2"]])
-def test_pages_that_lead_nowhere_are_not_followed_for_ever(
+def test_ls_fails_if_the_page_cursor_is_invalid_or_does_not_advance(
     run: Run, manager: Canned, context: Context, again: object
 ) -> None:
     manager.follows_declarations = False

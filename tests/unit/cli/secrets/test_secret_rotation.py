@@ -1,18 +1,18 @@
-"""`strongroom secret` with values that the manager makes, as transcripts."""
+"""Tests the commands for generated values, schedules and hooks against canned responses."""
 
-import json
 from pathlib import Path
 
 import pytest
 
 from strongroom.cluster.client.context_files import Context
+from tests.harness.network.ports import free_ports
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
 STARTED = {"name": "db", "operation": "o1", "step": "generate", "queued": False}
 
 
-def seen(**fields: object) -> dict[str, object]:
+def build_status(**fields: object) -> dict[str, object]:
     rotation = {
         "operation": "o1",
         "step": "retire",
@@ -26,12 +26,12 @@ def seen(**fields: object) -> dict[str, object]:
     return {"schedule": None, "rotation": rotation}
 
 
-def rotating(manager: Canned, *progress: dict[str, object]) -> None:
+def stub_rotation(manager: Canned, *progress: dict[str, object]) -> None:
     manager.on("POST /v1/secrets/db/rotation", (202, STARTED))
-    manager.on("GET /v1/secrets/db/rotation", *((200, one) for one in progress))
+    manager.on("GET /v1/secrets/db/rotation", *((200, response) for response in progress))
 
 
-def test_create_asks_for_a_value_and_sends_none(
+def test_create_generate_sends_the_generator_settings_and_no_value(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
@@ -48,16 +48,8 @@ def test_create_asks_for_a_value_and_sends_none(
     }
 
 
-def test_create_generates_a_password_unless_told_otherwise(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
-    assert run("secret", "create", "db", "--generate").code == 0
-    assert manager.only().json["generator"] == "password"
-
-
 @pytest.mark.parametrize("kind", ["rsa", "ed25519", "ssh-ed25519"])
-def test_a_generated_key_gets_a_hint_on_its_mode(run, manager, context, kind):
+def test_generating_a_private_key_prints_a_hint_about_its_file_mode(run, manager, context, kind):
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     done = run("secret", "create", "db", "--generate", kind)
     assert done.out == "secret db created, version 1\n"
@@ -65,14 +57,18 @@ def test_a_generated_key_gets_a_hint_on_its_mode(run, manager, context, kind):
     assert run("secret", "create", "db", "--generate", kind, "-q").err == ""
 
 
-def test_a_format_is_sent_as_it_is(run: Run, manager: Canned, context: Context) -> None:
+def test_generate_sends_a_format_string_unchanged(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     text = '{"user": "web_{a:8}", "password": "{b:32}"}'
     assert run("secret", "create", "db", "--generate", text).code == 0
     assert manager.only().json["generator"] == text
 
 
-def test_create_with_a_schedule_sets_it(run: Run, manager: Canned, context: Context) -> None:
+def test_create_with_rotate_every_sends_the_schedule(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     flags = ("--generate", "password", "--rotate-every", "30d", "--hook", "party")
@@ -90,23 +86,16 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
 ) -> None:
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
-    rotating(manager, seen(hook="party", login={"checked": True}))
+    stub_rotation(manager, build_status(hook="party", login={"checked": True}))
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
     assert done.out.endswith("version 2 is primary, and a login with it succeeded\n")
     assert manager.asked[3].json == {}
 
 
-def test_what_a_command_did_is_one_json_object(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
-    manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db", "schedule": {}}))
-    rotating(manager, seen(hook="party"))
-    flags = ("--generate", "hex", "--hook", "party", "--format", "json")
-    done = run("secret", "create", "db", *flags)
-    assert json.loads(done.out)["rotation"]["version"] == 2
-
-
-def test_refused_schedule_says_what_stands(run: Run, manager: Canned, context: Context) -> None:
+def test_create_reports_that_the_secret_exists_if_its_schedule_is_refused(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("POST /v1/secrets", (201, {"name": "db", "version": 1}))
     refusal = {"code": "invalid_request", "message": "there is no hook 'x'", "retryable": False}
     manager.on("PUT /v1/secrets/db/schedule", (400, refusal))
@@ -126,7 +115,7 @@ def test_refused_schedule_says_what_stands(run: Run, manager: Canned, context: C
         ("--rotate-every", "daily", "--generate", "hex"),
     ],
 )
-def test_contradictions_are_told_before_anything_is_sent(
+def test_create_refuses_invalid_generator_flags_before_any_request(
     run: Run, manager: Canned, context: Context, tmp_path: Path, flags: tuple[str, ...]
 ) -> None:
     (tmp_path / "value").write_bytes(b"v")
@@ -139,32 +128,43 @@ def test_contradictions_are_told_before_anything_is_sent(
 def test_rotate_waits_until_the_new_version_is_in_place(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    rotating(manager, seen(step="prepare", settled=False, version=None), seen(step="done"))
+    stub_rotation(
+        manager,
+        build_status(step="prepare", settled=False, version=None),
+        build_status(step="done"),
+    )
     done = run("secret", "rotate", "db", "--generate")
     assert done.code == 0
     assert done.out == "version 2 is primary\n"
     assert manager.asked[0].json == {}
 
 
-def test_rotate_by_a_kind_of_its_own(run: Run, manager: Canned, context: Context) -> None:
-    rotating(manager, seen(step="done"))
+def test_rotate_sends_the_given_generator_and_length(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_rotation(manager, build_status(step="done"))
     done = run("secret", "rotate", "db", "--generate", "rsa", "--length", "4096")
     assert done.code == 0
     assert manager.asked[0].json == {"generator": "rsa", "length": 4096}
 
 
-def test_rotate_that_queues_waits_for_the_next(run: Run, manager: Canned, context: Context) -> None:
-    rotating(manager, seen(), seen(operation="o2", version=3, step="done"))
+def test_queued_rotate_waits_for_its_own_rotation(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_rotation(manager, build_status(), build_status(operation="o2", version=3, step="done"))
     manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "queued": True}))
     done = run("secret", "rotate", "db", "--generate")
     assert done.out == "version 3 is primary\n"
 
 
 @pytest.mark.parametrize("own", [None, "o2"], ids=["older manager", "with its own id"])
-def test_queued_rotation_is_no_success(
+def test_rotate_exits_4_if_it_is_still_queued_at_the_timeout(
     run: Run, manager: Canned, context: Context, own: str | None
 ) -> None:
-    rotating(manager, seen(operation=own, step="queued", settled=False) if own else seen())
+    stub_rotation(
+        manager,
+        build_status(operation=own, step="queued", settled=False) if own else build_status(),
+    )
     queued = {**STARTED, "step": "retire", "queued": True, "requested_operation": own}
     manager.on("POST /v1/secrets/db/rotation", (202, queued))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
@@ -179,14 +179,14 @@ def test_queued_rotation_is_no_success(
 def test_later_rotation_is_not_reported_as_the_requested_one(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    rotating(manager, seen(operation="o2", version=3, step="done"))
+    stub_rotation(manager, build_status(operation="o2", version=3, step="done"))
     done = run("secret", "rotate", "db", "--generate")
     assert done.code == 1
     assert done.out == ""
 
 
 def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context: Context) -> None:
-    rotating(manager, seen(step="done"))
+    stub_rotation(manager, build_status(step="done"))
     run("secret", "rotate", "db", "--generate", "--overlap", "0s", "--on-failure", "continue")
     assert manager.asked[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
 
@@ -194,27 +194,27 @@ def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context:
 @pytest.mark.parametrize(
     ("urgent", "state", "code"), [(True, "failing", 4), (True, "pinned", 0), (False, "failing", 0)]
 )
-def test_version_that_is_not_revoked_is_named(
+def test_rotate_warns_of_a_version_that_must_still_be_revoked(
     run: Run, manager: Canned, context: Context, urgent: bool, state: str, code: int
 ) -> None:
     owed = [{"version": 1, "state": state, "reason": "why"}]
-    rotating(manager, {**seen(hook="party"), "revocations": owed})
+    stub_rotation(manager, {**build_status(hook="party"), "revocations": owed})
     manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "urgent": urgent}))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
     assert done.code == code
     assert "version 1 must still be revoked: why" in done.err
 
 
-def test_rotation_says_what_was_not_checked_and_what_else_gets_in(
+def test_rotate_reports_unchecked_logins_open_sessions_and_other_passwords(
     run: Run, manager: Canned, context: Context
 ) -> None:
     unchecked = {"checked": False, "reason": "no TLS"}
-    rotation = seen(hook="db", login=unchecked, started_at="2027-01-02")
+    rotation = build_status(hook="db", login=unchecked, started_at="2027-01-02")
     revoked = [
         {"version": 0, "at": "2027-01-01", "checked": True},
         {"version": 1, "at": "2027-01-03", "open_sessions": 2, **unchecked},
     ]
-    rotating(
+    stub_rotation(
         manager,
         {**rotation, "revocations": [{"version": 1, "state": "due"}]},
         {**rotation, "revoked": revoked, "other_passwords": ["one more"]},
@@ -228,49 +228,13 @@ def test_rotation_says_what_was_not_checked_and_what_else_gets_in(
     assert "accepts other passwords: one more" in done.err
 
 
-def test_failed_rotation_is_told(run: Run, manager: Canned, context: Context) -> None:
-    error = "prepare: the hook ended with exit status 1"
-    rotating(manager, seen(step="failed", error=error))
-    done = run("secret", "rotate", "db", "--generate")
-    assert done.code == 1
-    assert done.err == (
-        f"strongroom: error: the rotation of db failed: {error}; version 1 was not replaced, "
-        "see `strongroom secret rotation db`\n"
-    )
-
-
-def test_rotation_that_takes_long_goes_on(run: Run, manager: Canned, context: Context) -> None:
-    error = "confirm: the hook did not end within 30 s; it was killed"
-    rotating(manager, seen(step="confirm", settled=False, error=error))
-    done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
-    assert done.code == 4
-    assert "step confirm" in done.err
-    assert error in done.err
-
-
 @pytest.mark.parametrize("flags", [("--canary", "1"), ("--expires", "30d"), ("FILE",)])
-def test_rotate_to_a_generated_value_takes_no_file_expiry_or_groups(
+def test_rotate_generate_refuses_a_file_expires_and_canary(
     run: Run, manager: Canned, context: Context, flags: tuple[str, ...]
 ) -> None:
     done = run("secret", "rotate", "db", *flags, "--generate")
     assert done.code == 2
     assert manager.asked == []
-
-
-def test_detached_rotation_is_not_waited_for(run: Run, manager: Canned, context: Context) -> None:
-    rotating(manager, seen())
-    done = run("secret", "rotate", "db", "--generate", "--detach")
-    said = "the rotation of db has started; see `strongroom secret rotation db`\n"
-    assert done.code == 0
-    assert done.out == said
-    assert len(manager.asked) == 1
-
-
-def test_give_up(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("DELETE /v1/secrets/db/rotation", (200, STARTED))
-    done = run("secret", "rotate", "db", "--give-up")
-    assert done.code == 0
-    assert "is being taken back" in done.out
 
 
 @pytest.mark.parametrize(
@@ -287,7 +251,7 @@ def test_give_up(run: Run, manager: Canned, context: Context) -> None:
         (("--keep", "3"), "PATCH /v1/secrets/db", {"keep": 3}),
     ],
 )
-def test_update_sends_what_was_said(
+def test_secret_update_sends_the_request_that_matches_its_flags(
     run: Run,
     manager: Canned,
     context: Context,
@@ -299,19 +263,21 @@ def test_update_sends_what_was_said(
     done = run("secret", "update", "db", *flags)
     assert done.code == 0
     assert done.out == "secret db updated\n"
-    asked = manager.only()
-    assert f"{asked.method} {asked.path}" == request_line
-    assert body is None or asked.json == body
+    request = manager.only()
+    assert f"{request.method} {request.path}" == request_line
+    assert body is None or request.json == body
 
 
-def test_update_of_both_sends_both(run: Run, manager: Canned, context: Context) -> None:
+def test_secret_update_of_schedule_and_retention_sends_both_changes(
+    run: Run, manager: Canned, context: Context
+) -> None:
     for request_line in ("PUT /v1/secrets/db/schedule", "PATCH /v1/secrets/db"):
         manager.on(request_line, (200, {"name": "db"}))
     run("secret", "update", "db", "--rotate-every", "1d", "--generate", "hex", "--keep", "3")
-    assert [asked.method for asked in manager.asked] == ["POST", "PATCH", "PUT"]
+    assert [request.method for request in manager.asked] == ["POST", "PATCH", "PUT"]
 
 
-def test_an_overlap_that_fits_only_the_new_schedule_follows_it(
+def test_update_retries_a_refused_overlap_after_setting_the_new_schedule(
     run: Run, manager: Canned, context: Context
 ) -> None:
     refused = (409, {"code": "conflict", "message": "an overlap must be shorter"})
@@ -319,103 +285,48 @@ def test_an_overlap_that_fits_only_the_new_schedule_follows_it(
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     done = run("secret", "update", "db", "--rotate-every", "9d", "--overlap", "2d")
     assert done.code == 0
-    assert [asked.method for asked in manager.asked] == ["POST", "PATCH", "PUT", "PATCH"]
+    assert [request.method for request in manager.asked] == ["POST", "PATCH", "PUT", "PATCH"]
     manager.on("PATCH /v1/secrets/db", refused)
     assert run("secret", "update", "db", "--overlap", "2d").code == 1
 
 
 @pytest.mark.parametrize(
-    ("state", "code", "told"),
+    ("state", "code", "message"),
     [("paused", 6, "rollout resume r1"), ("rolled_back", 6, "x on n1: exit status 1")],
 )
-def test_a_rollout_that_stopped_tells_why_and_what_to_do(
-    run: Run, manager: Canned, context: Context, state: str, code: int, told: str
+def test_rotate_explains_a_paused_or_rolled_back_rollout(
+    run: Run, manager: Canned, context: Context, state: str, code: int, message: str
 ) -> None:
     step = "confirm" if state == "paused" else "failed"
-    rotating(manager, seen(step=step, settled=state != "paused", rollout="r1"))
+    stub_rotation(manager, build_status(step=step, settled=state != "paused", rollout="r1"))
     stopped = {"state": state, "policy": {"canary": 1}, "done": True, "reached": 0, "total": 2}
     why = {"reason": "x on n1: exit status 1", "can_go_back": True, "targets": []}
     manager.on("GET /v1/rollouts/r1", (200, {**stopped, **why}))
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
     assert done.code == code
-    assert told in done.err
+    assert message in done.err
 
 
-def test_a_hook_that_fails_after_the_rollout_is_no_success(
+def test_rotate_fails_if_the_hook_fails_after_the_rollout(
     run: Run, manager: Canned, context: Context
 ) -> None:
     why = "confirm: the hook ended with exit status 1"
-    rotating(manager, seen(step="failed", rollout="r1", hook="party", error=why))
+    stub_rotation(manager, build_status(step="failed", rollout="r1", hook="party", error=why))
     manager.on("GET /v1/rollouts/r1", (200, {"state": "finished", "policy": {"canary": 1}}))
     done = run("secret", "rotate", "db", "--generate")
     assert done.code == 1
     assert why in done.err
 
 
-def test_listing_warns_of_a_rotation_that_fails(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    failing = {"failing": True, "error": "prepare: the hook ended with exit status 1"}
-    row = {"name": "db", "versions": [], "rotation": failing}
-    manager.on("GET /v1/secrets", (200, {"secrets": [row]}))
-    done = run("secret", "ls")
-    assert "the rotation of secret db fails: prepare: the hook ended" in done.err
-
-
-def test_hooks_are_listed(run: Run, manager: Canned, context: Context) -> None:
-    hooks = [{"name": "party", "kind": "program", "problem": ""}]
-    manager.on("GET /v1/hooks", (200, {"hooks": hooks}))
-    done = run("hook", "ls")
-    assert done.out.split() == ["NAME", "KIND", "PROBLEM", "party", "program", "-"]
-
-
-def test_hook_is_named_when_the_timer_ends(run: Run, manager: Canned, context: Context) -> None:
-    kept = {"every_s": 0.0, "generator": "hex", "length": 64, "hook": "party", "next_at": None}
-    manager.on("DELETE /v1/secrets/db/schedule", (200, {"name": "db", "schedule": kept}))
-    done = run("secret", "update", "db", "--no-rotate-every")
-    told = "secret db updated; rotations still call hook party (remove it with --no-hook)\n"
-    assert done.code == 0
-    assert done.out == told
-
-
-def test_hook_ends_with_the_timer_if_that_is_said(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("DELETE /v1/secrets/db/schedule", (200, {"name": "db", "schedule": None}))
-    done = run("secret", "update", "db", "--no-rotate-every", "--no-hook")
-    assert done.code == 0
-    assert done.out == "secret db updated\n"
-    assert manager.only().path == "/v1/secrets/db/schedule?hook=true"
-
-
-def test_rotation_by_hand_says_that_the_hook_knows_nothing_of_it(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    answer = {"name": "db", "version": 2, "rollout": "r1", "hook_not_called": "party"}
-    manager.on("POST /v1/secrets/db/versions", (200, answer))
-    done = run("secret", "rotate", "db", "--detach", stdin=b"v")
-    assert done.code == 0
-    assert "hook party was not called: check that the third party accepts this version" in done.err
-
-
-def test_removal_names_the_versions_that_were_not_revoked(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("DELETE /v1/secrets/db", (200, {"name": "db", "not_revoked": [1, 2]}))
-    done = run("secret", "rm", "db")
-    assert done.code == 0
-    assert done.out == "secret db removed\n"
-    assert "version 1,2 of secret db was not revoked by its hook" in done.err
-
-
-def managers(*addresses: str) -> tuple[int, dict[str, object]]:
-    rows = [{"name": f"m{n}", "api_address": one} for n, one in enumerate(addresses, 1)]
+def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
+    rows = [{"name": f"m{n}", "api_address": address} for n, address in enumerate(addresses, 1)]
     return 200, {"managers": rows}
 
 
-def test_hook_is_tested(run: Run, manager: Canned, context: Context) -> None:
-    """Also where the only manager has another address for the other machines."""
-    manager.on("GET /v1/status", managers("192.0.2.1:1"))
+def test_hook_test_does_not_need_the_only_managers_advertised_address(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{free_ports(1)[0]}"))
     manager.on("POST /v1/hooks/party/test", (200, {"name": "party", "problem": ""}))
     done = run("hook", "test", "party", "--secret", "db")
     assert done.code == 0
@@ -424,10 +335,13 @@ def test_hook_is_tested(run: Run, manager: Canned, context: Context) -> None:
 
 
 def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Context) -> None:
-    """Any of them may rotate."""
-    manager.on("GET /v1/status", managers(manager.endpoint, manager.endpoint, "127.0.0.1:1"))
-    answers = [(200, {"problem": ""}), (200, {"problem": "there is no role web"})]
-    manager.on("POST /v1/hooks/party/test", *answers)
+    """Every manager needs a working hook, because any manager may run a rotation."""
+    manager.on(
+        "GET /v1/status",
+        build_manager_list(manager.endpoint, manager.endpoint, f"127.0.0.1:{free_ports(1)[0]}"),
+    )
+    responses = [(200, {"problem": ""}), (200, {"problem": "there is no role web"})]
+    manager.on("POST /v1/hooks/party/test", *responses)
     done = run("hook", "test", "party")
     assert done.code == 1
     assert done.out == ""
@@ -436,20 +350,8 @@ def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Con
     assert "hook party does not work on manager m3: not tested: no manager answers" in done.err
 
 
-def test_test_of_a_hook_names_the_right_that_is_missing(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("GET /v1/status", managers(manager.endpoint))
-    refused = {"code": "permission_denied", "message": "role deployer may not do hook.use"}
-    manager.on("POST /v1/hooks/party/test", (403, refused))
-    done = run("hook", "test", "party")
-    assert done.code == 3
-    assert done.out == ""
-    assert "may not do hook.use" in done.err
-
-
 def test_older_manager_cannot_test_a_hook(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/status", managers(manager.endpoint))
+    manager.on("GET /v1/status", build_manager_list(manager.endpoint))
     done = run("hook", "test", "party")
     assert done.code == 1
     assert "on manager m1: it runs an earlier release, which cannot test hooks" in done.err
@@ -457,10 +359,10 @@ def test_older_manager_cannot_test_a_hook(run: Run, manager: Canned, context: Co
 
 @pytest.mark.parametrize(("state", "code"), [("failed", 6), ("finished", 0)])
 @pytest.mark.parametrize("output", ["table", "json"])
-def test_rotation_that_went_on_past_failed_tasks_is_no_success(
+def test_rotate_exits_6_if_the_rollout_continued_past_failed_tasks(
     run: Run, manager: Canned, context: Context, state: str, code: int, output: str
 ) -> None:
-    rotating(manager, seen(step="done", rollout="r1"))
+    stub_rotation(manager, build_status(step="done", rollout="r1"))
     rollout = {"state": state, "reason": "2 tasks failed", "reached": 2, "total": 2}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     done = run("secret", "rotate", "db", "--generate", "--format", output)
@@ -470,7 +372,7 @@ def test_rotation_that_went_on_past_failed_tasks_is_no_success(
 
 
 @pytest.mark.parametrize(
-    ("step", "tasks", "code", "said"),
+    ("step", "tasks", "code", "message"),
     [
         ("done", ["done", "done"], 0, "in place on 2 of 2 nodes"),
         ("done", ["done", "released"], 0, "on 1 of 2 nodes; missing: n2 (service web)"),
@@ -488,9 +390,9 @@ def test_rotation_counts_the_nodes_and_names_the_missing(
     step: str,
     tasks: list[str],
     code: int,
-    said: str,
+    message: str,
 ) -> None:
-    rotating(manager, seen(step=step, settled=step == "done", rollout="r1"))
+    stub_rotation(manager, build_status(step=step, settled=step == "done", rollout="r1"))
     rollout = {
         "what": "rotate",
         "name": "db",
@@ -504,29 +406,16 @@ def test_rotation_counts_the_nodes_and_names_the_missing(
     done = run("secret", "rotate", "db", "--generate", "--timeout", "0")
     assert done.code == code
     assert ("in place" in done.out) == ("done" in tasks)
-    assert said in done.out + done.err
+    assert message in done.out + done.err
 
 
-def test_revocation_while_the_request_was_queued_is_named(
+def test_rotate_lists_versions_that_were_revoked_while_it_was_queued(
     run: Run, manager: Canned, context: Context
 ) -> None:
     revoked = [{"version": n, "at": f"2027-01-0{2 * n + 1}", "checked": True} for n in range(3)]
-    rotating(manager, {**seen(hook="db", version=3, started_at="2027-01-04"), "revoked": revoked})
+    stub_rotation(
+        manager, {**build_status(hook="db", version=3, started_at="2027-01-04"), "revoked": revoked}
+    )
     manager.on("POST /v1/secrets/db/rotation", (202, {**STARTED, "requested_at": "2027-01-02"}))
     lines = run("secret", "rotate", "db", "--generate").out.splitlines()
     assert lines[1:] == [f"version {n} is revoked; the server refuses it" for n in (1, 2)]
-
-
-def test_removing_a_hook_warns_of_its_credential(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db", "former_hooks": ["party"]}))
-    done = run("secret", "update", "db", "--no-hook")
-    assert done.code == 0
-    assert "rotations no longer call hook party" in done.err
-
-
-def test_rollback_to_a_revoked_version_warns(run: Run, manager: Canned, context: Context) -> None:
-    answer = {"name": "db", "version": 1, "from_version": 2, "was_revoked": True}
-    manager.on("POST /v1/secrets/db/rollback", (200, answer))
-    assert "version 1 was revoked" in run("secret", "rollback", "db", "--detach").err

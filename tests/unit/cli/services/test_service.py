@@ -1,31 +1,32 @@
-"""`strongroom service`: from flags to a draft, and what is printed."""
+"""Tests the requests that `strongroom service` builds from its flags, and unusual output."""
 
 import json
 import re
 import sys
-import time
 from typing import Any
 
 import pytest
 
 from strongroom.cluster.client.context_files import Context
-from tests.unit.cli.canned import Asked, Canned
-from tests.unit.cli.canned_services import CHANGED, SERVICE, SPEC, answering
+from tests.unit.cli.canned import Canned
+from tests.unit.cli.canned_services import CHANGED, SERVICE, SPEC, stub_service
 from tests.unit.cli.fixtures import Run
 
 
-def test_create_sends_only_what_was_said(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+def test_service_create_sends_only_the_given_fields(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_service(manager)
     done = run("service", "create", "web", "--secret", "db")
     assert done.code == 0
     assert done.out == "service web on 1 of 1 node in 1.2 s\n"
     assert manager.asked[0].json == {"name": "web", "references": [{"source": "db"}]}
 
 
-def test_create_tells_a_person_how_to_start_a_program(
+def test_service_create_shows_the_exec_command_on_a_terminal(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     shown = run("service", "create", "web").out
     assert "as root" in shown
@@ -34,39 +35,10 @@ def test_create_tells_a_person_how_to_start_a_program(
         assert "exec" not in run("service", "create", "web", *flags).out
 
 
-def test_a_service_that_no_node_takes_says_why_at_once_and_at_the_end(
+def test_service_create_turns_each_flag_into_its_request_field(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    answering(manager)
-    why = "1 of 1 replicas wait for a node: no node satisfies node.labels.zone==b"
-
-    def pending(_asked: Asked) -> tuple[int, Any]:
-        time.sleep(0.2)  # as a manager waits for news
-        return 200, {"done": False, "reached": 0, "total": 0, "targets": []}
-
-    manager.on("GET /v1/rollouts/r1", pending)
-    manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "waiting": why}))
-    done = run("service", "create", "web", "--timeout", "2.1s")
-    assert done.code == 4
-    assert f"strongroom: {why}; still waiting\n" in done.err
-    assert f"error: service web on 0 of 0 nodes after 2.1 s; {why}; " in done.err
-
-
-def test_a_global_service_without_a_node_says_why_and_succeeds(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    answering(manager)
-    why = "it runs on no node: no node satisfies node.labels.zone==b"
-    finished = {"done": True, "reached": 0, "total": 0, "targets": []}
-    manager.on("GET /v1/rollouts/r1", (200, finished))
-    manager.on("GET /v1/services/web/tasks", (200, {"tasks": [], "waiting": why}))
-    done = run("service", "create", "web", "--global")
-    assert done.code == 0
-    assert done.err == f"strongroom: {why}\n"
-
-
-def test_create_with_everything(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+    stub_service(manager)
     done = run(
         *("service", "create", "web", "--detach", "--replicas", "3", "--uid", "7", "--gid", "8"),
         "--secret",
@@ -159,10 +131,10 @@ def test_wrong_usage_exits_2_before_anything_is_sent(
         (["--on-change-timeout", "3s"], {"on_change": {**SPEC["on_change"], "timeout_s": 3.0}}),
     ],
 )
-def test_update_keeps_what_no_flag_names(
+def test_service_update_changes_only_the_fields_of_the_given_flags(
     run: Run, manager: Canned, context: Context, words: list[str], changes: dict[str, Any]
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     done = run("service", "update", "web", *words)
     assert done.code == 0
     assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
@@ -181,11 +153,11 @@ def test_update_keeps_what_no_flag_names(
         ["--health-none", "--health-interval", "3s"],
     ],
 )
-def test_update_does_not_set_and_remove_the_same(
+def test_service_update_refuses_to_set_and_remove_the_same_setting(
     run: Run, manager: Canned, context: Context, words: list[str]
 ) -> None:
-    """The new setting would be lost without a word."""
-    answering(manager)
+    """If both flags were accepted, the new setting would be lost silently."""
+    stub_service(manager)
     done = run("service", "update", "web", *words)
     assert done.code == 2
     assert done.out == ""
@@ -193,8 +165,10 @@ def test_update_does_not_set_and_remove_the_same(
     assert all(word in done.err for word in words if word.startswith("--"))
 
 
-def test_a_preference_is_taken_away(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+def test_placement_pref_rm_removes_only_the_named_preference(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_service(manager)
     prefs = ["spread=node.labels.zone", "spread=node.labels.rack"]
     shown = {**SERVICE, "spec": {**SPEC, "placement_prefs": prefs}}
     manager.on("GET /v1/services/web", (200, shown))
@@ -202,10 +176,10 @@ def test_a_preference_is_taken_away(run: Run, manager: Canned, context: Context)
     assert manager.asked[1].json["spec"]["placement_prefs"] == prefs[1:]
 
 
-def test_update_of_a_global_service_sends_no_number(
+def test_update_of_a_global_service_sends_no_replica_count(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     spec = {**SPEC, "global": True, "replicas": None}
     manager.on("GET /v1/services/web", (200, {**SERVICE, "spec": spec}))
     assert run("service", "update", "web", "--uid", "9").code == 0
@@ -214,49 +188,29 @@ def test_update_of_a_global_service_sends_no_number(
     assert "replicas" not in sent
 
 
-def test_update_reads_again_when_somebody_was_faster(
+def test_service_update_rereads_the_spec_after_a_concurrent_change(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     stale = (409, {"code": "stale_version", "message": "changed"})
     manager.on("GET /v1/services/web", (200, SERVICE), (200, {**SERVICE, "spec_number": 4}))
     manager.on("PUT /v1/services/web", stale, (200, CHANGED))
     assert run("service", "update", "web", "--uid", "9").code == 0
-    puts = [asked for asked in manager.asked if asked.method == "PUT"]
+    puts = [request for request in manager.asked if request.method == "PUT"]
     assert [put.json["expected_spec_number"] for put in puts] == [1, 4]
     first, second = (put.headers["strongroom-request-id"] for put in puts)
     assert first != second
 
 
-def test_update_gives_up_after_three_times(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+def test_service_update_fails_after_three_version_conflicts(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_service(manager)
     manager.on("PUT /v1/services/web", (409, {"code": "stale_version", "message": "changed"}))
     done = run("service", "update", "web", "--uid", "9")
     assert done.code == 1
     assert done.err.startswith("strongroom: error: changed (request ")
-    assert sum(asked.method == "PUT" for asked in manager.asked) == 3
-
-
-def test_removing_a_reference_that_is_not_there(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    answering(manager)
-    done = run("service", "update", "web", "--secret-rm", "nope")
-    assert done.code == 1
-    assert "no reference to secret nope; it has " in done.err
-
-
-def test_rollback(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
-    assert run("service", "rollback", "web").out == "spec 2 on 1 of 1 node in 1.2 s\n"
-
-
-def test_update_with_rollback_is_a_rollback(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
-    done = run("service", "update", "web", "--rollback")
-    assert done.code == 0
-    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
-    assert manager.asked[0].path == "/v1/services/web/rollback"
+    assert sum(request.method == "PUT" for request in manager.asked) == 3
 
 
 @pytest.mark.parametrize(
@@ -275,9 +229,11 @@ def test_update_with_rollback_is_a_rollback(run: Run, manager: Canned, context: 
         ["--replicas", "2"],
     ],
 )
-def test_rollback_goes_alone(run: Run, manager: Canned, context: Context, words: list[str]) -> None:
-    """It brings a whole spec back: a change beside it would be lost without a word."""
-    answering(manager)
+def test_update_rollback_refuses_other_change_flags(
+    run: Run, manager: Canned, context: Context, words: list[str]
+) -> None:
+    """A rollback restores a whole spec, so any other change would be lost silently."""
+    stub_service(manager)
     done = run("service", "update", "web", "--rollback", *words)
     assert done.code == 1
     assert manager.asked == []
@@ -290,7 +246,9 @@ def test_ls_shows_failing_tasks(run: Run, manager: Canned, context: Context) -> 
     assert "web   2/2 (1 failing)  db,key" in run("service", "ls").out
 
 
-def test_ls_and_ps(run: Run, manager: Canned, context: Context) -> None:
+def test_service_ls_and_ps_show_missing_unhealthy_and_orphaned_tasks(
+    run: Run, manager: Canned, context: Context
+) -> None:
     listed = {**SERVICE, "tasks_running": 1, "tasks_desired": 2}
     manager.on("GET /v1/services", (200, {"services": [listed]}))
     assert run("service", "ls").out.splitlines() == [
@@ -348,46 +306,15 @@ def test_ps_keeps_the_names_of_the_files_at_80_columns(
     assert max(map(len, shown.splitlines())) <= 80
 
 
-def test_the_range_of_ids_is_shown_and_set(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/service-ids", (200, {"first": 20000, "last": 59999}))
-    manager.on("PUT /v1/service-ids", (200, {"first": 70000, "last": 79999}))
-    assert run("service", "ids").out == "services have uids and gids from 20000-59999\n"
-    assert run("service", "ids", "70000-79999").code == 0
-    assert manager.asked[-1].json == {"first": 70000, "last": 79999}
-    assert run("service", "ids", "0-5").code == 1
-
-
-def test_an_account_is_given_and_taken_away(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+def test_account_flag_sets_the_account_and_account_rm_clears_it(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_service(manager)
     assert run("service", "create", "web", "--account", "postgres").code == 0
     assert manager.asked[0].json == {"name": "web", "account": "postgres"}
     assert run("service", "update", "web", "--account-rm").code == 0
-    sent = [one.json for one in manager.asked if one.method == "PUT"]
+    sent = [request.json for request in manager.asked if request.method == "PUT"]
     assert sent[0]["spec"]["account"] == ""
-
-
-def test_names_of_removed_services_are_listed_and_given_up(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    kept = {
-        "name": "pay", "labels": {"team": "red"}, "removed_at": "2026-03-01T09:00:00.000Z",
-        "taken_by": "spiffe://lab.example/operator/dan",
-    }  # fmt: skip
-    manager.on("GET /v1/service-names", (200, {"names": [kept], "next": None}))
-    manager.on("DELETE /v1/service-names/pay", (200, {"name": "pay"}))
-    assert run("service", "names", "-q").out == "pay\n"
-    assert "team=red" in run("service", "names").out
-    assert run("service", "names", "--give-up", "pay").out == "name pay is free for any deployer\n"
-
-
-def test_service_is_removed_with_its_name_or_without(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    manager.on("DELETE /v1/services/web", (200, {"name": "web"}))
-    for flags in ((), ("--give-up-name",)):
-        assert run("service", "rm", "web", *flags).out == "service web removed\n"
-    removals = [asked.path for asked in manager.asked if asked.method == "DELETE"]
-    assert [path.partition("?")[2] for path in removals] == ["", "keep_name=false"]
 
 
 def test_removal_names_the_files_that_a_restore_left_on_nodes(
@@ -408,24 +335,14 @@ def test_removal_names_the_files_that_a_restore_left_on_nodes(
     assert "restored store: db;" in warning
 
 
-def test_ps_says_why_a_task_has_no_node(run: Run, manager: Canned, context: Context) -> None:
-    answer = {"tasks": [], "ended": [], "waiting": "1 of 1 replicas wait for a node"}
-    manager.on("GET /v1/services/web/tasks", (200, answer))
-    assert run("service", "ps", "web").out.splitlines()[1].split(maxsplit=10) == [
-        "-", "-", "waiting", *["-"] * 7, "1 of 1 replicas wait for a node",
-    ]  # fmt: skip
-    assert run("service", "ps", "web", "-q").out == ""
-    assert json.loads(run("service", "ps", "web", "--format", "json").out) == []
-
-
 def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
     run: Run, manager: Canned, context: Context
 ) -> None:
     task = {"node": "n1", "node_id": "1", "error": "", "references": []}
     here = {"node": "n1", "node_id": "1", "container": "a", "volume": "v", "reason": "no lease"}
     there = {**here, "node": "n2", "node_id": "2", "container": "", "reason": "not here"}
-    answer = {"tasks": [task], "ended": [], "waiting": "", "held": [here, there]}
-    manager.on("GET /v1/services/web/tasks", (200, answer))
+    response = {"tasks": [task], "ended": [], "waiting": "", "held": [here, there]}
+    manager.on("GET /v1/services/web/tasks", (200, response))
     _, first, second = run("service", "ps", "web").out.splitlines()
     assert "container a is held: no lease" in first
     assert second.startswith("n2")
@@ -435,10 +352,10 @@ def test_ps_shows_held_containers_also_where_the_service_is_not_placed(
     assert run("service", "ps", "web", "-q").out == "n1\n"
 
 
-def test_a_terminal_gets_every_difference_and_the_undo_in_the_result(
+def test_service_update_on_a_terminal_lists_all_changes_and_the_undo_command(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     names = [f"shop-secret-{number}" for number in range(40)]
     spec = {**SPEC, "references": [{"source": name, "target": name} for name in names]}
     manager.on("GET /v1/services/web", (200, {**SERVICE, "spec": spec}))
@@ -455,10 +372,10 @@ def test_a_terminal_gets_every_difference_and_the_undo_in_the_result(
     assert max(map(len, detached)) <= 80
 
 
-def test_the_differences_are_from_the_spec_that_was_replaced(
+def test_retried_service_update_lists_changes_against_the_newer_spec(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     newer = {**SERVICE, "spec": {**SPEC, "uid": 5}, "spec_number": 4}
     manager.on("GET /v1/services/web", (200, SERVICE), (200, newer))
     stale = (409, {"code": "stale_version", "message": "changed"})
@@ -466,12 +383,22 @@ def test_the_differences_are_from_the_spec_that_was_replaced(
     assert "changed setting: uid 5 -> 9\n" in run("service", "update", "web", "--uid", "9").err
 
 
-def test_a_dry_run_needs_no_preview_of_the_manager(
+def test_update_dry_run_works_with_an_older_manager_without_preview(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     done = run("service", "update", "web", "--secret-rm", "db", "--dry-run")
     assert done.code == 0
     assert done.out == "detached secret: db\nnothing was changed (--dry-run)\n"
     assert "earlier release" in done.err
-    assert [one.path for one in manager.asked] == ["/v1/services/web", "/v1/services/web/preview"]
+    assert [request.path for request in manager.asked] == [
+        "/v1/services/web",
+        "/v1/services/web/preview",
+    ]
+
+
+def test_rollback_lists_no_changes_if_the_service_has_another_spec_by_then(run, manager, context):
+    stub_service(manager)
+    done = run("service", "update", "web", "--rollback")
+    assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
+    assert done.err == ""

@@ -1,15 +1,17 @@
-"""`service create|update --certificate`: said, kept and taken away."""
+"""Tests the flags `--certificate` and `--no-certificate` of `service create` and `update`."""
 
 import pytest
 
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.canned_services import SERVICE, SPEC, answering
+from tests.unit.cli.canned_services import SERVICE, SPEC, stub_service
 from tests.unit.cli.fixtures import Run
 
 
-def test_create_asks_for_a_certificate(run: Run, manager: Canned, context: Context) -> None:
-    answering(manager)
+def test_service_create_sends_the_certificate_flag(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    stub_service(manager)
     assert run("service", "create", "web", "--certificate").code == 0
     assert manager.asked[0].json == {"name": "web", "certificate": True}
 
@@ -22,7 +24,7 @@ def test_create_asks_for_a_certificate(run: Run, manager: Canned, context: Conte
         (("--no-certificate",), True, False),
     ],
 )
-def test_update_keeps_what_no_flag_names(
+def test_service_update_keeps_the_certificate_setting_unless_a_flag_changes_it(
     run: Run,
     manager: Canned,
     context: Context,
@@ -30,7 +32,7 @@ def test_update_keeps_what_no_flag_names(
     before: bool,
     after: bool,
 ) -> None:
-    answering(manager)
+    stub_service(manager)
     shown = {**SERVICE, "spec": {**SPEC, "certificate": before}}
     manager.on("GET /v1/services/web", (200, shown))
     assert run("service", "update", "web", "--detach", "--uid", "7", *flags).code == 0

@@ -53,7 +53,7 @@ async def lab(tmp_path: Path, seed: int) -> AsyncIterator[ApiLab]:
 
 @pytest.fixture
 async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> Command:
-    """Run `strongroom service` against the real API, which has the services of `EXAMPLES`."""
+    """A function that runs `strongroom service` on a real API with the services of `EXAMPLES`."""
     loop = asyncio.get_running_loop()
 
     def forward(request: Asked) -> Reply:
@@ -62,8 +62,8 @@ async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> C
         return response.status, response.content
 
     async def run_service(*words: str) -> None:
-        transcript = await asyncio.to_thread(run, "service", *words, "--detach")
-        assert transcript.code == 0, transcript.err
+        done = await asyncio.to_thread(run, "service", *words, "--detach")
+        assert done.code == 0, done.err
 
     manager.on("POST /v1/services", forward)
     for name, flags in EXAMPLES.items():
@@ -73,7 +73,7 @@ async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> C
     return run_service
 
 
-def stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
+def get_stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
     stored = lab.store.view.service_by_name(name)
     assert stored is not None
     return stored.record.spec
@@ -82,8 +82,8 @@ def stored_spec(lab: ApiLab, name: str) -> ServiceSpec:
 def list_set_fields(value: object, prefix: str) -> Iterator[str]:
     """Yield the paths of the fields that do not have their default."""
     if isinstance(value, list | tuple):
-        for one in value:
-            yield from list_set_fields(one, prefix)
+        for item in value:
+            yield from list_set_fields(item, prefix)
     elif isinstance(value, msgspec.Struct):
         for field in msgspec.structs.fields(value):
             has_factory = field.default_factory is not msgspec.NODEFAULT
@@ -94,32 +94,34 @@ def list_set_fields(value: object, prefix: str) -> Iterator[str]:
 
 
 @pytest.mark.usefixtures("service")
-async def test_the_examples_set_every_field_of_request_and_record(
+async def test_example_flags_set_every_field_of_the_service_request_and_record(
     lab: ApiLab, manager: Canned
 ) -> None:
     body = validated_type(ServiceDraft)
-    requests = tuple(msgspec.json.decode(one.body, type=body) for one in manager.asked)
-    specs = tuple(stored_spec(lab, name) for name in EXAMPLES)
+    requests = tuple(msgspec.json.decode(request.body, type=body) for request in manager.asked)
+    specs = tuple(get_stored_spec(lab, name) for name in EXAMPLES)
     for name, declared, values in (
         ("request", body, requests),
         ("record", ServiceSpec, specs),
     ):
-        fields = {one.path for one in list_fields(declared, name)}
+        fields = {field.path for field in list_fields(declared, name)}
         assert sorted(fields - set(list_set_fields(values, name))) == []
 
 
 @pytest.mark.usefixtures("service")
 async def test_a_spec_survives_get_then_put(lab: ApiLab) -> None:
     for name in EXAMPLES:
-        before = stored_spec(lab, name)
+        before = get_stored_spec(lab, name)
         spec = (await lab.ask("GET", f"/v1/services/{name}")).body["spec"]
         assert (await lab.ask("PUT", f"/v1/services/{name}", {"spec": spec})).status == 200
-        assert stored_spec(lab, name) == before
+        assert get_stored_spec(lab, name) == before
 
 
-async def test_an_update_changes_only_what_its_flag_names(lab: ApiLab, service: Command) -> None:
+async def test_label_add_leaves_every_other_field_of_the_spec_unchanged(
+    lab: ApiLab, service: Command
+) -> None:
     for name in EXAMPLES:
-        before = stored_spec(lab, name)
+        before = get_stored_spec(lab, name)
         await service("update", name, "--label-add", "tier=web")
         labels = {**before.labels, "tier": "web"}
-        assert stored_spec(lab, name) == msgspec.structs.replace(before, labels=labels)
+        assert get_stored_spec(lab, name) == msgspec.structs.replace(before, labels=labels)

@@ -1,4 +1,4 @@
-"""The long help pages lead with examples that the parser takes, and lose no flag."""
+"""Tests that long help pages begin with valid examples, and list every flag."""
 
 import re
 from argparse import Namespace
@@ -17,7 +17,7 @@ def _width(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
 
 
-def test_a_page_of_more_than_two_screens_has_an_example_on_the_first():
+def test_long_help_page_has_examples_on_its_first_screen():
     pages = {prog: parser.format_help().splitlines() for prog, parser in COMMANDS.items()}
     long = {prog: lines for prog, lines in pages.items() if len(lines) > 2 * SCREEN}
     assert "strongroom service update" in long
@@ -25,7 +25,7 @@ def test_a_page_of_more_than_two_screens_has_an_example_on_the_first():
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_examples_are_accepted_and_fit_the_screen(command):
+def test_help_examples_parse_and_fit_80_columns(command):
     for words in EXAMPLES[command]:
         COMMANDS[f"strongroom {command}"].parse_strictly(words.split(), Namespace())
         assert len(f"  strongroom {command} {words}") <= 80

@@ -1,4 +1,4 @@
-"""Printed commands can be pasted, with their comments."""
+"""Tests that suggested commands can be pasted into a shell together with their comments."""
 
 import shlex
 from argparse import Namespace
@@ -9,7 +9,7 @@ from tests.harness.fakes.screen import on_screen
 DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
 
 
-def printed(**flags: object) -> list[str]:
+def print_sample_command(**flags: object) -> list[str]:
     args = Namespace(format="table", quiet=False, context=None, **flags)
     right = {"id": "r1", "description": DESCRIPTION, "command": ["token", "rm", "t1"]}
     with on_screen(60) as screen:
@@ -17,8 +17,8 @@ def printed(**flags: object) -> list[str]:
     return screen.lines()
 
 
-def test_comments_fit_a_terminal_and_stay_comments() -> None:
-    lines = printed()
+def test_long_comment_wraps_into_valid_shell_comments_on_a_terminal() -> None:
+    lines = print_sample_command()
     assert max(map(len, lines)) <= 60
     assert shlex.split("\n".join(lines), comments=True) == ["strongroom", "token", "rm", "t1"]
     assert (
@@ -26,5 +26,8 @@ def test_comments_fit_a_terminal_and_stay_comments() -> None:
     )
 
 
-def test_a_chosen_format_keeps_a_comment_on_one_line() -> None:
-    assert printed(format_given=True) == [f"  # r1: {DESCRIPTION}", "  strongroom token rm t1"]
+def test_comment_is_not_wrapped_if_format_is_given() -> None:
+    assert print_sample_command(format_given=True) == [
+        f"  # r1: {DESCRIPTION}",
+        "  strongroom token rm t1",
+    ]

@@ -1,4 +1,4 @@
-"""The command is tested against a manager with canned responses."""
+"""Provides the fixtures that run a command against a manager with canned responses."""
 
 from tests.unit.cli.fixtures import (
     admin,

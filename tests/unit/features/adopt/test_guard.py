@@ -1,4 +1,4 @@
-"""The cost of adding guards. `test_planning_with_compose.py` checks their effect."""
+"""Tests how `add_guards` scales. `test_planning_with_compose.py` tests what it writes."""
 
 import cProfile
 import pstats
@@ -10,7 +10,7 @@ from strongroom.cluster.features.adopt.moves import Move
 
 
 @pytest.mark.parametrize("service", ["{image: app}", "{volumes: [./a:/a]}", "{<<: *shared}"])
-def test_the_calls_grow_linearly_with_the_services(service):
+def test_add_guards_cost_grows_linearly_with_the_number_of_services(service):
     def count_calls(size):
         names = [f"s{number}" for number in range(size)]
         text = "x-shared: &shared {volumes: [./b:/b]}\nservices:\n  unmoved: {<<: *shared}\n"

@@ -1,4 +1,7 @@
-"""Which text beside a moved value may be copied. `@@` stands for the moved value."""
+"""Tests which text around a password `compose adopt` flags as a possible second secret.
+
+In the samples, `@@` stands for the password that is moved into Strongroom.
+"""
 
 import shlex
 
@@ -9,12 +12,12 @@ from strongroom.cluster.features.adopt.harmless import find_doubts
 from strongroom.cluster.features.adopt.moves import Insert, Move, Variable
 
 
-def text(written):
+def parse_sample(written):
     first, *others = written.split("@@")
     return (first, *(part for other in others for part in (Insert("db"), other)))
 
 
-def doubts(move, key, written="", **inputs):
+def list_doubts(move, key, written="", **inputs):
     project = {"services": {"web": {"command": [written], "environment": {"X": written}}}}
     none = frozenset()
     return [
@@ -22,13 +25,15 @@ def doubts(move, key, written="", **inputs):
     ]
 
 
-def in_variable(written):
-    return doubts(Move("web", "shop-web", "/run", variables=(Variable("X", text(written)),)), "X")
+def check_variable(written):
+    return list_doubts(
+        Move("web", "shop-web", "/run", variables=(Variable("X", parse_sample(written)),)), "X"
+    )
 
 
-def in_command(line, written="", **inputs):
-    move = Move("web", "shop-web", "/run", command=tuple(map(text, shlex.split(line))))
-    return doubts(move, "command", written, **inputs)
+def check_command(line, written="", **inputs):
+    move = Move("web", "shop-web", "/run", command=tuple(map(parse_sample, shlex.split(line))))
+    return list_doubts(move, "command", written, **inputs)
 
 
 @pytest.mark.parametrize(
@@ -55,8 +60,8 @@ def in_command(line, written="", **inputs):
         '{"db": {"user": "wiki", "password": "@@", "pool": 5}}',
     ],
 )
-def test_settings_in_a_variable_are_harmless(written):
-    assert in_variable(written) == []
+def test_ordinary_connection_settings_are_not_flagged_as_secrets(written):
+    assert check_variable(written) == []
 
 
 @pytest.mark.parametrize(
@@ -90,8 +95,8 @@ def test_settings_in_a_variable_are_harmless(written):
         ("Server=db;Password=@@;AccountKey=swordfish", "swordfish"),
     ],
 )
-def test_other_text_in_a_variable_is_in_doubt(written, doubt):
-    assert doubt in " ".join(in_variable(written))
+def test_possible_second_secret_in_a_variable_is_flagged(written, doubt):
+    assert doubt in " ".join(check_variable(written))
 
 
 @pytest.mark.parametrize(
@@ -117,12 +122,12 @@ def test_other_text_in_a_variable_is_in_doubt(written, doubt):
         "serve --password @@ --admin 0.0.0.0:2019",
     ],
 )
-def test_ordinary_commands_are_harmless(line):
-    assert in_command(line) == []
+def test_ordinary_commands_are_not_flagged_as_secrets(line):
+    assert check_command(line) == []
 
 
-def in_script(script, written="", **inputs):
-    return in_command(shlex.join(["CMD-SHELL", script]), written, **inputs)
+def check_script(script, written="", **inputs):
+    return check_command(shlex.join(["CMD-SHELL", script]), written, **inputs)
 
 
 HEALTHCHECKS = r"""
@@ -164,8 +169,8 @@ mkdir -p /var/Data && cockroach sql --insecure --execute='SELECT 1'
 
 
 @pytest.mark.parametrize("script", HEALTHCHECKS.strip().splitlines())
-def test_usual_healthchecks_of_databases_are_harmless(script):
-    assert in_script(script) == []
+def test_common_database_healthchecks_are_not_flagged_as_secrets(script):
+    assert check_script(script) == []
 
 
 @pytest.mark.parametrize(
@@ -194,12 +199,12 @@ def test_usual_healthchecks_of_databases_are_harmless(script):
         ("echo '$2y$10$N9qo8uLOickgx2ZMRZoMye'", "$2y$10$N9qo8uLOickgx2ZMRZoMye"),
     ],
 )
-def test_literal_text_among_shell_variables_is_in_doubt(script, doubt):
-    assert in_script(script) == [doubt]
+def test_literal_password_in_a_shell_script_is_flagged(script, doubt):
+    assert check_script(script) == [doubt]
 
 
-def test_a_dollar_sign_from_dot_env_begins_no_shell_variable():
-    assert in_script("serve $word", "${ADMIN}", ADMIN="$word") == ["$word"]
+def test_dotenv_value_with_a_dollar_sign_is_not_treated_as_a_shell_variable():
+    assert check_script("serve $word", "${ADMIN}", ADMIN="$word") == ["$word"]
 
 
 @pytest.mark.parametrize(
@@ -220,15 +225,15 @@ def test_a_dollar_sign_from_dot_env_begins_no_shell_variable():
         ("CMD curl https://ping.example/5f1c2a9e-77b0-4c1d-9a55-0e3f6b8d2c41", "5f1c2a9e"),
     ],
 )
-def test_other_words_of_a_command_are_in_doubt(line, doubt):
-    assert doubt in " ".join(in_command(line))
+def test_possible_secret_among_command_arguments_is_flagged(line, doubt):
+    assert doubt in " ".join(check_command(line))
 
 
-def test_a_shell_variable_is_no_option_unless_it_is_compared():
-    assert in_command("""sh -c 'echo "$API_TOKEN $QUEUE_PASSWORD"; exec sleep infinity'""") == []
-    assert in_command("""sh -c 'test "$PASSWORD" = swordfish'""") == ["swordfish"]
+def test_word_after_a_password_variable_is_flagged_only_in_a_comparison():
+    assert check_command("""sh -c 'echo "$API_TOKEN $QUEUE_PASSWORD"; exec sleep infinity'""") == []
+    assert check_command("""sh -c 'test "$PASSWORD" = swordfish'""") == ["swordfish"]
 
 
-def test_a_word_from_dot_env_is_harmless_only_as_a_known_setting():
-    assert in_command("serve @@ swordfish", "${ADMIN}", ADMIN="swordfish") == ["swordfish"]
-    assert in_command("serve @@ swordfish", "${DB_NAME}", DB_NAME="swordfish") == []
+def test_dotenv_value_in_a_command_is_flagged_unless_it_is_a_known_setting():
+    assert check_command("serve @@ swordfish", "${ADMIN}", ADMIN="swordfish") == ["swordfish"]
+    assert check_command("serve @@ swordfish", "${DB_NAME}", DB_NAME="swordfish") == []

@@ -1,4 +1,4 @@
-"""The table of adopt's report, on a terminal and in a pipe."""
+"""Tests the layout of the report of `compose adopt`, on a terminal and in a pipe."""
 
 from argparse import Namespace
 
@@ -19,13 +19,13 @@ def test_table_fits_a_terminal_and_leaves_out_nothing():
     assert all(text in screen.getvalue() for text in (*SECRETS, ROW.name, ROW.detail))
 
 
-def test_pipe_gets_one_line_for_a_row(capsys):
+def test_piped_adopt_report_prints_each_row_on_one_line(capsys):
     print_report(ARGS, REPORT)
     row = f"web      DATABASE_URL  {','.join(SECRETS)}  {ROW.detail}"
     assert capsys.readouterr().out.splitlines()[3:] == [row]
 
 
-def test_commands_replace_their_sentences_on_a_terminal_and_leave_a_pipe_as_it_was(capsys):
+def test_next_steps_are_commands_on_a_terminal_and_sentences_in_a_pipe(capsys):
     following = NextSteps()
     following.add("run it again", "Store them", "strongroom compose adopt --apply")
     report = REPORT._replace(next_steps=following.sentences)

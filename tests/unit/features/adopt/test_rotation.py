@@ -1,4 +1,4 @@
-"""What the name of a variable says about its rotation."""
+"""Tests how `compose adopt` chooses its rotation advice from a variable's name."""
 
 import pytest
 
@@ -26,6 +26,6 @@ from strongroom.cluster.features.adopt.rotation import list_rotations
         ("SMTP_PASSWORD", "", "unknown"),
     ],
 )
-def test_a_secret_is_a_key_unless_its_name_says_otherwise(name, source, kind):
+def test_rotation_advice_is_chosen_by_the_variables_name(name, source, kind):
     move = Move("web", "web", "/run", variables=(Variable(name, (Insert("secret"),), source),))
     assert [rotation.kind for rotation in list_rotations({}, [move])] == [kind]

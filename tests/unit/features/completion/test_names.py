@@ -1,4 +1,4 @@
-"""Completion finds out which names fit, and fetches them without changing a file."""
+"""Tests the shell completion of names of secrets, configs, services, nodes and contexts."""
 
 import pytest
 
@@ -23,7 +23,7 @@ from tests.unit.cli.fixtures import context_for
         ("node inspect --context = 'prod' ", "node", "prod"),
     ],
 )
-def test_the_kind_and_the_context_follow_from_the_line(line, kind, context):
+def test_completion_derives_the_object_kind_and_context_from_the_command_line(line, kind, context):
     words = line.split(" ")
     assert find_wanted(words) == (kind, words[-1], context)
 
@@ -44,7 +44,7 @@ def test_the_kind_and_the_context_follow_from_the_line(line, kind, context):
         "",
     ],
 )
-def test_nothing_is_fetched_where_no_existing_name_fits(line):
+def test_completion_fetches_nothing_unless_an_existing_name_is_expected(line):
     assert find_wanted(line.split(" ")) is None
 
 
@@ -61,7 +61,7 @@ def test_nothing_is_fetched_where_no_existing_name_fits(line):
         ("team ls --context = p", "prod"),
     ],
 )
-def test_a_name_replaces_the_last_word_as_the_shell_has_split_it(
+def test_completed_name_replaces_the_last_word_as_the_shell_split_it(
     authority, files, manager, run, words, printed
 ):
     files.save(context_for(authority, (manager.endpoint,), name="prod"))
@@ -72,7 +72,7 @@ def test_a_name_replaces_the_last_word_as_the_shell_has_split_it(
     assert done.err == ""
 
 
-def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
+def test_completion_prints_valid_names_of_the_given_context_and_writes_no_file(
     authority, files, manager, second_manager, run
 ):
     used, named = manager, second_manager
@@ -98,14 +98,16 @@ def test_valid_names_of_the_named_context_are_printed_and_no_file_changes(
 
 @pytest.mark.threat("T-202")
 @pytest.mark.control("T-202", without="cluster/protocol/ids.py::check_name")
-def test_a_manager_puts_no_command_on_the_line(authority, files, manager, run, monkeypatch):
-    """Without the check, Tab types a name that the shell runs when the operator presses Enter."""
+def test_completion_drops_a_name_that_contains_a_shell_command(
+    authority, files, manager, run, monkeypatch
+):
+    """Without `check_name`, a hostile manager could make Tab insert a shell command."""
     files.save(context_for(authority, (manager.endpoint,)))
 
-    def offered():
+    def complete_node():
         manager.on("GET /v1/nodes", (200, {"nodes": [{"name": "n1;reboot"}]}))
         return run("completion", "bash", "--names", stdin=b"node\0rm\0n\0").out
 
-    assert offered() == ""
+    assert complete_node() == ""
     monkeypatch.setattr("strongroom.cluster.features.completion.names.check_name", str)
-    assert offered() == "n1;reboot\n"
+    assert complete_node() == "n1;reboot\n"

@@ -1,4 +1,4 @@
-"""A service as it is stored, and as Docker's API shows it."""
+"""A sample service spec, in Strongroom's form and in the form of Docker's API."""
 
 import json
 

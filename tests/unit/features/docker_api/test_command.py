@@ -1,4 +1,4 @@
-"""`strongroom context export`, against a manager with canned responses."""
+"""Tests `strongroom context export` against a manager with canned responses."""
 
 import json
 
@@ -7,7 +7,9 @@ from tests.unit.cli.fixtures import authority, context, files, home, manager, ru
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures of the commands
 
 
-def test_export_writes_what_a_docker_client_needs(run, manager, context, tmp_path):
+def test_context_export_writes_certificates_key_and_env_file_for_docker(
+    run, manager, context, tmp_path
+):
     manager.on("GET /v1/authorities/control/anchors", (200, {"anchors": ["first\n", "second\n"]}))
     bundle = tmp_path / "bundle"
     assert run("context", "export", "--docker", str(bundle)).code == 0

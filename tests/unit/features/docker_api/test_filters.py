@@ -1,4 +1,4 @@
-"""The `filters` that Docker's clients send."""
+"""Tests the parsing of the `filters` query parameter that Docker's clients send."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 @pytest.mark.parametrize("sent", ['{"name":["db"]}', '{"name":{"db":true}}'])
-def test_both_forms_are_read(sent):
+def test_filter_values_are_read_from_a_list_or_a_map(sent):
     wanted = Filters(sent, ["name"])
     assert wanted.begins("name", "db-password")
     assert not wanted.begins("name", "other")
@@ -15,12 +15,12 @@ def test_both_forms_are_read(sent):
     assert wanted.of("label") == ()
 
 
-def test_no_filter_takes_everything():
+def test_empty_filter_matches_every_name():
     assert Filters("", []).begins("name", "any")
     assert Filters("{}", []).matches("name", "any")
 
 
 @pytest.mark.parametrize("sent", ["[", "[]", '{"name":1}', '{"names":["x"]}', "[" * 5_000])
-def test_others_are_refused(sent):
+def test_malformed_or_unknown_filter_is_refused(sent):
     with pytest.raises(InvalidRequest):
         Filters(sent, ["name"])

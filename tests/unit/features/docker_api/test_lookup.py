@@ -1,4 +1,4 @@
-"""What the beginning of an id finds."""
+"""Tests how the Docker API finds an object by id, name or id prefix."""
 
 import pytest
 
@@ -16,11 +16,11 @@ NAMES = {"abcdef": "db", "abcdeg": "abcdef", "bcdefg": "other", "cdefgh": "bcdef
     ("text", "found"),
     [("abcdef", "abcdef"), ("bcdef", "cdefgh"), ("cdefg", "cdefgh"), ("cdef", None), ("", None)],
 )
-def test_an_id_goes_before_a_name_and_that_before_a_long_beginning(text, found):
+def test_lookup_prefers_a_full_id_then_a_name_then_an_id_prefix(text, found):
     assert lookup.only_match(text, NAMES) == found
 
 
-def test_a_beginning_of_several_ids_is_refused():
+def test_ambiguous_id_prefix_is_refused():
     with pytest.raises(InvalidRequest, match="ambiguous"):
         lookup.only_match("abcde", NAMES)
 
@@ -36,7 +36,7 @@ async def finds_foreign_secret(lab, labels):
 
 
 @pytest.mark.control("T-167", without="cluster/features/docker_api/lookup.py::_names_by_id")
-async def test_a_beginning_finds_only_the_callers_objects(lab, monkeypatch):
+async def test_id_prefix_matches_only_objects_that_the_caller_may_see(lab, monkeypatch):
     assert await finds_foreign_secret(lab, {"team": "blue"})
     assert not await finds_foreign_secret(lab, {"team": "red"})
     monkeypatch.setattr(lookup, "in_reach", lambda *_: True)

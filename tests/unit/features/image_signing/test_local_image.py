@@ -1,4 +1,4 @@
-"""Which images get a warning; `tests/systems/new_docker` shows that it is true."""
+"""Tests the warnings about signing a local image. `tests/systems/new_docker` confirms them."""
 
 import msgspec
 import pytest
@@ -11,7 +11,7 @@ CONTAINERD = {"RepoTags": ["db:latest"], "RepoDigests": [f"db@{ID}"]}
 PUSH, REBUILD = "docker push", "BUILDX_NO_DEFAULT_ATTESTATIONS=1"
 
 
-def described(kind):
+def build_image_fields(kind):
     return CONTAINERD | {"Descriptor": {"mediaType": f"application/vnd.oci.image.{kind}.v1+json"}}
 
 
@@ -25,11 +25,11 @@ def described(kind):
         ("library/db:latest", PULLED, ""),
         ("aaaa", PULLED, ""),
         ("db", CONTAINERD, REBUILD),
-        ("db", described("index"), REBUILD),
-        ("db", described("manifest"), ""),
+        ("db", build_image_fields("index"), REBUILD),
+        ("db", build_image_fields("manifest"), ""),
     ],
 )
-def test_warning_names_the_remedy(name, fields, remedy):
+def test_signing_warning_advises_a_push_or_rebuild_only_where_needed(name, fields, remedy):
     warning = msgspec.convert({"Id": ID} | fields, LocalImage).signing_warning(name)
     assert remedy in warning
     assert bool(warning) == bool(remedy)

@@ -1,4 +1,4 @@
-"""No ciphertext is imported as a password. The samples have the shapes that the tools write."""
+"""Tests that `secret import` refuses the ciphertext of SOPS, age and similar tools."""
 
 import random
 from base64 import b64encode
@@ -10,7 +10,7 @@ from strongroom.cluster.features.imports import dotenv, formats
 from strongroom.cluster.features.imports.encrypted import find_encryption
 from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.unit.features.imports.reading import read, refusal
+from tests.unit.features.imports.reading import read_refusal, read_values
 
 ENC = "ENC[AES256_GCM,data:c4n4ry==,iv:AAAA,tag:AAAA,type:str]"
 SECRET = "apiVersion: v1\nkind: Secret\nmetadata: {name: web}\n"
@@ -50,7 +50,7 @@ FILES = [
 def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
     tmp_path: Path, tool: str, content: str | bytes
 ) -> None:
-    message = refusal(tmp_path, content)
+    message = read_refusal(tmp_path, content)
     assert tool in message
     assert "decrypt it first" in message or "kubectl get secret" in message
     assert "c4n4ry" not in message
@@ -60,11 +60,11 @@ def test_an_encrypted_file_is_refused_with_the_tool_and_the_next_step(
 def test_ciphertext_is_not_taken_for_the_password(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the check, the service's password is a text that its repository shows to all."""
-    assert "encrypted by SOPS" in refusal(tmp_path, SOPS_ENV)
+    """Without `find_encryption`, the ciphertext in a repository would become the password."""
+    assert "encrypted by SOPS" in read_refusal(tmp_path, SOPS_ENV)
     for module in (dotenv, formats):
         monkeypatch.setattr(module, "find_encryption", lambda _: None)
-    assert read(tmp_path, SOPS_ENV)["PASSWORD"] == ENC.encode()
+    assert read_values(tmp_path, SOPS_ENV)["PASSWORD"] == ENC.encode()
 
 
 def test_an_encrypted_file_in_a_folder_is_refused(tmp_path: Path) -> None:
@@ -74,11 +74,11 @@ def test_an_encrypted_file_in_a_folder_is_refused(tmp_path: Path) -> None:
 
 
 def test_plain_values_beside_encrypted_ones_can_be_chosen(tmp_path: Path) -> None:
-    assert read(tmp_path, SOPS_ENV, None, "HOST_unencrypted") == {"HOST_unencrypted": b"db"}
-    assert "SOPS" in refusal(tmp_path, SOPS_ENV, None, "PASSWORD")
+    assert read_values(tmp_path, SOPS_ENV, None, "HOST_unencrypted") == {"HOST_unencrypted": b"db"}
+    assert "SOPS" in read_refusal(tmp_path, SOPS_ENV, None, "PASSWORD")
     mixed = f"{SECRET}stringData: {{a: b}}\n---\n{SEALED}"
-    assert read(tmp_path, mixed, None, "web-a") == {"web-a": b"b"}
-    assert "SealedSecret" in refusal(tmp_path, mixed, None, "db-key")
+    assert read_values(tmp_path, mixed, None, "web-a") == {"web-a": b"b"}
+    assert "SealedSecret" in read_refusal(tmp_path, mixed, None, "db-key")
 
 
 def test_keys_are_not_taken_for_ciphertext() -> None:

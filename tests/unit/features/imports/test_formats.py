@@ -1,4 +1,4 @@
-"""Files to import: their formats, and the values, for `.env` those of `docker compose` 5.5.1."""
+"""Tests the file formats of `secret import`. `.env` values match `docker compose` 5.5.1."""
 
 import io
 import json
@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.features.imports.formats import ENTRIES_LIMIT, FILE_LIMIT, read_entries
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.unit.features.imports.reading import read, refusal
+from tests.unit.features.imports.reading import read_refusal, read_values
 
 MANIFEST = """\
 # of the shop
@@ -41,7 +41,7 @@ stringData: {empty: }
 
 
 def test_kubernetes_secrets_are_read_from_a_manifest(tmp_path: Path) -> None:
-    assert read(tmp_path, MANIFEST) == {
+    assert read_values(tmp_path, MANIFEST) == {
         "web-password": b"second", "web-tls.key": b"first", "web-user": b"shop", "db-empty": b"",
     }  # fmt: skip
 
@@ -49,22 +49,25 @@ def test_kubernetes_secrets_are_read_from_a_manifest(tmp_path: Path) -> None:
 def test_kubernetes_secrets_are_read_as_kubectl_prints_them(tmp_path: Path) -> None:
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "web"}}
     listed = {"apiVersion": "v1", "items": [{**secret, "data": {"a": "AP8="}}], "kind": "List"}
-    assert read(tmp_path, json.dumps(listed, indent=4)) == {"web-a": b"\x00\xff"}
+    assert read_values(tmp_path, json.dumps(listed, indent=4)) == {"web-a": b"\x00\xff"}
 
 
-def test_vault_secrets_are_read_for_both_versions(tmp_path: Path) -> None:
+def test_vault_kv_version_1_and_2_output_is_read(tmp_path: Path) -> None:
     fields = '{"password": "s\\u00e9cret", "port": 5432, "rate": 1.10, "tls": true, "old": null}'
     expected = {
         "password": "sécret".encode(), "port": b"5432", "rate": b"1.10", "tls": b"true", "old": b"",
     }  # fmt: skip
-    assert read(tmp_path, f'{{"lease_id": "", "data": {fields}}}') == expected
-    assert read(tmp_path, f'{{"data": {{"data": {fields}, "metadata": {{}}}}}}') == expected
+    assert read_values(tmp_path, f'{{"lease_id": "", "data": {fields}}}') == expected
+    assert read_values(tmp_path, f'{{"data": {{"data": {fields}, "metadata": {{}}}}}}') == expected
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> None:
-    assert read(tmp_path, "A=é\r\nB='1'\r\n".encode(encoding)) == {"A": "é".encode(), "B": b"1"}
-    assert len(read(tmp_path, MANIFEST.replace("\n", "\r\n").encode(encoding))) == 4
+def test_files_with_byte_order_mark_utf_16_or_crlf_are_read(tmp_path: Path, encoding: str) -> None:
+    assert read_values(tmp_path, "A=é\r\nB='1'\r\n".encode(encoding)) == {
+        "A": "é".encode(),
+        "B": b"1",
+    }
+    assert len(read_values(tmp_path, MANIFEST.replace("\n", "\r\n").encode(encoding))) == 4
 
 
 @pytest.mark.parametrize(
@@ -73,7 +76,7 @@ def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> N
         (b"A=\xe9", None, "not UTF-8"),
         (b"A=\0", None, "NUL"),
         (b"A=1\n" * (FILE_LIMIT // 4 + 1), None, "more than 4 MiB"),
-        ("".join(f"A{one}=1\n" for one in range(ENTRIES_LIMIT + 1)), None, "more than 1,000"),
+        ("".join(f"A{number}=1\n" for number in range(ENTRIES_LIMIT + 1)), None, "more than 1,000"),
         ('{"data": 1}', None, "contains no secret"),
         ('{"data": {"a": ["b"]}}', None, "field 1 contains fields itself"),
         ('{"data": {"a": "\\ud800"}}', None, "field 1 is not valid text"),
@@ -88,22 +91,24 @@ def test_files_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -> N
         ("kind: Secret\nstringData:\n  a: b\n  a: c", None, "line 4 is there twice"),
     ],
 )  # fmt: skip
-def test_what_is_no_use_gets_a_clear_error_without_its_content(
+def test_malformed_file_gets_an_error_that_does_not_quote_its_content(
     tmp_path: Path, content: str | bytes, form: str | None, reason: str
 ) -> None:
-    message = refusal(tmp_path, content, form)
+    message = read_refusal(tmp_path, content, form)
     assert reason in message
     assert "c4n4ry" not in message
 
 
-def test_aliases_cannot_grow_or_run_in_circles(tmp_path: Path) -> None:
-    levels = [f"x{one}: &a{one} [{', '.join([f'*a{one - 1}'] * 9)}]\n" for one in range(1, 30)]
+def test_exponential_and_circular_yaml_aliases_are_not_expanded(tmp_path: Path) -> None:
+    levels = [
+        f"x{level}: &a{level} [{', '.join([f'*a{level - 1}'] * 9)}]\n" for level in range(1, 30)
+    ]
     bomb = f"kind: Secret\nx0: &a0 [lol]\n{''.join(levels)}stringData: {{a: *a29}}"
-    assert "is not text" in refusal(tmp_path, bomb)
-    assert read(tmp_path, "kind: List\nitems: &a [{kind: List, items: *a}]") == {}
+    assert "is not text" in read_refusal(tmp_path, bomb)
+    assert read_values(tmp_path, "kind: List\nitems: &a [{kind: List, items: *a}]") == {}
 
 
-def test_folder_gives_its_files_as_they_are(
+def test_folder_import_reads_exact_bytes_and_skips_hidden_files_and_folders(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "..data").mkdir()
@@ -113,7 +118,7 @@ def test_folder_gives_its_files_as_they_are(
     (tmp_path / "more").mkdir()
     (tmp_path / ".pgpass").write_bytes(b"hidden")
     found = read_entries(str(tmp_path), None)
-    assert [(one.key, one.value.reveal()) for one in found] == [
+    assert [(entry.key, entry.value.reveal()) for entry in found] == [
         ("key", b"\0\xff"), ("password.txt", b"first\n"),
     ]  # fmt: skip
     warned = capsys.readouterr().err
@@ -122,7 +127,7 @@ def test_folder_gives_its_files_as_they_are(
     assert "password.txt ends with a newline" in warned
 
 
-def test_folder_takes_nothing_from_outside(tmp_path: Path) -> None:
+def test_folder_import_refuses_outside_symlinks_and_named_pipes(tmp_path: Path) -> None:
     (tmp_path / "own.key").write_text("the operator's")
     (tmp_path / "given").mkdir()
     (tmp_path / "given" / "logo").symlink_to("../own.key")
@@ -134,11 +139,11 @@ def test_folder_takes_nothing_from_outside(tmp_path: Path) -> None:
         read_entries(str(tmp_path / "given"), None)
 
 
-def test_standard_input_is_read_and_a_value_typed_as_file_is_not_repeated(
+def test_dash_reads_stdin_and_an_unreadable_path_is_not_echoed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1")))
-    assert [one.key for one in read_entries("-", None)] == ["A"]
+    assert [entry.key for entry in read_entries("-", None)] == ["A"]
     for typed in ("c4n4ry", "c4n4ry" * 1000, "c4n4ry\0"):
         with pytest.raises(InvalidRequest) as refused:
             read_entries(typed, None)
@@ -173,7 +178,7 @@ READ = {
 
 
 @pytest.mark.parametrize("text", READ)
-def test_value_is_what_compose_gives_a_container(text: str) -> None:
+def test_dotenv_value_is_parsed_as_docker_compose_parses_it(text: str) -> None:
     first = next(read_dotenv(text))
     assert first.key == "A"
     assert first.value.reveal().decode() == READ[text]
@@ -201,7 +206,7 @@ REFUSED = {
 
 @pytest.mark.threat("T-109")
 @pytest.mark.parametrize("text", REFUSED)
-def test_what_depends_on_the_environment_or_is_unclear_is_refused_by_line(text: str) -> None:
+def test_ambiguous_or_environment_dependent_dotenv_line_is_refused(text: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         list(read_dotenv(text))
     assert REFUSED[text] in refused.value.message
@@ -217,16 +222,16 @@ def test_what_depends_on_the_environment_or_is_unclear_is_refused_by_line(text: 
         ("x-image: &image\n  image: ${IMAGE}\n", 1),
     ],
 )
-def test_yaml_is_not_taken_for_variables(tmp_path: Path, text: str, line: int) -> None:
-    message = refusal(tmp_path, text)
+def test_nested_yaml_is_not_parsed_as_dotenv(tmp_path: Path, text: str, line: int) -> None:
+    message = read_refusal(tmp_path, text)
     assert f"line {line} begins a block of YAML" in message
     assert "strongroom secret create NAME FILE" in message
 
 
-def test_variables_with_colons_are_read_whatever_stands_around_them(tmp_path: Path) -> None:
+def test_dotenv_lines_with_colons_are_read_despite_indentation(tmp_path: Path) -> None:
     text = "  A: b\n  EMPTY:\n  B: 1\nC=\n  D: 'x:\n  y: z'\nE:\n  # the end\n"
     expected = {"A": b"b", "EMPTY": b"", "B": b"1", "C": b"", "D": b"x:\n  y: z", "E": b""}
-    assert read(tmp_path, text) == expected
+    assert read_values(tmp_path, text) == expected
 
 
 def test_lines_are_counted_across_quotes_and_comments() -> None:
@@ -236,10 +241,10 @@ def test_lines_are_counted_across_quotes_and_comments() -> None:
 
 def test_variables_of_earlier_lines_are_inserted(tmp_path: Path) -> None:
     text = "A='$x'\nE=\n2B=\"${A}-$A \\$A\"\nC=${E:-d}${E-d}${A:+o}${E:+o}${A:?m}\nD='${A}'"
-    assert read(tmp_path, text) == {
+    assert read_values(tmp_path, text) == {
         "A": b"$x", "E": b"", "2B": b"$x-$x $A", "C": b"do$x", "D": b"${A}",
     }  # fmt: skip
-    assert read(tmp_path, "A=1\nA=${A}2\nB=$A\nA=3", None, "B") == {"B": b"12"}
+    assert read_values(tmp_path, "A=1\nA=${A}2\nB=$A\nA=3", None, "B") == {"B": b"12"}
 
 
 @pytest.mark.parametrize(
@@ -250,10 +255,12 @@ def test_variables_of_earlier_lines_are_inserted(tmp_path: Path) -> None:
         "B=1\n" * (ENTRIES_LIMIT + 1),
     ],
 )  # fmt: skip
-def test_a_line_that_is_not_chosen_is_not_judged(tmp_path: Path, other: str) -> None:
+def test_invalid_dotenv_line_is_ignored_if_its_key_is_not_selected(
+    tmp_path: Path, other: str
+) -> None:
     text = f"A=1\n{other}\nZ=2\n"
-    assert read(tmp_path, text, None, "A", "Z") == {"A": b"1", "Z": b"2"}
-    assert refusal(tmp_path, text)
+    assert read_values(tmp_path, text, None, "A", "Z") == {"A": b"1", "Z": b"2"}
+    assert read_refusal(tmp_path, text)
 
 
 @pytest.mark.parametrize(
@@ -267,20 +274,20 @@ def test_a_line_that_is_not_chosen_is_not_judged(tmp_path: Path, other: str) -> 
         ('A=old\nB="open\nA="new"', "line 2 has no closing quote"),
     ],
 )
-def test_a_line_that_a_chosen_value_depends_on_is_judged(
+def test_invalid_dotenv_line_is_refused_if_a_selected_value_depends_on_it(
     tmp_path: Path, text: str, reason: str
 ) -> None:
-    assert reason in refusal(tmp_path, text, None, "A")
+    assert reason in read_refusal(tmp_path, text, None, "A")
 
 
-def test_fields_and_files_that_are_not_chosen_are_not_judged(tmp_path: Path) -> None:
+def test_invalid_fields_and_files_are_ignored_if_not_selected(tmp_path: Path) -> None:
     vault = '{"data": {"data": {"token": "first", "hosts": ["a"]}, "metadata": {}}}'
-    assert read(tmp_path, vault, None, "token") == {"token": b"first"}
+    assert read_values(tmp_path, vault, None, "token") == {"token": b"first"}
     manifest = "kind: Secret\ndata: {a: MQ==, b: '!', c: 1, c: 2}"
-    assert read(tmp_path, manifest, None, "a") == {"a": b"1"}
+    assert read_values(tmp_path, manifest, None, "a") == {"a": b"1"}
     (tmp_path / ".hidden").write_text("1")
     os.mkfifo(tmp_path / "pipe")
-    assert [one.key for one in read_entries(str(tmp_path), None, [".hidden"])] == [".hidden"]
+    assert [entry.key for entry in read_entries(str(tmp_path), None, [".hidden"])] == [".hidden"]
 
 
 @pytest.mark.parametrize(
@@ -308,9 +315,9 @@ def test_a_file_of_another_format_is_refused_with_the_command_that_stores_it(
     assert "c4n4ry" not in refused.value.message
 
 
-def test_from_env_overrides_the_name_of_a_file(tmp_path: Path) -> None:
+def test_from_env_overrides_the_format_that_the_file_name_implies(tmp_path: Path) -> None:
     (tmp_path / "app.properties").write_text("password=1")
-    assert [one.key for one in read_entries(str(tmp_path / "app.properties"), "env")] == [
+    assert [entry.key for entry in read_entries(str(tmp_path / "app.properties"), "env")] == [
         "password"
     ]
 
@@ -332,31 +339,34 @@ SECRET = {"apiVersion": "v1", "kind": "Secret", **WEB}
         '{"data": {"apiVersion": null, "web-a": "\\ud83d\\udd11\\u0085 \\/"}}',
     ],
 )
-def test_what_kubectl_and_vault_print_is_read(tmp_path: Path, text: str) -> None:
-    values = {key: value for key, value in read(tmp_path, text).items() if value}
+def test_each_output_shape_of_kubectl_and_vault_is_read(tmp_path: Path, text: str) -> None:
+    values = {key: value for key, value in read_values(tmp_path, text).items() if value}
     assert values == {"web-a": "\U0001f511\x85 /".encode()}
 
 
 def test_lines_are_counted_across_json_documents(tmp_path: Path) -> None:
     (tmp_path / "all").write_text(f"{json.dumps(SECRET, indent=1)}\n" * 2)
-    assert [one.where for one in read_entries(str(tmp_path / "all"), None)] == ["line 8", "line 18"]
+    assert [entry.where for entry in read_entries(str(tmp_path / "all"), None)] == [
+        "line 8",
+        "line 18",
+    ]
 
 
 BOMBS = {
     "aliases of a value": f"kind: Secret\nx: &a {'A' * 400_000}\nstringData:\n"
-    + "".join(f"  k{one}: *a\n" for one in range(999)),
+    + "".join(f"  k{n}: *a\n" for n in range(999)),
     "merges": f"kind: Secret\nx: &s [{'a,' * 5000}]\nstringData: &a {{{'<<: *s,' * 5000}}}",
-    "doubling variables": "A0=xx\n" + "".join(f"A{one + 1}=$A{one}$A{one}\n" for one in range(99)),
-    "copies of a variable": f"A={'x' * 400_000}\n" + "".join(f"B{one}=$A\n" for one in range(999)),
+    "doubling variables": "A0=xx\n" + "".join(f"A{n + 1}=$A{n}$A{n}\n" for n in range(99)),
+    "copies of a variable": f"A={'x' * 400_000}\n" + "".join(f"B{n}=$A\n" for n in range(999)),
 }
 
 
 @pytest.mark.threat("T-109")
 @pytest.mark.parametrize("bomb", BOMBS)
-def test_expansion_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -> None:
+def test_alias_or_variable_bomb_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -> None:
     tracemalloc.start()
     try:
-        assert "expand to" in refusal(tmp_path, BOMBS[bomb])
+        assert "expand to" in read_refusal(tmp_path, BOMBS[bomb])
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -364,4 +374,6 @@ def test_expansion_is_refused_within_bounded_memory(tmp_path: Path, bomb: str) -
 
 
 def test_a_manifest_of_too_many_fields_is_refused_before_it_is_loaded(tmp_path: Path) -> None:
-    assert "more than 400,000 fields" in refusal(tmp_path, f"kind: Secret\nx: [{'a,' * 400_000}]")
+    assert "more than 400,000 fields" in read_refusal(
+        tmp_path, f"kind: Secret\nx: [{'a,' * 400_000}]"
+    )

@@ -9,51 +9,51 @@ import yaml
 
 from strongroom.cluster.features.imports.formats import is_doubtful, read_content
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.features.imports.reading import read, refusal
+from tests.unit.features.imports.reading import read_refusal, read_values
 
 
 @pytest.mark.parametrize("dump", [json.dumps, yaml.safe_dump])
-def test_any_text_is_read_exactly(tmp_path, dump, seed):
+def test_random_strings_are_read_exactly_from_flat_yaml_and_json(tmp_path, dump, seed):
     draw = random.Random(seed)
     pieces = [*"\n\r\t '\"\\#$&*!:-ä\U0001f511\u2028", " #", "null", "0123", "no"]
     values = {f"k{n}": "".join(draw.choices(pieces, k=draw.randint(0, 6))) for n in range(500)}
-    assert read(tmp_path, dump(values), "yaml") == {k: v.encode() for k, v in values.items()}
+    assert read_values(tmp_path, dump(values), "yaml") == {k: v.encode() for k, v in values.items()}
 
 
 def test_anchors_tags_and_plain_numbers_are_resolved(tmp_path):
     text = "---\na: &x s3\nb: *x\nc: !unsafe '{{'\nd: null\n---\ne: 1234567890123456789\nf: true\n"
     expected = [b"s3", b"s3", b"{{", b"", b"1234567890123456789", b"true"]
-    assert list(read(tmp_path, text, "yaml").values()) == expected
+    assert list(read_values(tmp_path, text, "yaml").values()) == expected
 
 
 @pytest.mark.parametrize(
     "value",
     ["0123", "1.10", "no", "12:30", "!c4n4ry x", "!!binary 1234", "[c4n4ry]", "{c4n4ry: x}"],
 )
-def test_a_value_that_is_not_plainly_text_is_refused_unless_left_out(tmp_path, value):
+def test_yaml_value_of_ambiguous_type_is_refused_only_if_selected(tmp_path, value):
     text = f"a: x\nb: {value}\n"
-    message = refusal(tmp_path, text, "yaml")
+    message = read_refusal(tmp_path, text, "yaml")
     assert "line 2" in message
     assert "c4n4ry" not in message
-    assert read(tmp_path, text, "yaml", "a") == {"a": b"x"}
+    assert read_values(tmp_path, text, "yaml", "a") == {"a": b"x"}
 
 
 @pytest.mark.parametrize("text", ["A=c4n4ry\nB=2\n", "kind: Secret\ndata: {a: c4n4ry}\n"])
-def test_another_format_is_refused(tmp_path, text):
-    assert "c4n4ry" not in refusal(tmp_path, text, "yaml")
+def test_from_yaml_refuses_dotenv_and_kubernetes_files(tmp_path, text):
+    assert "c4n4ry" not in read_refusal(tmp_path, text, "yaml")
 
 
 def count_doubtful(text, form):
     return sum(map(is_doubtful, read_content(SecretBytes(text.encode()), form)))
 
 
-def test_hardly_any_random_password_is_doubted():
+def test_random_passwords_rarely_get_a_placeholder_warning():
     draw = random.Random(0)
     signs = string.ascii_letters + string.digits + string.punctuation
     passwords = {f"k{n}": "".join(draw.choices(signs, k=24)) for n in range(10_000)}
     assert count_doubtful(json.dumps(passwords), "yaml") < 10
 
 
-def test_ordinary_lines_are_not_doubted():
+def test_ordinary_dotenv_lines_get_no_placeholder_warning():
     text = 'A=*x\nB=!x\nC=nullable\nD=x # note\nE: "&x"\nF=${A}\nG="#!/bin/sh\necho $(id -u)"\n'
     assert count_doubtful(text, "env") == 0

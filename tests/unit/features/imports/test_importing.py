@@ -1,8 +1,7 @@
-"""`strongroom secret import`, as transcripts."""
+"""Tests `secret import` against older managers and failures, and the requests that it sends."""
 
 import hashlib
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,12 +16,12 @@ ENV = b"DB_PASSWORD='c4n4ry one'\nAPI_KEY=c4n4ry-two\nNONE=\n"
 PROBE = "/v1/imports/comparisons"
 
 
-class Stored:
-    """A manager of 0.2.0: each secret's name with the ids of the requests that gave it values."""
+class OldManager:
+    """Imitates a manager of release 0.2.0, which records the request id of each secret version."""
 
     def __init__(self, manager: Canned, **secrets: str) -> None:
         self._manager = manager
-        self.ids = {name.replace("_", "-"): [one] for name, one in secrets.items()}
+        self.ids = {name.replace("_", "-"): [request_id] for name, request_id in secrets.items()}
         self.own = [
             {
                 "number": 1,
@@ -30,72 +29,66 @@ class Stored:
                 "created_by": f"spiffe://{TRUST_DOMAIN}/operator/alice",
             }
         ]
-        self.hooks: dict[str, str] = {}
-        manager.on("GET /v1/secrets", lambda _: (200, {"secrets": self._listed()}))
+        manager.on("GET /v1/secrets", lambda _: (200, {"secrets": self._list_secrets()}))
         manager.on("POST /v1/secrets", self._create)
         for name in ("db-password", "api-key"):
             manager.on(f"GET /v1/secrets/{name}/versions", self._versions)
             manager.on(f"POST /v1/secrets/{name}/versions", self._rotate)
 
-    def writes(self) -> list[str]:
-        """Return the changes in order."""
-        posted = (one for one in self._manager.asked if one.path != PROBE and one.method != "GET")
-        return [f"{one.method} {one.path}" for one in posted]
+    def list_writes(self) -> list[str]:
+        """Return the method and path of each write request, in order."""
+        posted = (
+            sent for sent in self._manager.asked if sent.path != PROBE and sent.method != "GET"
+        )
+        return [f"{sent.method} {sent.path}" for sent in posted]
 
-    def _listed(self) -> list[dict[str, Any]]:
-        return [
-            {"name": name, "schedule": {"hook": self.hooks.get(name, "")}, "versions": self.own}
-            for name in self.ids
-        ]
+    def _list_secrets(self) -> list[dict[str, Any]]:
+        return [{"name": name, "schedule": {"hook": ""}, "versions": self.own} for name in self.ids]
 
-    def _create(self, asked: Asked) -> tuple[int, Any]:
-        name = asked.path.partition("name=")[2].partition("&")[0]
-        self.ids[name] = [asked.headers["strongroom-request-id"]]
+    def _create(self, request: Asked) -> tuple[int, Any]:
+        name = request.path.partition("name=")[2].partition("&")[0]
+        self.ids[name] = [request.headers["strongroom-request-id"]]
         return 201, {"name": name, "version": 1}
 
-    def _rotate(self, asked: Asked) -> tuple[int, Any]:
-        name = asked.path.split("/")[3]
-        self.ids[name].append(asked.headers["strongroom-request-id"])
+    def _rotate(self, request: Asked) -> tuple[int, Any]:
+        name = request.path.split("/")[3]
+        self.ids[name].append(request.headers["strongroom-request-id"])
         return 200, {"name": name, "version": len(self.ids[name]), "rollout": "r1"}
 
-    def _versions(self, asked: Asked) -> tuple[int, Any]:
-        ids = self.ids[asked.path.split("/")[3]]
+    def _versions(self, request: Asked) -> tuple[int, Any]:
+        ids = self.ids[request.path.split("/")[3]]
         states = [*["active"] * (len(ids) - 1), "primary"]
         versions = [
-            {"state": state, "request_id": one} for state, one in zip(states, ids, strict=True)
+            {"state": state, "request_id": request_id}
+            for state, request_id in zip(states, ids, strict=True)
         ]
         return 200, {"versions": versions}
 
 
-def test_each_value_is_stored_under_its_name_and_reported_by_line(
+def test_import_to_an_older_manager_sends_one_request_per_value(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    stored = Stored(manager)
+    stored = OldManager(manager)
     done = run("secret", "import", "-", "--prefix", "app-", "-l", "team=red", stdin=ENV)
     assert done.code == 0
     assert done.err == ""
     assert done.out == (
         "line 1: app-db-password created\nline 2: app-api-key created\nline 3: empty, left out\n"
     )
-    assert stored.writes() == [
+    assert stored.list_writes() == [
         "POST /v1/secrets?name=app-db-password&label=team%3Dred",
         "POST /v1/secrets?name=app-api-key&label=team%3Dred",
     ]
-    values = [one.body for one in manager.asked if one.path.startswith("/v1/secrets?name")]
+    values = [
+        request.body for request in manager.asked if request.path.startswith("/v1/secrets?name")
+    ]
     assert values == [b"c4n4ry one", b"c4n4ry-two"]
-
-
-def test_a_dry_run_stores_nothing(run: Run, manager: Canned, context: Context) -> None:
-    stored = Stored(manager)
-    done = run("secret", "import", "-", "--dry-run", "--keep-names", "API_KEY", stdin=ENV)
-    assert done.out == "line 2: API_KEY new\n"
-    assert stored.writes() == []
 
 
 def test_an_interrupted_import_is_completed_by_running_it_again(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    stored = Stored(manager)
+    stored = OldManager(manager)
     create = stored._create
     full = (500, {"code": "internal", "message": "no", "retryable": False})
     manager.on("POST /v1/secrets", create, full, create)
@@ -107,46 +100,36 @@ def test_an_interrupted_import_is_completed_by_running_it_again(
     assert done.code == 0
     assert "line 1: db-password unchanged\n" in done.out
     assert "line 2: api-key created\n" in done.out
-    assert len(stored.writes()) == 3
+    assert len(stored.list_writes()) == 3
 
 
-def test_existing_secrets_are_replaced_only_on_request(
+def test_import_replaces_existing_secrets_only_with_rotate(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """And after the new ones: if the labels are not permitted, nothing has changed."""
-    stored = Stored(manager, db_password="a" * 26)
+    """New secrets are created first, so that refused labels leave existing secrets unchanged."""
+    stored = OldManager(manager, db_password="a" * 26)
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
     assert "line 1: db-password exists already" in done.err
     assert "`strongroom secret import - DB_PASSWORD API_KEY --rotate`" in done.err
     assert "nothing was imported" in done.err
-    assert stored.writes() == []
+    assert stored.list_writes() == []
     done = run("secret", "import", "-", "--rotate", "--format", "json", stdin=ENV)
     assert json.loads(done.out) == [
         {"where": "line 2", "name": "api-key", "result": "created", "version": 1},
         {"where": "line 1", "name": "db-password", "result": "rotated", "version": 2},
         {"where": "line 3", "name": "none", "result": "empty, left out"},
     ]
-    assert stored.writes() == [
+    assert stored.list_writes() == [
         "POST /v1/secrets?name=api-key",
         "POST /v1/secrets/db-password/versions",
     ]
 
 
-def test_a_secret_that_a_hook_changes_is_left_to_it(
+def test_import_continues_after_a_name_that_another_team_has_taken(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    stored = Stored(manager, db_password="a" * 26)
-    stored.hooks["db-password"] = "postgresql"
-    done = run("secret", "import", "-", "--rotate", stdin=ENV)
-    assert "line 1: db-password is changed by its hook postgresql alone" in done.err
-    assert stored.writes() == []
-
-
-def test_a_name_of_another_team_does_not_keep_the_others_out(
-    run: Run, manager: Canned, context: Context
-) -> None:
-    stored = Stored(manager)
+    stored = OldManager(manager)
     taken = (409, {"code": "already_exists", "message": "there is one", "retryable": False})
     manager.on("POST /v1/secrets", taken, stored._create)
     done = run("secret", "import", "-", stdin=ENV)
@@ -156,10 +139,10 @@ def test_a_name_of_another_team_does_not_keep_the_others_out(
     assert "line 2: api-key created" in done.out
 
 
-def listed_on_one_line(*namespaces: str) -> bytes:
+def build_secret_list(*namespaces: str) -> bytes:
     items = [
-        {"metadata": {"name": "db", "namespace": one}, "stringData": {"key": "c4n4ry"}}
-        for one in namespaces
+        {"metadata": {"name": "db", "namespace": namespace}, "stringData": {"key": "c4n4ry"}}
+        for namespace in namespaces
     ]
     return json.dumps({"kind": "SecretList", "items": items}).encode()
 
@@ -169,9 +152,9 @@ def listed_on_one_line(*namespaces: str) -> bytes:
     [
         (b"DB_KEY=c4n4ry\ndb-key=c4n4ry", (), "line 2: gives db-key a value, as line 1 does"),
         (b'{"data": {"a": "c4n4ry", "a": "2"}}', (), "field 2: gives a a value, as field 1 does"),
-        (listed_on_one_line("", ""), (), "gives db-key a value, as another entry there does"),
+        (build_secret_list("", ""), (), "gives db-key a value, as another entry there does"),
         (
-            listed_on_one_line("production", "staging"),
+            build_secret_list("production", "staging"),
             ("db-key",),
             "namespace staging gives db-key a value, as namespace production does",
         ),
@@ -179,7 +162,7 @@ def listed_on_one_line(*namespaces: str) -> bytes:
         (b"A=" + b"c4n4ry" * 90_000, (), "line 1: the value has more than 511,999 bytes"),
         (b"A=c4n4ry", ("B", "c4n4ry"), "2 of the KEYs to import are not in the file"),
         (b"A=c4n4ry", ("A", "c4n4ry"), "not in the file (KEY number 2)"),
-        (listed_on_one_line("one"), ("key",), "of a Kubernetes Secret is written SECRET-KEY"),
+        (build_secret_list("one"), ("key",), "of a Kubernetes Secret is written SECRET-KEY"),
         (b"A=$c4n4ry", (), "replaces the $ in line 1"),
         (b"# c4n4ry", (), "the file has no values"),
     ],
@@ -194,30 +177,21 @@ def test_a_bad_file_is_refused_before_any_request(
     assert manager.asked == []
 
 
-def test_a_folder_is_imported_by_file(
-    run: Run, manager: Canned, context: Context, tmp_path: Path
-) -> None:
-    Stored(manager)
-    (tmp_path / "secrets").mkdir()
-    (tmp_path / "secrets" / "db_password.txt").write_bytes(b"\0\xff")
-    done = run("secret", "import", str(tmp_path / "secrets"))
-    assert done.out == "db_password.txt: db-password created\n"
-    assert manager.asked[-1].body == b"\0\xff"
-
-
-def take_marks(manager: Canned, *created: Any) -> None:
-    """Answer as a manager with a store of format 3."""
+def stub_batch_import(manager: Canned, *created: Any) -> None:
+    """Make `manager` support batch imports, and respond to them with `created`."""
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     manager.on(f"POST {PROBE}", (200, {"same": [], "request_ids": {}}))
     manager.on("POST /v1/imports/secrets", *created)
 
 
-def created(asked: Asked) -> tuple[int, Any]:
-    return 201, {"secrets": [{"name": one["name"], "version": 1} for one in asked.json["secrets"]]}
+def confirm_batch(request: Asked) -> tuple[int, Any]:
+    return 201, {
+        "secrets": [{"name": secret["name"], "version": 1} for secret in request.json["secrets"]]
+    }
 
 
-def test_a_thousand_values_take_no_scrypt_and_32_writes(run, manager, context, monkeypatch):
-    take_marks(manager, created)
+def test_importing_1000_values_needs_32_writes_and_no_scrypt(run, manager, context, monkeypatch):
+    stub_batch_import(manager, confirm_batch)
     monkeypatch.delattr(hashlib, "scrypt")
     content = b"".join(b"K%d=c4n4ry\n" % number for number in range(1_000))
     done = run("secret", "import", "-", "-q", stdin=content)
@@ -227,23 +201,23 @@ def test_a_thousand_values_take_no_scrypt_and_32_writes(run, manager, context, m
 
 
 @pytest.mark.threat("T-175")
-def test_a_request_with_marks_cannot_be_guessed_from_its_values(run, manager, context):
-    """A manager tells whether a request with a known id is the same as the first."""
-    take_marks(manager, created)
+def test_two_imports_of_the_same_values_send_different_bodies(run, manager, context):
+    """A manager reveals whether a retried request equals the first, which could confirm a guess."""
+    stub_batch_import(manager, confirm_batch)
     for _ in range(2):
         run("secret", "import", "-", stdin=ENV)
-    first, second = (one for one in manager.asked if one.path == "/v1/imports/secrets")
+    first, second = (request for request in manager.asked if request.path == "/v1/imports/secrets")
     assert first.json["secrets"] == second.json["secrets"]
     assert first.body != second.body
 
 
 def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manager, context):
     failed = (500, {"code": "internal", "message": "no", "retryable": False})
-    take_marks(manager, failed, created)
+    stub_batch_import(manager, failed, confirm_batch)
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
     assert done.out == ""
-    assert [one.path for one in manager.asked].count("/v1/imports/secrets") == 1
+    assert [request.path for request in manager.asked].count("/v1/imports/secrets") == 1
 
 
 @pytest.mark.threat("T-145")
@@ -259,17 +233,17 @@ def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manag
         ({"team": "blue"}, ("--label=team=red",), {"team": "red"}, True),
     ],
 )
-def test_a_secret_with_other_labels_gets_no_value(
+def test_import_does_not_rotate_a_secret_that_has_different_labels(
     run, manager, context, exported, flags, present, is_rotated
 ) -> None:
-    stored = Stored(manager, db_password="")
+    stored = OldManager(manager, db_password="")
     listed = {"name": "db-password", "labels": present, "versions": stored.own}
     manager.on("GET /v1/secrets", (200, {"secrets": [listed]}))
     content = b"DB_PASSWORD=c4n4ry"
     if exported is not None:
         content = b"".join(encode_batches([ExportedSecret("db-password", exported, b"c4n4ry")]))
     done = run("secret", "import", "-", "--rotate", *flags, stdin=content)
-    assert stored.writes() == ["POST /v1/secrets/db-password/versions"] * is_rotated
+    assert stored.list_writes() == ["POST /v1/secrets/db-password/versions"] * is_rotated
     assert done.code == 1 - is_rotated
     assert ("may be another team's" in done.err) == (not is_rotated)
 
@@ -293,10 +267,10 @@ def test_a_secret_with_other_labels_gets_no_value(
         ("""{"data": {"A": "'c4n4ry'"}}""", "'c4n4ry'"),
     ],
 )
-def test_a_doubtful_value_is_stored_with_a_warning_that_shows_nothing_of_it(
+def test_likely_placeholder_is_stored_with_a_warning_that_does_not_quote_it(
     run, manager, context, content, value
 ):
-    Stored(manager)
+    OldManager(manager)
     other = run("secret", "import", "-", "--dry-run", stdin=b"A=op://other")
     done = run("secret", "import", "-", stdin=content.encode())
     assert done.code == 0

@@ -1,4 +1,4 @@
-"""What `compose adopt` takes for a credential, and where it finds a value again."""
+"""Tests how `compose adopt` recognises credentials, and finds copies of their values in text."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from strongroom.cluster.features.imports.patterns import (
 )
 
 
-def test_names_and_values_of_credentials():
+def test_credential_names_and_values_are_distinguished_from_settings():
     yes = ["DB_PASSWD", "WEBPASSWORD", "PG_PASS", "ADMIN_PW", "SECRET_KEY_BASE", "--requirepass"]
     no = ["PASSWORD_FILE", "PWD", "BYPASS", "SSH_PUBLIC_KEY", "MAX_TOKENS", "KEYBOARD", "TOKEN_TTL"]
     assert [name for name in (*yes, *no) if is_credential_name(name)] == yes
@@ -33,11 +33,11 @@ def test_names_and_values_of_credentials():
         ("--default-authentication-plugin=mysql_native_password", []),
     ],
 )
-def test_credentials_inside_a_text(text, found):
-    assert [text[one.start : one.end] for one in find_embedded(text)] == found
+def test_passwords_are_found_in_urls_connection_strings_and_commands(text, found):
+    assert [text[span.start : span.end] for span in find_embedded(text)] == found
 
 
-def test_a_password_that_is_also_a_name_counts_only_where_a_password_stands():
+def test_password_equal_to_a_user_name_is_matched_only_in_password_positions():
     text = "USER=shop\nDB_PASSWORD: 'shop'\nurl=db://shop:shop@shop/\nmysql -ushop -pshop shopping"
     marked = text
     for start, end in Needle("shop", is_word=True).find(text):
@@ -48,7 +48,7 @@ def test_a_password_that_is_also_a_name_counts_only_where_a_password_stands():
 
 
 @pytest.mark.parametrize("written", ["a$b'c@", "a$$b'c@", "a%24b%27c%40", "a$$b''c@", "a$b\\'c@"])
-def test_a_value_is_found_as_files_escape_it(written):
+def test_value_is_found_in_its_escaped_and_url_encoded_forms(written):
     assert Needle("a$b'c@", is_word=False).is_in(f"x {written} y")
 
 
@@ -83,7 +83,7 @@ def test_a_value_is_found_as_files_escape_it(written):
         ("nextcloud", "POSTGRES_PASSWORD", None),
     ],
 )
-def test_only_known_images_get_a_file(image, variable, setting):
+def test_file_variable_is_used_only_for_images_known_to_support_it(image, variable, setting):
     found = find_convention(image, variable)
     assert (found and found.setting.format(variable)) == setting
 
@@ -99,11 +99,11 @@ def test_only_known_images_get_a_file(image, variable, setting):
         (("docker", "example"), "postgres", "docker.example/postgres"),
     ],
 )
-def test_spellings_of_a_registry(domain, path, repository):
+def test_image_repository_is_recognised_under_different_registries(domain, path, repository):
     assert repository_of(f"{'.'.join(domain)}/{path}") == repository
 
 
-def test_values_that_look_secret():
+def test_looks_secret_accepts_likely_secrets_and_rejects_ordinary_settings():
     yes = [
         "SALT=changeme",
         "NEO4J_AUTH=neo4j/words",

@@ -1,4 +1,4 @@
-"""`secret access` says what the requests of each operator then find."""
+"""Tests that the report of `secret access` matches each operator's real permissions."""
 
 import pytest
 
@@ -59,22 +59,22 @@ async def teams(lab: ControlLab) -> Teams:
     return teams
 
 
-def ways(lab, *fields, caller=ADMIN):
+def list_access(lab, *fields, caller=ADMIN):
     found = AccessReport(lab.requests).read(caller, "db")["access"]
     return [tuple(way[field] for field in ("name", *fields)) for way in found]
 
 
 @pytest.mark.usefixtures("teams")
-async def test_the_list_agrees_with_what_each_operator_can_do(lab: ControlLab) -> None:
-    listed = dict(ways(lab, "can"))
+async def test_access_report_matches_each_operators_real_permissions(lab: ControlLab) -> None:
+    listed = dict(list_access(lab, "can"))
     for name, fields in PEOPLE.items():
-        who, can = lab.principal(Kind.OPERATOR, name, "1"), None
+        caller, can = lab.principal(Kind.OPERATOR, name, "1"), None
         labels = fields.get("labels") or {"team": "blue" if name == "owner" else "red"}
         try:
             draft = drafted(name, "db", labels=labels, uid=None)
-            await lab.services.create(lab.context(who), draft)
+            await lab.services.create(lab.context(caller), draft)
             can = "get"
-            await lab.secrets.rotate(lab.context(who), "db", SecretBytes(b"new"))
+            await lab.secrets.rotate(lab.context(caller), "db", SecretBytes(b"new"))
             can = "change"
         except (InvalidReference, PermissionDenied):
             pass
@@ -82,8 +82,10 @@ async def test_the_list_agrees_with_what_each_operator_can_do(lab: ControlLab) -
 
 
 @pytest.mark.usefixtures("teams")
-async def test_each_way_names_its_grant(lab: ControlLab) -> None:
-    assert ways(lab, "kind", "by", "team", "group", "labels", "waits_for") == [
+async def test_access_report_names_the_role_scope_or_team_behind_each_entry(
+    lab: ControlLab,
+) -> None:
+    assert list_access(lab, "kind", "by", "team", "group", "labels", "waits_for") == [
         ("ada", "operator", "role", "", "", {}, "enrolment"),
         ("ci", "operator", "scope", "", "", {"env": "prod"}, ""),
         ("grouped", "operator", "team", "red", "devs", {"env": "prod"}, ""),
@@ -94,21 +96,23 @@ async def test_each_way_names_its_grant(lab: ControlLab) -> None:
     ]
 
 
-async def test_a_service_that_kept_the_secret_is_a_way_to_it(lab: ControlLab, teams) -> None:
+async def test_access_report_includes_access_through_a_service_that_kept_the_secret(
+    lab: ControlLab, teams
+) -> None:
     await lab.service("shop", "db", labels={"team": "red"})
     withdrawal = TeamUpdate(grants={"env=prod": "none"}, keep_services=True)
     await teams.update(lab.context(), "red", withdrawal)
-    assert ("user", "get", "service", "shop") in ways(lab, "can", "by", "service")
-    assert [one["name"] for one in AccessReport(lab.requests).read(ADMIN, "db")["services"]] == [
-        "shop"
-    ]
-    told = AccessReport(lab.requests).read(lab.principal(Kind.OPERATOR, "owner", "1"), "db")
-    assert told["other_services"] == 1
-    assert "shop" not in str(told)
+    assert ("user", "get", "service", "shop") in list_access(lab, "can", "by", "service")
+    assert [
+        service["name"] for service in AccessReport(lab.requests).read(ADMIN, "db")["services"]
+    ] == ["shop"]
+    report = AccessReport(lab.requests).read(lab.principal(Kind.OPERATOR, "owner", "1"), "db")
+    assert report["other_services"] == 1
+    assert "shop" not in str(report)
 
 
 @pytest.mark.usefixtures("teams")
 async def test_suspended_rights_are_listed_as_waiting(lab: ControlLab) -> None:
     await lab.store.commit(Write(tuple(suspend_rights(lab.view, 1.0, None))))
-    waiting = [name for name, what in ways(lab, "waits_for") if what == "admission"]
+    waiting = [name for name, what in list_access(lab, "waits_for") if what == "admission"]
     assert waiting == ["grouped", "owner", "user", "devs", "ops"]

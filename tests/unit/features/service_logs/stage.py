@@ -1,4 +1,4 @@
-"""A service on nodes that respond with its lines."""
+"""A test setup for `service logs`: one service, and fake nodes that return its log lines."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -13,8 +13,8 @@ from tests.unit.control.lab import ADMIN, ControlLab
 
 
 @dataclass
-class Nodes:
-    """A port: the nodes with a session on this manager, and what they answer."""
+class FakeNodes:
+    """Fakes the nodes that are connected to this manager, and records their log requests."""
 
     chunks: dict[str, LogChunk] = field(default_factory=dict)
     asked: list[tuple[str, str, int, float | None]] = field(default_factory=list)
@@ -22,13 +22,13 @@ class Nodes:
     arrived: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
 
     def is_here(self, node_id: NodeId) -> bool:
-        """Return whether a node can be asked."""
+        """Return whether the node is connected to this manager."""
         return node_id in self.chunks
 
     async def fetch(
         self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
     ) -> LogChunk:
-        """Answer when the gate is open."""
+        """Record the request, wait until `gate` is set, and return the node's log lines."""
         self.asked.append((node_id, service_id, tail, after_s))
         self.arrived.put_nowait(None)
         await self.gate.wait()
@@ -39,11 +39,11 @@ class Nodes:
 
 
 class Stage:
-    """Web on two nodes, with a log, for the red team."""
+    """The service `web` of team red, which has logs enabled and runs on fake nodes."""
 
     def __init__(self, lab: ControlLab) -> None:
         self.lab = lab
-        self.nodes = Nodes()
+        self.nodes = FakeNodes()
         self.nodes.gate.set()
         self.logs = ServiceLogs(lab.requests, self.nodes)
         self.ids: dict[str, NodeId] = {}
@@ -59,7 +59,7 @@ class Stage:
         await self.lab.settle(self.lab.duty())
 
     async def recorded(self) -> list[tuple[object, object]]:
-        """Return who is on record for having read, and whether they were let."""
+        """Return (caller, allowed) for each audited read of the logs."""
         audit = AuditQuery(self.lab.requests)
         page = await audit.read(ADMIN, AuditFilter(action="service.logs"))
         entries = cast("list[dict[str, Any]]", dict(page)["entries"])
@@ -71,5 +71,5 @@ async def read(stage: Stage, **more: object) -> dict[str, object]:
     return dict(await stage.logs.read(**cast("dict[str, Any]", options)))
 
 
-def texts(answer: dict[str, object]) -> list[str]:
-    return [line["text"] for line in cast("list[dict[str, Any]]", answer["lines"])]
+def texts(response: dict[str, object]) -> list[str]:
+    return [line["text"] for line in cast("list[dict[str, Any]]", response["lines"])]

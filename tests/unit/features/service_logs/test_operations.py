@@ -1,4 +1,4 @@
-"""Who may read what a service printed, what is on record of it, and which nodes are asked."""
+"""Tests the permissions, auditing and node requests of reading a service's logs."""
 
 import asyncio
 from typing import Any, cast
@@ -35,7 +35,7 @@ async def stage(lab: ControlLab) -> Stage:
     return stage
 
 
-async def test_lines_of_every_node_by_the_calendar(stage: Stage) -> None:
+async def test_log_lines_of_all_nodes_are_sorted_by_time(stage: Stage) -> None:
     found = await read(stage)
     assert texts(found) == ["said on n2", "said on n1"]
     assert found["cursors"] == {stage.ids["n1"]: 1.0, stage.ids["n2"]: 2.0}
@@ -44,15 +44,15 @@ async def test_lines_of_every_node_by_the_calendar(stage: Stage) -> None:
     assert texts(await read(stage, nodes=["n1"])) == ["said on n1"]
 
 
-async def test_a_cursor_goes_to_its_node(stage: Stage) -> None:
+async def test_log_cursor_is_sent_only_to_its_own_node(stage: Stage) -> None:
     await read(stage, after={stage.ids["n2"]: 2.5})
-    asked = {node_id: after_s for node_id, _, _, after_s in stage.nodes.asked}
-    assert asked == {stage.ids["n1"]: None, stage.ids["n2"]: 2.5}
+    cursors = {node_id: after_s for node_id, _, _, after_s in stage.nodes.asked}
+    assert cursors == {stage.ids["n1"]: None, stage.ids["n2"]: 2.5}
 
 
 @pytest.mark.threat("T-54")
-async def test_auditors_and_other_teams_read_nothing(stage: Stage) -> None:
-    """A program may print anything: to read it is more than to see that it runs."""
+async def test_auditors_and_other_teams_cannot_read_logs(stage: Stage) -> None:
+    """A program may print secrets, so reading its log needs more rights than seeing its service."""
     with pytest.raises(PermissionDenied):
         await read(stage, principal=AUDITOR)
     await stage.lab.service("blue", uid=22_000, logs=True, labels={"team": "blue"})
@@ -63,7 +63,7 @@ async def test_auditors_and_other_teams_read_nothing(stage: Stage) -> None:
 
 
 @pytest.mark.threat("T-54")
-async def test_a_service_that_keeps_no_log_is_not_asked_for(stage: Stage) -> None:
+async def test_reading_disabled_logs_is_refused_without_contacting_a_node(stage: Stage) -> None:
     await stage.lab.service("mute", uid=22_000)
     await stage.lab.settle(stage.lab.duty())
     with pytest.raises(Conflict, match="service update mute --logs"):
@@ -75,7 +75,7 @@ async def test_a_service_that_keeps_no_log_is_not_asked_for(stage: Stage) -> Non
 
 
 @pytest.mark.threat("T-54")
-async def test_a_reading_is_on_record_before_a_node_is_asked(stage: Stage) -> None:
+async def test_log_read_is_audited_before_any_node_responds(stage: Stage) -> None:
     stage.nodes.gate.clear()
     reading = asyncio.create_task(read(stage))
     async with asyncio.timeout(30):
@@ -87,8 +87,8 @@ async def test_a_reading_is_on_record_before_a_node_is_asked(stage: Stage) -> No
 
 
 @pytest.mark.threat("T-54")
-async def test_a_follower_is_on_record_now_and_then(stage: Stage) -> None:
-    """A cursor that was made up is a first reading like any other."""
+async def test_following_logs_is_audited_once_per_caller_and_interval(stage: Stage) -> None:
+    """A caller's first read is audited even with a cursor, so a forged cursor hides nothing."""
     after = {stage.ids["n1"]: 1.0}
     for _ in range(3):
         await read(stage, after=after)
@@ -102,26 +102,28 @@ async def test_a_follower_is_on_record_now_and_then(stage: Stage) -> None:
     assert callers == [ADMIN.name, ADMIN.name, DEPLOYER.name, ADMIN.name]
 
 
-async def test_nodes_that_say_nothing_are_named(stage: Stage) -> None:
+async def test_log_response_lists_failed_nodes_with_the_reason(stage: Stage) -> None:
     stage.nodes.chunks[stage.ids["n1"]] = LogChunk(1, (), 0.0, "unavailable")
     stage.nodes.chunks[stage.ids["n2"]] = LogChunk(1, (), 0.0, "service_not_found")
     found = await read(stage)
     assert found["lines"] == []
     assert found["cursors"] == {}
-    assert sorted(cast("list[dict[str, str]]", found["silent"]), key=lambda one: one["node"]) == [
+    assert sorted(
+        cast("list[dict[str, str]]", found["silent"]), key=lambda entry: entry["node"]
+    ) == [
         {"node": "n1", "reason": "the node does not answer"},
         {"node": "n2", "reason": "service_not_found"},
     ]
 
 
-async def test_the_managers_of_other_nodes_are_named(stage: Stage) -> None:
+async def test_log_response_names_the_manager_of_a_node_connected_elsewhere(stage: Stage) -> None:
     del stage.nodes.chunks[stage.ids["n2"]]
     found = await read(stage)
     assert texts(found) == ["said on n1"]
     assert found["elsewhere"] == [{"node": "n2", "manager": "127.0.0.1:7443"}]
 
 
-async def test_only_nodes_that_have_the_service_are_asked(stage: Stage) -> None:
+async def test_logs_are_fetched_only_from_nodes_that_run_the_service(stage: Stage) -> None:
     other = await stage.lab.join("n3")
     stage.nodes.chunks[other] = LogChunk(1, (LogLine(1.0, "stdout", "another's"),), 1.0)
     assert texts(await read(stage, nodes=["n3"])) == []
@@ -129,15 +131,19 @@ async def test_only_nodes_that_have_the_service_are_asked(stage: Stage) -> None:
     assert {node_id for node_id, *_ in stage.nodes.asked} == set(stage.ids.values())
 
 
-async def test_more_nodes_than_one_request_asks_are_named(lab: ControlLab) -> None:
+async def test_nodes_beyond_the_limit_per_request_are_reported_as_not_asked(
+    lab: ControlLab,
+) -> None:
     stage = Stage(lab)
     await stage.set_up(LOG_NODES + 1)
     found = await read(stage)
     assert len(texts(found)) == LOG_NODES
-    assert [one["reason"] for one in cast("list[dict[str, str]]", found["silent"])] == ["not asked"]
+    assert [node["reason"] for node in cast("list[dict[str, str]]", found["silent"])] == [
+        "not asked"
+    ]
 
 
-async def test_a_time_that_a_node_made_up_is_not_shown(stage: Stage) -> None:
+async def test_invalid_timestamp_from_a_node_is_dropped(stage: Stage) -> None:
     lines = tuple(LogLine(at, "stdout", "x") for at in (1e300, -1e300, float("nan")))
     stage.nodes.chunks[stage.ids["n1"]] = LogChunk(1, lines, 1.0)
     found = cast("list[dict[str, Any]]", (await read(stage, nodes=["n1"]))["lines"])
@@ -150,20 +156,20 @@ async def test_a_number_of_lines_out_of_range_is_refused(stage: Stage, tail: int
         await read(stage, tail=tail)
 
 
-async def flooded(stage: Stage) -> tuple[list[asyncio.Task[dict[str, object]]], int]:
-    """Let a team's deployers ask for as much as they can; return who waits, and how many do."""
+async def flood_with_reads(stage: Stage) -> tuple[list[asyncio.Task[dict[str, object]]], int]:
+    """Start more log reads than one team may run; return the admitted tasks and their number."""
     stage.nodes.gate.clear()
     team = [operator(f"d{number}", Role.DEPLOYER, team="red") for number in range(9)]
-    reading = [asyncio.create_task(read(stage, principal=one)) for one in team for _ in range(9)]
+    reading = [asyncio.create_task(read(stage, principal=user)) for user in team for _ in range(9)]
     await asyncio.sleep(0.1)
-    waiting = [one for one in reading if not one.done()]
-    assert {type(one.exception()) for one in reading if one.done()} == {TooManyRequests}
+    waiting = [task for task in reading if not task.done()]
+    assert {type(task.exception()) for task in reading if task.done()} == {TooManyRequests}
     return waiting, len(waiting)
 
 
 @pytest.mark.threat("T-74")
-async def test_a_team_that_reads_all_it_can_leaves_admins_a_place(stage: Stage) -> None:
-    waiting, count = await flooded(stage)
+async def test_admin_can_read_logs_while_a_team_floods_the_manager_with_reads(stage: Stage) -> None:
+    waiting, count = await flood_with_reads(stage)
     assert count == MAX_CONCURRENT - RESERVED
     admins = asyncio.create_task(read(stage))
     await asyncio.sleep(0.1)
@@ -175,7 +181,7 @@ async def test_a_team_that_reads_all_it_can_leaves_admins_a_place(stage: Stage) 
 
 
 @pytest.mark.control("T-74", without="cluster/control/fair_slots.py::FairSlots")
-async def test_a_team_takes_the_admins_places_without_shares(
+async def test_without_fair_slots_a_teams_log_reads_lock_the_admin_out(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def take(places: FairSlots, who: str, *, preferred: bool = False) -> bool:
@@ -188,7 +194,7 @@ async def test_a_team_takes_the_admins_places_without_shares(
         return True
 
     monkeypatch.setattr(FairSlots, "take", take)
-    waiting, count = await flooded(stage)
+    waiting, count = await flood_with_reads(stage)
     assert count == MAX_CONCURRENT
     with pytest.raises(TooManyRequests):
         await read(stage)

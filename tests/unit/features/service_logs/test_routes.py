@@ -1,4 +1,4 @@
-"""The route of services' output."""
+"""Tests the API route that returns a service's logs."""
 
 import pytest
 
@@ -10,23 +10,23 @@ __all__ = ["lab", "stores"]  # fixtures
 NODE = "a" * 26
 
 
-async def test_a_service_that_keeps_no_log_says_how_to_have_one(lab: ApiLab) -> None:
+async def test_logs_route_explains_how_to_enable_disabled_logs(lab: ApiLab) -> None:
     await lab.control.service("web")
-    answer = await lab.ask("GET", "/v1/services/web/logs")
-    assert answer.status == 409
-    assert answer.body["code"] == "conflict"
-    assert "service update web --logs" in answer.body["message"]
+    response = await lab.ask("GET", "/v1/services/web/logs")
+    assert response.status == 409
+    assert response.body["code"] == "conflict"
+    assert "service update web --logs" in response.body["message"]
 
 
-async def test_nodes_without_a_session_here_are_named(lab: ApiLab) -> None:
+async def test_logs_route_lists_nodes_that_are_connected_to_another_manager(lab: ApiLab) -> None:
     await lab.control.join("n1")
     await lab.control.service("web", logs=True)
     await lab.control.settle(lab.control.duty())
-    answer = await lab.ask("GET", f"/v1/services/web/logs?tail=5&after={NODE}:1.5&node=n1")
-    assert answer.status == 200
+    response = await lab.ask("GET", f"/v1/services/web/logs?tail=5&after={NODE}:1.5&node=n1")
+    assert response.status == 200
     elsewhere = [{"node": "n1", "manager": "127.0.0.1:7443"}]
-    assert answer.body["lines"] == []
-    assert answer.body["elsewhere"] == elsewhere
+    assert response.body["lines"] == []
+    assert response.body["elsewhere"] == elsewhere
     assert (await lab.ask("GET", "/v1/services/web/logs", as_="aud")).status == 403
 
 
@@ -43,7 +43,7 @@ async def test_nodes_without_a_session_here_are_named(lab: ApiLab) -> None:
         "&".join(["node=n1"] * 33),
     ],
 )
-async def test_what_cannot_be_meant_is_refused(lab: ApiLab, query: str) -> None:
+async def test_logs_route_refuses_invalid_query_parameters(lab: ApiLab, query: str) -> None:
     await lab.control.service("web", logs=True)
-    answer = await lab.ask("GET", f"/v1/services/web/logs?{query}")
-    assert answer.status in {400, 422}
+    response = await lab.ask("GET", f"/v1/services/web/logs?{query}")
+    assert response.status in {400, 422}
