@@ -2,10 +2,8 @@
 
 import contextlib
 import os
-import ssl
 import time
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from types import SimpleNamespace
 from unittest import mock
 
@@ -13,23 +11,18 @@ from strongroom.cluster.host.system import Entropy
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.harness.network.ports import free_ports
 
-START_S = datetime(2026, 1, 1, 12, tzinfo=UTC).timestamp()
+START_S = (int(time.time()) // 3_600 - 1) * 3_600
+"""The cluster starts one to two hours ago, because OpenSSL checks certificates by the real date."""
 ENVIRONMENT = {"TZ": "UTC", "COLUMNS": "100", "LINES": "40", "PATH": "/nonexistent"}
-_NO_CHECK_TIME = 0x200000
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME. OpenSSL reads the real date, not the simulated one."""
 
 
 @contextlib.contextmanager
 def fix_host() -> Iterator[None]:
     """Fix time zone, host name, swap, disk space and random draws; hide an installed manager."""
-    flags = ssl.SSLContext.verify_flags
     ports = iter(sorted(free_ports(21)))
     replacements = {
         "socket.gethostname": lambda: "n1",
         "shutil.disk_usage": lambda _path: SimpleNamespace(total=2**37, used=2**36, free=2**36),
-        "ssl.SSLContext.verify_flags": flags.setter(
-            lambda context, value: flags.fset(context, value | _NO_CHECK_TIME)
-        ),
         "strongroom.cluster.client.failures.explain.__defaults__": ("/nonexistent",),
         "strongroom.cluster.client.failures.explanation.__defaults__": ("/nonexistent",),
         "strongroom.cluster.host.memory.active_swaps": tuple,

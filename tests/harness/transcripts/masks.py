@@ -1,9 +1,17 @@
-"""Replaces the parts of a command's output that are random: ids, keys, ports and paths."""
+"""Replaces the parts of a command's output that are random: ids, keys, ports and paths.
+
+Times are shifted instead, as if every cluster started at `SHOWN_START`.
+"""
 
 import re
 from collections import defaultdict
 from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
 
+from tests.harness.transcripts.fixed_host import START_S
+
+SHOWN_START = datetime(2026, 1, 1, 12, tzinfo=UTC)
+_SHIFT_S = int(SHOWN_START.timestamp()) - START_S
 RANDOM = {
     "token": r"\bSRTKN-[\w-]{20,}",
     "digest": r"(?<!@sha256:)\b[0-9a-f]{64}\b",
@@ -26,6 +34,7 @@ class Masks:
         for name, value in sorted(variables.items(), key=lambda item: -len(item[1])):
             if len(value) >= SHORTEST_MASKED:
                 text = re.sub(re.escape(value), lambda found, name=name: _pad(name, found), text)
+        text = _shift_times(text)
         for kind, pattern in self.patterns.items():
             text = re.sub(pattern, lambda found, kind=kind: self._number(kind, found), text)
         # Padding stays only at the end of a table's cell, where it keeps the columns aligned.
@@ -46,3 +55,13 @@ def _pad(name: str, found: re.Match[str]) -> str:
 
 def _move_padding_to_end(cell: re.Match[str]) -> str:
     return cell[0].replace(_PADDING, "").ljust(len(cell[0]))
+
+
+def _shift_times(text: str) -> str:
+    """Shift ISO timestamps, and the Unix time with which a store's revision begins."""
+
+    def shift_timestamp(found: re.Match[str]) -> str:
+        return (datetime.fromisoformat(found[0]) + timedelta(seconds=_SHIFT_S)).isoformat()
+
+    text = re.sub(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", shift_timestamp, text)
+    return re.sub(rf"\b\d{{10}}(?=\.{RANDOM['id']})", lambda at: str(int(at[0]) + _SHIFT_S), text)

@@ -154,10 +154,6 @@ class Shell:
         """`sleep SECONDS` lets the cluster run for that much simulated time."""
         time.sleep(float(seconds))
 
-    def do_skip(self, seconds: str) -> None:
-        """`skip SECONDS` moves the date without running the cluster, which is cheaper."""
-        self._cluster.members.clock.move_calendar(float(seconds))
-
     def _get_member(self, name: str):
         members = (*self._cluster.managers, *self._cluster.agents)
         return {member.name: member for member in members}[name]
