@@ -1,4 +1,4 @@
-"""Root writes contexts in a user's home, as under `sudo -E`, with that user's rights."""
+"""Under `sudo -E`, root writes contexts into a user's home with that user's permissions."""
 
 import os
 import pwd
@@ -26,7 +26,7 @@ def home(monkeypatch):
 
 
 @pytest.mark.parametrize("owner", [UID, 0])
-def test_files_belong_to_the_user_unless_the_directory_is_roots(home, owner):
+def test_context_files_written_by_root_belong_to_the_directory_owner(home, owner):
     (home / ".config").mkdir()
     os.chown(home / ".config", owner, owner)
     files = ContextFiles(Settings(home / ".config/strongroom", None))
@@ -40,7 +40,7 @@ def test_files_belong_to_the_user_unless_the_directory_is_roots(home, owner):
 
 @pytest.mark.threat("T-190")
 @pytest.mark.control("T-190", without="cluster/client/caller.py::find_home_owner")
-def test_root_follows_no_link_out_of_a_home(home, tmp_path, monkeypatch):
+def test_root_does_not_follow_a_symlink_out_of_a_users_home(home, tmp_path, monkeypatch):
     (home / "strongroom").symlink_to(tmp_path)
     files = ContextFiles(Settings(home / "strongroom", None))
     with pytest.raises(PermissionError):

@@ -1,4 +1,4 @@
-"""Failover, resending under one id, revisions, impostors, and renewal on use."""
+"""The client's connection: failover, retries, revisions, impostors and certificate renewal."""
 
 import contextlib
 import socket
@@ -40,7 +40,7 @@ def dead_endpoint() -> Iterator[str]:
         yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
-def test_a_dead_manager_is_passed_over(
+def test_client_skips_an_unreachable_manager(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned, dead_endpoint: str
 ) -> None:
     files.save(context_for(authority, (dead_endpoint, manager.endpoint)))
@@ -48,7 +48,7 @@ def test_a_dead_manager_is_passed_over(
     assert run("secret", "ls").code == 0
 
 
-def test_a_locked_manager_is_passed_over(
+def test_client_skips_a_locked_manager(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
@@ -65,7 +65,7 @@ def test_a_locked_manager_is_passed_over(
     )
 
 
-def test_a_lost_answer_is_asked_for_again_under_the_same_id(
+def test_write_is_resent_with_the_same_request_id_after_a_lost_response(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
@@ -81,15 +81,15 @@ def test_a_lost_answer_is_asked_for_again_under_the_same_id(
     assert first.body == second.body == b"v"
 
 
-def test_each_write_has_its_own_id(run: Run, manager: Canned, context: Context) -> None:
+def test_each_write_has_its_own_request_id(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/secrets", CREATED)
     for _ in range(2):
         run("secret", "create", "db", stdin=b"v")
-    first, second = (asked.headers["strongroom-request-id"] for asked in manager.asked)
+    first, second = (received.headers["strongroom-request-id"] for received in manager.asked)
     assert first != second
 
 
-def test_nobody_answering_exits_5(
+def test_command_exits_5_if_no_manager_is_reachable(
     run: Run, files: ContextFiles, authority: ClusterAuthority, dead_endpoint: str
 ) -> None:
     files.save(context_for(authority, (dead_endpoint,)))
@@ -101,7 +101,7 @@ def test_nobody_answering_exits_5(
 
 
 @pytest.mark.parametrize("has_several", [False, True])
-def test_a_managers_machine_gets_only_the_advice_that_can_apply(
+def test_error_on_manager_host_suggests_new_address_only_with_several_managers(
     files, authority, dead_endpoint, tmp_path, monkeypatch, has_several
 ):
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(tmp_path),))
@@ -116,7 +116,7 @@ def test_a_managers_machine_gets_only_the_advice_that_can_apply(
     assert ("new address" in message) is has_several
 
 
-def test_an_argument_that_was_taken_for_the_admin_socket_is_pointed_out(run, tmp_path):
+def test_error_points_out_a_file_argument_consumed_by_admin_socket_flag(run, tmp_path):
     for name, is_mistake in (("t.backup", True), ("admin.sock", False)):
         done = run("backup", "create", "--admin-socket", str(tmp_path / name))
         assert done.code == 5
@@ -124,12 +124,12 @@ def test_an_argument_that_was_taken_for_the_admin_socket_is_pointed_out(run, tmp
         assert ("put other arguments before it" in done.err) is is_mistake
 
 
-def test_a_missing_unlock_key_names_the_flag(run, tmp_path):
+def test_unlock_with_empty_input_suggests_unlock_key_file_flag(run, tmp_path):
     done = run("unlock", "--admin-socket", str(tmp_path / "admin.sock"))
     assert "contains no unlock key; check the pipe, or give --unlock-key-file FILE" in done.err
 
 
-def test_a_terminal_shows_the_wait_for_a_manager(
+def test_terminal_shows_progress_while_waiting_for_a_manager(
     files: ContextFiles, authority: ClusterAuthority, dead_endpoint: str
 ) -> None:
     context = context_for(authority, (dead_endpoint,))
@@ -147,7 +147,7 @@ def test_a_terminal_shows_the_wait_for_a_manager(
         ("joining", "m1 on this machine is joining: see `strongroom status --admin-socket"),
     ],
 )
-def test_a_manager_of_this_machine_tells_why_none_answers(
+def test_connection_error_gives_advice_for_the_local_managers_state(
     admin: Canned,
     dead_endpoint: str,
     capsys: pytest.CaptureFixture[str],
@@ -162,7 +162,7 @@ def test_a_manager_of_this_machine_tells_why_none_answers(
         assert f"{advice} {admin.endpoint}`" in capsys.readouterr().err
 
 
-def test_a_serving_manager_of_this_machine_is_not_blamed(
+def test_connection_error_does_not_mention_a_healthy_local_manager(
     admin: Canned, capsys: pytest.CaptureFixture[str]
 ) -> None:
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "serving"}))
@@ -170,7 +170,9 @@ def test_a_serving_manager_of_this_machine_is_not_blamed(
     assert "m1" not in capsys.readouterr().err
 
 
-def test_all_locked_exits_5(run: Run, manager: Canned, context: Context) -> None:
+def test_command_retries_and_exits_5_if_all_managers_are_locked(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("GET /v1/secrets", LOCKED)
     done = run("secret", "ls")
     assert done.code == 5
@@ -178,7 +180,7 @@ def test_all_locked_exits_5(run: Run, manager: Canned, context: Context) -> None
     assert len(manager.asked) > 1
 
 
-def test_the_newest_revision_seen_is_sent_back(
+def test_client_sends_the_newest_revision_that_it_has_seen(
     run: Run, manager: Canned, context: Context, files: ContextFiles
 ) -> None:
     manager.on("GET /v1/secrets", NO_SECRETS)
@@ -187,12 +189,12 @@ def test_the_newest_revision_seen_is_sent_back(
     manager.revision = OLD
     run("secret", "ls")
     run("secret", "ls")
-    sent = [asked.headers.get("strongroom-revision") for asked in manager.asked]
+    sent = [received.headers.get("strongroom-revision") for received in manager.asked]
     assert sent == [None, NEW, NEW]
     assert files.seen("lab").revision == NEW
 
 
-def test_a_newer_life_of_the_store_beats_a_higher_number(
+def test_newer_store_incarnation_outranks_a_higher_revision_number(
     run: Run, manager: Canned, context: Context, files: ContextFiles
 ) -> None:
     manager.on("GET /v1/secrets", NO_SECRETS)
@@ -202,7 +204,7 @@ def test_a_newer_life_of_the_store_beats_a_higher_number(
     assert files.seen("lab").revision == f"101.{NEXT_LIFE}.1"
 
 
-def test_status_teaches_the_other_managers(
+def test_client_learns_addresses_of_ready_managers_from_status(
     run: Run, manager: Canned, context: Context, files: ContextFiles
 ) -> None:
     managers = [
@@ -215,7 +217,9 @@ def test_status_teaches_the_other_managers(
     assert files.seen("lab").endpoints == (manager.endpoint, "127.0.0.1:9")
 
 
-def test_refused_permission_exits_3(run: Run, manager: Canned, context: Context) -> None:
+def test_permission_denied_exits_3_and_prints_the_request_id(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("GET /v1/secrets", (403, {"code": "permission_denied", "message": "not permitted"}))
     done = run("secret", "ls")
     sent = manager.asked[-1].headers["strongroom-request-id"]
@@ -225,7 +229,7 @@ def test_refused_permission_exits_3(run: Run, manager: Canned, context: Context)
 
 @pytest.mark.threat("T-08")
 @pytest.mark.parametrize("kind", [Kind.NODE, Kind.OPERATOR, Kind.SERVICE])
-def test_a_node_that_serves_gets_no_value(
+def test_client_sends_no_secret_to_a_server_without_a_manager_certificate(
     run: Run, files: ContextFiles, authority: ClusterAuthority, kind: Kind
 ) -> None:
     impostor = authority.issue(kind, "mallory")
@@ -238,7 +242,7 @@ def test_a_node_that_serves_gets_no_value(
     assert canned.asked == []
 
 
-def test_a_foreign_cluster_gets_no_value(
+def test_client_sends_no_secret_to_a_manager_of_another_cluster(
     run: Run, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
     foreign = ClusterAuthority()
@@ -251,7 +255,7 @@ def test_a_foreign_cluster_gets_no_value(
     assert canned.asked == []
 
 
-def test_an_expired_certificate_says_the_way_back(
+def test_expired_operator_certificate_suggests_enrol_again(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     files.save(context_for(authority, (manager.endpoint,), ends_in_s=-1)._replace(role="member"))
@@ -261,16 +265,16 @@ def test_an_expired_certificate_says_the_way_back(
     assert "`strongroom operator enrol --again --context " in done.err
 
 
-def test_a_due_certificate_is_renewed_on_use(
+def test_command_renews_certificate_when_due_or_when_the_manager_asks(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     before = context_for(authority, (manager.endpoint,), renew_in_s=-1)
     files.save(before)
 
-    def renewed(asked: Asked) -> tuple[int, object]:
-        return 200, reply_to(authority, asked.json["csr"], manager.endpoint)
+    def renew(received: Asked) -> tuple[int, object]:
+        return 200, reply_to(authority, received.json["csr"], manager.endpoint)
 
-    manager.on("POST /v1/renew", renewed)
+    manager.on("POST /v1/renew", renew)
     manager.on("GET /v1/secrets", NO_SECRETS)
     done = run("secret", "ls")
     assert done.code == 0
@@ -279,30 +283,30 @@ def test_a_due_certificate_is_renewed_on_use(
     assert after.key_pem != before.key_pem
     assert after.renew_at > authority.clock.now_s()
     run("secret", "ls")
-    assert [asked.path for asked in manager.asked].count("/v1/renew") == 1
+    assert [received.path for received in manager.asked].count("/v1/renew") == 1
     manager.asks_to_renew = True
     assert run("secret", "ls").code == 0
-    assert [asked.path for asked in manager.asked].count("/v1/renew") == 2
+    assert [received.path for received in manager.asked].count("/v1/renew") == 2
     assert files.load("lab").chain_pem != after.chain_pem
 
 
-def test_a_streamed_response_renews_the_certificate(files, authority, manager, context):
-    def renewed(asked):
-        return 200, reply_to(authority, asked.json["csr"], manager.endpoint)
+def test_streamed_response_can_trigger_certificate_renewal(files, authority, manager, context):
+    def renew(received):
+        return 200, reply_to(authority, received.json["csr"], manager.endpoint)
 
-    manager.on("POST /v1/renew", renewed)
+    manager.on("POST /v1/renew", renew)
     manager.on("GET /v1/backup", (200, b"data"))
     manager.asks_to_renew = True
     assert list(Connection(files, context, Clock(), Entropy()).lines("/v1/backup")) == [b"data"]
     assert files.load("lab").chain_pem != context.chain_pem
 
 
-def test_a_long_command_takes_the_certificate_that_another_has_renewed(
+def test_command_retries_with_certificate_that_another_process_renewed(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     files.save(context_for(authority, (manager.endpoint,)))
 
-    def refused(_asked: Asked) -> tuple[int, object]:
+    def refused(_request: Asked) -> tuple[int, object]:
         files.save(context_for(authority, (manager.endpoint,), renew_in_s=1200.0))
         return 401, {"code": "unauthenticated", "message": "not accepted", "retryable": False}
 
@@ -313,32 +317,32 @@ def test_a_long_command_takes_the_certificate_that_another_has_renewed(
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         (503, {"code": "no_quorum", "message": "no majority"}),
         (0, None),
         (200, {"trust_domain": "lab.test"}),
     ],
 )
-def test_a_renewal_that_fails_is_a_warning_and_asked_once(
+def test_failed_certificate_renewal_warns_and_is_not_retried(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
     manager: Canned,
-    answer: tuple[int, object],
+    response: tuple[int, object],
 ) -> None:
     before = context_for(authority, (manager.endpoint,), renew_in_s=-1)
     files.save(before)
-    manager.on("POST /v1/renew", answer)
+    manager.on("POST /v1/renew", response)
     manager.on("GET /v1/secrets", NO_SECRETS)
     done = run("secret", "ls")
     assert done.code == 0
     assert "was not renewed" in done.err
-    assert [asked.path for asked in manager.asked] == ["/v1/renew", "/v1/secrets?limit=1000"]
+    assert [received.path for received in manager.asked] == ["/v1/renew", "/v1/secrets?limit=1000"]
     assert files.load("lab").chain_pem == before.chain_pem
 
 
-def test_a_certificate_for_another_key_is_not_kept(
+def test_renewed_certificate_for_another_key_is_rejected(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     from base64 import b64encode
@@ -354,7 +358,9 @@ def test_a_certificate_for_another_key_is_not_kept(
     assert stat.S_IMODE(next(files._directory.glob("pending/*.pem")).stat().st_mode) == 0o600
 
 
-def test_an_answer_that_is_no_json_is_one_line(run: Run, manager: Canned, context: Context) -> None:
+def test_non_json_response_gives_a_one_line_error_without_its_body(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("GET /v1/secrets", (200, b"<html>canary</html>"))
     done = run("secret", "ls")
     assert done.code == 1
@@ -368,10 +374,10 @@ def test_an_answer_that_is_no_json_is_one_line(run: Run, manager: Canned, contex
 
 
 @pytest.mark.threat("T-08")
-def test_a_forged_server_of_ours_gets_no_value(
+def test_client_sends_no_secret_to_a_node_with_a_server_certificate(
     run: Run, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
-    """Even with serverAuth, which no node has, a node's name does not pass for a manager's."""
+    """The client checks the server's identity, and not only the serverAuth key usage."""
     forged = authority.forge([f"spiffe://{authority.trust_domain}/node/n1"])
     with tls_manager(server_context(forged.chain_pem, forged.key_pem, None)) as canned:
         canned.on("POST /v1/secrets", CREATED)
@@ -382,8 +388,8 @@ def test_a_forged_server_of_ours_gets_no_value(
     assert "not a manager" in done.err
 
 
-class HastyClock(Clock):
-    """Ten seconds pass between any two looks."""
+class FastClock(Clock):
+    """A clock that advances by ten seconds each time it is read."""
 
     def __init__(self) -> None:
         self._count_s = 0.0
@@ -393,19 +399,19 @@ class HastyClock(Clock):
         return self._count_s
 
 
-def test_an_outcome_that_stays_unknown_is_said_to_be(
+def test_lost_response_followed_by_an_outage_raises_outcome_unknown(
     files: ContextFiles, manager: Canned, context: Context
 ) -> None:
-    """A refusal to answer after a lost answer does not make the write undone."""
+    """The first attempt may have been committed, although the manager refuses the retries."""
     manager.on("POST /v1/secrets", (0, None), LOCKED)
-    connection = Connection(files, context, HastyClock(), Entropy())
+    connection = Connection(files, context, FastClock(), Entropy())
     with pytest.raises(OutcomeUnknown, match="check the object before"):
         connection.send(create_secret(body=SecretBytes(b"v"), name="db"))
     assert len(manager.asked) > 1
-    assert len({asked.headers["strongroom-request-id"] for asked in manager.asked}) == 1
+    assert len({received.headers["strongroom-request-id"] for received in manager.asked}) == 1
 
 
-def test_a_refusal_after_a_lost_response_is_not_called_final(run, manager, context):
+def test_refusal_after_a_lost_response_warns_that_the_write_may_still_apply(run, manager, context):
     """The first attempt may wait at a slow manager, and succeed later."""
     refused = (409, {"code": "already_exists", "message": "it exists", "retryable": False})
     manager.on("POST /v1/secrets", (0, None), refused)
@@ -413,8 +419,7 @@ def test_a_refusal_after_a_lost_response_is_not_called_final(run, manager, conte
     assert [(done.code, "may still" in done.err) for done in results] == [(1, True), (1, False)]
 
 
-def test_verbose_tells_the_id_of_every_request(run: Run, manager: Canned, context: Context) -> None:
-    """The id of a write is the one that its resends carry, too."""
+def test_verbose_flag_prints_the_request_id(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     done = run("secret", "ls", "-v")
     sent = manager.only().headers["strongroom-request-id"]

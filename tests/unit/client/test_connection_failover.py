@@ -1,4 +1,4 @@
-"""A client learns the managers, and passes over those that hang or have no majority."""
+"""The client learns the managers' addresses, and skips managers that hang or lack a majority."""
 
 import socket
 import threading
@@ -21,7 +21,7 @@ OLD, NEW = (f"100.{'a' * 26}.{number}" for number in (7, 9))
 
 
 @pytest.fixture
-def both(files, authority, manager, second_manager):
+def two_managers(files, authority, manager, second_manager):
     """A context of two managers, of which the first has no majority."""
     files.save(context_for(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on(LIST, NO_QUORUM)
@@ -29,8 +29,8 @@ def both(files, authority, manager, second_manager):
 
 
 @pytest.fixture
-def hung(monkeypatch):
-    """A socket that accepts connections and says nothing; no handshake times out."""
+def hung_socket(monkeypatch):
+    """A socket that accepts connections and never responds. The connect timeout is raised."""
     monkeypatch.setattr(https_client, "HEAD_START_S", 0.05)
     monkeypatch.setattr(https_client, "CONNECT_TIMEOUT_S", 30)
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -38,11 +38,13 @@ def hung(monkeypatch):
         yield listening
 
 
-def address_of(listening):
+def format_address(listening):
     return f"127.0.0.1:{listening.getsockname()[1]}"
 
 
-def test_even_a_refusal_teaches_the_managers(run, context, files, manager, second_manager):
+def test_client_learns_manager_addresses_from_an_error_response(
+    run, context, files, manager, second_manager
+):
     manager.managers = f"{manager.endpoint},not an address,{second_manager.endpoint}"
     manager.on(LIST, NO_QUORUM)
     second_manager.on(LIST, EMPTY)
@@ -50,13 +52,15 @@ def test_even_a_refusal_teaches_the_managers(run, context, files, manager, secon
     assert files.seen("lab").endpoints == (manager.endpoint, second_manager.endpoint)
 
 
-def test_the_last_good_manager_is_tried_first(run, both, manager, second_manager):
+def test_manager_that_last_responded_is_tried_first(run, two_managers, manager, second_manager):
     assert [run("secret", "ls").code for _ in range(3)] == [0, 0, 0]
     assert len(manager.asked) == 1
     assert len(second_manager.asked) == 3
 
 
-def test_a_given_address_is_tried_first_once_per_connection(run, both, files, manager):
+def test_address_from_manager_flag_is_tried_first_once_per_connection(
+    run, two_managers, files, manager
+):
     run("context", "use", "lab", "--manager", manager.endpoint)
     for count in (1, 2):
         connection = Connection(files, files.load("lab"), Clock(), Entropy())
@@ -65,14 +69,16 @@ def test_a_given_address_is_tried_first_once_per_connection(run, both, files, ma
         assert len(manager.asked) == count
 
 
-def test_a_forwarded_address_stays_before_the_advertised_one(run, context, files, manager, hung):
-    manager.managers = address_of(hung)
+def test_working_forwarded_address_is_tried_before_the_advertised_address(
+    run, context, files, manager, hung_socket
+):
+    manager.managers = format_address(hung_socket)
     manager.on(LIST, EMPTY)
     assert run("secret", "ls").code == 0
-    assert files.seen("lab").addresses(context) == (manager.endpoint, address_of(hung))
+    assert files.seen("lab").addresses(context) == (manager.endpoint, format_address(hung_socket))
 
 
-def test_a_long_command_does_not_undo_what_others_stored(context, files, manager):
+def test_long_command_keeps_newer_context_state_saved_by_another_process(context, files, manager):
     connection = Connection(files, context, Clock(), Entropy())
     newer = files.seen("lab")._replace(revision=NEW, endpoints=("m4:1",), given=("forward:1",))
     files.remember("lab", newer)
@@ -82,7 +88,7 @@ def test_a_long_command_does_not_undo_what_others_stored(context, files, manager
     assert files.seen("lab") == newer._replace(last_good=manager.endpoint)
 
 
-def test_a_directory_that_cannot_be_written_costs_no_command(run, files, authority, manager):
+def test_command_succeeds_if_the_context_directory_is_not_writable(run, files, authority, manager):
     files.save(context_for(authority, (manager.endpoint,), renew_in_s=-1))
     for name in ("seen", "pending"):  # modes would not stop root
         (files.directory.parent / name).touch()
@@ -94,44 +100,50 @@ def test_a_directory_that_cannot_be_written_costs_no_command(run, files, authori
     assert manager.only().body == b"v"
 
 
-def test_a_hung_manager_is_passed_over(run, files, authority, manager, hung):
-    files.save(context_for(authority, (address_of(hung), manager.endpoint)))
+def test_client_skips_a_manager_that_hangs(run, files, authority, manager, hung_socket):
+    files.save(context_for(authority, (format_address(hung_socket), manager.endpoint)))
     manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
     assert manager.only().body == b"v"
     assert files.seen("lab").last_good == manager.endpoint
 
 
-def test_a_slow_handshake_goes_on_while_the_next_is_tried(run, files, authority, hung):
+def test_slow_handshake_continues_while_the_next_manager_is_tried(
+    run, files, authority, hung_socket
+):
     served = authority.issue(Kind.MANAGER, "m1")
     tls, next_tried = server_context(served.chain_pem, served.key_pem, None), []
-    tls.sni_callback = lambda *_: next_tried.append(hung.accept()[0])
+    tls.sni_callback = lambda *_: next_tried.append(hung_socket.accept()[0])
     with tls_manager(tls) as slow:
         slow.on(LIST, EMPTY)
-        files.save(context_for(authority, (slow.endpoint, address_of(hung))))
+        files.save(context_for(authority, (slow.endpoint, format_address(hung_socket))))
         assert run("secret", "ls").code == 0
     (abandoned,) = next_tried
     abandoned.close()
 
 
-def test_an_accepted_request_is_not_cut_short(run, files, authority, manager, hung):
-    files.save(context_for(authority, (manager.endpoint, address_of(hung))))
+def test_client_waits_for_a_slow_response_without_resending(
+    run, files, authority, manager, hung_socket
+):
+    files.save(context_for(authority, (manager.endpoint, format_address(hung_socket))))
     manager.on("POST /v1/secrets", lambda _: threading.Event().wait(0.2) or CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
     assert len(manager.asked) == 1
 
 
 @pytest.mark.parametrize(("has_leader", "shown"), [(True, "second"), (False, "first")])
-def test_status_is_that_of_the_majority_if_there_is_one(
-    run, both, manager, second_manager, has_leader, shown
+def test_status_prefers_a_manager_that_has_a_majority(
+    run, two_managers, manager, second_manager, has_leader, shown
 ):
     for canned, name, leader in ((manager, "first", False), (second_manager, "second", has_leader)):
         canned.on("GET /v1/status", (200, {"manager": name, "managers": [{"leader": leader}]}))
     assert shown in run("status", "--format", "json").out
 
 
-def test_status_reports_that_the_majority_refuses_the_operator(run, both, manager, second_manager):
-    """The manager that is cut off has not heard of the operator's removal."""
+def test_status_fails_for_removed_operator_although_isolated_manager_responds(
+    run, two_managers, manager, second_manager
+):
+    """The isolated manager does not know yet that the operator was removed."""
     manager.on("GET /v1/status", (200, {"manager": "first", "managers": [{"leader": False}]}))
     second_manager.on("GET /v1/status", (401, {"code": "unauthenticated", "message": "removed"}))
     done = run("status", "--format", "json")
@@ -140,28 +152,30 @@ def test_status_reports_that_the_majority_refuses_the_operator(run, both, manage
     assert "removed" in done.out + done.err
 
 
-def test_a_stream_begins_at_a_manager_with_a_majority(run, both, manager, second_manager):
+def test_event_stream_fails_over_to_a_manager_with_a_majority(
+    run, two_managers, manager, second_manager
+):
     manager.on("GET /v1/events", NO_QUORUM)
     second_manager.on("GET /v1/events", (200, f'{{"revision": "{NEW}"}}\n'.encode()))
     assert run("events", "--since", OLD).code == 0
 
 
 @pytest.mark.parametrize(("response", "is_renewed"), [(NO_QUORUM, True), ((0, None), False)])
-def test_a_renewal_is_repeated_only_if_it_was_refused(
-    run, both, files, authority, manager, second_manager, response, is_renewed
+def test_certificate_renewal_is_retried_after_refusal_but_not_lost_response(
+    run, two_managers, files, authority, manager, second_manager, response, is_renewed
 ):
     before = files.load("lab")._replace(renew_at=0)
     files.save(before)
     manager.on("POST /v1/renew", response)
     second_manager.on(
         "POST /v1/renew",
-        lambda asked: (200, reply_to(authority, asked.json["csr"], second_manager.endpoint)),
+        lambda request: (200, reply_to(authority, request.json["csr"], second_manager.endpoint)),
     )
     assert run("secret", "ls").code == 0
     assert (files.load("lab").chain_pem != before.chain_pem) is is_renewed
 
 
-def test_an_operation_that_an_older_manager_lacks_names_the_upgrade(run, context, manager):
+def test_operation_unknown_to_an_older_manager_advises_an_upgrade(run, context, manager):
     lacking = (404, {"code": "not_found", "message": "there is no such path; see /openapi.json"})
     manager.on("POST /v1/secrets/db/confinement/preview", lacking)
     done = run("secret", "update", "db", "--confine", "node.name==n1")
@@ -169,7 +183,7 @@ def test_an_operation_that_an_older_manager_lacks_names_the_upgrade(run, context
     assert "`strongroom upgrade finish`" in done.err
 
 
-def test_a_managers_machine_tries_loopback_and_then_first(
+def test_client_on_manager_host_falls_back_to_loopback_and_then_prefers_it(
     run, files, authority, manager, tmp_path, monkeypatch
 ):
     settings = tmp_path / "manager.toml"

@@ -1,4 +1,4 @@
-"""A wait that outlasts an outage of the managers reports it once, and ends as it would without."""
+"""A waiting command reports an outage of the managers once, and then finishes normally."""
 
 import pytest
 
@@ -38,7 +38,7 @@ WAITS = {
 
 
 @pytest.mark.parametrize("command", WAITS)
-def test_wait_reports_an_outage_once(run, manager, context, monkeypatch, command):
+def test_waiting_command_reports_a_manager_outage_once(run, manager, context, monkeypatch, command):
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
     monkeypatch.setattr(connection, "PAUSE_S", 0)
     monkeypatch.setattr("strongroom.cluster.cli.delivery.exposure.WIPE_S", 60)

@@ -1,4 +1,4 @@
-"""What an operator is told when their key is replaced, or might be deleted."""
+"""The warnings that an operator gets when their key is replaced or might be deleted."""
 
 import pytest
 
@@ -8,46 +8,50 @@ from tests.unit.cli.fixtures import context_for, reply_to
 
 
 @pytest.fixture
-def expires(run, files, authority, manager):
-    """When the context's certificate expires. Its renewal is due."""
+def expiry(run, files, authority, manager):
+    """The expiry time of a saved context whose certificate is due for renewal."""
     files.save(context_for(authority, (manager.endpoint,), renew_in_s=-1))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     return run("context", "ls").out.split()[-1]
 
 
-def renewing(authority, manager, role="admin"):
+def build_renewal_handler(authority, manager, role="admin"):
     """Return the handler of a request for renewal."""
-    return lambda asked: (
+    return lambda request: (
         200,
-        {**reply_to(authority, asked.json["csr"], manager.endpoint), "role": role},
+        {**reply_to(authority, request.json["csr"], manager.endpoint), "role": role},
     )
 
 
 @pytest.mark.parametrize(("role", "imports"), [("deployer", True), ("backup", False)])
-def test_a_renewal_says_once_when_copies_expire(run, authority, manager, expires, role, imports):
-    manager.on("POST /v1/renew", renewing(authority, manager, role))
+def test_renewal_warns_once_when_copies_of_the_old_certificate_expire(
+    run, authority, manager, expiry, role, imports
+):
+    manager.on("POST /v1/renew", build_renewal_handler(authority, manager, role))
     first, second = (run("secret", "ls", "--format", "json") for _ in range(2))
-    assert expires in first.err
+    assert expiry in first.err
     assert ("--rotate" in first.err) == imports
     assert first.code == 0
     assert first.out == second.out
     assert second.err == ""
 
 
-def test_a_renewal_by_root_says_the_same(run, admin, authority, manager, expires):
-    admin.on("POST /admin/operator-renew", renewing(authority, manager))
-    said = run("operator", "renew", "alice", "--admin-socket", admin.endpoint).err
-    assert expires in said
-    assert "--rotate" in said
+def test_renewal_on_admin_socket_warns_when_the_old_certificate_expires(
+    run, admin, authority, manager, expiry
+):
+    admin.on("POST /admin/operator-renew", build_renewal_handler(authority, manager))
+    errors = run("operator", "renew", "alice", "--admin-socket", admin.endpoint).err
+    assert expiry in errors
+    assert "--rotate" in errors
 
 
-def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expires):
+def test_a_failed_renewal_says_when_the_certificate_expires(run, manager, expiry):
     manager.on("POST /v1/renew", (503, {"code": "no_quorum", "message": "no majority"}))
-    said = run("secret", "ls").err
-    assert expires in said
-    assert "--rotate" not in said
+    errors = run("secret", "ls").err
+    assert expiry in errors
+    assert "--rotate" not in errors
 
 
-def test_a_taken_name_gets_the_harmless_advice_first(files, context):
+def test_existing_context_name_suggests_another_name_before_context_rm(files, context):
     with pytest.raises(AlreadyExists, match=r"--context NAME.*context rm.*deletes .*key"):
         new_name(files, context.name)

@@ -1,4 +1,4 @@
-"""Times, periods and sizes for people."""
+"""Human-readable formatting of times, durations and sizes."""
 
 import pytest
 from jinja2.filters import do_filesizeformat
@@ -24,15 +24,15 @@ NOW_S = 1_800_000_000.0
         (3_650 * 86_400, "in 10 years"),
     ],
 )
-def test_a_time_reads_as_its_distance_from_now(ahead_s, text):
+def test_time_is_formatted_relative_to_now(ahead_s, text):
     assert relative_time(iso_time(NOW_S + ahead_s), NOW_S) == text
 
 
 @pytest.mark.parametrize("seconds", [0.5, 45, 90, 3_600, 2_592_000, 2_592_001])
-def test_a_period_can_be_typed_as_it_is_shown(seconds):
+def test_formatted_duration_parses_to_the_same_value(seconds):
     assert duration_s(duration(seconds)) == seconds
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 1_023, 1_024, 511_999, 2**31, 2**41])
-def test_a_size_reads_in_binary_units(count):
+def test_size_is_formatted_in_binary_units(count):
     assert size(count) == do_filesizeformat(count, binary=True)

@@ -14,13 +14,13 @@ from tests.harness.fakes.screen import on_screen
         ({"TERM": "dumb"}, "down\n"),
     ],
 )
-def test_colour_is_used_only_where_it_is_wanted(env, line):
+def test_no_color_and_dumb_terminal_disable_colour(env, line):
     with on_screen(**env) as screen:
         write_line(Span("down", Tone.BAD))
     assert screen.getvalue() == line
 
 
-def test_a_command_stays_on_one_line_even_if_that_is_too_long():
+def test_wrapping_never_splits_a_quoted_command():
     with on_screen(20) as screen:
         write_wrapped("one two three four: run `strongroom node admit n1`, then wait", first="> ")
     assert screen.lines() == [
@@ -39,5 +39,5 @@ def test_a_command_stays_on_one_line_even_if_that_is_too_long():
         (3, "alpha and 3 more"),
     ],
 )
-def test_a_list_shows_whole_names_and_counts_the_others(width, text):
+def test_shortened_list_shows_whole_names_and_counts_the_rest(width, text):
     assert fit_names(["alpha", "beta", "gamma", "epsilons"], width) == text

@@ -1,10 +1,10 @@
-"""Which columns leave a table that is too wide, and where to."""
+"""A table that is too wide for the terminal drops columns, or prints them below its rows."""
 
 from strongroom.cluster.client.terminal_table import print_fitted
 from tests.harness.fakes.screen import on_screen
 
 
-def fitted(width, headings, rows, **how):
+def render_table(width, headings, rows, **how):
     with on_screen(width) as screen:
         print_fitted(headings, rows, **how)
     return screen.lines()
@@ -12,32 +12,39 @@ def fitted(width, headings, rows, **how):
 
 def test_wide_and_combining_characters_stay_aligned():
     rows = [("数据库", "a"), ("e\u0301te\u0301", "b")]
-    assert fitted(80, ("NAME", "TO"), rows) == ["NAME    TO", "数据库  a", "e\u0301te\u0301     b"]
+    assert render_table(80, ("NAME", "TO"), rows) == [
+        "NAME    TO",
+        "数据库  a",
+        "e\u0301te\u0301     b",
+    ]
 
 
-def test_an_empty_column_goes_and_a_zero_stays():
-    assert fitted(80, ("NAME", "LABELS", "TASKS"), [("a", {}, 0)]) == ["NAME  TASKS", "a     0"]
+def test_table_hides_an_empty_column_but_shows_a_zero():
+    assert render_table(80, ("NAME", "LABELS", "TASKS"), [("a", {}, 0)]) == [
+        "NAME  TASKS",
+        "a     0",
+    ]
 
 
-def test_a_table_without_any_value_says_so():
-    assert fitted(80, ("NAME",), []) == fitted(80, ("NAME",), [(None,)]) == ["(none)"]
+def test_empty_table_prints_none():
+    assert render_table(80, ("NAME",), []) == render_table(80, ("NAME",), [(None,)]) == ["(none)"]
 
 
-def test_a_name_is_never_cut():
-    assert fitted(20, ("NAME",), [("x" * 64,)]) == ["NAME", "x" * 64]
+def test_table_never_truncates_a_name():
+    assert render_table(20, ("NAME",), [("x" * 64,)]) == ["NAME", "x" * 64]
 
 
-def test_the_least_important_column_goes_first_and_is_named():
+def test_narrow_table_drops_the_least_important_column_and_says_so():
     rows = [(f"s{n}", n, f"node-{n}") for n in range(9)]
-    lines = fitted(20, ("NAME", "SIZE", "USED BY"), rows)
+    lines = render_table(20, ("NAME", "SIZE", "USED BY"), rows)
     assert lines[:2] == ["NAME  USED BY", "s0    node-0"]
     assert " ".join(lines[10:]).startswith("No room for SIZE; see `--format table`")
 
 
-def test_a_sentence_moves_below_its_row_and_a_shared_value_below_the_table():
+def test_narrow_table_moves_long_text_below_its_row_and_shared_values_to_the_end():
     rows = [(f"n{n}", "a value that all rows share", "") for n in range(4)]
     rows[1] = (*rows[1][:2], "run `strongroom node ls`")
-    assert fitted(29, ("NAME", "ZONE", "NEXT"), rows) == [
+    assert render_table(29, ("NAME", "ZONE", "NEXT"), rows) == [
         "NAME",
         "n0",
         "n1",
@@ -51,28 +58,28 @@ def test_a_sentence_moves_below_its_row_and_a_shared_value_below_the_table():
     ]
 
 
-def test_an_ended_task_with_a_long_node_name_costs_no_version():
+def test_long_node_name_of_an_ended_task_does_not_hide_version_columns():
     headings = "NODE", "DESIRED", "SECRET", "VERSION", "MOUNTED", "SINCE"
     rows = [("n1", "running", f"shop-api-password-{n}", n, n, f"{n} min ago") for n in range(7)]
-    lines = fitted(80, headings, [*rows, ("n" * 37, "shutdown", None, None, None, None)])
+    lines = render_table(80, headings, [*rows, ("n" * 37, "shutdown", None, None, None, None)])
     assert lines[0].split() == ["NODE", "SECRET", "VERSION", "MOUNTED"]
     assert lines[8] == "  in the 7 rows above, DESIRED is running"
     assert lines[10] == "  desired: shutdown"
 
 
-def test_names_of_files_that_repeat_the_secrets_go_first():
+def test_narrow_table_first_drops_target_column_that_repeats_secret_names():
     rows = [(f"password-{n}", f"password-{n}", n) for n in range(5)]
-    assert fitted(25, ("SECRET", "TARGET", "VERSION"), rows)[:3] == [
+    assert render_table(25, ("SECRET", "TARGET", "VERSION"), rows)[:3] == [
         "SECRET      VERSION",
         "password-0  0",
         "password-1  1",
     ]
 
 
-def test_an_exact_table_omits_no_name_and_no_time():
+def test_narrow_table_in_exact_mode_omits_no_name_or_time():
     names = [f"secret-{n}" for n in range(30)]
     rows = [(f"n{n}", names[n:], f"2026-01-02T03:04:0{n}.678Z") for n in range(9)]
-    lines = fitted(24, ("NODE", "GETS", "SINCE"), rows, exact=True)
+    lines = render_table(24, ("NODE", "GETS", "SINCE"), rows, exact=True)
     text = " ".join(" ".join(lines).split())
     for node, gets, since in rows:
         assert f"{node} gets: {', '.join(gets)} since: 2026-01-02 {since[11:19]}" in text

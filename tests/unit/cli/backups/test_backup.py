@@ -1,4 +1,4 @@
-"""`strongroom backup`: files that are complete or absent, and what a backup says about itself."""
+"""`strongroom backup`: the files that it writes, and damaged or incomplete backups."""
 
 import json
 import shutil
@@ -24,12 +24,14 @@ KNOWN = json.loads((VECTORS / "backup_v1.json").read_text())
 
 
 @pytest.fixture(autouse=True)
-def enrolled(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
+def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
     files.save(context_for(authority, (manager.endpoint,)))
     files.use("lab")
 
 
-def test_backup_is_written(run: Run, manager: Canned, tmp_path: Path) -> None:
+def test_backup_create_writes_a_private_file_and_never_overwrites_it(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
     manager.on("GET /v1/backup", (200, CONTENT))
     path = tmp_path / "today"
     done = run("backup", "create", str(path))
@@ -44,7 +46,7 @@ def test_backup_is_written(run: Run, manager: Canned, tmp_path: Path) -> None:
     assert len(manager.asked) == 1
 
 
-def test_directory_gets_a_file_named_after_the_time(
+def test_backup_create_in_a_directory_names_the_file_after_the_time(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, CONTENT))
@@ -59,22 +61,24 @@ def test_directory_gets_a_file_named_after_the_time(
     assert path.name.endswith("Z.backup")
 
 
-def test_increment_names_its_base(run: Run, manager: Canned, tmp_path: Path) -> None:
+def test_backup_create_since_sends_revision_and_digest_of_an_intact_base(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
     done = run("backup", "create", "--since", str(WHOLE), str(tmp_path / "b"))
     assert done.code == 0
     assert done.err == ""
     assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit links" in done.out
-    asked = parse_qs(urlsplit(manager.only().path).query)
+    query = parse_qs(urlsplit(manager.only().path).query)
     base = {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
-    assert asked == {**base, "exported": ["0"]}
+    assert query == {**base, "exported": ["0"]}
     (tmp_path / "damaged").write_bytes(WHOLE.read_bytes()[:-9])
     refused = run("backup", "create", "--since", str(tmp_path / "damaged"), str(tmp_path / "c"))
     assert "cut off" in refused.err
     assert not (tmp_path / "c").exists()
 
 
-def test_increments_are_shown_with_their_base(run: Run, tmp_path: Path) -> None:
+def test_backup_ls_and_verify_match_an_increment_with_its_base(run: Run, tmp_path: Path) -> None:
     for path in (WHOLE, INCREMENT):
         shutil.copy(path, tmp_path)
     rows = json.loads(run("backup", "ls", str(tmp_path), "--format", "json").out)
@@ -108,7 +112,9 @@ def test_refused_backup_leaves_no_file(run: Run, manager: Canned, tmp_path: Path
     assert not (tmp_path / "b.part").exists()
 
 
-def test_verify_names_the_keys_and_the_content(run: Run, tmp_path: Path) -> None:
+def test_backup_verify_lists_the_contents_and_the_keys_that_open_it(
+    run: Run, tmp_path: Path
+) -> None:
     key = tmp_path / "key"
     key.write_text(KNOWN["unlock_key"])
     file = str(VECTORS / "backup_v1.bin")
@@ -118,7 +124,7 @@ def test_verify_names_the_keys_and_the_content(run: Run, tmp_path: Path) -> None
     assert shown["as_of"] == "2025-01-01T00:00:01Z"
     assert shown["contains"]["secret"] == 2
     assert [node["name"] for node in shown["nodes"]] == ["n1"]
-    assert {one["name"] for one in shown["operators"]} == {"ada", "eve"}
+    assert {operator["name"] for operator in shown["operators"]} == {"ada", "eve"}
     assert shown["opened_by"][1].startswith("recovery key ")
     without = run("backup", "verify", file)
     assert without.code == 0
@@ -127,7 +133,9 @@ def test_verify_names_the_keys_and_the_content(run: Run, tmp_path: Path) -> None
     assert "not a recovery key" in refused.err
 
 
-def test_verify_refuses_what_is_no_backup(run: Run, tmp_path: Path) -> None:
+def test_backup_verify_refuses_foreign_newer_truncated_and_altered_files(
+    run: Run, tmp_path: Path
+) -> None:
     file = tmp_path / "f"
     for content, message in (
         (b"anything else", "not a backup"),
@@ -141,7 +149,7 @@ def test_verify_refuses_what_is_no_backup(run: Run, tmp_path: Path) -> None:
         assert message in refused.err
 
 
-def test_ls_lists_backups_only(run: Run, tmp_path: Path) -> None:
+def test_backup_ls_skips_files_that_are_not_backups(run: Run, tmp_path: Path) -> None:
     (tmp_path / "a.backup").write_bytes(CONTENT)
     (tmp_path / "b.backup").write_bytes(b"SRBKUP\0\3later")
     (tmp_path / "c.txt").write_text("no backup")
@@ -151,7 +159,7 @@ def test_ls_lists_backups_only(run: Run, tmp_path: Path) -> None:
     assert "format 3" in listed[2]
 
 
-def test_recovery_key_is_written_before_the_cluster_has_it(
+def test_backup_key_create_saves_the_recovery_key_and_does_not_send_it(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
@@ -171,7 +179,9 @@ def test_recovery_key_is_written_before_the_cluster_has_it(
     assert json.loads(shown) == {"id": "abc"}
 
 
-def test_key_in_a_git_checkout_is_warned_of(run: Run, manager: Canned, tmp_path: Path) -> None:
+def test_writing_a_recovery_key_into_a_git_checkout_warns(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
     manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
     for directory in ("checkout/.git", "checkout/keys"):
         (tmp_path / directory).mkdir(parents=True)
@@ -182,7 +192,9 @@ def test_key_in_a_git_checkout_is_warned_of(run: Run, manager: Canned, tmp_path:
     assert "checkout;" not in run("backup", "key", "create", "--output", str(tmp_path / "key")).err
 
 
-def test_schedule_is_named_in_place_of_the_command(run: Run, manager: Canned) -> None:
+def test_backup_key_rm_names_the_manager_whose_schedule_makes_the_next_backup(
+    run: Run, manager: Canned
+) -> None:
     manager.on("DELETE /v1/recovery-keys/abc", (200, {"id": "abc"}))
     managers = [
         {"name": "m1", "state": "ready", "backup": {"error": ""}},
@@ -193,7 +205,7 @@ def test_schedule_is_named_in_place_of_the_command(run: Run, manager: Canned) ->
     assert "the schedule of m1 creates it" in run("backup", "key", "rm", "abc").err
 
 
-def test_full_disk_is_refused_with_the_space_needed(
+def test_backup_create_on_a_full_disk_reports_the_space_needed(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, CONTENT))
@@ -209,7 +221,7 @@ def test_full_disk_is_refused_with_the_space_needed(
         assert (disk / "today").read_bytes() == CONTENT
 
 
-def test_increment_of_a_broken_chain_is_warned_of(
+def test_backup_create_since_warns_if_an_earlier_backup_is_missing(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -219,7 +231,7 @@ def test_increment_of_a_broken_chain_is_warned_of(
 
 
 @pytest.mark.needs_root
-def test_schedule_can_see_the_increments_of_its_backups(
+def test_increment_of_scheduled_backup_gets_its_owner_or_warns_if_elsewhere(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, INCREMENT.read_bytes()))
@@ -232,7 +244,9 @@ def test_schedule_can_see_the_increments_of_its_backups(
     assert f"the schedule deletes {base.name} unless" in done.err
 
 
-def test_damage_is_not_taken_for_a_wrong_key_or_a_missing_file(run: Run, tmp_path: Path) -> None:
+def test_damaged_backup_is_not_reported_as_wrong_key_or_missing_base(
+    run: Run, tmp_path: Path
+) -> None:
     key, damaged = tmp_path / "key", tmp_path / "damaged"
     key.write_text(KNOWN["unlock_key"])
     damaged.write_bytes(CONTENT.replace(b'"records":44', b'"records":45'))
@@ -265,7 +279,7 @@ def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: 
 
 
 def test_increment_is_verified_from_a_named_pipe(run: Run) -> None:
-    """As the shell's `<(...)` gives one."""
+    """The shell's process substitution, `<(...)`, passes a pipe as a path."""
     with subprocess.Popen(["cat", INCREMENT], stdout=subprocess.PIPE) as source:
         pipe = f"/dev/fd/{source.stdout.fileno()}"
         done = run("backup", "verify", str(WHOLE), pipe, "--format", "json")

@@ -1,4 +1,4 @@
-"""`strongroom backup lost`, as transcripts."""
+"""`strongroom backup lost` reports the secret versions that a restored backup lacks."""
 
 import json
 
@@ -22,7 +22,9 @@ def test_discard_warns_of_the_secrets_that_go_back_to_an_older_value(
     assert "go back to the store's value of db;" in done.err
 
 
-def test_version_that_no_node_has_is_marked_and_its_discard_changes_no_file(run, manager, context):
+def test_lost_version_that_no_node_holds_is_marked_and_discarded_without_warning(
+    run, manager, context
+):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": MUST_ROTATE, "held": []}
     manager.on("GET /v1/lost-versions", (200, {"lost": [{**row, "detail": ""}]}))
     manager.on("POST /v1/lost-versions/discard", (200, {"discarded": [row], "lost": []}))
@@ -30,7 +32,7 @@ def test_version_that_no_node_has_is_marked_and_its_discard_changes_no_file(run,
     assert "go back" not in run("backup", "lost", "--discard", "db").err
 
 
-def test_list_shows_what_nodes_would_newly_get(run, manager, context):
+def test_backup_lost_lists_secrets_that_nodes_would_get_once_admitted(run, manager, context):
     pay = {"service": "pay", "secrets": ["card:1"], "configs": [], "certificate": False}
     new = [
         {**pay, "node": "n1", "placed": True, "reported": True},
@@ -49,7 +51,7 @@ def test_list_shows_what_nodes_would_newly_get(run, manager, context):
     assert json.loads(run("backup", "lost", "--new", "--format", "json").out) == new
 
 
-def test_older_manager_is_not_taken_to_deliver_nothing_new(run, manager, context):
+def test_backup_lost_new_advises_an_upgrade_on_an_older_manager(run, manager, context):
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
     done = run("backup", "lost", "--new")
     assert done.code == 1
@@ -57,14 +59,14 @@ def test_older_manager_is_not_taken_to_deliver_nothing_new(run, manager, context
     assert "upgrade it" in done.err
 
 
-def test_rotations_of_old_passwords_are_on_standard_error(run, manager, context):
+def test_advice_to_rotate_old_passwords_goes_to_standard_error(run, manager, context):
     manager.on("GET /v1/lost-versions", (200, {"lost": [], "old_passwords": ["db"]}))
     done = run("backup", "lost", "--format", "json")
     assert json.loads(done.out) == []
     assert done.err.endswith("\n  strongroom secret rotate db --generate\n")
 
 
-def test_rotation_that_has_started_is_not_called_paused(run, manager, context):
+def test_backup_lost_does_not_report_a_running_rotation_as_paused(run, manager, context):
     row = {"secret": "db", "versions": [2], "nodes": ["n1"], "outcome": ROTATING, "detail": ""}
     manager.on("POST /v1/lost-versions/rotate", (200, {"lost": [row], "paused": True}))
     assert "paused" not in run("backup", "lost", "--rotate").err

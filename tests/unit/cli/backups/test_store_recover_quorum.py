@@ -1,4 +1,4 @@
-"""`strongroom store recover-quorum` tells what is lost and does nothing without consent."""
+"""`strongroom store recover-quorum` warns of data loss, and does nothing without consent."""
 
 import io
 import json
@@ -26,17 +26,17 @@ def words(admin: Canned) -> tuple[str, ...]:
 
 
 class _Terminal(io.TextIOWrapper):
-    """Standard input as somebody types it."""
+    """A standard input that claims to be a terminal."""
 
     def isatty(self) -> bool:
         return True
 
 
-def _asked(admin: Canned) -> list[str]:
-    return [f"{one.method} {one.path}" for one in admin.asked]
+def _list_requests(admin: Canned) -> list[str]:
+    return [f"{request.method} {request.path}" for request in admin.asked]
 
 
-def test_without_anybody_to_ask_nothing_is_done(
+def test_recover_quorum_accepts_no_consent_from_a_pipe(
     run: Run, admin: Canned, words: tuple[str, ...]
 ) -> None:
     done = run(*words, stdin=b"data may be lost\n")
@@ -44,10 +44,10 @@ def test_without_anybody_to_ask_nothing_is_done(
     assert "2 of 3 managers do not answer: b:1, c:1" in done.err
     assert "revision 7" in done.err
     assert "needs your consent" in done.err
-    assert _asked(admin) == ["GET /admin/lost-quorum"]
+    assert _list_requests(admin) == ["GET /admin/lost-quorum"]
 
 
-def test_another_survivor_is_named_before_it_is_given_up(
+def test_recover_quorum_warns_that_another_reachable_manager_is_removed(
     run: Run, admin: Canned, words: tuple[str, ...]
 ) -> None:
     voters = ["a:1", "b:1", "c:1", "d:1"]
@@ -56,11 +56,11 @@ def test_another_survivor_is_named_before_it_is_given_up(
     assert done.code == 1
     assert "2 of 4 managers do not answer: b:1, c:1" in done.err
     assert "d:1 responds, but will be removed too; if its data is newer, run this" in done.err
-    assert "a:1 answers" not in done.err
+    assert "a:1 responds" not in done.err
 
 
 @pytest.mark.parametrize(("typed", "code"), [("yes", 1), ("", 1), ("data may be lost", 0)])
-def test_consent_is_typed_whole(  # fixtures
+def test_recover_quorum_requires_the_exact_confirmation_phrase(
     run: Run,
     admin: Canned,
     words: tuple[str, ...],
@@ -71,10 +71,12 @@ def test_consent_is_typed_whole(  # fixtures
     monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
     done = run(*words, stdin=f"{typed}\n".encode())
     assert done.code == code, done
-    assert ("POST /admin/recover-quorum" in _asked(admin)) == (code == 0)
+    assert ("POST /admin/recover-quorum" in _list_requests(admin)) == (code == 0)
 
 
-def test_a_flag_stands_for_consent(run: Run, admin: Canned, words: tuple[str, ...]) -> None:
+def test_recover_quorum_with_yes_skips_the_prompt(
+    run: Run, admin: Canned, words: tuple[str, ...]
+) -> None:
     done = run(*words, "--yes")
     assert done.code == 0
     assert done.out == "opening the store\nthis manager is now the only one of the cluster\n"
@@ -84,7 +86,7 @@ def test_a_flag_stands_for_consent(run: Run, admin: Canned, words: tuple[str, ..
 
 
 @pytest.mark.parametrize("flags", [(), ("--await-admission",)])
-def test_question_recommends_waiting_but_only_the_flag_requests_it(
+def test_prompt_recommends_await_admission_but_only_the_flag_enables_it(
     run, admin, words, flags, monkeypatch
 ):
     monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
@@ -93,7 +95,7 @@ def test_question_recommends_waiting_but_only_the_flag_requests_it(
     assert json.loads(admin.asked[-1].body).get("await_admission", False) == bool(flags)
 
 
-def test_report_names_those_who_still_wait_from_an_earlier_recovery(run, admin, words):
+def test_recover_quorum_prints_admit_commands_left_from_an_earlier_recovery(run, admin, words):
     right = {"kind": "operator", "description": "ada", "command": ["operator", "admit", "ada"]}
     review = {
         "rights": [right],

@@ -1,4 +1,4 @@
-"""`strongroom ca`: the authorities, and the progress of a replacement."""
+"""`strongroom ca rotate` while a manager is unavailable, or the command is interrupted."""
 
 import pytest
 
@@ -12,8 +12,8 @@ WAITING = [
 ]
 
 
-def authorities(step: int | None, waiting: object = ()) -> Reply:
-    """Return the list while the new authority replaces the old one."""
+def build_authority_list(step: int | None, waiting: object = ()) -> Reply:
+    """Return the response to `GET /v1/authorities` at this step of a CA rotation."""
     new = {
         "id": NEW, "role": "workload", "signs": step != 1, "expires_at": "2036-01-01T00:00:00.000Z",
         "step": step, "steps": 3, "step_ends_at": "2026-01-01T10:00:00.000Z", "waiting": waiting,
@@ -23,8 +23,10 @@ def authorities(step: int | None, waiting: object = ()) -> Reply:
 
 
 @pytest.mark.usefixtures("context")
-def test_list_names_the_nodes_that_a_step_waits_for(run: Run, manager: Canned) -> None:
-    manager.on("GET /v1/authorities", authorities(2, WAITING))
+def test_ca_ls_names_nodes_and_operators_that_a_rotation_waits_for(
+    run: Run, manager: Canned
+) -> None:
+    manager.on("GET /v1/authorities", build_authority_list(2, WAITING))
     lines = run("ca", "ls").out.splitlines()
     assert lines[0].split("  ")[0] == "ROLE"
     assert "2 of 3" in lines[2]
@@ -32,17 +34,20 @@ def test_list_names_the_nodes_that_a_step_waits_for(run: Run, manager: Canned) -
 
 
 @pytest.mark.usefixtures("context")
-def test_rotation_is_followed_to_its_end(run: Run, manager: Canned) -> None:
-    """A manager that cannot answer for a while does not end the wait."""
+def test_ca_rotate_prints_each_step_and_waits_through_an_outage(run: Run, manager: Canned) -> None:
     started = {"id": NEW, "role": "workload", "started": True}
     manager.on("POST /v1/authorities/workload/rotate", (200, started))
     away = 503, {"code": "no_quorum", "message": "no majority", "retryable": True}
     manager.on(
-        "GET /v1/authorities", authorities(1, WAITING), away, authorities(3), authorities(None)
+        "GET /v1/authorities",
+        build_authority_list(1, WAITING),
+        away,
+        build_authority_list(3),
+        build_authority_list(None),
     )
-    said = run("ca", "rotate", "workload")
-    assert said.code == 0
-    first, second, last = said.out.splitlines()
+    done = run("ca", "rotate", "workload")
+    assert done.code == 0
+    first, second, last = done.out.splitlines()
     assert first == "step 1 of 3: services learn to trust the new authority"
     assert second == "step 3 of 3: services stop trusting the old authority"
     assert "the new workload authority alone is trusted" in last
@@ -50,8 +55,8 @@ def test_rotation_is_followed_to_its_end(run: Run, manager: Canned) -> None:
 
 @pytest.mark.usefixtures("context")
 def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
-    answer = {"id": NEW, "role": "workload", "started": False}
-    manager.on("POST /v1/authorities/workload/rotate", (200, answer))
+    response = {"id": NEW, "role": "workload", "started": False}
+    manager.on("POST /v1/authorities/workload/rotate", (200, response))
     assert run("ca", "rotate", "workload", "--detach", "-q").out == f"{NEW}\n"
     assert len(manager.asked) == 1
     assert run("ca", "rotate", "engine").code == 2
@@ -60,7 +65,7 @@ def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
 @pytest.mark.usefixtures("context")
 @pytest.mark.parametrize("role", ["control", "workload"])
 @pytest.mark.parametrize(("flags", "code"), [(("--detach",), 0), ((), 130)])
-def test_an_admin_who_leaves_learns_if_the_rotation_needs_them(
+def test_detach_or_ctrl_c_advises_a_rerun_only_for_the_control_ca(
     run, manager, monkeypatch, role, flags, code
 ):
     def press_ctrl_c(_seconds):
@@ -69,33 +74,35 @@ def test_an_admin_who_leaves_learns_if_the_rotation_needs_them(
     monkeypatch.setattr("time.sleep", press_ctrl_c)
     started = {"id": NEW, "role": role, "started": True}
     manager.on(f"POST /v1/authorities/{role}/rotate", (200, started))
-    manager.on("GET /v1/authorities", authorities(1))
-    said = run("ca", "rotate", role, *flags)
-    assert said.code == code
-    assert ("run this command again" in said.err) == (role == "control")
+    manager.on("GET /v1/authorities", build_authority_list(1))
+    done = run("ca", "rotate", role, *flags)
+    assert done.code == code
+    assert ("run this command again" in done.err) == (role == "control")
 
 
 @pytest.mark.usefixtures("context")
 def test_a_new_root_needs_consent_to_what_stops_working(run: Run, manager: Canned) -> None:
-    manager.on("GET /v1/authorities", authorities(None))
-    said = run("ca", "rotate", "root")
-    assert said.code == 1
+    manager.on("GET /v1/authorities", build_authority_list(None))
+    done = run("ca", "rotate", "root")
+    assert done.code == 1
     for named in ("sign-on contexts", "tokens", "bundles", "outside systems", "theft", "--yes"):
-        assert named in said.err
+        assert named in done.err
     for named in ("--restart-on-change", "audit checkpoints", "trust token"):
-        assert named in said.err
-    assert [asked.method for asked in manager.asked] == ["GET"]
+        assert named in done.err
+    assert [request.method for request in manager.asked] == ["GET"]
 
 
 @pytest.mark.usefixtures("context")
-def test_a_repeated_command_only_follows_the_new_root(run: Run, manager: Canned) -> None:
-    unfinished = authorities(3)
+def test_repeated_ca_rotate_root_waits_without_starting_another_rotation(
+    run: Run, manager: Canned
+) -> None:
+    unfinished = build_authority_list(3)
     unfinished[1]["authorities"][0]["waits_for_intermediates"] = True
-    manager.on("GET /v1/authorities", *[unfinished] * 4, authorities(None))
-    said = run("ca", "rotate", "root")
-    assert said.code == 0
-    assert "step 3 of 3" in said.out
-    assert {asked.method for asked in manager.asked} == {"GET"}
+    manager.on("GET /v1/authorities", *[unfinished] * 4, build_authority_list(None))
+    done = run("ca", "rotate", "root")
+    assert done.code == 0
+    assert "step 3 of 3" in done.out
+    assert {request.method for request in manager.asked} == {"GET"}
 
 
 @pytest.mark.usefixtures("context")
@@ -106,8 +113,8 @@ def test_a_new_lifetime_is_announced_with_its_costs(run: Run, manager: Canned) -
         "longer_certificates_end_at": "2026-01-01T10:00:00.000Z",
     }
     manager.on("PATCH /v1/authorities/workload", (200, updated))
-    said = run("ca", "update", "--service-ttl", "5m")
+    done = run("ca", "update", "--service-ttl", "5m")
     assert manager.asked[0].json == {"service_ttl_s": 300}
-    assert "last 5m (before: 1h)" in said.out
+    assert "last 5m (before: 1h)" in done.out
     for named in ("removed service's certificates stay valid for up to 5m", "2026-01-01", "outage"):
-        assert named in said.err
+        assert named in done.err

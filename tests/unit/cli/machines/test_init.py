@@ -1,4 +1,4 @@
-"""init, join, unlock and status over the admin socket; enrolment over the join listener."""
+"""Commands that use the admin socket or the join listener: requests, key files and failures."""
 
 import contextlib
 import json
@@ -27,36 +27,48 @@ KEY = "SRUNLK-1-canary"
 
 
 @pytest.fixture
-def founding(admin: Canned, authority: ClusterAuthority) -> Canned:
-    """An admin socket that founds clusters."""
+def empty_manager(admin: Canned, authority: ClusterAuthority) -> Canned:
+    """The admin socket of a canned manager that has no cluster yet and accepts `init`."""
 
-    def found(asked: Asked) -> tuple[int, Any]:
-        reply = reply_to(authority, asked.json["csr"], "127.0.0.1:1", asked.json["operator"])
+    def create_cluster(request: Asked) -> tuple[int, Any]:
+        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", request.json["operator"])
         return 200, {**reply, "cluster_id": "c1", "manager_id": "m1"}
 
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "empty"}))
     admin.on("POST /admin/unlock-key", (200, {"unlock_key": KEY}))
-    admin.on("POST /admin/init", found)
+    admin.on("POST /admin/init", create_cluster)
     return admin
 
 
-def lines(*steps: dict[str, Any]) -> bytes:
+def encode_lines(*steps: dict[str, Any]) -> bytes:
     return b"".join(json.dumps(step).encode() + b"\n" for step in steps)
 
 
-def test_init_saves_the_unlock_key_before_anything_is_founded(
-    run: Run, founding: Canned, files: ContextFiles, authority: ClusterAuthority, tmp_path: Path
+def test_init_saves_unlock_key_before_it_creates_the_cluster(
+    run: Run,
+    empty_manager: Canned,
+    files: ContextFiles,
+    authority: ClusterAuthority,
+    tmp_path: Path,
 ) -> None:
     path = tmp_path / "unlock-key"
     seen: list[str] = []
 
-    def found(asked: Asked) -> tuple[int, Any]:
+    def create_cluster(request: Asked) -> tuple[int, Any]:
         seen.append(path.read_text())
-        reply = reply_to(authority, asked.json["csr"], "127.0.0.1:1", "root")
+        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", "root")
         return 200, {**reply, "cluster_id": "c1"}
 
-    founding.on("POST /admin/init", found)
-    words = ("init", "--engine", "etcd", "--admin-socket", founding.endpoint, "--operator", "root")
+    empty_manager.on("POST /admin/init", create_cluster)
+    words = (
+        "init",
+        "--engine",
+        "etcd",
+        "--admin-socket",
+        empty_manager.endpoint,
+        "--operator",
+        "root",
+    )
     done = run(*words, "--unlock-key-file", str(path))
     assert done.code == 0
     assert done.err == ""
@@ -64,8 +76,8 @@ def test_init_saves_the_unlock_key_before_anything_is_founded(
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert KEY not in done.out
     assert done.out.splitlines()[0] == "cluster c1 (lab.test) is up on etcd"
-    asked = founding.asked[-1].json
-    assert {**asked, "csr": ""} == {
+    request = empty_manager.asked[-1].json
+    assert {**request, "csr": ""} == {
         "unlock_key": KEY,
         "engine": "etcd",
         "trust_domain": "strongroom.internal",
@@ -79,52 +91,56 @@ def test_init_saves_the_unlock_key_before_anything_is_founded(
     assert context.endpoints == ("127.0.0.1:1",)
 
 
-def test_init_without_a_terminal_or_a_file_asks_for_nothing(run: Run, founding: Canned) -> None:
-    done = run("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+def test_init_without_terminal_or_key_file_sends_no_request(
+    run: Run, empty_manager: Canned
+) -> None:
+    done = run("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert done.code == 1
-    assert founding.asked == []
+    assert empty_manager.asked == []
     assert "--unlock-key-file" in done.err
 
 
 def test_init_prints_the_key_where_a_dash_asks_for_it(
-    run: Run, founding: Canned, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    run: Run, empty_manager: Canned, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", "-")
     assert done.code == 0
     assert done.out.splitlines()[0] == KEY
     assert not (tmp_path / "-").exists()
 
 
-def test_init_never_writes_over_a_key(run: Run, founding: Canned, tmp_path: Path) -> None:
+def test_init_does_not_overwrite_an_existing_key_file(
+    run: Run, empty_manager: Canned, tmp_path: Path
+) -> None:
     path = tmp_path / "key"
     path.write_text("another key")
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert run(*words, "--unlock-key-file", str(path)).code == 1
     assert path.read_text() == "another key"
-    assert [one.method for one in founding.asked] == ["GET"]
+    assert [request.method for request in empty_manager.asked] == ["GET"]
 
 
 @pytest.mark.parametrize("state", ["locked", "serving", "starting"])
-def test_init_of_a_manager_that_has_a_cluster_makes_no_key(
-    run: Run, founding: Canned, tmp_path: Path, state: str
+def test_init_creates_no_key_if_manager_already_has_a_cluster(
+    run: Run, empty_manager: Canned, tmp_path: Path, state: str
 ) -> None:
-    founding.on("GET /admin/status", (200, {"name": "m1", "state": state}))
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    empty_manager.on("GET /admin/status", (200, {"name": "m1", "state": state}))
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
     assert done.code == 1
-    assert len(founding.asked) == 1
+    assert len(empty_manager.asked) == 1
     assert not (tmp_path / "key").exists()
 
 
-@pytest.mark.parametrize("answer", [(400, {"message": "no"}), (0, None), (200, b"{")])
-def test_init_that_fails_keeps_the_key(
-    run: Run, founding: Canned, tmp_path: Path, answer: tuple[int, Any]
+@pytest.mark.parametrize("response", [(400, {"message": "no"}), (0, None), (200, b"{")])
+def test_failed_init_keeps_the_unlock_key_file(
+    run: Run, empty_manager: Canned, tmp_path: Path, response: tuple[int, Any]
 ) -> None:
-    """A cluster may have been founded on it: only its owner can tell that it is of no use."""
-    founding.on("POST /admin/init", answer)
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    """The cluster may have been created with this key, so only the operator may delete it."""
+    empty_manager.on("POST /admin/init", response)
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
     assert done.code in {1, 5}
     assert (tmp_path / "key").read_text() == f"{KEY}\n"
@@ -132,35 +148,35 @@ def test_init_that_fails_keeps_the_key(
     assert KEY not in done.err
 
 
-def test_init_on_a_terminal_shows_the_key(
-    run: Run, founding: Canned, monkeypatch: pytest.MonkeyPatch
+def test_init_on_a_terminal_shows_the_unlock_key(
+    run: Run, empty_manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True, raising=False)
-    done = run("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    done = run("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert done.code == 0
     assert done.out.splitlines()[1] == KEY
 
 
-def test_init_keeps_a_context_that_is_there(
+def test_init_refuses_to_overwrite_an_existing_context(
     run: Run,
-    founding: Canned,
+    empty_manager: Canned,
     files: ContextFiles,
     authority: ClusterAuthority,
     tmp_path: Path,
 ) -> None:
     files.save(context_for(authority, ("127.0.0.1:1",), name="default"))
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
     assert done.code == 1
-    assert [one.method for one in founding.asked] == ["GET"]
+    assert [request.method for request in empty_manager.asked] == ["GET"]
     assert "--context" in done.err
     unreachable = run(*words[:-1], str(tmp_path / "none.sock"), "--unlock-key-file", "-")
     assert unreachable.code == 1
     assert unreachable.err == done.err
 
 
-def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
-    steps = lines({"step": "waiting for quorum", "detail": "1 of 2"}, {"done": True})
+def test_unlock_sends_trimmed_key_and_prints_progress(run: Run, admin: Canned) -> None:
+    steps = encode_lines({"step": "waiting for quorum", "detail": "1 of 2"}, {"done": True})
     admin.on("POST /admin/unlock", (200, steps))
     words = ("unlock", "--admin-socket", admin.endpoint)
     done = run(*words, stdin=f" {KEY}\n".encode())
@@ -175,16 +191,18 @@ def test_unlock_prints_its_steps(run: Run, admin: Canned) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "code"),
+    ("response", "code"),
     [
-        ((200, lines({"error": {"code": "permission_denied", "message": "wrong key"}})), 3),
+        ((200, encode_lines({"error": {"code": "permission_denied", "message": "wrong key"}})), 3),
         ((400, {"code": "invalid_request", "message": "wrong key"}), 1),
-        ((200, lines({"step": "one"})), 5),
+        ((200, encode_lines({"step": "one"})), 5),
         ((200, b"canary\n"), 1),
     ],
 )
-def test_unlock_that_fails(run: Run, admin: Canned, answer: tuple[int, Any], code: int) -> None:
-    admin.on("POST /admin/unlock", answer)
+def test_failed_unlock_prints_one_error_line_and_sets_the_exit_code(
+    run: Run, admin: Canned, response: tuple[int, Any], code: int
+) -> None:
+    admin.on("POST /admin/unlock", response)
     done = run("unlock", "--admin-socket", admin.endpoint, stdin=KEY.encode())
     assert done.code == code
     assert done.err.count("\n") == 1
@@ -200,8 +218,7 @@ raise SystemExit(main(sys.argv[1:]))
 
 
 def test_unlock_prompts_without_echo_on_a_terminal(admin: Canned) -> None:
-    """A real terminal: what is typed does not come back from it."""
-    admin.on("POST /admin/unlock", (200, lines({"done": True})))
+    admin.on("POST /admin/unlock", (200, encode_lines({"done": True})))
     terminal, inside = pty.openpty()
     command = [sys.executable, "-c", ON_TERMINAL, "unlock", "--admin-socket", admin.endpoint]
     with subprocess.Popen(
@@ -233,7 +250,7 @@ def test_no_manager_on_the_socket_says_what_to_do(run: Run, tmp_path: Path) -> N
 def test_join_sends_token_and_key_and_prints_progress(
     run: Run, admin: Canned, tmp_path: Path
 ) -> None:
-    steps = lines({"step": "becoming a learner"}, {"step": "catching up"}, {"done": True})
+    steps = encode_lines({"step": "becoming a learner"}, {"step": "catching up"}, {"done": True})
     admin.on("POST /admin/join", (200, steps))
     (tmp_path / "key").write_text(f"{KEY}\n")
     words = ("join", "--admin-socket", admin.endpoint, "--manager", "a:7444", "--manager", "b:7444")
@@ -249,7 +266,7 @@ def test_join_sends_token_and_key_and_prints_progress(
     assert len(admin.asked) == 1
 
 
-def test_status_of_a_locked_manager(run: Run, admin: Canned) -> None:
+def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, admin: Canned) -> None:
     locked: dict[str, Any] = {
         "name": "m1", "state": "locked", "step": "", "reason": "the manager is locked",
     }  # fmt: skip
@@ -275,7 +292,9 @@ def test_status_of_a_locked_manager(run: Run, admin: Canned) -> None:
 
 
 @pytest.mark.parametrize("disk", ["sealed", "open"])
-def test_status_says_what_sealed_assumes(run: Run, admin: Canned, disk: str) -> None:
+def test_status_prints_a_caveat_only_if_it_reports_the_disk_as_sealed(
+    run: Run, admin: Canned, disk: str
+) -> None:
     how = {"by": "tpm", "stolen_disk": disk, "stolen_machine": "open", "root": "open"}
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "locked", "unlocking": how}))
     done = run("status", "--admin-socket", admin.endpoint)
@@ -283,20 +302,22 @@ def test_status_says_what_sealed_assumes(run: Run, admin: Canned, disk: str) -> 
     assert done.out.splitlines()[-1].split() == ["m1", *how.values()]
 
 
-def test_status_names_both_lives_of_a_restored_cluster(run: Run, admin: Canned) -> None:
+def test_status_of_restored_cluster_shows_current_and_previous_incarnation(
+    run: Run, admin: Canned
+) -> None:
     cluster = {"incarnation": "2.b", "previous_incarnation": "1.a", "managers": [], "findings": []}
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "serving", "cluster": cluster}))
     shown = run("status", "--admin-socket", admin.endpoint).out.splitlines()
     assert {"incarnation  2.b", "before it    1.a"} <= set(shown)
 
 
-def test_renew_as_root_writes_a_context(
+def test_operator_renew_on_admin_socket_updates_the_expired_context(
     run: Run, admin: Canned, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
-    def renewed(asked: Asked) -> tuple[int, Any]:
-        return 200, reply_to(authority, asked.json["csr"], "127.0.0.1:1")
+    def renew(request: Asked) -> tuple[int, Any]:
+        return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1")
 
-    admin.on("POST /admin/operator-renew", renewed)
+    admin.on("POST /admin/operator-renew", renew)
     files.save(context_for(authority, ("127.0.0.1:1",), name="prod", ends_in_s=-1))
     (files.directory / "damaged.json").write_bytes(b"{")
     done = run("operator", "renew", "alice", "--admin-socket", admin.endpoint)
@@ -310,15 +331,15 @@ def test_renew_as_root_writes_a_context(
 
 @pytest.fixture
 def join_listener(authority: ClusterAuthority) -> Iterator[Canned]:
-    """A manager's listener for those who have no certificate."""
+    """A canned join listener, which needs no client certificate and enrols the operator bob."""
     served = authority.issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
 
-        def enrolled(asked: Asked) -> tuple[int, Any]:
-            return 200, reply_to(authority, asked.json["csr"], "127.0.0.1:1", "bob")
+        def enrol_bob(request: Asked) -> tuple[int, Any]:
+            return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1", "bob")
 
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
-        canned.on("POST /v1/enrol", enrolled)
+        canned.on("POST /v1/enrol", enrol_bob)
         yield canned
 
 
@@ -339,10 +360,10 @@ def test_enrol_writes_a_context(
     assert files.load(files.current()).operator == "bob"
 
 
-def test_the_name_of_a_new_context_may_come_before_the_command(
-    run: Run, files: ContextFiles, founding: Canned, join_listener: Canned, token: str
+def test_context_flag_may_precede_init_and_enrol(
+    run: Run, files: ContextFiles, empty_manager: Canned, join_listener: Canned, token: str
 ) -> None:
-    init = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    init = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert run("--context", "prod", *init, "--unlock-key-file", "-").code == 0
     enrol = ("operator", "enrol", "--manager", join_listener.endpoint)
     assert run("--context", "bob", *enrol, stdin=token.encode()).code == 0
@@ -352,12 +373,12 @@ def test_the_name_of_a_new_context_may_come_before_the_command(
 def test_a_further_context_does_not_take_the_place_of_the_one_in_use(
     run: Run,
     files: ContextFiles,
-    founding: Canned,
+    empty_manager: Canned,
     join_listener: Canned,
     token: str,
     tmp_path: Path,
 ) -> None:
-    words = ("init", "--engine", "sqlite", "--admin-socket", founding.endpoint)
+    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     run(*words, "--unlock-key-file", str(tmp_path / "key"))
     enrol = ("operator", "enrol", "--manager", join_listener.endpoint, "--context", "bob")
     assert run(*enrol, stdin=token.encode()).code == 0
@@ -366,23 +387,22 @@ def test_a_further_context_does_not_take_the_place_of_the_one_in_use(
 
 
 @pytest.mark.threat("T-11")
-def test_a_bundle_on_another_root_is_not_kept(
+def test_enrol_refuses_trust_bundle_whose_root_the_token_does_not_pin(
     run: Run, files: ContextFiles, join_listener: Canned, authority: ClusterAuthority, token: str
 ) -> None:
-    """What is believed from now on must stand on the root the token pins."""
     other = ClusterAuthority(authority.trust_domain)
 
-    def enrolled(asked: Asked) -> tuple[int, Any]:
-        return 200, reply_to(other, asked.json["csr"], "127.0.0.1:1", "bob")
+    def enrol_bob(request: Asked) -> tuple[int, Any]:
+        return 200, reply_to(other, request.json["csr"], "127.0.0.1:1", "bob")
 
-    join_listener.on("POST /v1/enrol", enrolled)
+    join_listener.on("POST /v1/enrol", enrol_bob)
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     assert run(*words, stdin=token.encode()).code == 3
     assert files.names() == []
 
 
 @pytest.mark.threat("T-11")
-def test_a_cluster_that_is_not_the_tokens_never_sees_it(
+def test_enrol_does_not_send_the_token_to_another_cluster(
     run: Run, files: ContextFiles, join_listener: Canned, authority: ClusterAuthority
 ) -> None:
     other = ClusterAuthority(authority.trust_domain)
@@ -390,28 +410,30 @@ def test_a_cluster_that_is_not_the_tokens_never_sees_it(
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     done = run(*words, stdin=token.encode())
     assert done.code == 3
-    assert [asked.path for asked in join_listener.asked] == ["/v1/ca"]
+    assert [request.path for request in join_listener.asked] == ["/v1/ca"]
     assert files.names() == []
 
 
 @pytest.mark.threat("T-11")
-def test_a_stolen_bundle_is_not_enough(run: Run, token: str, authority: ClusterAuthority) -> None:
-    """An impostor can show the real bundle, but has no certificate under it."""
+def test_enrol_sends_no_token_to_impostor_with_a_copied_trust_bundle(
+    run: Run, token: str, authority: ClusterAuthority
+) -> None:
+    """An impostor can serve the real trust bundle, but has no certificate from its CA."""
     impostor = ClusterAuthority().issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(impostor.chain_pem, impostor.key_pem, None)) as canned:
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         done = run("operator", "enrol", "--manager", canned.endpoint, stdin=token.encode())
     assert done.code == 5
-    assert [asked.path for asked in canned.asked] == ["/v1/ca"]
+    assert [request.path for request in canned.asked] == ["/v1/ca"]
 
 
-def test_an_enrolment_whose_answer_was_lost_is_repeated_with_the_same_key(
+def test_enrol_reuses_its_private_key_after_a_lost_response(
     run: Run, files: ContextFiles, join_listener: Canned, authority: ClusterAuthority, token: str
 ) -> None:
-    def enrolled(asked: Asked) -> tuple[int, Any]:
-        return 200, reply_to(authority, asked.json["csr"], "127.0.0.1:1", "bob")
+    def enrol_bob(request: Asked) -> tuple[int, Any]:
+        return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1", "bob")
 
-    join_listener.on("POST /v1/enrol", (0, None), enrolled)
+    join_listener.on("POST /v1/enrol", (0, None), enrol_bob)
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     assert run(*words, stdin=token.encode()).code == 5
     assert files.names() == []
@@ -420,7 +442,7 @@ def test_an_enrolment_whose_answer_was_lost_is_repeated_with_the_same_key(
     assert files.load("default").key_pem == pending
 
 
-def test_a_token_on_the_command_line_is_not_repeated(run: Run, home: Path, token: str) -> None:
+def test_enrol_errors_do_not_echo_the_token(run: Run, home: Path, token: str) -> None:
     done = run("operator", "enrol", "--manager", "127.0.0.1:1", "--token-file", token)
     assert done.code == 1
     assert token not in done.err
@@ -443,13 +465,13 @@ def test_restore_prints_commands_that_reach_the_restored_cluster(
     for name in others:
         files.save(context_for(authority, ("127.0.0.1:1",))._replace(name=name))
 
-    def restored(asked: Asked) -> tuple[int, bytes]:
-        reply = reply_to(authority, asked.json["csr"], "127.0.0.1:1", "admin")
+    def restore(request: Asked) -> tuple[int, bytes]:
+        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", "admin")
         result = {"reply": reply, "nodes": [{"name": "n1"}], "operators": []}
-        return 200, lines(result, {"done": True})
+        return 200, encode_lines(result, {"done": True})
 
     admin.on("POST /admin/backup", (200, {"size": 0}))
-    admin.on("POST /admin/restore", restored)
+    admin.on("POST /admin/restore", restore)
     backup = Path(__file__).parents[3] / "vectors" / "backup_v1.bin"
     done = run(
         "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", admin.endpoint,

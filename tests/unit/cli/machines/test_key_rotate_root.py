@@ -1,4 +1,4 @@
-"""`strongroom key rotate --root` shows the steps and whom they wait for, and may be repeated."""
+"""`strongroom key rotate --root` follows a rotation that has already started."""
 
 import pytest
 
@@ -13,12 +13,14 @@ COMMAND = ("key", "rotate", "--root")
 
 
 @pytest.fixture(autouse=True)
-def enrolled(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
+def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
     files.save(context_for(authority, (manager.endpoint,)))
     files.use("lab")
 
 
-def test_steps_and_missing_managers_are_named(run: Run, manager: Canned) -> None:
+def test_root_key_rotation_prints_its_steps_and_the_managers_it_waits_for(
+    run: Run, manager: Canned
+) -> None:
     manager.on("POST /v1/keys/root/rotate", (200, {**DONE, "started": False, "step": 1}))
     manager.on(
         "GET /v1/keys/root",

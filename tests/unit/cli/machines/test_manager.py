@@ -1,4 +1,4 @@
-"""`strongroom manager rm` waits until the manager is out; roles are not exchanged."""
+"""`strongroom manager rm` while the storage engine is slow to remove the member."""
 
 import pytest
 
@@ -11,7 +11,7 @@ DISK = "the disk of m3 still has the store"
 STAYS = {"id": "m1-id", "name": "m1", "api_address": "127.0.0.1:1"}
 
 
-def test_removal_returns_once_the_manager_is_out(
+def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     run: Run, manager: Canned, context: Context
 ) -> None:
     manager.on("DELETE /v1/managers/m3", (200, REMOVING))
@@ -19,13 +19,13 @@ def test_removal_returns_once_the_manager_is_out(
         {"managers": [STAYS, {**STAYS, "id": "m3-id", "state": "removing"}]},
         {"managers": [STAYS]},
     ]
-    manager.on("GET /v1/managers", *((200, one) for one in lists))
+    manager.on("GET /v1/managers", *((200, listing) for listing in lists))
     done = run("manager", "rm", "m3")
     assert done.code == 0
     assert done.out == "manager m3 removed\n"
     (warning,) = done.err.splitlines()
     assert DISK in warning
-    assert [asked.path for asked in manager.asked].count("/v1/managers") == 2
+    assert [request.path for request in manager.asked].count("/v1/managers") == 2
 
 
 def test_few_that_are_left_are_a_warning(run: Run, manager: Canned, context: Context) -> None:
@@ -36,7 +36,9 @@ def test_few_that_are_left_are_a_warning(run: Run, manager: Canned, context: Con
     assert "tolerate no failure" in done.err
 
 
-def test_removal_that_waits_goes_on(run: Run, manager: Canned, context: Context) -> None:
+def test_manager_rm_says_that_removal_continues_after_timeout_or_detach(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("DELETE /v1/managers/m3", (200, REMOVING))
     still = {"managers": [{**STAYS, "id": "m3-id", "state": "removing"}]}
     manager.on("GET /v1/managers", (200, still))

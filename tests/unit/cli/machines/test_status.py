@@ -1,4 +1,4 @@
-"""`strongroom status` at a terminal, with what a real manager reports."""
+"""The layout of `strongroom status` on a terminal, for the report of a real manager."""
 
 import re
 import sys
@@ -27,8 +27,10 @@ NEW_FIELDS = {"code", "problem", "step", "see"}
 
 
 @pytest.fixture
-async def ailing(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    """An evicted node had 40 secrets, a node and all managers are down, and a service fails."""
+async def unhealthy_cluster(
+    tmp_path: Path, clock: ManualClock, seed: int
+) -> AsyncIterator[Founded]:
+    """A cluster with 40 exposed secrets, a failing service, and its node and managers down."""
     async with founded_cluster(tmp_path, clock, seed) as founded:
         for stored in (secret(name, 1) for name in NAMES):
             stolen = msgspec.structs.replace(stored.versions[0], exposed_at=1.0, exposed_by="n1")
@@ -40,15 +42,15 @@ async def ailing(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator
         yield founded
 
 
-async def read(founded: Founded, principal: Principal = cluster.ADMIN) -> Any:
+async def read_status(founded: Founded, principal: Principal = cluster.ADMIN) -> Any:
     return await cluster.status_of(founded, Path("/run/key")).read(principal)
 
 
 @pytest.fixture
-def look(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
+def show_status(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
     """Run `status` on a terminal without colours."""
 
-    def look(status: Any, *words: str, width: int = 80) -> str:
+    def show_status(status: Any, *words: str, width: int = 80) -> str:
         manager.on("GET /v1/status", (200, status))
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
         monkeypatch.setenv("COLUMNS", str(width))
@@ -58,12 +60,14 @@ def look(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
         assert done.err == ""
         return done.out
 
-    return look
+    return show_status
 
 
 @pytest.mark.parametrize("width", [80, 120])
-async def test_it_fits_and_names_every_exposed_secret(ailing: Founded, look, width: int) -> None:
-    shown = look(await read(ailing), width=width)
+async def test_status_fits_the_terminal_and_names_every_exposed_secret(
+    unhealthy_cluster: Founded, show_status, width: int
+) -> None:
+    shown = show_status(await read_status(unhealthy_cluster), width=width)
     lines = shown.splitlines()
     assert lines[0] == "6 problems, 2 weak points. 0 of 2 managers and 0 of 1 node are ready."
     assert max(map(len, lines)) <= width
@@ -75,100 +79,120 @@ async def test_it_fits_and_names_every_exposed_secret(ailing: Founded, look, wid
     assert "\x1b" not in shown
 
 
-async def test_a_narrow_screen_breaks_no_command(ailing: Founded, look) -> None:
-    status = await read(ailing)
-    shown = look(status, width=30)
-    for finding in (one for one in status["findings"] if one["code"] != "secret_exposed"):
+async def test_narrow_terminal_does_not_wrap_suggested_commands(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    status = await read_status(unhealthy_cluster)
+    shown = show_status(status, width=30)
+    for finding in (
+        finding for finding in status["findings"] if finding["code"] != "secret_exposed"
+    ):
         fixes = [fix["command"] for fix in finding.get("fixes", [])]
         for command in (*re.findall("`(.*?)`", finding["why"]), *fixes):
             assert command in shown
 
 
-async def test_commands_name_the_context_that_was_given(ailing: Founded, look) -> None:
-    shown = look(await read(ailing), "--context", "lab")
+async def test_suggested_commands_repeat_the_context_flag(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    shown = show_status(await read_status(unhealthy_cluster), "--context", "lab")
     plain = set(re.findall(r"strongroom (?!--context lab )([\w-]+(?: --admin-socket)?)", shown))
     assert plain == {"setup", "unlock", "status --admin-socket"}
 
 
-async def test_secrets_that_are_not_named_are_counted(
-    ailing: Founded, look, monkeypatch: pytest.MonkeyPatch
+async def test_status_counts_the_exposed_secrets_that_it_does_not_list(
+    unhealthy_cluster: Founded, show_status, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    of_another_team = look(await read(ailing, cluster.RED))
+    of_another_team = show_status(await read_status(unhealthy_cluster, cluster.RED))
     assert "was evicted: 40." in of_another_team
     assert NAMES[0] not in of_another_team
     monkeypatch.setattr(object_findings, "MAX_EXPOSED", 25)
-    assert "More exposed secrets: 15." in look(await read(ailing))
+    assert "More exposed secrets: 15." in show_status(await read_status(unhealthy_cluster))
 
 
-async def test_findings_without_a_code_are_shown_whole(ailing: Founded, look) -> None:
-    """As managers up to 0.4.0 send them."""
-    status = await read(ailing)
+async def test_findings_without_a_code_are_shown_in_full(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    """Managers up to 0.4.0 send findings without a code."""
+    status = await read_status(unhealthy_cluster)
     del status["exposed"]
     status["findings"] = [
         {key: value for key, value in finding.items() if key not in NEW_FIELDS}
         for finding in status["findings"]
     ]
-    shown = " ".join(look(status).split())
+    shown = " ".join(show_status(status).split())
     for finding in status["findings"]:
         assert finding["why"].partition("\x1b")[0] in shown
 
 
-async def test_pipes_and_a_chosen_format_get_the_released_lines(
-    ailing: Founded, look, run: Run, manager: Canned
+async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
+    unhealthy_cluster: Founded, show_status, run: Run, manager: Canned
 ) -> None:
-    status = await read(ailing)
+    status = await read_status(unhealthy_cluster)
     manager.on("GET /v1/status", (200, status))
     piped = run("status").out
     assert piped.startswith("cluster      ")
     assert "\nunhealthy: manager m2 is down or locked; start it, then run `strongroom" in piped
-    assert look(status, "-q") == "unlocked\n"
-    assert run("status", "--format", "table").out == piped  # still on the terminal of `look`
+    assert show_status(status, "-q") == "unlocked\n"
+    assert run("status", "--format", "table").out == piped  # still on the terminal
 
 
-async def test_sealed_comes_with_its_assumption(ailing: Founded, look) -> None:
-    assert '"sealed" assumes that no unlock key was ever written' in look(await read(ailing))
+async def test_status_explains_the_assumption_behind_the_word_sealed(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    assert '"sealed" assumes that no unlock key was ever written' in show_status(
+        await read_status(unhealthy_cluster)
+    )
 
 
-async def test_a_manager_without_a_majority_calls_no_node_ready(ailing: Founded, look) -> None:
-    status = await read(ailing)
+async def test_status_summary_omits_ready_nodes_if_manager_has_no_majority(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    status = await read_status(unhealthy_cluster)
     status["findings"][0]["code"] = "no_majority"
-    assert look(status).splitlines()[0].endswith(". 0 of 2 managers are ready.")
+    assert show_status(status).splitlines()[0].endswith(". 0 of 2 managers are ready.")
 
 
-async def test_the_verdict_agrees_with_the_count_of_nodes(ailing: Founded, look) -> None:
-    status = {**await read(ailing), "findings": []}
+async def test_status_summary_says_waiting_while_node_states_are_unknown(
+    unhealthy_cluster: Founded, show_status
+) -> None:
+    status = {**await read_status(unhealthy_cluster), "findings": []}
     del status["exposed"]
     status["managers"] = [{**status["managers"][0], "state": "ready"}]
-    starting = look({**status, "nodes": {"unknown": 3}})
+    starting = show_status({**status, "nodes": {"unknown": 3}})
     assert starting.startswith("Waiting for 3 nodes. 1 of 1 manager and 0 of 3 nodes are ready.")
-    assert look({**status, "nodes": {"ready": 3}}).startswith("No problem. ")
+    assert show_status({**status, "nodes": {"ready": 3}}).startswith("No problem. ")
 
 
-async def test_only_the_cluster_of_dev_gets_no_advice_for_production(
-    ailing: Founded, look, context: Context, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_status_hides_production_advice_only_for_the_dev_cluster(
+    unhealthy_cluster: Founded,
+    show_status,
+    context: Context,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    status = await read(ailing)
+    status = await read_status(unhealthy_cluster)
     of_dev = {**status, "managers": [{**status["managers"][0], "name": "dev-manager"}]}
     advice = "tolerate no failure"
-    assert advice in look(of_dev)
+    assert advice in show_status(of_dev)
     enter_dev(context, tmp_path / "dev", monkeypatch)
-    assert advice in look(status)
-    assert advice in look(of_dev, "--format", "table")
-    shown = look(of_dev)
+    assert advice in show_status(status)
+    assert advice in show_status(of_dev, "--format", "table")
+    shown = show_status(of_dev)
     assert advice not in shown
     assert "web fails" in shown
     assert shown.endswith("`strongroom status --format table`.\n")
 
 
-def test_a_locked_manager_gives_the_command_for_its_socket(
-    look, admin: Canned, tmp_path: Path
+def test_status_of_locked_manager_suggests_unlock_with_the_same_socket(
+    show_status, admin: Canned, tmp_path: Path
 ) -> None:
     admin.on(
         "GET /admin/status",
         (200, {"name": "m1", "state": "locked", "reason": "the manager is locked"}),
     )
     socket = str(tmp_path / "admin.sock")
-    assert look({}, "--admin-socket", socket).splitlines() == [
+    assert show_status({}, "--admin-socket", socket).splitlines() == [
         "Manager m1 is locked.",
         "  Unlock it:",
         f"    strongroom unlock --admin-socket {socket}",

@@ -1,4 +1,4 @@
-"""Tokens are shown once: alone on standard output, or in a new file for their owner alone."""
+"""`token create`, `operator add` and `node`: token files, requests and lost responses."""
 
 import json
 import stat
@@ -37,7 +37,7 @@ def test_the_token_stands_alone_on_standard_output(
     assert json.loads(run(*words, "--format", "json").out)["token"] == TOKEN
 
 
-def test_the_token_goes_into_a_file_for_its_owner(
+def test_output_flag_writes_token_only_to_a_file_with_mode_0600(
     run: Run, context: Context, words: tuple[str, ...], tmp_path: Path
 ) -> None:
     path = tmp_path / "token"
@@ -49,7 +49,7 @@ def test_the_token_goes_into_a_file_for_its_owner(
 
 
 @pytest.mark.parametrize("place", ["file", "link", "nowhere"])
-def test_a_place_that_cannot_be_written_shows_before_a_token_is_made(
+def test_unusable_output_path_is_refused_before_a_token_is_created(
     run: Run,
     manager: Canned,
     context: Context,
@@ -67,7 +67,7 @@ def test_a_place_that_cannot_be_written_shows_before_a_token_is_made(
     assert not (tmp_path / "target").exists()
 
 
-def test_no_empty_file_stays_after_a_refusal(
+def test_refused_request_leaves_no_empty_token_file(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...], tmp_path: Path
 ) -> None:
     refused = (403, {"code": "permission_denied", "message": "not permitted"})
@@ -77,7 +77,7 @@ def test_no_empty_file_stays_after_a_refusal(
     assert not (tmp_path / "token").exists()
 
 
-def test_a_lost_token_says_how_to_take_it_back(
+def test_token_lost_with_its_response_prints_the_command_to_remove_it(
     run: Run, manager: Canned, context: Context, words: tuple[str, ...]
 ) -> None:
     manager.on("POST /v1/tokens", (0, None), (201, {**MADE, "token": None}))
@@ -88,7 +88,9 @@ def test_a_lost_token_says_how_to_take_it_back(
     assert f"run `strongroom {words[0]} rm " in done.err
 
 
-def test_what_is_asked_for(run: Run, manager: Canned, context: Context) -> None:
+def test_token_create_and_operator_add_send_their_flags(
+    run: Run, manager: Canned, context: Context
+) -> None:
     manager.on("POST /v1/tokens", (201, MADE))
     manager.on("POST /v1/operators", (201, {"name": "bob", "token": TOKEN}))
     run(
@@ -142,17 +144,17 @@ NODE = {"name": "n1", "labels": {}, "availability": "active"}
         ),
     ],
 )
-def test_nodes_are_changed(
+def test_node_commands_send_only_the_requested_changes(
     run: Run, manager: Canned, context: Context, words: list[str], sent: object
 ) -> None:
     manager.on("PATCH /v1/nodes/n1", (200, NODE))
     assert run("node", *words).code == 0
-    changes = [asked for asked in manager.asked if not asked.path.endswith("/preview")]
+    changes = [request for request in manager.asked if not request.path.endswith("/preview")]
     assert [change.json for change in changes] == [sent]
 
 
 @pytest.mark.parametrize(
-    ("words", "request_line", "answer", "expected"),
+    ("words", "request_line", "response", "expected"),
     [
         (["node", "ls", "-q"], "GET /v1/nodes", {"nodes": [NODE]}, "n1\n"),
         (["manager", "ls", "-q"], "GET /v1/managers", {"managers": [{"name": "m1"}]}, "m1\n"),
@@ -172,14 +174,16 @@ def test_the_rest_of_the_cluster(
     context: Context,
     words: list[str],
     request_line: str,
-    answer: object,
+    response: object,
     expected: str,
 ) -> None:
-    manager.on(request_line, (200, answer))
+    manager.on(request_line, (200, response))
     assert run(*words).out == expected
 
 
-def test_node_with_two_agents_is_reported(run: Run, manager: Canned, context: Context) -> None:
+def test_node_ls_warns_if_two_agents_run_as_the_same_node(
+    run: Run, manager: Canned, context: Context
+) -> None:
     twice = {**NODE, "address": "10.0.0.3", "rival_address": "10.0.0.9"}
     manager.on("GET /v1/nodes", (200, {"nodes": [twice]}))
     done = run("node", "ls")

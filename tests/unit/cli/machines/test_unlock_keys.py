@@ -1,4 +1,4 @@
-"""`strongroom key unlock`: the key stays here, and is safe before the cluster knows of it."""
+"""`strongroom key unlock` saves a new key locally, and never sends a key to the cluster."""
 
 from pathlib import Path
 
@@ -15,12 +15,14 @@ EVERYWHERE = (200, {"unlock_keys": [], "waiting": []})
 
 
 @pytest.fixture(autouse=True)
-def enrolled(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
+def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
     files.save(context_for(authority, (manager.endpoint,)))
     files.use("lab")
 
 
-def test_the_cluster_gets_no_key(run: Run, manager: Canned, tmp_path: Path) -> None:
+def test_key_unlock_add_saves_the_key_and_does_not_send_it(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
     manager.on("PUT /v1/unlock-keys/bob", (201, {"name": "bob", "id": "abc"}))
     manager.on("GET /v1/unlock-keys", EVERYWHERE)
     path = tmp_path / "bob.key"
@@ -63,7 +65,9 @@ def test_keys_are_listed(run: Run, manager: Canned) -> None:
     assert "without the last change: m3" in done.err
 
 
-def test_kept_copy_is_verified(run: Run, manager: Canned, tmp_path: Path) -> None:
+def test_key_unlock_verify_reports_validity_without_sending_the_key(
+    run: Run, manager: Canned, tmp_path: Path
+) -> None:
     key = tmp_path / "key"
     assert run("key", "unlock", "add", "x", "--output", str(key)).code != 0  # makes the file
     valid = {"id": "abc", "name": "bob", "valid": True, "opens": ["m1"]}

@@ -1,4 +1,4 @@
-"""`strongroom upgrade finish` towards managers of this release, and of the one before."""
+"""`strongroom upgrade finish` against a manager of an earlier release."""
 
 import pytest
 
@@ -9,9 +9,11 @@ NO_ROUTE = (404, {"code": "not_found", "message": "there is no such path; see /o
 
 
 @pytest.mark.usefixtures("context")
-def test_a_manager_that_does_not_know_the_command_is_named(run: Run, manager: Canned) -> None:
+def test_upgrade_finish_names_a_manager_that_runs_an_earlier_release(
+    run: Run, manager: Canned
+) -> None:
     manager.on("POST /v1/upgrade/finish", NO_ROUTE)
     manager.on("GET /v1/status", (200, {"manager": "m3"}))
-    said = run("upgrade", "finish")
-    assert said.code == 1
-    assert "manager m3 runs an earlier release" in said.err
+    done = run("upgrade", "finish")
+    assert done.code == 1
+    assert "manager m3 runs an earlier release" in done.err

@@ -1,4 +1,4 @@
-"""Contexts on disk: modes, the one in use, damage."""
+"""Context files: their permissions, which context is chosen, and damaged files."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run, context_for
 
 
-def test_files_are_for_their_owner_alone(
+def test_context_files_are_accessible_only_to_their_owner(
     run: Run, home: Path, files: ContextFiles, manager: Canned, context: Context
 ) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
@@ -36,12 +36,12 @@ def test_files_are_for_their_owner_alone(
     assert stat.S_IMODE(home.stat().st_mode) == 0o700
 
 
-def test_a_context_comes_back_as_it_was_saved(files: ContextFiles, context: Context) -> None:
+def test_saved_context_loads_unchanged(files: ContextFiles, context: Context) -> None:
     assert files.load("lab") == context
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660])
-def test_a_key_open_to_others_is_refused(
+def test_context_file_readable_by_other_users_is_refused(
     run: Run, home: Path, manager: Canned, context: Context, mode: int
 ) -> None:
     (home / "contexts" / "lab.json").chmod(mode)
@@ -57,7 +57,7 @@ def test_no_context_says_how_to_get_one(run: Run, home: Path) -> None:
     assert "run `strongroom operator enrol --manager HOST` with a token" in done.err
 
 
-def test_use_environment_and_flag_choose_in_this_order(
+def test_context_flag_overrides_environment_which_overrides_context_use(
     run: Run,
     files: ContextFiles,
     authority: ClusterAuthority,
@@ -80,7 +80,9 @@ def test_use_environment_and_flag_choose_in_this_order(
     ]
 
 
-def test_show_never_shows_the_key(run: Run, context: Context, home: Path) -> None:
+def test_context_show_and_ls_never_print_the_private_key(
+    run: Run, context: Context, home: Path
+) -> None:
     secret = context.key_pem.reveal().decode().splitlines()[1]
     assert secret in (home / "contexts" / "lab.json").read_text().replace("\\n", "\n")
     for words in (["show"], ["show", "lab", "--format", "json"], ["ls", "--format", "json"]):
@@ -90,7 +92,7 @@ def test_show_never_shows_the_key(run: Run, context: Context, home: Path) -> Non
     assert secret not in repr(context)
 
 
-def test_rm_removes_the_key_and_the_choice(
+def test_context_rm_leaves_no_file_behind(
     run: Run, files: ContextFiles, home: Path, context: Context
 ) -> None:
     run("context", "use", "lab")
@@ -100,14 +102,16 @@ def test_rm_removes_the_key_and_the_choice(
 
 
 @pytest.mark.parametrize("name", ["../x", "a/b", "", ".", "x\n"])
-def test_a_name_never_leaves_its_directory(run: Run, home: Path, name: str) -> None:
+def test_context_use_refuses_names_that_are_unsafe_as_file_names(
+    run: Run, home: Path, name: str
+) -> None:
     done = run("context", "use", name)
     assert done.code == 1
     assert not home.exists()
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", '{"format": 1}', '{"format": 9}'])
-def test_a_damaged_context_is_one_line(
+def test_damaged_context_file_gives_a_one_line_error(
     run: Run, home: Path, context: Context, content: str
 ) -> None:
     path = home / "contexts" / "lab.json"
@@ -117,10 +121,9 @@ def test_a_damaged_context_is_one_line(
     assert done.err.count("\n") == 1
 
 
-def test_damaged_contexts_are_named_beside_the_others(
+def test_context_ls_warns_of_damaged_files_and_context_rm_removes_them(
     run: Run, home: Path, context: Context
 ) -> None:
-    """Whatever a file holds, the rest can be listed, and the command that is named removes it."""
     directory = home / "contexts"
     whole = json.loads((directory / "lab.json").read_text())
     contents = {
@@ -148,24 +151,26 @@ def test_damaged_contexts_are_named_beside_the_others(
     assert run("context", "ls").err.count("\n") == 1
 
 
-def test_what_was_seen_may_be_lost(run: Run, home: Path, manager: Canned, context: Context) -> None:
+def test_damaged_revision_cache_does_not_fail_a_command(
+    run: Run, home: Path, manager: Canned, context: Context
+) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     (home / "seen").mkdir()
     (home / "seen" / "lab.json").write_text(json.dumps({"revision": 5}))
     assert run("secret", "ls").code == 0
 
 
-def test_a_relative_config_home_is_ignored(tmp_path: Path) -> None:
+def test_relative_xdg_config_home_is_ignored(tmp_path: Path) -> None:
     from strongroom.cluster.client.context_files import read_settings
 
     settings = read_settings({"XDG_CONFIG_HOME": "here", "HOME": str(tmp_path)})
     assert settings.directory == tmp_path / ".config" / "strongroom"
 
 
-def test_an_address_that_managers_do_not_know_is_kept(
+def test_context_keeps_a_given_address_that_managers_do_not_advertise(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    """An operator outside of an address translation never reaches what the managers advertise."""
+    """An operator behind NAT cannot reach the addresses that the managers advertise."""
     files.save(context_for(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/managers", (200, {"managers": [{"api_address": "127.0.0.1:1"}]}))
     assert run("context", "use", "lab", "--manager", manager.endpoint).code == 0
@@ -174,10 +179,10 @@ def test_an_address_that_managers_do_not_know_is_kept(
     assert f"endpoints: {manager.endpoint},127.0.0.1:1" in run("context", "show").out
 
 
-def test_a_managers_new_address_is_asked_first(
+def test_context_use_with_manager_flag_puts_that_address_first(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    """Where the only manager moved, nothing else could tell an operator its address."""
+    """If the only manager has moved, no other manager can supply its new address."""
     files.save(context_for(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     assert run("context", "use", "lab", "--manager", "lost.invalid:port").code != 0

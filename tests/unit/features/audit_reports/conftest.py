@@ -1,4 +1,4 @@
-"""The manager's side is tested on a control layer."""
+"""Fixtures that give the audit tests a manager's control layer and its store."""
 
 from tests.unit.control.fixtures import lab, second, stores
 

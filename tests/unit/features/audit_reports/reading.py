@@ -1,4 +1,4 @@
-"""Reads of the audit, its archives and its signed statements."""
+"""Helpers that read the audit log, its archives and its signed checkpoints."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -35,7 +35,7 @@ Changes = dict[str, Any]
 
 
 class Archive:
-    """One manager's export files."""
+    """Creates and verifies the audit archive files of one manager."""
 
     def __init__(self, lab: ControlLab, stores: StoreLab, directory: Path) -> None:
         self.lab = lab
@@ -49,18 +49,20 @@ class Archive:
         )
 
     async def export(self, secret: str) -> Path:
-        """Create a secret and have all links exported."""
+        """Create a secret, move the audit log into a new archive, and return its path."""
         await self.lab.secret(secret, b"CANARY-7f3a")
-        checkpoint = await self._trim.trim((), _entry)
+        checkpoint = await self._trim.trim((), _build_entry)
         return self.directory / checkpoint.export
 
-    async def verdicts(self) -> dict[str, dict[str, Any]]:
-        answer = cast("dict[str, Any]", await self.archives.verify())
-        assert answer["whole"] == all(one["verdict"] == "whole" for one in answer["archives"])
-        return {one["name"]: one for one in answer["archives"]}
+    async def verify_files(self) -> dict[str, dict[str, Any]]:
+        response = cast("dict[str, Any]", await self.archives.verify())
+        assert response["whole"] == all(
+            report["verdict"] == "whole" for report in response["archives"]
+        )
+        return {report["name"]: report for report in response["archives"]}
 
 
-def _entry(detail: str) -> AuditEntry:
+def _build_entry(detail: str) -> AuditEntry:
     return AuditEntry(
         at=0.0, caller="m1", action="audit.trim", resource="audit", allowed=True, detail=detail
     )
@@ -69,16 +71,16 @@ def _entry(detail: str) -> AuditEntry:
 async def read(
     audit: AuditQuery,
     principal: Principal = AUDITOR,
-    **asked: Any,
+    **filters: Any,
 ) -> list[dict[str, Any]]:
-    """Return every entry, page by page."""
-    paging = {key: asked.pop(key) for key in ("newest", "limit") if key in asked}
+    """Return the audit entries that match the filters, from all pages."""
+    paging = {key: filters.pop(key) for key in ("newest", "limit") if key in filters}
     found: list[dict[str, Any]] = []
     cursor: int | None = None
     while True:
         page = cast(
             "dict[str, Any]",
-            await audit.read(principal, AuditFilter(**asked), cursor=cursor, **paging),
+            await audit.read(principal, AuditFilter(**filters), cursor=cursor, **paging),
         )
         found += page["entries"]
         cursor = page["next"]
@@ -87,12 +89,12 @@ async def read(
 
 
 class Signer:
-    """A manager's key and certificate, from the authority in the store."""
+    """Signs audit checkpoints as manager m1, with a certificate from the cluster's CA."""
 
     def __init__(self, lab: ControlLab) -> None:
-        authority = authority_of(lab, "control")
+        authority = get_authority(lab, "control")
         self.control = authority.certificate
-        self._root = authority_of(lab, "root").certificate
+        self._root = get_authority(lab, "root").certificate
         held = Authority.from_der(authority.certificate, authority.private_key)
         key = csr.new_key()
         leaf = issue_leaf(
@@ -104,25 +106,25 @@ class Signer:
         self.changes: Changes = {}
 
     def __call__(self, statement: AuditStatement) -> bytes:
-        """Sign, with `changes` in place of what is true."""
+        """Sign the statement, after overriding its fields with `self.changes`."""
         stated = msgspec.structs.replace(statement, **self.changes)
         return audit_statement.sign(stated, self._key, self._chain, self._root)
 
 
-def authority_of(lab: ControlLab, role: str) -> AuthorityRecord:
+def get_authority(lab: ControlLab, role: str) -> AuthorityRecord:
     stored = lab.view.authorities.get(role)
     assert stored is not None
     return stored.record
 
 
-def statements_on(store: SealedStore, lab: ControlLab, signer: Signer) -> AuditStatements:
+def build_statements(store: SealedStore, lab: ControlLab, signer: Signer) -> AuditStatements:
     query = AuditQuery(Requests(store, lab.clock, Refusals(lab.clock)))
     return AuditStatements(query, store, lab.clock, ManagerId("m1"), signer)
 
 
-async def compare(statements: AuditStatements, file: bytes) -> dict[str, Any]:
+async def compare_checkpoint(statements: AuditStatements, file: bytes) -> dict[str, Any]:
     return cast("dict[str, Any]", await statements.compare(AUDITOR, file))
 
 
-def words(verdict: dict[str, Any]) -> str:
+def join_problems(verdict: dict[str, Any]) -> str:
     return " | ".join(wrong["what"] for wrong in verdict["wrong"])

@@ -1,4 +1,4 @@
-"""`strongroom audit`, as transcripts."""
+"""`strongroom audit`: its requests, paging, output files, and reports of a damaged audit log."""
 
 import json
 from pathlib import Path
@@ -48,72 +48,83 @@ VERDICT: dict[str, Any] = {
 }
 
 
-def page(*entries: dict[str, Any], cursor: int | None = None) -> Reply:
+def build_page(*entries: dict[str, Any], cursor: int | None = None) -> Reply:
     return 200, {"entries": list(entries), "next": cursor, "up_to": 10}
 
 
-def test_query_goes_on_until_the_end(run: Run, manager: Canned, context: Context) -> None:
-    """A page may be empty and not the last."""
-    manager.on("GET /v1/audit", page(ENTRY, cursor=7), page(cursor=8), page(REFUSED))
+def test_audit_query_fetches_all_pages_even_after_an_empty_page(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on(
+        "GET /v1/audit", build_page(ENTRY, cursor=7), build_page(cursor=8), build_page(REFUSED)
+    )
     done = run("audit", "query", "--action", "secret", "--caller", "operator/alice", "--refused")
     assert done.code == 0
     assert done.err == ""
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
-    asked = "/v1/audit?caller=operator%2Falice&action=secret&refused=true"
-    assert [a.path for a in manager.asked] == [asked, f"{asked}&cursor=7", f"{asked}&cursor=8"]
+    request = "/v1/audit?caller=operator%2Falice&action=secret&refused=true"
+    assert [a.path for a in manager.asked] == [
+        request,
+        f"{request}&cursor=7",
+        f"{request}&cursor=8",
+    ]
 
 
 @pytest.mark.parametrize(
     ("since", "is_behind"),
     [([], True), (["--since", "2026-01-01"], True), (["--since", "1h"], False)],
 )
-def test_query_tells_where_older_entries_are(
+def test_audit_query_names_the_archive_that_has_older_entries(
     run: Run, manager: Canned, context: Context, since: list[str], is_behind: bool
 ) -> None:
     at = {"at": "2026-01-02T00:00:00.000Z", "export": "2.audit", "exported_by": "m1", "number": 2}
-    manager.on("GET /v1/audit", (200, {**page()[1], "checkpoint": at}))
+    manager.on("GET /v1/audit", (200, {**build_page()[1], "checkpoint": at}))
     done = run("audit", "query", *since)
     assert ("2026-01-02T00:00:00.000Z; older entries are in 2.audit on" in done.err) is is_behind
     assert ("if that manager is gone" in done.err) is is_behind
 
 
 def test_query_prints_lines_of_json(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/audit", page(ENTRY, REFUSED))
+    manager.on("GET /v1/audit", build_page(ENTRY, REFUSED))
     done = run("audit", "query", "--format", "json")
     assert [json.loads(line) for line in done.out.splitlines()] == [ENTRY, REFUSED]
     assert run("audit", "query", "--limit", "1").out.splitlines() == [LINE]
 
 
-def test_query_takes_moments_and_spans(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/audit", page())
+def test_audit_query_accepts_timestamps_and_durations(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("GET /v1/audit", build_page())
     assert run("audit", "query", "--since", "1h", "--until", "2026-01-31T12:00Z").code == 0
     assert "until=2026-01-31T12%3A00%3A00%2B00%3A00" in manager.only().path
     assert run("audit", "query", "--since", "yesterday").code == 2
 
 
-def test_tail_shows_the_newest_last(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/audit", page(REFUSED, cursor=9), page(ENTRY))
+def test_audit_tail_prints_the_newest_entry_last(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("GET /v1/audit", build_page(REFUSED, cursor=9), build_page(ENTRY))
     done = run("audit", "tail", "-n", "2")
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
     assert manager.asked[0].path == "/v1/audit?order=newest&limit=2"
 
 
-def test_tail_follows_from_where_it_stopped(
+def test_audit_tail_follow_resumes_from_the_last_position(
     run: Run, manager: Canned, context: Context, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "FOLLOW_S", 0.0)
 
-    def ended(asked: Asked) -> Reply:
+    def refuse(request: Asked) -> Reply:
         return 403, {"code": "permission_denied", "message": "over", "retryable": False}
 
-    manager.on("GET /v1/audit", page(ENTRY), page(REFUSED), ended)
+    manager.on("GET /v1/audit", build_page(ENTRY), build_page(REFUSED), refuse)
     done = run("audit", "tail", "-f")
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
     assert manager.asked[1].path == "/v1/audit?cursor=10"
     assert done.code == 3
 
 
-def test_verdict_is_printed_and_the_exit_code_says_it(
+def test_audit_verify_prints_its_verdict_and_exits_1_on_damage(
     run: Run, manager: Canned, context: Context
 ) -> None:
     broken = {**VERDICT, "whole": False, "wrong": [{"kind": "audit", "what": "a link is gone"}]}
@@ -131,12 +142,12 @@ def test_verdict_is_printed_and_the_exit_code_says_it(
 def test_export_writes_a_new_file_and_a_signed_checkpoint(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
-    manager.on("GET /v1/audit", page(ENTRY, REFUSED))
-    manager.on("GET /v1/audit/checkpoint", (200, signed(authority)))
+    manager.on("GET /v1/audit", build_page(ENTRY, REFUSED))
+    manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(authority)))
     target = tmp_path / "audit.jsonl"
     assert run("audit", "export", str(target)).code == 0
     assert (tmp_path / "audit.jsonl.checkpoint").stat().st_mode & 0o777 == 0o600
-    assert manager.asked[-1].path == "/v1/audit/checkpoint", "behind the last page"
+    assert manager.asked[-1].path == "/v1/audit/checkpoint", "after the last page"
     assert [json.loads(line) for line in target.read_text().splitlines()] == [ENTRY, REFUSED]
     assert target.stat().st_mode & 0o777 == 0o600
     again = run("audit", "export", str(target))
@@ -144,8 +155,8 @@ def test_export_writes_a_new_file_and_a_signed_checkpoint(
     assert "exists already; name a new file" in again.err
 
 
-def signed(authority: ClusterAuthority) -> dict[str, Any]:
-    """Return what a manager of the context's cluster answers."""
+def sign_checkpoint(authority: ClusterAuthority) -> dict[str, Any]:
+    """Return an audit checkpoint signed by a manager of this authority's cluster."""
     manager = authority.issue(Kind.MANAGER, "m1")
     statement = AuditStatement(
         cluster_id="c1", trust_domain=TRUST_DOMAIN, manager_id="m1",
@@ -156,11 +167,11 @@ def signed(authority: ClusterAuthority) -> dict[str, Any]:
     return dict(json.loads(file))
 
 
-def test_checkpoint_is_written_and_compared(
+def test_audit_verify_sends_the_saved_checkpoint_and_prints_the_comparison(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
-    """It goes to a manager as it is, which is not told how far the store once was."""
-    manager.on("GET /v1/audit/checkpoint", (200, signed(authority)))
+    """The request has no minimum revision, so that a store that was rolled back still responds."""
+    manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(authority)))
     found = {
         "compared": {
             "at": "2026-01-01T00:00:00.000Z", "manager_id": "m1", "chains": 1, "forgotten": ["x"]
@@ -178,19 +189,19 @@ def test_checkpoint_is_written_and_compared(
     assert whole.err == ""
     assert "with 1 chains, signed by manager m1 at" in whole.out
     assert "1 of them ended and were deleted since" in whole.out
-    asked = manager.asked[-1]
-    assert asked.body == target.read_bytes()
-    assert asked.headers["strongroom-revision"].startswith("0.")
+    request = manager.asked[-1]
+    assert request.body == target.read_bytes()
+    assert request.headers["strongroom-revision"].startswith("0.")
     done = run(*words)
     assert done.code == 1
     assert "wrong        audit: links 2 to 3 are missing" in done.out
 
 
-def test_checkpoint_is_checked_without_a_manager(
+def test_audit_verify_offline_checks_a_checkpoint_without_a_manager(
     run: Run, manager: Canned, context: Context, authority: ClusterAuthority, tmp_path: Path
 ) -> None:
     target = tmp_path / "kept"
-    target.write_text(json.dumps(signed(authority)))
+    target.write_text(json.dumps(sign_checkpoint(authority)))
     words = ("audit", "verify", "--offline", "--checkpoint", str(target))
     done = run(*words)
     assert done.code == 0
@@ -198,7 +209,7 @@ def test_checkpoint_is_checked_without_a_manager(
     assert "signed by    manager m1" in done.out
     assert "chain        audit/m1/b1/0 up to link 3" in done.out
     assert json.loads(run(*words, "--format", "json").out)["cluster_id"] == "c1"
-    target.write_text(json.dumps(signed(ClusterAuthority())))
+    target.write_text(json.dumps(sign_checkpoint(ClusterAuthority())))
     done = run(*words)
     assert done.code == 3
     assert "not of this cluster" in done.err
@@ -211,20 +222,20 @@ def test_checkpoint_is_checked_without_a_manager(
     assert run("audit", "verify", "--offline").code == 1
 
 
-def test_checkpoint_that_no_manager_signed_is_not_written(
+def test_checkpoint_signed_by_another_cluster_is_not_written(
     run: Run, manager: Canned, context: Context, tmp_path: Path
 ) -> None:
-    manager.on("GET /v1/audit/checkpoint", (200, signed(ClusterAuthority())))
+    manager.on("GET /v1/audit/checkpoint", (200, sign_checkpoint(ClusterAuthority())))
     target = tmp_path / "kept"
     assert run("audit", "checkpoint", "--output", str(target)).code == 3
     assert not target.exists()
 
 
-def test_export_that_fails_leaves_no_file(
+def test_failed_audit_export_leaves_no_file(
     run: Run, manager: Canned, context: Context, tmp_path: Path
 ) -> None:
     refusal = (403, {"code": "permission_denied", "message": "no", "retryable": False})
-    manager.on("GET /v1/audit", page(ENTRY, cursor=7), refusal)
+    manager.on("GET /v1/audit", build_page(ENTRY, cursor=7), refusal)
     assert run("audit", "export", str(tmp_path / "audit.jsonl")).code == 3
     assert not (tmp_path / "audit.jsonl").exists()
 
@@ -238,7 +249,7 @@ ARCHIVES: dict[str, Any] = {
 }
 
 
-def test_archives_name_what_is_broken_and_the_exit_code_says_it(run: Run, admin: Canned) -> None:
+def test_audit_archives_lists_broken_files_and_exits_1(run: Run, admin: Canned) -> None:
     whole = {"archives": ARCHIVES["archives"][:1], "whole": True}
     none: dict[str, Any] = {"archives": [], "whole": True}
     admin.on("GET /admin/audit/archives", (200, ARCHIVES), (200, whole), (200, none))
@@ -256,15 +267,15 @@ def test_archives_name_what_is_broken_and_the_exit_code_says_it(run: Run, admin:
 
 
 @pytest.mark.parametrize(
-    ("last", "code", "said"),
+    ("last", "code", "message"),
     [
         ({"done": True}, 0, "1 entries written"),
         ({"error": {"code": "audit_chain_broken", "message": "it was cut"}}, 1, "it was cut"),
         (None, 5, "the manager's response is incomplete"),
     ],
 )
-def test_archive_is_exported_whole_or_not_at_all(
-    run: Run, admin: Canned, tmp_path: Path, last: object, code: int, said: str
+def test_archive_is_exported_completely_or_not_at_all(
+    run: Run, admin: Canned, tmp_path: Path, last: object, code: int, message: str
 ) -> None:
     lines = [ENTRY] if last is None else [ENTRY, last]
     content = b"".join(json.dumps(line).encode() + b"\n" for line in lines)
@@ -273,7 +284,7 @@ def test_archive_is_exported_whole_or_not_at_all(
     words = ("audit", "export", str(target), "--archive", "1.links")
     done = run(*words, "--admin-socket", admin.endpoint)
     assert done.code == code
-    assert said in done.err
+    assert message in done.err
     assert target.exists() == (code == 0)
 
 

@@ -1,4 +1,4 @@
-"""A secret's audit includes its deliveries, by name."""
+"""The audit log records each delivery with the names of the secret, service and node."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -46,13 +46,13 @@ async def lab(stores: StoreLab) -> DispatchLab:
     return lab
 
 
-async def deliveries(lab: DispatchLab, **asked: str) -> list[tuple[object, list[str]]]:
-    """Return the node and the objects of each delivery that is found, as people see them."""
-    found = map(with_delivery_names, await read(AuditQuery(lab.requests), **asked))
+async def find_deliveries(lab: DispatchLab, **filters: str) -> list[tuple[object, list[str]]]:
+    """Return the node and the objects of each matching delivery, by name."""
+    found = map(with_delivery_names, await read(AuditQuery(lab.requests), **filters))
     return [
-        (one["caller"], sorted(str(one["detail"]).split(", ")))
-        for one in found
-        if one["action"] == "secret.issue"
+        (entry["caller"], sorted(str(entry["detail"]).split(", ")))
+        for entry in found
+        if entry["action"] == "secret.issue"
     ]
 
 
@@ -60,9 +60,11 @@ FIRST = ("node/n1", ["config/app version 1", "secret/db version 1"])
 SECOND = ("node/n1", ["secret/db version 2"])
 
 
-async def test_deliveries_are_found_by_each_of_their_names(lab: DispatchLab) -> None:
+async def test_deliveries_can_be_filtered_by_secret_config_service_or_node(
+    lab: DispatchLab,
+) -> None:
     (node_id,) = lab.view.nodes
-    for asked, expected in (
+    for filters, expected in (
         ({"action": "secret", "resource": "secret/db"}, [FIRST, SECOND]),
         ({"action": "config", "resource": "config/app"}, [FIRST]),
         ({"resource": "service/web", "caller": f"node/{node_id}"}, [FIRST, SECOND]),
@@ -71,10 +73,10 @@ async def test_deliveries_are_found_by_each_of_their_names(lab: DispatchLab) -> 
         ({"resource": "secret/app"}, []),
         ({"caller": "node/n2"}, []),
     ):
-        assert await deliveries(lab, **asked) == expected, asked
+        assert await find_deliveries(lab, **filters) == expected, filters
 
 
-async def test_the_fields_of_earlier_releases_are_unchanged(lab: DispatchLab) -> None:
+async def test_delivery_entry_keeps_the_fields_of_earlier_releases(lab: DispatchLab) -> None:
     """Before format 3 no name is stored: earlier releases would compute another digest."""
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
@@ -87,11 +89,13 @@ async def test_the_fields_of_earlier_releases_are_unchanged(lab: DispatchLab) ->
     index = AuditIndex(lab.store)
     await index.refresh()
     links = await index.read(index.oldest_first(0, 100))
-    has_names = any(one.node or one.delivered for placed in links for one in placed.record.entries)
+    has_names = any(
+        logged.node or logged.delivered for placed in links for logged in placed.record.entries
+    )
     assert has_names == (lab.view.format >= FORMAT_3)
 
 
-async def test_names_outlast_the_objects_and_since_format_3_their_receipts(
+async def test_audit_keeps_names_of_removed_objects_and_from_format_3_needs_no_receipts(
     lab: DispatchLab,
 ) -> None:
     await lab.services.remove(lab.context(), "web")
@@ -99,14 +103,14 @@ async def test_names_outlast_the_objects_and_since_format_3_their_receipts(
     await lab.secrets.remove(lab.context(), "db")
     await lab.configs.remove(lab.context(), "app")
     await lab.store.commit(Write(tuple(map(Remove, lab.view.nodes.values()))))
-    assert await deliveries(lab, resource="secret/db") == [FIRST, SECOND]
+    assert await find_deliveries(lab, resource="secret/db") == [FIRST, SECOND]
     receipts = (*lab.view.receipt_records.values(), *lab.view.deliveries.values())
     await lab.store.commit(Write(tuple(map(Remove, receipts))))
     named = [FIRST, SECOND] if lab.view.format >= FORMAT_3 else []
-    assert await deliveries(lab, resource="secret/db") == named
-    assert len(await deliveries(lab, resource="service/web")) == 2
+    assert await find_deliveries(lab, resource="secret/db") == named
+    assert len(await find_deliveries(lab, resource="service/web")) == 2
 
 
 async def test_damaged_records_leave_the_audit_readable(lab: DispatchLab) -> None:
     lab.view.secrets.poison("damaged")
-    assert len(await deliveries(lab, resource="service/web")) == 2
+    assert len(await find_deliveries(lab, resource="service/web")) == 2

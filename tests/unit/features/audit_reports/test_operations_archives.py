@@ -1,4 +1,4 @@
-"""What was exported from the audit: verified, read by local root, removed by age, all on record."""
+"""Audit archives are verified, read by local root and deleted by age; reads are audited."""
 
 import os
 from pathlib import Path
@@ -23,38 +23,39 @@ def archive(lab: ControlLab, stores: StoreLab, tmp_path: Path) -> Archive:
     return Archive(lab, stores, tmp_path)
 
 
-async def test_each_file_is_whole_and_follows_the_one_before(archive: Archive) -> None:
+async def test_each_archive_verifies_and_names_its_predecessor(archive: Archive) -> None:
     paths = [await archive.export(name) for name in ("a", "b", "c")]
-    verdicts = await archive.verdicts()
+    verdicts = await archive.verify_files()
     assert list(verdicts) == [path.name for path in paths]
-    assert {one["verdict"] for one in verdicts.values()} == {"whole"}
-    assert [one["number"] for one in verdicts.values()] == [1, 2, 3]
-    assert [one["follows"] for one in verdicts.values()] == ["", paths[0].name, paths[1].name]
+    assert {report["verdict"] for report in verdicts.values()} == {"whole"}
+    assert [report["number"] for report in verdicts.values()] == [1, 2, 3]
+    assert [report["follows"] for report in verdicts.values()] == ["", paths[0].name, paths[1].name]
 
 
-async def test_files_stay_whole_in_another_engine(archive: Archive) -> None:
-    """Revisions start again there, and the checkpoint's with them."""
+async def test_archive_still_verifies_after_migration_to_another_engine(archive: Archive) -> None:
+    """A new storage engine restarts its revision numbers, including the checkpoint's."""
     path = await archive.export("a")
-    (checkpoint,) = (one.record for one in archive.lab.view.audit_checkpoints.values())
+    (checkpoint,) = (stored.record for stored in archive.lab.view.audit_checkpoints.values())
     await archive.lab.write(msgspec.structs.replace(checkpoint, revision=0))
-    assert (await archive.verdicts())[path.name]["verdict"] == "whole"
+    assert (await archive.verify_files())[path.name]["verdict"] == "whole"
 
 
-async def test_file_whose_neighbour_lies_elsewhere_is_whole_by_itself(archive: Archive) -> None:
+async def test_archive_verifies_although_its_predecessor_is_missing(archive: Archive) -> None:
     paths = [await archive.export(name) for name in ("a", "b", "c")]
     paths[1].unlink()
-    verdicts = await archive.verdicts()
-    assert {one["verdict"] for one in verdicts.values()} == {"whole"}
+    verdicts = await archive.verify_files()
+    assert {report["verdict"] for report in verdicts.values()} == {"whole"}
     assert verdicts[paths[2].name]["follows"] == ""
 
 
 @pytest.mark.threat("T-43")
 @pytest.mark.parametrize("damage", ["flipped", "cut", "exchanged", "missing"])
-async def test_changed_file_is_named(archive: Archive, damage: str) -> None:
-    """Before the damage every file is whole; `exchanged` puts an older file in the newest's
-    place."""
+async def test_damaged_or_missing_archive_is_reported_as_broken(
+    archive: Archive, damage: str
+) -> None:
+    """The case `exchanged` overwrites the newest archive with an older archive."""
     old, newest = [await archive.export(name) for name in ("a", "b")]
-    assert {one["verdict"] for one in (await archive.verdicts()).values()} == {"whole"}
+    assert {report["verdict"] for report in (await archive.verify_files()).values()} == {"whole"}
     content = newest.read_bytes()
     middle = len(content) // 2
     match damage:
@@ -67,39 +68,39 @@ async def test_changed_file_is_named(archive: Archive, damage: str) -> None:
             newest.write_bytes(old.read_bytes())
         case _:
             newest.unlink()
-    verdicts = await archive.verdicts()
-    assert {name: one["verdict"] for name, one in verdicts.items()} == {
+    verdicts = await archive.verify_files()
+    assert {name: report["verdict"] for name, report in verdicts.items()} == {
         old.name: "whole",
         newest.name: "broken",
     }
 
 
-async def test_entries_of_a_file_are_read_and_the_reading_is_on_record(
+async def test_reading_an_archive_returns_its_entries_and_is_audited(
     lab: ControlLab, archive: Archive
 ) -> None:
     path = await archive.export("db")
     found = [entry async for entry in archive.archives.entries(path.name)]
     assert "secret/db" in {entry["resource"] for entry in found}
     assert "CANARY" not in repr(found)
-    answer = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(caller="local-root"))
-    (entry,) = cast("list[dict[str, Any]]", answer["entries"])
+    response = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(caller="local-root"))
+    (entry,) = cast("list[dict[str, Any]]", response["entries"])
     assert entry["action"] == "audit.read"
     assert entry["detail"] == f"export {path.name}"
 
 
 @pytest.mark.control("T-43", without="cluster/store/audit_export.py::verify_archive")
-async def test_older_file_passes_for_the_newest_without_the_checkpoint(
+async def test_swapped_archive_goes_undetected_without_the_checkpoint(
     archive: Archive, stores: StoreLab
 ) -> None:
     old, newest = [await archive.export(name) for name in ("a", "b")]
     newest.write_bytes(old.read_bytes())
-    assert (await archive.verdicts())[newest.name]["verdict"] == "broken"
+    assert (await archive.verify_files())[newest.name]["verdict"] == "broken"
     judged = verify_archive(archive.directory, stores.root_key, None, MANAGER)
-    assert {one.name: one.wrong for one in judged} == {old.name: "", newest.name: ""}
+    assert {report.name: report.wrong for report in judged} == {old.name: "", newest.name: ""}
 
 
 @pytest.mark.threat("T-43")
-async def test_reading_stops_where_a_file_is_not_whole(archive: Archive) -> None:
+async def test_reading_a_truncated_archive_raises_audit_chain_broken(archive: Archive) -> None:
     path = await archive.export("db")
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(AuditChainBroken):
@@ -107,13 +108,17 @@ async def test_reading_stops_where_a_file_is_not_whole(archive: Archive) -> None
 
 
 @pytest.mark.parametrize("name", ["../seal", "x.links", ""])
-async def test_only_an_export_file_is_read(archive: Archive, name: str) -> None:
+async def test_reading_a_path_that_is_not_an_archive_is_refused(
+    archive: Archive, name: str
+) -> None:
     await archive.export("db")
     with pytest.raises(InvalidRequest):
         [entry async for entry in archive.archives.entries(name)]
 
 
-async def test_old_files_go_and_it_is_on_record(lab: ControlLab, archive: Archive) -> None:
+async def test_expired_archives_are_deleted_and_the_deletion_is_audited(
+    lab: ControlLab, archive: Archive
+) -> None:
     old, kept, newest = [await archive.export(name) for name in ("a", "b", "c")]
     for path, age_days in ((old, 31), (kept, 29), (newest, 0)):
         at = 1_000 * DAY_S - age_days * DAY_S
@@ -123,7 +128,7 @@ async def test_old_files_go_and_it_is_on_record(lab: ControlLab, archive: Archiv
     assert not old.exists()
     assert kept.exists()
     assert newest.exists()
-    answer = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(action="audit.expire"))
-    (entry,) = cast("list[dict[str, Any]]", answer["entries"])
+    response = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(action="audit.expire"))
+    (entry,) = cast("list[dict[str, Any]]", response["entries"])
     assert entry["detail"] == old.name
     assert await archive.expiry.expire() == []

@@ -1,8 +1,7 @@
-"""A manager that was taken over: what it can rewrite, and what then shows.
+"""A compromised manager can rewrite the audit log, but an earlier checkpoint reveals it.
 
-It holds the root key, so no seal stops it: it makes each link of a chain anew, and every check that
-looks into the store alone calls that whole. What was stated before and is kept elsewhere does not
-follow.
+The manager has the root key, so it can seal each link of a chain again, and the store still
+verifies. It cannot change a signed checkpoint that is stored elsewhere.
 """
 
 from typing import Any, cast
@@ -18,13 +17,18 @@ from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from tests.harness.components.stores import StoreLab
 from tests.unit.control.lab import AUDITOR, ControlLab
-from tests.unit.features.audit_reports.reading import Signer, compare, statements_on, words
+from tests.unit.features.audit_reports.reading import (
+    Signer,
+    build_statements,
+    compare_checkpoint,
+    join_problems,
+)
 
-DEED = "its-deed"
+SECRET_NAME = "its-deed"
 
 
-async def links_of(stores: StoreLab, stream: str) -> list[AuditRecord]:
-    """Return a chain as whoever holds the keys reads it."""
+async def read_chain(stores: StoreLab, stream: str) -> list[AuditRecord]:
+    """Read and decrypt all records of an audit chain directly from the storage engine."""
     links: list[AuditRecord] = []
     while True:
         entry = await stores.engine.read(stores.keyring.stream_key(stream, len(links) + 1))
@@ -33,20 +37,22 @@ async def links_of(stores: StoreLab, stream: str) -> list[AuditRecord]:
         links.append(open_audit_record(stores.keyring, stream, entry))
 
 
-def told_otherwise(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
-    """Lay what was done at another's door."""
+def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
+    """Return the entries, with a false caller in those about the attacker's secret."""
     return tuple(
-        msgspec.structs.replace(entry, caller="somebody else") if DEED in entry.resource else entry
+        msgspec.structs.replace(entry, caller="somebody else")
+        if SECRET_NAME in entry.resource
+        else entry
         for entry in entries
     )
 
 
-async def rewrite(stores: StoreLab, stream: str) -> None:
-    """Make a chain anew, link by link and each sealed, so that it contradicts nothing."""
-    links = await links_of(stores, stream)
+async def rewrite_chain(stores: StoreLab, stream: str) -> None:
+    """Rewrite an audit chain with a forged caller, and seal it so that it still verifies."""
+    links = await read_chain(stores, stream)
     head = ChainHead(links[0].manager_id, links[0].boot, links[0].lane)
     for old in links:
-        new = head.build_next_record(told_otherwise(old.entries), old.writes)
+        new = head.build_next_record(forge_caller(old.entries), old.writes)
         head = head.after(new)
         key = stores.keyring.stream_key(stream, new.sequence)
         sealed = seal_record(
@@ -56,48 +62,50 @@ async def rewrite(stores: StoreLab, stream: str) -> None:
         await stores.write_raw(Put(key, sealed))
 
 
-async def doers(lab: ControlLab) -> set[str]:
-    """Return who created it, as the audit tells."""
+async def find_creators(lab: ControlLab) -> set[str]:
+    """Return the callers who created the attacker's secret, according to the audit log."""
     page = await AuditQuery(lab.requests).read(AUDITOR, AuditFilter(resource="secret"))
     entries = cast("list[dict[str, Any]]", page["entries"])
-    return {entry["caller"] for entry in entries if DEED in entry["resource"]}
+    return {entry["caller"] for entry in entries if SECRET_NAME in entry["resource"]}
 
 
 @pytest.mark.threat("T-56")
 @pytest.mark.control(
     "T-56", without="cluster/features/audit_reports/operations.py::AuditStatements"
 )
-async def test_rewritten_chain_is_found_by_whoever_kept_a_checkpoint(
+async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
     lab: ControlLab, second: ControlLab, stores: StoreLab
 ) -> None:
     """Without the checkpoint another manager, started later, finds nothing wrong with the store."""
-    await second.secret(DEED)
+    await second.secret(SECRET_NAME)
     await lab.secret("another")
     signer = Signer(lab)
-    kept = await statements_on(lab.store, lab, signer).make(AUDITOR)
-    (doer,) = await doers(lab)
-    streams = [one for one in lab.view.audit_streams if "/m2/" in one]
+    kept = await build_statements(lab.store, lab, signer).make(AUDITOR)
+    (creator,) = await find_creators(lab)
+    streams = [stream for stream in lab.view.audit_streams if "/m2/" in stream]
     assert streams
     for stream in streams:
-        await rewrite(stores, stream)
+        await rewrite_chain(stores, stream)
     honest = ControlLab(stores, await stores.open("m3", "b3"))
-    assert await doers(honest) == {"somebody else"} != {doer}
-    statements = statements_on(honest.store, honest, signer)
+    assert await find_creators(honest) == {"somebody else"} != {creator}
+    statements = build_statements(honest.store, honest, signer)
     without = cast("dict[str, Any]", await statements.audit.verify(AUDITOR))
     assert without["whole"], without["wrong"]
-    verdict = await compare(statements, kept)
+    verdict = await compare_checkpoint(statements, kept)
     assert not verdict["whole"]
-    assert any(f"of {stream} is not the one in the signed" in words(verdict) for stream in streams)
+    assert any(
+        f"of {stream} is not the one in the signed" in join_problems(verdict) for stream in streams
+    )
 
 
 @pytest.mark.threat("T-56")
-async def test_checkpoint_of_after_the_rewriting_says_nothing_of_it(
+async def test_checkpoint_signed_after_a_rewrite_does_not_reveal_it(
     lab: ControlLab, second: ControlLab, stores: StoreLab
 ) -> None:
-    """What a claim of ours must not hide: a checkpoint counts for what it was made before."""
-    await second.secret(DEED)
-    for stream in [one for one in lab.view.audit_streams if "/m2/" in one]:
-        await rewrite(stores, stream)
+    """This is a known limit: a checkpoint reveals only changes made after it was signed."""
+    await second.secret(SECRET_NAME)
+    for stream in [stream for stream in lab.view.audit_streams if "/m2/" in stream]:
+        await rewrite_chain(stores, stream)
     honest = ControlLab(stores, await stores.open("m3", "b3"))
-    statements = statements_on(honest.store, honest, Signer(lab))
-    assert (await compare(statements, await statements.make(AUDITOR)))["whole"]
+    statements = build_statements(honest.store, honest, Signer(lab))
+    assert (await compare_checkpoint(statements, await statements.make(AUDITOR)))["whole"]

@@ -1,4 +1,4 @@
-"""Reading the audit: order, filters, pages, who may, and that a read is on record."""
+"""Queries of the audit log: order, filters, paging, permissions, and the auditing of reads."""
 
 import asyncio
 from pathlib import Path
@@ -27,14 +27,13 @@ async def audit(lab: ControlLab) -> AuditQuery:
     return AuditQuery(lab.requests)
 
 
-def actions(found: list[dict[str, Any]]) -> list[str]:
+def list_actions(found: list[dict[str, Any]]) -> list[str]:
     return [entry["action"] for entry in found]
 
 
-async def test_entries_of_all_managers_come_in_the_order_of_commit(
+async def test_audit_entries_of_all_managers_are_returned_in_commit_order(
     lab: ControlLab, second: ControlLab, audit: AuditQuery
 ) -> None:
-    """Two managers write by turns, the second with a clock that is an hour behind."""
     for number in range(6):
         await (lab if number % 2 else second).secret(f"s{number}")
     found = await read(audit, action="secret.create")
@@ -47,7 +46,7 @@ async def test_entries_of_all_managers_come_in_the_order_of_commit(
 @pytest.mark.parametrize("limit", [1, 2, 1_000])
 @pytest.mark.parametrize("scan", [1, 3, 2_000])
 @pytest.mark.parametrize("newest", [False, True])
-async def test_pages_lose_and_repeat_nothing(
+async def test_paging_neither_skips_nor_repeats_audit_entries(
     lab: ControlLab,
     audit: AuditQuery,
     monkeypatch: pytest.MonkeyPatch,
@@ -63,7 +62,9 @@ async def test_pages_lose_and_repeat_nothing(
     assert [entry["resource"] for entry in found] == (expected[::-1] if newest else expected)
 
 
-async def test_filters(lab: ControlLab, audit: AuditQuery) -> None:
+async def test_each_audit_filter_selects_only_matching_entries(
+    lab: ControlLab, audit: AuditQuery
+) -> None:
     await lab.secret("db")
     lab.clock.advance(100.0)
     start = lab.clock.now_s()
@@ -73,7 +74,7 @@ async def test_filters(lab: ControlLab, audit: AuditQuery) -> None:
         lab.exposure.of_node(DEPLOYER, "n1")
     await lab.refusals.flush(lab.store)
     lab.clock.advance(100.0)
-    for asked, expected in (
+    for filters, expected in (
         ({"action": "secret"}, ["secret.create", "secret.label"]),
         ({"action": "secret.label"}, ["secret.label"]),
         ({"action": "secret.lab"}, []),
@@ -85,16 +86,16 @@ async def test_filters(lab: ControlLab, audit: AuditQuery) -> None:
         ({"caller": "da"}, []),
         ({"refused": True}, ["node.exposure"]),
     ):
-        found = await read(audit, **cast("dict[str, Any]", asked))
-        assert actions(found) == expected, asked
+        found = await read(audit, **cast("dict[str, Any]", filters))
+        assert list_actions(found) == expected, filters
 
 
-def test_filter_that_is_no_text_of_the_audit_is_refused() -> None:
+def test_audit_filter_with_invalid_characters_is_refused() -> None:
     with pytest.raises(InvalidRequest):
         AuditFilter(resource="a b\n")
 
 
-async def test_read_is_on_record_before_it_is_answered_and_once_for_the_same_question(
+async def test_audit_read_is_logged_first_and_identical_reads_once_per_interval(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
     for _ in range(3):
@@ -112,7 +113,7 @@ async def test_read_is_on_record_before_it_is_answered_and_once_for_the_same_que
 
 
 @pytest.mark.threat("T-42")
-async def test_deployer_reads_nothing_and_that_he_tried_is_on_record(
+async def test_deployer_cannot_read_the_audit_and_the_attempt_is_logged(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
     for ask in (read(audit, DEPLOYER), audit.verify(DEPLOYER)):
@@ -125,31 +126,31 @@ async def test_deployer_reads_nothing_and_that_he_tried_is_on_record(
 
 
 @pytest.mark.threat("T-42")
-async def test_no_value_is_in_the_audit(lab: ControlLab, audit: AuditQuery) -> None:
+async def test_audit_log_contains_no_secret_value(lab: ControlLab, audit: AuditQuery) -> None:
     await lab.secret("db", b"CANARY-7f3a")
     found = await read(audit)
-    assert "secret.create" in actions(found)
+    assert "secret.create" in list_actions(found)
     assert "CANARY" not in repr(found)
 
 
-async def test_index_goes_on_behind_a_trim(
+async def test_audit_query_after_a_trim_returns_only_newer_entries(
     lab: ControlLab, stores: StoreLab, audit: AuditQuery, tmp_path: Path
 ) -> None:
     await lab.secret("before")
     assert len(await read(audit, action="secret")) == 1
     trim = AuditTrim(lab.store, stores.clock, stores.entropy, tmp_path / "audit", ManagerId("m1"))
-    await trim.trim((), lambda detail: _entry("audit.trim", detail))
+    await trim.trim((), lambda detail: _build_entry("audit.trim", detail))
     await lab.secret("behind")
     for reader in (audit, AuditQuery(lab.requests)):
         found = await read(reader, action="secret")
         assert [entry["resource"] for entry in found] == ["secret/behind"]
-    assert actions(await read(audit, action="audit.trim")) == ["audit.trim"]
+    assert list_actions(await read(audit, action="audit.trim")) == ["audit.trim"]
     verdict = cast("dict[str, Any]", await audit.verify(ADMIN))
     assert verdict["whole"]
     assert verdict["checkpoint"]["number"] == 1
 
 
-async def test_verification_of_a_whole_store_counts_what_it_read(
+async def test_verification_of_an_intact_store_counts_the_links_of_all_chains(
     lab: ControlLab, second: ControlLab, audit: AuditQuery
 ) -> None:
     await lab.secret("a")
@@ -163,11 +164,10 @@ async def test_verification_of_a_whole_store_counts_what_it_read(
 
 @pytest.mark.threat("T-43")
 @pytest.mark.parametrize("damage", ["link removed", "link replaced", "record put back"])
-async def test_verification_finds_what_was_tampered_with(
+async def test_verification_detects_tampered_audit_links_and_records(
     lab: ControlLab, stores: StoreLab, audit: AuditQuery, damage: str
 ) -> None:
-    """Whoever has the engine and no key removes a link, swaps one for another's, or puts an old
-    record back; before that the verdict was that all is whole."""
+    """The attacker can write to the storage engine, but has no key."""
     await lab.secret("db")
     secret = lab.view.secret_by_name("db")
     assert secret is not None
@@ -175,7 +175,7 @@ async def test_verification_finds_what_was_tampered_with(
     old = await stores.entry(key)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"a": "b"}))
     for number in range(4):
-        await lab.store.commit(Write((), (_entry("x", str(number)),)))
+        await lab.store.commit(Write((), (_build_entry("x", str(number)),)))
     assert (await audit.verify(AUDITOR))["whole"]
     stream = next(iter(lab.view.audit_streams))
     first, other = (stores.keyring.stream_key(stream, number) for number in (1, 2))
@@ -192,23 +192,27 @@ async def test_verification_finds_what_was_tampered_with(
     assert kind in {wrong["kind"] for wrong in verdict["wrong"]}
 
 
-def _entry(action: str, detail: str) -> AuditEntry:
+def _build_entry(action: str, detail: str) -> AuditEntry:
     return AuditEntry(
         at=0.0, caller="m1", action=action, resource="audit", allowed=True, detail=detail
     )
 
 
 @pytest.mark.threat("T-74")
-async def test_auditors_who_verify_without_end_leave_admins_their_turn(lab: ControlLab) -> None:
-    """Each verification reads the whole store; they wait for one another."""
+async def test_auditors_cannot_fill_the_verification_slots_reserved_for_admins(
+    lab: ControlLab,
+) -> None:
+    """Verifications run one at a time, because each reads the whole store."""
     query = AuditQuery(lab.requests)
     auditors = [operator(f"aud{number}", Role.AUDITOR) for number in range(9)]
     async with query._verifying:
-        asked = [asyncio.create_task(query.verify(one)) for one in auditors for _ in range(9)]
+        tasks = [
+            asyncio.create_task(query.verify(auditor)) for auditor in auditors for _ in range(9)
+        ]
         await asyncio.sleep(0.1)
-        waiting = [one for one in asked if not one.done()]
+        waiting = [task for task in tasks if not task.done()]
         assert len(waiting) == module.VERIFIERS - module.RESERVED
-        assert {type(one.exception()) for one in asked if one.done()} == {TooManyRequests}
+        assert {type(task.exception()) for task in tasks if task.done()} == {TooManyRequests}
         admins = asyncio.create_task(query.verify(ADMIN))
         await asyncio.sleep(0.1)
         assert not admins.done()

@@ -1,4 +1,4 @@
-"""`/v1/audit` at the edge: what it takes, and that a request id leads to its entry."""
+"""The HTTP routes of the audit log: parameters, verification and archives."""
 
 import json
 from pathlib import Path
@@ -17,7 +17,7 @@ __all__ = ["lab", "stores"]  # fixtures
 REQUEST_ID = "a" * 26
 
 
-async def test_request_id_of_a_write_finds_its_entry(lab: ApiLab) -> None:
+async def test_request_id_of_a_write_finds_its_audit_entry(lab: ApiLab) -> None:
     headers = {"strongroom-request-id": REQUEST_ID}
     made = await lab.ask("POST", "/v1/secrets?name=db", b"CANARY-7f3a", headers=headers)
     assert made.status == 201
@@ -33,7 +33,7 @@ async def test_request_id_of_a_write_finds_its_entry(lab: ApiLab) -> None:
     assert b"CANARY" not in found.content + whole.content
 
 
-async def test_times_read_iso_8601(lab: ApiLab) -> None:
+async def test_since_parameter_accepts_iso_8601_times(lab: ApiLab) -> None:
     await lab.ask("POST", "/v1/secrets?name=db", b"v")
     for since, expected in (("2025-12-31T23:00:00Z", 1), ("2026-01-02T00:00:00", 0)):
         found = await lab.ask("GET", f"/v1/audit?since={since}&action=secret")
@@ -43,19 +43,19 @@ async def test_times_read_iso_8601(lab: ApiLab) -> None:
 @pytest.mark.parametrize(
     "query", ["since=yesterday", "cursor=-1", "limit=0", "limit=100000", "order=x", "caller=%0a"]
 )
-async def test_what_is_no_question_is_refused(lab: ApiLab, query: str) -> None:
-    answer = await lab.ask("GET", f"/v1/audit?{query}")
-    assert answer.status == 400
-    assert answer.body["code"] == "invalid_request"
+async def test_invalid_audit_query_parameter_returns_400(lab: ApiLab, query: str) -> None:
+    response = await lab.ask("GET", f"/v1/audit?{query}")
+    assert response.status == 400
+    assert response.body["code"] == "invalid_request"
 
 
-async def test_verdict_is_answered(lab: ApiLab) -> None:
-    answer = await lab.ask("GET", "/v1/audit/verification", as_="aud")
-    assert answer.status == 200
-    assert answer.body["whole"] is True
+async def test_verification_route_reports_an_intact_audit_log(lab: ApiLab) -> None:
+    response = await lab.ask("GET", "/v1/audit/verification", as_="aud")
+    assert response.status == 200
+    assert response.body["whole"] is True
 
 
-async def test_export_file_is_streamed_with_its_end(
+async def test_archive_route_streams_entries_and_then_a_done_marker(
     stores: StoreLab, lab: ApiLab, tmp_path: Path
 ) -> None:
     archive = Archive(lab.control, stores, tmp_path)

@@ -1,4 +1,4 @@
-"""The command runs in this process."""
+"""Fixtures that run the command line in the test's own process."""
 
 from tests.unit.cli.fixtures import authority, context, files, home, manager, run
 

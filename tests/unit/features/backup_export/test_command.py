@@ -90,14 +90,14 @@ def _accept_secrets(manager: Canned) -> None:
     manager.on("POST /v1/secrets", lambda _: (201, {"version": 1}))
 
 
-def _created(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
+def _list_created_secrets(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
     """Return the value and the labels of each secret that was created."""
-    posted = [one for one in manager.asked if one.path.startswith("/v1/secrets?name=")]
-    queries = [(parse_qs(urlsplit(one.path).query), one.body) for one in posted]
+    posted = [request for request in manager.asked if request.path.startswith("/v1/secrets?name=")]
+    queries = [(parse_qs(urlsplit(request.path).query), request.body) for request in posted]
     return {query["name"][0]: (body, query.get("label", [])) for query, body in queries}
 
 
-async def test_every_name_and_value_comes_back_exactly(
+async def test_export_and_import_preserve_every_name_value_and_label(
     run: Run, piped: Piped, manager: Canned, context: Context, memory: Path, clock: ManualClock
 ) -> None:
     async with founded_cluster(memory, clock, 1) as founded:
@@ -115,7 +115,9 @@ async def test_every_name_and_value_comes_back_exactly(
     assert imported.code == 0
     assert imported.err == ""
     labelled = ["team=red", "from=export"]
-    assert _created(manager) == {name: (value, labelled) for name, value in AWKWARD.items()}
+    assert _list_created_secrets(manager) == {
+        name: (value, labelled) for name, value in AWKWARD.items()
+    }
 
     directory = memory / "exported"
     assert run(*export, "--output", str(directory), stdin=key).code == 0
@@ -127,7 +129,7 @@ async def test_every_name_and_value_comes_back_exactly(
     assert all(entry.labels == labels for entry in entries)
 
 
-def test_more_secrets_than_one_batch_are_imported_together(
+def test_export_of_several_batches_is_imported_only_if_complete(
     run: Run, manager: Canned, context: Context
 ) -> None:
     secrets = [ExportedSecret(f"S_{number}", {}, b"x") for number in range(2 * BATCH_SECRETS + 1)]
@@ -136,9 +138,9 @@ def test_more_secrets_than_one_batch_are_imported_together(
     assert max(map(len, lines)) <= BATCH_BYTES
     _accept_secrets(manager)
     planned = run("secret", "import", "-", "--dry-run", "-q", stdin=b"".join(lines))
-    assert planned.out.split() == [one.name for one in secrets]
+    assert planned.out.split() == [secret.name for secret in secrets]
     assert run("secret", "import", "-", "S_0", "S_2000", stdin=b"".join(lines)).code == 0
-    assert set(_created(manager)) == {"S_0", "S_2000"}
+    assert set(_list_created_secrets(manager)) == {"S_0", "S_2000"}
 
     manager.asked.clear()
     for damaged in (lines[:2], [lines[0], lines[2]], [*lines[:2], lines[2][:-9]], lines * 2):
@@ -148,16 +150,16 @@ def test_more_secrets_than_one_batch_are_imported_together(
     assert manager.asked == []
 
 
-def test_chosen_value_is_that_of_the_last_increment(piped: Piped) -> None:
+def test_export_of_one_secret_returns_its_value_in_the_last_increment(piped: Piped) -> None:
     done, value = piped(*EXPORT, "--secret", "DB", "--raw")
     assert done.code == 0
     assert value == b"second"
     _, stream = piped(*EXPORT, "--secret", "new")
-    assert [one["name"] for one in json.loads(stream)["secrets"]] == ["new"]
+    assert [secret["name"] for secret in json.loads(stream)["secrets"]] == ["new"]
     assert piped(*EXPORT, "--raw")[0].code == 2
 
 
-def test_failed_export_leaves_nothing(run: Run, piped: Piped, memory: Path) -> None:
+def test_failed_export_writes_no_output(run: Run, piped: Piped, memory: Path) -> None:
     done, stream = piped(*EXPORT, "--secret", "db", "--secret", "absent")
     assert done.code == 1
     assert stream == b""
@@ -172,7 +174,9 @@ def test_failed_export_leaves_nothing(run: Run, piped: Piped, memory: Path) -> N
     assert "not an empty directory" in run(*EXPORT, "--output", str(memory), stdin=KEY).err
 
 
-def test_directory_that_was_changed_is_not_imported(run: Run, memory: Path, disk: Path) -> None:
+def test_import_refuses_export_directory_with_a_symlink_or_empty_index(
+    run: Run, memory: Path, disk: Path
+) -> None:
     assert run(*EXPORT, "--output", str(memory), stdin=KEY).code == 0
     (disk / "key").write_text("the operator's own")
     (memory / "db").unlink()
@@ -183,7 +187,9 @@ def test_directory_that_was_changed_is_not_imported(run: Run, memory: Path, disk
 
 
 @pytest.mark.threat("T-130")
-def test_values_reach_no_terminal_and_no_disk(run: Run, memory: Path, disk: Path) -> None:
+def test_export_refuses_to_write_values_to_a_terminal_or_disk(
+    run: Run, memory: Path, disk: Path
+) -> None:
     screen, terminal = pty.openpty()
     assert "never written to a terminal" in _run_into(run, terminal, *EXPORT).err
     os.close(screen)
@@ -198,7 +204,7 @@ def test_values_reach_no_terminal_and_no_disk(run: Run, memory: Path, disk: Path
 
 
 @pytest.mark.control("T-130", without="cluster/features/backup_export/writing.py::_require_pipe")
-def test_value_reaches_a_disk_without_the_check(
+def test_export_writes_a_value_to_disk_without_the_pipe_check(
     run: Run, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writing, "_require_pipe", lambda: None)

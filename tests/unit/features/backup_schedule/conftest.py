@@ -1,4 +1,4 @@
-"""A founded cluster to back up."""
+"""The fixture that provides an initialised cluster to back up."""
 
 from tests.unit.backup.fixtures import lab
 

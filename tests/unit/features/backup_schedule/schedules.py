@@ -1,4 +1,4 @@
-"""A schedule of backups, with its files and findings."""
+"""Helpers that build a backup schedule, and read its files and the findings of `status`."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -25,7 +25,7 @@ def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) ->
 
 
 def scheduled(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
-    """Return the scheduled backups of the manager, as after its start."""
+    """Return a new backup scheduler, as a manager creates it at startup."""
     cases = lab.founded.cases
     return ScheduledBackups(schedule, lab.backups, cases.requests, cases.own, cases.manager_id)
 

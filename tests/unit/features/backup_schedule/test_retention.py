@@ -1,11 +1,11 @@
-"""The schedule deletes no backup that an increment needs, and none because keys were rotated."""
+"""Retention keeps the backups that increments need, and key changes do not shorten it."""
 
 from strongroom.cluster.backup.listing import list_backups
 from tests.unit.backup.lab import BackupLab, verified
 from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
 
 
-async def test_base_is_retained_as_long_as_its_increments(lab: BackupLab) -> None:
+async def test_base_backup_is_retained_as_long_as_its_increments(lab: BackupLab) -> None:
     schedule = schedule_of(lab, keep=1)
 
     async def pass_a_day() -> None:
@@ -27,7 +27,9 @@ async def test_base_is_retained_as_long_as_its_increments(lab: BackupLab) -> Non
     assert [path.name for path in files(schedule)] == ["strongroom-m1-2026-01-04T00-00-00Z.backup"]
 
 
-async def test_rotations_do_not_shorten_the_history(lab: BackupLab) -> None:
+async def test_extra_backups_after_key_changes_do_not_displace_daily_backups(
+    lab: BackupLab,
+) -> None:
     schedule = schedule_of(lab, keep=2)
     await scheduled(lab, schedule).attempt(schedule)
     lab.founded.clock.advance(DAY_S)
@@ -47,9 +49,9 @@ async def test_rotations_do_not_shorten_the_history(lab: BackupLab) -> None:
 async def test_every_increment_of_a_broken_chain_is_flagged(lab: BackupLab) -> None:
     base = await lab.create("base")
     await lab.create_increment(await lab.create_increment(base, "a"), "b")
-    assert {one.problem for one in list_backups(lab.directory)} == {""}
+    assert {backup.problem for backup in list_backups(lab.directory)} == {""}
     base.unlink()
-    assert {one.path.name: one.problem for one in list_backups(lab.directory)} == {
+    assert {backup.path.name: backup.problem for backup in list_backups(lab.directory)} == {
         "a": "the backup that this increment continues is not here",
         "b": "it builds on a, and the backup that this continues is not here",
     }

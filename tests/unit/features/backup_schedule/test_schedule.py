@@ -1,4 +1,4 @@
-"""Scheduled backups: whole files only, a limited number, and every failure with its cause."""
+"""Scheduled backups are written atomically and pruned, and each failure reports its cause."""
 
 import asyncio
 from contextlib import suppress
@@ -27,15 +27,15 @@ from tests.unit.features.backup_schedule.schedules import (
 )
 
 
-def recorded(lab: BackupLab) -> BackupStatus | None:
-    """Return what the manager's record says of its backups."""
+def get_backup_status(lab: BackupLab) -> BackupStatus | None:
+    """Return the backup status that is stored in the manager's record."""
     return lab.founded.store.view.managers.rows[lab.founded.cases.manager_id].record.backup
 
 
-async def test_backups_are_made_in_time_and_the_oldest_deleted(lab: BackupLab) -> None:
+async def test_schedule_creates_backups_when_due_and_deletes_the_oldest(lab: BackupLab) -> None:
     await lab.add_secret("db")
     schedule, clock = schedule_of(lab), lab.founded.clock
-    (schedule.directory / "strongroom-m10-2020-01-01T00-00-00Z.backup").touch()  # of another
+    (schedule.directory / "strongroom-m10-2020-01-01T00-00-00Z.backup").touch()  # not m1's
     for _day in range(4):
         backups = scheduled(lab, schedule)  # the schedule outlives the process
         assert backups.is_due(schedule)
@@ -49,16 +49,16 @@ async def test_backups_are_made_in_time_and_the_oldest_deleted(lab: BackupLab) -
     assert other.stat().st_size == 0
     assert verified(second, lab.founded.unlock_key).records["secret"] == 1
     assert second.stat().st_mode & 0o777 == 0o600
-    assert recorded(lab) == BackupStatus(DAY_S, clock.now_s() - DAY_S)
+    assert get_backup_status(lab) == BackupStatus(DAY_S, clock.now_s() - DAY_S)
     assert "backups" not in await findings(lab)
     clock.advance(DAY_S + 1.0)
     assert "overdue; the last good one is of 2026-01-04" in await findings(lab)
 
 
-async def test_manager_killed_at_any_moment_leaves_no_file_that_looks_whole(
+async def test_partial_backup_never_has_the_final_file_name(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What a kill leaves is what the directory has at that moment."""
+    """The test inspects the directory at every step, to see what a kill would leave behind."""
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
     await lab.add_secret("db")
     schedule = schedule_of(lab)
@@ -69,7 +69,7 @@ async def test_manager_killed_at_any_moment_leaves_no_file_that_looks_whole(
             if path.suffix == ".backup":
                 assert verified(path, lab.founded.unlock_key).audit_record_count
                 continue
-            with suppress(FileNotFoundError):  # it just got its name
+            with suppress(FileNotFoundError):  # the file was just renamed
                 left.add(path.read_bytes())
         await asyncio.sleep(0)
     await attempt
@@ -81,7 +81,7 @@ async def test_manager_killed_at_any_moment_leaves_no_file_that_looks_whole(
     assert [path.suffix for path in files(schedule)] == [".backup"] * 2
 
 
-async def test_stopped_manager_leaves_nothing(
+async def test_cancelled_scheduled_backup_leaves_no_file(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
@@ -95,8 +95,8 @@ async def test_stopped_manager_leaves_nothing(
     assert not files(schedule)
 
 
-async def test_full_disk_is_told_and_keeps_the_last_good_backup(lab: BackupLab) -> None:
-    """On a disk of its own; on the store's disk the backup leaves some space."""
+async def test_full_disk_is_reported_and_the_last_good_backup_is_kept(lab: BackupLab) -> None:
+    """The backups have their own disk here, so no space is reserved for the store."""
     with mounts_taken_away(lab.directory / "mounts") as mounts:
         directory = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
         schedule = replace(schedule_of(lab, keep=1), directory=directory)
@@ -108,7 +108,7 @@ async def test_full_disk_is_told_and_keeps_the_last_good_backup(lab: BackupLab) 
         backups = scheduled(lab, schedule)
         await backups.attempt(schedule)
         assert files(schedule) == [good]
-        status = recorded(lab)
+        status = get_backup_status(lab)
         assert status is not None
         assert status.error.startswith(
             f"the backup needs 1 MiB of disk space in {directory}, and 0"
@@ -124,21 +124,21 @@ async def test_full_disk_is_told_and_keeps_the_last_good_backup(lab: BackupLab) 
     assert event["attributes"] == {"backup_error.new": status.error}
 
 
-async def test_backup_leaves_space_for_the_store(
+async def test_scheduled_backup_leaves_disk_space_for_the_store(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schedule = schedule_of(lab)
     monkeypatch.setattr("strongroom.cluster.features.backup_schedule.schedule.LEFT_BYTES", 2**62)
     await scheduled(lab, schedule).attempt(schedule)
-    status = recorded(lab)
+    status = get_backup_status(lab)
     assert status is not None
     assert "includes a reserve for the store" in status.error
     assert status.is_overdue(lab.founded.clock.now_s())
     assert not files(schedule)
 
 
-async def test_command_gets_the_file_and_is_repeated_with_it(lab: BackupLab) -> None:
-    """After a failure the same file is sent, so that retries do not push out good backups."""
+async def test_failed_backup_command_is_retried_with_the_same_file(lab: BackupLab) -> None:
+    """If each retry created a new backup, retention would delete the older good backups."""
     stored = lab.directory / "stored"
     script = f'test -d {stored} || {{ echo "no such \x1b[31mbucket"; exit 3; }}; cat > {stored}/$0'
     schedule = schedule_of(lab, ("sh", "-c", script, "{name}"))
@@ -146,7 +146,7 @@ async def test_command_gets_the_file_and_is_repeated_with_it(lab: BackupLab) -> 
     with capture_logs() as logs:
         await backups.attempt(schedule)
     assert [line["output"] for line in logs if "output" in line] == ["no such \x1b[31mbucket\n"]
-    status = recorded(lab)
+    status = get_backup_status(lab)
     assert status is not None
     assert (
         status.error == "backup_command ended with exit status 3; the manager's log has its output"
@@ -157,11 +157,11 @@ async def test_command_gets_the_file_and_is_repeated_with_it(lab: BackupLab) -> 
     await backups.attempt(schedule)
     assert files(schedule) == [made]
     assert (stored / made.name).read_bytes() == made.read_bytes()
-    status = recorded(lab)
+    status = get_backup_status(lab)
     assert status == BackupStatus(DAY_S, lab.founded.clock.now_s() - 600.0)
 
 
-async def test_command_is_limited(lab: BackupLab) -> None:
+async def test_backup_command_fails_on_timeout_missing_program_or_signal(lab: BackupLab) -> None:
     path = await lab.create()
     with pytest.raises(HookFailed, match="did not end within"):
         await send(("sleep", "1000000"), path, limit_s=0.01)
@@ -172,7 +172,7 @@ async def test_command_is_limited(lab: BackupLab) -> None:
     assert len(logs[0]["output"]) == 2_000
 
 
-async def test_schedule_is_refused_without_the_feature(lab: BackupLab) -> None:
+async def test_backup_schedule_settings_are_refused_without_the_feature(lab: BackupLab) -> None:
     plain = lab.founded.config
     daily = replace(plain, backup_every=timedelta(days=1), backup_directory=lab.directory)
     FEATURES.check_settings(daily)
@@ -181,10 +181,10 @@ async def test_schedule_is_refused_without_the_feature(lab: BackupLab) -> None:
         Features().check_settings(daily)
 
 
-async def test_manager_without_a_schedule_has_none_on_record(lab: BackupLab) -> None:
+async def test_clear_status_removes_backup_status_from_the_manager_record(lab: BackupLab) -> None:
     schedule = schedule_of(lab)
     await scheduled(lab, schedule).attempt(schedule)
-    assert recorded(lab) is not None
+    assert get_backup_status(lab) is not None
     cases = lab.founded.cases
     await clear_status(cases.requests, cases.own, cases.manager_id)
-    assert recorded(lab) is None
+    assert get_backup_status(lab) is None

@@ -1,4 +1,4 @@
-"""The events that a caller is told."""
+"""Helpers that read the event stream as a given caller."""
 
 from typing import Any
 
@@ -10,14 +10,14 @@ ALL = EventFilter()
 
 
 def now(lab: ControlLab) -> str:
-    """Return the revision that the manager shows."""
+    """Return the current revision of the manager's store."""
     return str(lab.store.revision(lab.view.revision))
 
 
 async def told(
     events: Events, since: str | None, principal: Principal = ADMIN, wanted: EventFilter = ALL
 ) -> list[dict[str, Any]]:
-    """Return all events up to now, without the lines that only tell the revision."""
+    """Return all events up to now, without the lines that contain only a revision."""
     stream = await events.open(lambda: principal, wanted, since=since)
     lines = [dict(line) async for line in stream]
     assert set(lines[-1]) == {"revision"}
@@ -25,4 +25,4 @@ async def told(
 
 
 def brief(found: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
-    return [(one["type"], one["action"], one["name"]) for one in found]
+    return [(event["type"], event["action"], event["name"]) for event in found]

@@ -1,4 +1,4 @@
-"""`strongroom events`, as transcripts."""
+"""`strongroom events`: its requests, and streams that are interrupted or fail."""
 
 import json
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from tests.unit.cli.fixtures import Run, authority, context, files, home, manage
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures
 
 
-def event(number: int, name: str = "db", **more: object) -> dict[str, object]:
+def build_event(number: int, name: str = "db", **more: object) -> dict[str, object]:
     return {
         "revision": f"1.first.{number}",
         "type": "secret",
@@ -29,11 +29,11 @@ def event(number: int, name: str = "db", **more: object) -> dict[str, object]:
     }
 
 
-def reached(number: int) -> dict[str, object]:
+def build_revision_marker(number: int) -> dict[str, object]:
     return {"revision": f"1.first.{number}"}
 
 
-def body(*lines: Mapping[str, object]) -> bytes:
+def encode_lines(*lines: Mapping[str, object]) -> bytes:
     return b"".join(json.dumps(line).encode() + b"\n" for line in lines)
 
 
@@ -43,7 +43,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_events_are_told_in_a_line_each(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/events", (200, body(event(7), reached(7))))
+    manager.on("GET /v1/events", (200, encode_lines(build_event(7), build_revision_marker(7))))
     done = run("events")
     assert done.code == 0
     assert done.err == ""
@@ -52,14 +52,16 @@ def test_events_are_told_in_a_line_each(run: Run, manager: Canned, context: Cont
         "(secret.rotate, version.old=1, version.new=2)\n"
     )
     assert run("events", "-q").out == "db\n"
-    assert json.loads(run("events", "--format", "json").out) == event(7)
+    assert json.loads(run("events", "--format", "json").out) == build_event(7)
 
 
-def test_lost_history_is_told_beside_the_events(
+def test_events_warns_if_older_history_is_no_longer_available(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    start = {**reached(6), "history_starts": True}
-    manager.on("GET /v1/events", (200, body(start, event(7), reached(7))))
+    start = {**build_revision_marker(6), "history_starts": True}
+    manager.on(
+        "GET /v1/events", (200, encode_lines(start, build_event(7), build_revision_marker(7)))
+    )
     done = run("events", "-q")
     assert done.code == 0
     assert done.out == "db\n"
@@ -67,14 +69,16 @@ def test_lost_history_is_told_beside_the_events(
 
 
 def test_a_bare_number_is_neither_a_revision_nor_a_period(run: Run) -> None:
-    told = run("events", "--since", "1").err
-    assert "`strongroom events --format json`" in told
-    assert "`strongroom audit query --since 1h`" in told
+    errors = run("events", "--since", "1").err
+    assert "`strongroom events --format json`" in errors
+    assert "`strongroom audit query --since 1h`" in errors
     assert "`strongroom audit query --since 5m`" in run("events", "--since", "5m").err
 
 
-def test_terms_reach_the_manager(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/events", (200, body(reached(9))))
+def test_events_sends_since_and_filters_as_query_parameters(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    manager.on("GET /v1/events", (200, encode_lines(build_revision_marker(9))))
     assert (
         run("events", "--since", "1.first.3", "--filter", "type=node", "--filter", "name=a/b").code
         == 0
@@ -82,44 +86,64 @@ def test_terms_reach_the_manager(run: Run, manager: Canned, context: Context) ->
     assert manager.only().path == "/v1/events?type=node&name=a%2Fb&since=1.first.3"
 
 
-def test_a_follower_goes_on_where_it_was_cut_and_shows_nothing_twice(
+def test_events_follow_resumes_after_a_disconnect_without_duplicates(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    """The second event of the first answer came without word that its revision is whole."""
+    """The first response ends before revision 7 is marked complete, so its event is sent again."""
     gone = (410, {"code": "history_gone", "message": "gone", "retryable": False})
     manager.on(
         "GET /v1/events",
-        (200, body(reached(5), event(6, "one"), reached(6), event(7, "two"))),
-        (200, body(reached(6), event(7, "two"), event(7, "three"), reached(7))),
+        (
+            200,
+            encode_lines(
+                build_revision_marker(5),
+                build_event(6, "one"),
+                build_revision_marker(6),
+                build_event(7, "two"),
+            ),
+        ),
+        (
+            200,
+            encode_lines(
+                build_revision_marker(6),
+                build_event(7, "two"),
+                build_event(7, "three"),
+                build_revision_marker(7),
+            ),
+        ),
         gone,
     )
     done = run("events", "--follow", "-q")
     assert done.out == "one\ntwo\nthree\n"
     assert done.code == 1
     assert "gone" in done.err
-    assert [asked.path.rpartition("since=")[2] for asked in manager.asked[1:]] == [
+    assert [request.path.rpartition("since=")[2] for request in manager.asked[1:]] == [
         "1.first.6", "1.first.7",
     ]  # fmt: skip
 
 
-def test_an_error_in_the_stream_is_told(run: Run, manager: Canned, context: Context) -> None:
+def test_events_prints_an_error_that_arrives_in_the_stream(
+    run: Run, manager: Canned, context: Context
+) -> None:
     failure = {"error": {"code": "permission_denied", "message": "no more"}}
-    manager.on("GET /v1/events", (200, body(reached(5), failure)))
+    manager.on("GET /v1/events", (200, encode_lines(build_revision_marker(5), failure)))
     done = run("events", "--follow")
     assert done.code == 3
     assert "no more" in done.err
 
 
-def test_an_answer_that_breaks_off_is_an_error(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/events", (200, body(event(6))))
+def test_events_fails_on_a_truncated_response(run: Run, manager: Canned, context: Context) -> None:
+    manager.on("GET /v1/events", (200, encode_lines(build_event(6))))
     done = run("events")
     assert done.code == 1
     assert done.out == ""
     assert "is incomplete" in done.err
 
 
-def test_a_follower_whom_nobody_answers_ends(run: Run, manager: Canned, context: Context) -> None:
-    def unavailable(_asked: Asked) -> tuple[int, object]:
+def test_events_follow_exits_5_if_no_manager_is_available(
+    run: Run, manager: Canned, context: Context
+) -> None:
+    def unavailable(_request: Asked) -> tuple[int, object]:
         return 503, {"code": "unavailable", "message": "try another manager", "retryable": True}
 
     manager.on("GET /v1/events", unavailable)

@@ -1,4 +1,4 @@
-"""Events: what is told of which change, to whom, in what order, and from where on."""
+"""The event stream: which changes it reports, who may see them, and how it resumes."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -34,7 +34,9 @@ def events(lab: ControlLab) -> Events:
 
 
 @pytest.mark.threat("T-50")
-async def test_a_secrets_life_is_told_with_who_and_why(lab: ControlLab, events: Events) -> None:
+async def test_secret_events_have_caller_and_cause_but_no_value(
+    lab: ControlLab, events: Events
+) -> None:
     since = now(lab)
     await lab.secret("db", b"value-canary")
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"value-canary-2"))
@@ -43,15 +45,19 @@ async def test_a_secrets_life_is_told_with_who_and_why(lab: ControlLab, events: 
     assert brief(found) == [
         ("secret", "create", "db"), ("secret", "update", "db"), ("secret", "remove", "db"),
     ]  # fmt: skip
-    assert [one["cause"] for one in found] == ["secret.create", "secret.rotate", "secret.remove"]
-    assert {one["by"] for one in found} == {ADMIN.name}
+    assert [event["cause"] for event in found] == [
+        "secret.create",
+        "secret.rotate",
+        "secret.remove",
+    ]
+    assert {event["by"] for event in found} == {ADMIN.name}
     assert found[1]["attributes"] == {"version.old": 1, "version.new": 2}
-    assert len({one["id"] for one in found}) == 1
-    assert all(one["at"] and one["request_id"] for one in found)
+    assert len({event["id"] for event in found}) == 1
+    assert all(event["at"] and event["request_id"] for event in found)
     assert b"value-canary" not in msgspec.json.encode(found)
 
 
-async def test_a_credential_that_expires_is_told_of_once_before_and_once_after(
+async def test_expiring_secret_emits_one_event_before_expiry_and_one_after(
     lab: ControlLab, events: Events
 ) -> None:
     terms = VersionTerms(expires_in_s=10.0)
@@ -61,26 +67,26 @@ async def test_a_credential_that_expires_is_told_of_once_before_and_once_after(
         lab.clock.advance(advance_s)
         await lab.settle(duty)
     found = await told(events, since, wanted=EventFilter(types=frozenset({"secret"})))
-    assert [(one["cause"], one["attributes"]) for one in found] == [
+    assert [(event["cause"], event["attributes"]) for event in found] == [
         ("secret.warn", {"warning.new": "expiring"}),
         ("secret.warn", {"warning.old": "expiring", "warning.new": "expired"}),
     ]
 
 
-async def test_a_stream_goes_on_behind_any_revision(lab: ControlLab, events: Events) -> None:
+async def test_event_stream_resumes_after_any_revision(lab: ControlLab, events: Events) -> None:
     since = now(lab)
     for name in ("one", "two", "three"):
         await lab.secret(name)
     whole = await told(events, since)
-    assert [one["name"] for one in whole] == ["one", "two", "three"]
-    for at, one in enumerate(whole):
-        assert await told(events, one["revision"]) == whole[at + 1 :]
+    assert [event["name"] for event in whole] == ["one", "two", "three"]
+    for at, event in enumerate(whole):
+        assert await told(events, event["revision"]) == whole[at + 1 :]
 
 
-async def test_another_manager_tells_the_same(
+async def test_all_managers_return_the_same_events(
     lab: ControlLab, second: ControlLab, events: Events
 ) -> None:
-    """What one manager began, another goes on with."""
+    """A client can therefore resume its event stream at any manager."""
     since = now(lab)
     await lab.secret("db")
     await second.secret("other")
@@ -88,7 +94,9 @@ async def test_another_manager_tells_the_same(
     assert await told(Events(second.requests), since) == await told(events, since)
 
 
-async def test_a_follower_is_told_as_it_happens(lab: ControlLab, events: Events) -> None:
+async def test_followed_stream_delivers_new_events_as_they_happen(
+    lab: ControlLab, events: Events
+) -> None:
     await lab.secret("before")
     stream = await events.open(lambda: ADMIN, ALL, follow=True)
     async with aclosing(stream):
@@ -98,12 +106,12 @@ async def test_a_follower_is_told_as_it_happens(lab: ControlLab, events: Events)
         assert event["type"] == "secret"
         assert event["action"] == "create"
         assert event["name"] == "after"
-        # Only this line says that the revision is whole.
+        # Only this line marks the revision as complete.
         assert await anext(stream) == {"revision": event["revision"]}
 
 
 @pytest.mark.threat("T-50")
-async def test_a_deployer_is_told_of_what_carries_his_labels(
+async def test_deployer_sees_only_events_of_objects_with_their_labels(
     lab: ControlLab, events: Events
 ) -> None:
     since = now(lab)
@@ -117,7 +125,7 @@ async def test_a_deployer_is_told_of_what_carries_his_labels(
     assert brief(found) == [
         ("secret", "create", "mine"),
         ("service", "create", "web"),
-        # That it left their reach is the last a deployer hears of it.
+        # The label change that takes the secret away is the last event that the deployer sees.
         ("secret", "update", "mine"),
     ]
     everything = brief(await told(events, since, AUDITOR))
@@ -126,9 +134,7 @@ async def test_a_deployer_is_told_of_what_carries_his_labels(
 
 
 @pytest.mark.threat("T-50")
-async def test_a_deployer_without_labels_is_told_of_no_node(
-    lab: ControlLab, events: Events
-) -> None:
+async def test_deployer_without_labels_sees_no_node_events(lab: ControlLab, events: Events) -> None:
     since = now(lab)
     await lab.join("n1")
     await lab.secret("db")
@@ -137,39 +143,45 @@ async def test_a_deployer_without_labels_is_told_of_no_node(
 
 
 @pytest.mark.threat("T-50")
-async def test_rights_that_were_taken_away_end_the_stream(lab: ControlLab, events: Events) -> None:
-    stands = [ADMIN]
+async def test_event_stream_ends_when_the_caller_loses_permission(
+    lab: ControlLab, events: Events
+) -> None:
+    permitted = [ADMIN]
 
-    def who() -> Principal:
-        if not stands:
+    def get_caller() -> Principal:
+        if not permitted:
             raise PermissionDenied
-        return stands[0]
+        return permitted[0]
 
-    stream = await events.open(who, ALL, follow=True)
+    stream = await events.open(get_caller, ALL, follow=True)
     await anext(stream)
-    stands.clear()
+    permitted.clear()
     await lab.secret("later")
     with pytest.raises(PermissionDenied):
         await anext(stream)
 
 
-async def test_nodes_are_told_by_state_and_removal(lab: ControlLab, events: Events) -> None:
+async def test_node_events_report_join_state_drain_and_removal(
+    lab: ControlLab, events: Events
+) -> None:
     since = now(lab)
     node_id = await lab.join("n1")
     await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.nodes.remove(lab.context(), "n1")
     found = await told(events, since, wanted=EventFilter(types=frozenset({"node"})))
-    assert [(one["action"], one["attributes"]) for one in found] == [
+    assert [(event["action"], event["attributes"]) for event in found] == [
         ("create", {"availability.new": "active"}),
         ("update", {"state.new": "ready"}),
         ("update", {"availability.old": "active", "availability.new": "drain"}),
         ("remove", {}),
     ]
-    assert {one["id"] for one in found} == {node_id}
-    assert {one["name"] for one in found} == {"n1"}
+    assert {event["id"] for event in found} == {node_id}
+    assert {event["name"] for event in found} == {"n1"}
 
 
-async def test_filters_take_one_of_each_field(lab: ControlLab, events: Events) -> None:
+async def test_event_filter_combines_fields_and_refuses_unknown_values(
+    lab: ControlLab, events: Events
+) -> None:
     since = now(lab)
     await lab.secret("a")
     await lab.secret("b")
@@ -184,7 +196,7 @@ async def test_filters_take_one_of_each_field(lab: ControlLab, events: Events) -
 
 
 @pytest.mark.threat("T-50")
-async def test_history_that_is_gone_is_refused_and_names_where_to_begin(
+async def test_request_for_compacted_events_fails_and_names_the_oldest_revision(
     lab: ControlLab, stores: StoreLab, events: Events
 ) -> None:
     since = now(lab)
@@ -201,7 +213,7 @@ async def test_history_that_is_gone_is_refused_and_names_where_to_begin(
     assert brief(await told(events, None)) == kept
 
 
-async def test_a_follower_that_is_too_slow_is_told_so(
+async def test_stream_that_falls_behind_compaction_raises_history_gone(
     lab: ControlLab, stores: StoreLab, events: Events
 ) -> None:
     stream: AsyncGenerator[EventLine, None] = await events.open(lambda: ADMIN, ALL, follow=True)
@@ -214,10 +226,10 @@ async def test_a_follower_that_is_too_slow_is_told_so(
 
 
 @pytest.mark.threat("T-50")
-async def test_states_under_a_destroyed_key_are_gone(
+async def test_events_sealed_with_a_destroyed_key_raise_history_gone(
     lab: ControlLab, stores: StoreLab, events: Events
 ) -> None:
-    """What was written under a key epoch that is no more cannot be told, and nothing is skipped."""
+    """The stream must fail instead of silently skipping records that it cannot decrypt."""
     since = now(lab)
     await lab.secret("db")
     await stores.put_raw(stores.key(Kind.SECRET, "x" * 26), b"sealed under no key that is left")
@@ -226,12 +238,12 @@ async def test_states_under_a_destroyed_key_are_gone(
 
 
 @pytest.mark.parametrize("since", ["nonsense", "1.2", ""])
-async def test_what_is_no_revision_is_refused(events: Events, since: str) -> None:
+async def test_malformed_since_revision_is_refused(events: Events, since: str) -> None:
     with pytest.raises(InvalidRequest):
         await told(events, since)
 
 
-async def test_revisions_of_another_life_or_the_future_are_refused(
+async def test_revision_of_another_incarnation_or_the_future_is_refused(
     lab: ControlLab, events: Events
 ) -> None:
     counter, unique, number = now(lab).split(".")
@@ -243,7 +255,7 @@ async def test_revisions_of_another_life_or_the_future_are_refused(
         await told(events, f"{counter}.{'b' * len(unique)}.{number}")
 
 
-async def test_a_node_may_not_follow(lab: ControlLab, events: Events) -> None:
+async def test_anonymous_caller_cannot_read_events(lab: ControlLab, events: Events) -> None:
     from strongroom.cluster.control.callers import anonymous
 
     with pytest.raises(PermissionDenied):

@@ -1,4 +1,4 @@
-"""The route of events: lines, terms, and how many may be open."""
+"""`GET /v1/events`: its response format, parameters, and limits on open streams."""
 
 import asyncio
 import json
@@ -25,55 +25,57 @@ from tests.unit.api.lab import Answer, ApiLab, ask, caller_of
 __all__ = ["lab", "stores"]  # fixtures
 
 
-def lines(answer: Answer) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in answer.content.splitlines()]
+def parse_lines(response: Answer) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in response.content.splitlines()]
 
 
-async def test_events_come_line_by_line_and_end_with_the_revision(lab: ApiLab) -> None:
+async def test_events_are_streamed_as_json_lines_that_end_with_the_revision(lab: ApiLab) -> None:
     await lab.ask("POST", "/v1/secrets?name=db", b"value-canary")
-    answer = await lab.ask("GET", "/v1/events?type=secret")
-    assert answer.status == 200
-    assert answer.headers["content-type"] == "application/x-ndjson"
-    event, whole, end = lines(answer)
+    response = await lab.ask("GET", "/v1/events?type=secret")
+    assert response.status == 200
+    assert response.headers["content-type"] == "application/x-ndjson"
+    event, whole, end = parse_lines(response)
     assert event["type"] == "secret"
     assert event["action"] == "create"
     assert event["name"] == "db"
     assert event["by"].endswith("/operator/ada")
     assert set(whole) == {"revision"}
     assert set(end) == {"revision"}
-    assert b"value-canary" not in answer.content
+    assert b"value-canary" not in response.content
     later = await lab.ask("GET", f"/v1/events?since={end['revision']}")
-    assert [set(line) for line in lines(later)] == [{"revision"}]
+    assert [set(line) for line in parse_lines(later)] == [{"revision"}]
 
 
 @pytest.mark.parametrize(
     "terms",
     ["since=value-canary", "type=value-canary", "action=value-canary", "follow=value-canary"],
 )
-async def test_terms_that_cannot_be_are_refused(lab: ApiLab, terms: str) -> None:
-    answer = await lab.ask("GET", f"/v1/events?{terms}")
-    assert answer.status in {400, 422}
-    assert b"value-canary" not in answer.content
+async def test_invalid_events_parameter_is_refused_without_being_echoed(
+    lab: ApiLab, terms: str
+) -> None:
+    response = await lab.ask("GET", f"/v1/events?{terms}")
+    assert response.status in {400, 422}
+    assert b"value-canary" not in response.content
 
 
-async def test_a_refused_request_keeps_no_place(lab: ApiLab) -> None:
+async def test_refused_or_finished_request_releases_its_stream_slot(lab: ApiLab) -> None:
     for _ in range(STREAMS_PER_CALLER + 1):
         assert (await lab.ask("GET", "/v1/events?since=1")).status == 400
     for _ in range(STREAMS_PER_CALLER + 1):
         assert (await lab.ask("GET", "/v1/events")).status == 200
 
 
-async def ended(streams: "list[asyncio.Task[Answer]]", count: int) -> None:
-    """Wait until so many have ended, and give one too many the time to end as well."""
+async def wait_until_ended(streams: "list[asyncio.Task[Answer]]", count: int) -> None:
+    """Wait until `count` streams have ended, then briefly more in case another stream ends."""
     async with asyncio.timeout(60):
-        while sum(one.done() for one in streams) < count:  # noqa: ASYNC110  # any of them
+        while sum(stream.done() for stream in streams) < count:  # noqa: ASYNC110  # any of them
             await asyncio.sleep(0.01)
     await asyncio.sleep(0.1)
 
 
 @pytest.mark.threat("T-74")
-async def test_a_few_auditors_leave_an_admin_his_streams(lab: ApiLab) -> None:
-    """Each keeps as many open as they can; one that ended makes room."""
+async def test_auditors_cannot_fill_the_stream_slots_reserved_for_admins(lab: ApiLab) -> None:
+    """Each auditor opens as many streams as possible. Closing a stream frees its slot."""
     auditors = [f"aud{number}" for number in range(20)]
     for name in auditors:
         record = OperatorRecord(id=name, role=OperatorRole.AUDITOR, created_at=0.0, serials=("1",))
@@ -83,15 +85,15 @@ async def test_a_few_auditors_leave_an_admin_his_streams(lab: ApiLab) -> None:
         return asyncio.create_task(lab.ask("GET", "/v1/events?follow=true", as_=name))
 
     streams = [follow(name) for name in auditors for _ in range(STREAMS_PER_CALLER + 1)]
-    await ended(streams, len(streams) - (STREAMS - RESERVED_STREAMS))
-    refused = [one.result() for one in streams if one.done()]
-    assert {one.status for one in refused} == {429}
+    await wait_until_ended(streams, len(streams) - (STREAMS - RESERVED_STREAMS))
+    refused = [stream.result() for stream in streams if stream.done()]
+    assert {response.status for response in refused} == {429}
     assert len(streams) - len(refused) == STREAMS - RESERVED_STREAMS
     admins = [follow("ada") for _ in range(STREAMS_PER_CALLER + 1)]
-    await ended(admins, 1)
-    assert [one.done() for one in admins] == [False] * STREAMS_PER_CALLER + [True]
-    for one in (*streams, *admins):
-        one.cancel()
+    await wait_until_ended(admins, 1)
+    assert [stream.done() for stream in admins] == [False] * STREAMS_PER_CALLER + [True]
+    for stream in (*streams, *admins):
+        stream.cancel()
     await asyncio.gather(*streams, *admins, return_exceptions=True)
     again = follow(auditors[-1])
     await asyncio.sleep(0.1)
@@ -99,10 +101,10 @@ async def test_a_few_auditors_leave_an_admin_his_streams(lab: ApiLab) -> None:
     again.cancel()
 
 
-async def test_dockers_client_is_let_go_at_the_time_it_named(
+async def test_docker_event_stream_ends_at_the_until_time(
     lab: ApiLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not with the next sign of life, which here never comes."""
+    """The stream must end without waiting for the next keepalive, which is an hour away here."""
     monkeypatch.setattr(events, "KEEPALIVE_S", 3600.0)
     router, cases = DockerRouter(lab.cases.edge, ""), lab.cases
     clock = lab.control.clock
@@ -110,6 +112,6 @@ async def test_dockers_client_is_let_go_at_the_time_it_named(
     now_s, ada = clock.now_s(), caller_of(Kind.OPERATOR, "ada")
     target = f"/events?since={now_s + 0.1}&until={now_s + 0.2}"
     async with asyncio.timeout(60):
-        answer = await ask(application("docker", router), "GET", target, caller=ada)
-    assert answer.status == 200
-    assert answer.content == b""
+        response = await ask(application("docker", router), "GET", target, caller=ada)
+    assert response.status == 200
+    assert response.content == b""
