@@ -13,12 +13,16 @@ import contextlib
 import json
 import math
 import re
+import shutil
 import time
 from collections.abc import Iterator
 from unittest import mock
 
+from strongroom.cluster.client.failures import explain
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.hook.directory import HookDirectory
+from strongroom.cluster.manager.storage import engine_start
+from strongroom.cluster.seal.keyring import new_keyring
 from tests.harness.clusters.command_line import Done
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import (
@@ -26,6 +30,7 @@ from tests.harness.simulation.processes import (
     SimulatedCluster,
     blocking_cluster,
 )
+from tests.harness.simulation.shared_engine import SharedStore
 from tests.harness.transcripts.fixed_host import ENVIRONMENT, START_S, fix_host
 from tests.harness.transcripts.masks import Masks
 
@@ -120,6 +125,22 @@ class Shell:
         """`stop MEMBER` stops a manager or a node's agent."""
         self._get_member(name).stop()
 
+    def do_erase(self) -> None:
+        """`erase` stops all managers and deletes their data, as a disaster would."""
+        for manager in self._cluster.managers:
+            manager.stop()
+            shutil.rmtree(manager.data_dir)
+            manager.data_dir.mkdir(0o700)
+        members = self._cluster.members
+        members.store = SharedStore()
+        # A restore starts its engine directly, and would look for a real etcd.
+        simulated_engine = mock.patch.object(engine_start, "start_engine", members._start_engine)
+        self._cleanup.enter_context(simulated_engine)
+
+    def do_store_format(self, number: str) -> None:
+        """`store_format NUMBER`, before `cluster`, gives the store an earlier release's format."""
+        self._cleanup.enter_context(mock.patch.object(new_keyring, "__defaults__", (int(number),)))
+
     def do_join(self, name: str, token: str) -> None:
         """`join NODE TOKEN` joins a new node, and starts its agent."""
         agent = self._cluster._new_agent(name, ())
@@ -186,6 +207,10 @@ class Shell:
         """`cat FILE` prints a text file."""
         return (self._user.home / file).read_bytes().decode()
 
+    def do_ls(self, directory: str = ".") -> str:
+        """`ls [DIRECTORY]` prints the names in a directory."""
+        return "".join(f"{path.name}\n" for path in sorted((self._user.home / directory).iterdir()))
+
     def do_chmod(self, mode: str, file: str) -> None:
         """`chmod OCTAL FILE` changes a file's mode. `>` creates files with mode 600."""
         (self._user.home / file).chmod(int(mode, 8))
@@ -222,5 +247,8 @@ def open_shell() -> Iterator[Shell]:
         waits.on_plain_sockets(),
         contextlib.closing(SimulatedCluster(members)) as cluster,
     ):
+        # After a connection error, a command asks the manager on its own machine for the cause.
+        local_socket = str(cluster.base / "m1" / "run" / "admin.sock")
+        cleanup.enter_context(mock.patch.object(explain, "__defaults__", (local_socket,)))
         members.write_log = lambda _line: None  # the log would bury a failed transcript's diff
         yield Shell(cluster, cleanup)
