@@ -18,7 +18,6 @@ import time
 from collections.abc import Iterator
 from unittest import mock
 
-from strongroom.cluster.client.failures import explain
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.storage import engine_start
@@ -129,8 +128,8 @@ class Shell:
         """`erase` stops all managers and deletes their data, as a disaster would."""
         for manager in self._cluster.managers:
             manager.stop()
-            shutil.rmtree(manager.data_dir)
-            manager.data_dir.mkdir(0o700)
+            shutil.rmtree(manager.base / "data")
+            (manager.base / "data").mkdir(0o700)
         members = self._cluster.members
         members.store = SharedStore()
         # A restore starts its engine directly, and would look for a real etcd.
@@ -247,8 +246,5 @@ def open_shell() -> Iterator[Shell]:
         waits.on_plain_sockets(),
         contextlib.closing(SimulatedCluster(members)) as cluster,
     ):
-        # After a connection error, a command asks the manager on its own machine for the cause.
-        local_socket = str(cluster.base / "m1" / "run" / "admin.sock")
-        cleanup.enter_context(mock.patch.object(explain, "__defaults__", (local_socket,)))
         members.write_log = lambda _line: None  # the log would bury a failed transcript's diff
         yield Shell(cluster, cleanup)

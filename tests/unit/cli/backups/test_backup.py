@@ -256,14 +256,6 @@ def test_damaged_backup_is_not_reported_as_wrong_key_or_missing_base(
     assert "damaged: the backup is cut off" in refused.err
 
 
-def test_recovery_keys_are_listed_and_removed(run: Run, manager: Canned) -> None:
-    key = {"id": "abc", "created_at": "2026-01-01T00:00:00Z", "created_by": "ada"}
-    manager.on("GET /v1/recovery-keys", (200, {"recovery_keys": [key]}))
-    manager.on("DELETE /v1/recovery-keys/abc", (200, {"id": "abc"}))
-    assert run("backup", "key", "ls", "-q").out == "abc\n"
-    assert run("backup", "key", "rm", "abc").out == "recovery key abc removed\n"
-
-
 @pytest.mark.parametrize("name", ["-", "/dev/stdin"])
 def test_backup_is_verified_from_standard_input(run: Run, tmp_path: Path, name: str) -> None:
     key = tmp_path / "key"

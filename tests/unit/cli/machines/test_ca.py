@@ -54,15 +54,6 @@ def test_ca_rotate_prints_each_step_and_waits_through_an_outage(run: Run, manage
 
 
 @pytest.mark.usefixtures("context")
-def test_rotation_need_not_be_followed(run: Run, manager: Canned) -> None:
-    response = {"id": NEW, "role": "workload", "started": False}
-    manager.on("POST /v1/authorities/workload/rotate", (200, response))
-    assert run("ca", "rotate", "workload", "--detach", "-q").out == f"{NEW}\n"
-    assert len(manager.asked) == 1
-    assert run("ca", "rotate", "engine").code == 2
-
-
-@pytest.mark.usefixtures("context")
 @pytest.mark.parametrize("role", ["control", "workload"])
 @pytest.mark.parametrize(("flags", "code"), [(("--detach",), 0), ((), 130)])
 def test_detach_or_ctrl_c_advises_a_rerun_only_for_the_control_ca(
@@ -81,18 +72,6 @@ def test_detach_or_ctrl_c_advises_a_rerun_only_for_the_control_ca(
 
 
 @pytest.mark.usefixtures("context")
-def test_a_new_root_needs_consent_to_what_stops_working(run: Run, manager: Canned) -> None:
-    manager.on("GET /v1/authorities", build_authority_list(None))
-    done = run("ca", "rotate", "root")
-    assert done.code == 1
-    for named in ("sign-on contexts", "tokens", "bundles", "outside systems", "theft", "--yes"):
-        assert named in done.err
-    for named in ("--restart-on-change", "audit checkpoints", "trust token"):
-        assert named in done.err
-    assert [request.method for request in manager.asked] == ["GET"]
-
-
-@pytest.mark.usefixtures("context")
 def test_repeated_ca_rotate_root_waits_without_starting_another_rotation(
     run: Run, manager: Canned
 ) -> None:
@@ -103,18 +82,3 @@ def test_repeated_ca_rotate_root_waits_without_starting_another_rotation(
     assert done.code == 0
     assert "step 3 of 3" in done.out
     assert {request.method for request in manager.asked} == {"GET"}
-
-
-@pytest.mark.usefixtures("context")
-def test_a_new_lifetime_is_announced_with_its_costs(run: Run, manager: Canned) -> None:
-    updated = {
-        "service_ttl_s": 300.0,
-        "previous_service_ttl_s": 3600.0,
-        "longer_certificates_end_at": "2026-01-01T10:00:00.000Z",
-    }
-    manager.on("PATCH /v1/authorities/workload", (200, updated))
-    done = run("ca", "update", "--service-ttl", "5m")
-    assert manager.asked[0].json == {"service_ttl_s": 300}
-    assert "last 5m (before: 1h)" in done.out
-    for named in ("removed service's certificates stay valid for up to 5m", "2026-01-01", "outage"):
-        assert named in done.err

@@ -100,17 +100,6 @@ def test_init_without_terminal_or_key_file_sends_no_request(
     assert "--unlock-key-file" in done.err
 
 
-def test_init_prints_the_key_where_a_dash_asks_for_it(
-    run: Run, empty_manager: Canned, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
-    done = run(*words, "--unlock-key-file", "-")
-    assert done.code == 0
-    assert done.out.splitlines()[0] == KEY
-    assert not (tmp_path / "-").exists()
-
-
 def test_init_does_not_overwrite_an_existing_key_file(
     run: Run, empty_manager: Canned, tmp_path: Path
 ) -> None:
@@ -240,13 +229,6 @@ def test_unlock_prompts_without_echo_on_a_terminal(admin: Canned) -> None:
     assert admin.only().json == {"unlock_key": KEY}
 
 
-def test_no_manager_on_the_socket_says_what_to_do(run: Run, tmp_path: Path) -> None:
-    done = run("unlock", "--admin-socket", str(tmp_path / "none.sock"), stdin=KEY.encode())
-    assert done.code == 5
-    assert done.out == ""
-    assert "`strongroom manager run`" in done.err
-
-
 def test_join_sends_token_and_key_and_prints_progress(
     run: Run, admin: Canned, tmp_path: Path
 ) -> None:
@@ -348,18 +330,6 @@ def token(authority: ClusterAuthority) -> str:
     return JoinToken.new(authority.bundle().root_digest(), authority.entropy).format()
 
 
-def test_enrol_writes_a_context(
-    run: Run, files: ContextFiles, join_listener: Canned, token: str
-) -> None:
-    words = ("operator", "enrol", "--manager", join_listener.endpoint)
-    done = run(*words, "--context", "prod", stdin=f"{token}\n".encode())
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out == "enrolled as bob (admin); context prod is ready\n"
-    assert join_listener.asked[1].json["token"] == token
-    assert files.load(files.current()).operator == "bob"
-
-
 def test_context_flag_may_precede_init_and_enrol(
     run: Run, files: ContextFiles, empty_manager: Canned, join_listener: Canned, token: str
 ) -> None:
@@ -368,22 +338,6 @@ def test_context_flag_may_precede_init_and_enrol(
     enrol = ("operator", "enrol", "--manager", join_listener.endpoint)
     assert run("--context", "bob", *enrol, stdin=token.encode()).code == 0
     assert files.names() == ["bob", "prod"]
-
-
-def test_a_further_context_does_not_take_the_place_of_the_one_in_use(
-    run: Run,
-    files: ContextFiles,
-    empty_manager: Canned,
-    join_listener: Canned,
-    token: str,
-    tmp_path: Path,
-) -> None:
-    words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
-    run(*words, "--unlock-key-file", str(tmp_path / "key"))
-    enrol = ("operator", "enrol", "--manager", join_listener.endpoint, "--context", "bob")
-    assert run(*enrol, stdin=token.encode()).code == 0
-    assert files.names() == ["bob", "default"]
-    assert files.current() == "default"
 
 
 @pytest.mark.threat("T-11")

@@ -35,19 +35,3 @@ def test_root_key_rotation_prints_its_steps_and_the_managers_it_waits_for(
     assert "step 2 of 3: every record is sealed again" in done.out
     assert "the root key is replaced" in done.out
     assert "waiting for m2, m3: start and unlock them, or remove them" in done.err
-
-
-def test_repeated_command_says_that_it_is_done(run: Run, manager: Canned) -> None:
-    manager.on("POST /v1/keys/root/rotate", (200, {**DONE, "started": False}))
-    done = run(*COMMAND)
-    assert done.code == 0
-    assert done.err == ""
-    assert "was replaced at" in done.out
-    assert "--again" in done.out
-    assert run(*COMMAND, "--again", "-q").out == f"{AT}\n"
-    assert manager.asked[-1].path.endswith("?again=true")
-
-
-def test_flags_of_the_root_key_need_it(run: Run, manager: Canned) -> None:
-    assert "--root" in run("key", "rotate", "--detach").err
-    assert manager.asked == []

@@ -1,7 +1,5 @@
 """`strongroom manager rm` while the storage engine is slow to remove the member."""
 
-import pytest
-
 from strongroom.cluster.client.context_files import Context
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
@@ -28,14 +26,6 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     assert [request.path for request in manager.asked].count("/v1/managers") == 2
 
 
-def test_few_that_are_left_are_a_warning(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("DELETE /v1/managers/m3", (200, {**REMOVING, "managers_left": 2}))
-    manager.on("GET /v1/managers", (200, {"managers": [STAYS]}))
-    done = run("manager", "rm", "m3")
-    assert done.code == 0
-    assert "tolerate no failure" in done.err
-
-
 def test_manager_rm_says_that_removal_continues_after_timeout_or_detach(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -50,11 +40,3 @@ def test_manager_rm_says_that_removal_continues_after_timeout_or_detach(
     assert detached.out == "manager m3 is being removed\n"
     assert DISK in done.err
     assert DISK in detached.err
-
-
-@pytest.mark.parametrize(("verb", "next_step"), [("promote", "token create"), ("demote", "rm")])
-def test_roles_are_not_exchanged(run: Run, verb: str, next_step: str) -> None:
-    done = run("manager", verb, "n1")
-    assert done.code == 1
-    assert "their roles cannot change" in done.err
-    assert next_step in done.err

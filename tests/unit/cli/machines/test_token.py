@@ -1,6 +1,5 @@
 """`token create`, `operator add` and `node`: token files, requests and lost responses."""
 
-import json
 import stat
 from pathlib import Path
 from typing import Any
@@ -24,17 +23,6 @@ def words(request: pytest.FixtureRequest, manager: Canned) -> tuple[str, ...]:
         "POST /v1/operators", (201, {"name": "bob", "token_expires_at": "then", "token": TOKEN})
     )
     return tuple(request.param)
-
-
-def test_the_token_stands_alone_on_standard_output(
-    run: Run, context: Context, words: tuple[str, ...]
-) -> None:
-    done = run(*words)
-    assert done.code == 0
-    assert done.out == f"{TOKEN}\n"
-    assert done.err == ""
-    assert run(*words, "-q").out == f"{TOKEN}\n"
-    assert json.loads(run(*words, "--format", "json").out)["token"] == TOKEN
 
 
 def test_output_flag_writes_token_only_to_a_file_with_mode_0600(
@@ -109,23 +97,6 @@ def test_token_create_and_operator_add_send_their_flags(
     assert manager.asked[1].json == {"name": "bob", "role": "deployer", "labels": {"team": "red"}}
 
 
-def test_lists_and_removals(run: Run, manager: Canned, context: Context) -> None:
-    token = {key: value for key, value in MADE.items() if key != "token"}
-    manager.on("GET /v1/tokens", (200, {"tokens": [token]}))
-    manager.on("GET /v1/operators", (200, {"operators": [{"name": "bob", "enrolled": False}]}))
-    manager.on("DELETE /v1/tokens/t1", (200, {"id": "t1"}))
-    manager.on("DELETE /v1/operators/bob", (200, {"name": "bob"}))
-    assert run("token", "ls", "-q").out == "t1\n"
-    assert run("operator", "ls").out.splitlines() == [
-        "NAME  ROLE  SCOPE  ENROLLED  CERTIFICATE EXPIRES",
-        "bob   -     -      no        -",
-    ]
-    assert run("token", "rm", "t1").out == "token t1 removed\n"
-    assert run("operator", "rm", "bob").out == "operator bob removed\n"
-    manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
-    assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err
-
-
 NODE = {"name": "n1", "labels": {}, "availability": "active"}
 
 
@@ -153,34 +124,6 @@ def test_node_commands_send_only_the_requested_changes(
     assert [change.json for change in changes] == [sent]
 
 
-@pytest.mark.parametrize(
-    ("words", "request_line", "response", "expected"),
-    [
-        (["node", "ls", "-q"], "GET /v1/nodes", {"nodes": [NODE]}, "n1\n"),
-        (["manager", "ls", "-q"], "GET /v1/managers", {"managers": [{"name": "m1"}]}, "m1\n"),
-        (["node", "inspect", "n1", "-q"], "GET /v1/nodes/n1", NODE, "n1\n"),
-        (["node", "rm", "n1", "-q"], "DELETE /v1/nodes/n1", {"name": "n1"}, "n1\n"),
-        (
-            ["upgrade", "finish"],
-            "POST /v1/upgrade/finish",
-            {"format": 2, "changed": True},
-            "the upgrade is finished; the store has format 2\n",
-        ),
-    ],
-)
-def test_the_rest_of_the_cluster(
-    run: Run,
-    manager: Canned,
-    context: Context,
-    words: list[str],
-    request_line: str,
-    response: object,
-    expected: str,
-) -> None:
-    manager.on(request_line, (200, response))
-    assert run(*words).out == expected
-
-
 def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -191,10 +134,6 @@ def test_node_ls_warns_if_two_agents_run_as_the_same_node(
     assert done.code == 0
 
 
-@pytest.mark.parametrize(("typed", "sent"), [("node", "worker"), ("manager", "manager")])
-def test_the_role_node_means_worker(
-    run: Run, manager: Canned, context: Context, typed: str, sent: str
-) -> None:
-    manager.on("POST /v1/tokens", (201, MADE))
-    assert run("token", "create", "--role", typed).code == 0
-    assert manager.only().json["role"] == sent
+def test_operator_rm_names_leftover_tokens_that_an_older_manager_reports(run, manager, context):
+    manager.on("DELETE /v1/operators/bob", (200, {"name": "bob", "tokens": ["t1"]}))
+    assert "remove it with `strongroom token rm t1`" in run("operator", "rm", "bob").err

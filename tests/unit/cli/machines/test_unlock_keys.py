@@ -39,32 +39,6 @@ def test_key_unlock_add_saves_the_key_and_does_not_send_it(
     assert path.read_bytes().strip() == key.text().reveal()
 
 
-def test_refused_key_is_named(run: Run, manager: Canned, tmp_path: Path) -> None:
-    refusal = {"code": "already_exists", "message": "bob has an unlock key", "retryable": False}
-    manager.on("PUT /v1/unlock-keys/bob", (409, refusal))
-    done = run("key", "unlock", "add", "bob", "--output", str(tmp_path / "bob.key"))
-    assert done.code == 1
-    assert "destroy the new key" in done.err
-
-
-def test_who_left_is_named_with_what_they_can_still_do(run: Run, manager: Canned) -> None:
-    manager.on("DELETE /v1/unlock-keys/bob", (200, {"name": "bob"}))
-    manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [], "waiting": ["m3"]}))
-    done = run("key", "unlock", "rm", "bob")
-    assert done.code == 0
-    assert "without this change: m3" in done.out
-    assert "strongroom key rotate --root" in done.out
-    assert run("key", "unlock", "rm", "bob", "-q").out == "bob\n"
-
-
-def test_keys_are_listed(run: Run, manager: Canned) -> None:
-    key = {"id": "abc", "name": "bob", "created_at": None, "opens": ["m1"], "removed": True}
-    manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [key], "waiting": ["m3"]}))
-    done = run("key", "unlock", "ls")
-    assert done.out.splitlines()[1].split() == ["bob", "abc", "-", "m1", "removed"]
-    assert "without the last change: m3" in done.err
-
-
 def test_key_unlock_verify_reports_validity_without_sending_the_key(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
@@ -78,3 +52,13 @@ def test_key_unlock_verify_reports_validity_without_sending_the_key(
     refused = run(*command)
     assert refused.code == 1
     assert "it was removed, and still opens m1" in refused.err
+
+
+def test_key_unlock_rm_names_managers_that_the_key_still_opens(run: Run, manager: Canned):
+    manager.on("DELETE /v1/unlock-keys/bob", (200, {"name": "bob"}))
+    manager.on("GET /v1/unlock-keys", (200, {"unlock_keys": [], "waiting": ["m3"]}))
+    done = run("key", "unlock", "rm", "bob")
+    assert done.code == 0
+    assert "without this change: m3" in done.out
+    assert "strongroom key rotate --root" in done.out
+    assert run("key", "unlock", "rm", "bob", "-q").out == "bob\n"

@@ -51,7 +51,7 @@ def test_context_file_readable_by_other_users_is_refused(
     assert "chmod 600" in done.err
 
 
-def test_no_context_says_how_to_get_one(run: Run, home: Path) -> None:
+def test_command_without_a_context_says_how_to_enrol(run: Run, home: Path) -> None:
     done = run("secret", "ls")
     assert done.code == 1
     assert "run `strongroom operator enrol --manager HOST` with a token" in done.err

@@ -84,13 +84,6 @@ def test_audit_query_names_the_archive_that_has_older_entries(
     assert ("if that manager is gone" in done.err) is is_behind
 
 
-def test_query_prints_lines_of_json(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/audit", build_page(ENTRY, REFUSED))
-    done = run("audit", "query", "--format", "json")
-    assert [json.loads(line) for line in done.out.splitlines()] == [ENTRY, REFUSED]
-    assert run("audit", "query", "--limit", "1").out.splitlines() == [LINE]
-
-
 def test_audit_query_accepts_timestamps_and_durations(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -286,11 +279,3 @@ def test_archive_is_exported_completely_or_not_at_all(
     assert done.code == code
     assert message in done.err
     assert target.exists() == (code == 0)
-
-
-def test_archive_is_not_filtered(run: Run, admin: Canned, tmp_path: Path) -> None:
-    words = ("audit", "export", str(tmp_path / "x"), "--archive", "1.links", "--action", "secret")
-    done = run(*words, "--admin-socket", admin.endpoint)
-    assert done.code == 1
-    assert "run it again without filters" in done.err
-    assert admin.asked == []

@@ -213,5 +213,5 @@ def test_export_writes_a_value_to_disk_without_the_pipe_check(
     assert (disk / "redirected").read_bytes() == b"second"
 
 
-def test_secret_export_names_the_command_that_works(run: Run) -> None:
+def test_secret_export_suggests_backup_export(run: Run) -> None:
     assert "`strongroom backup export FILE" in run("secret", "export").err

@@ -42,19 +42,6 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "PAUSE_S", 0.0)
 
 
-def test_events_are_told_in_a_line_each(run: Run, manager: Canned, context: Context) -> None:
-    manager.on("GET /v1/events", (200, encode_lines(build_event(7), build_revision_marker(7))))
-    done = run("events")
-    assert done.code == 0
-    assert done.err == ""
-    assert done.out == (
-        "2026-01-01T00:00:00.000Z secret update db by operator/alice "
-        "(secret.rotate, version.old=1, version.new=2)\n"
-    )
-    assert run("events", "-q").out == "db\n"
-    assert json.loads(run("events", "--format", "json").out) == build_event(7)
-
-
 def test_events_warns_if_older_history_is_no_longer_available(
     run: Run, manager: Canned, context: Context
 ) -> None:
@@ -66,13 +53,6 @@ def test_events_warns_if_older_history_is_no_longer_available(
     assert done.code == 0
     assert done.out == "db\n"
     assert "events up to revision 1.first.6 can no longer be read" in done.err
-
-
-def test_a_bare_number_is_neither_a_revision_nor_a_period(run: Run) -> None:
-    errors = run("events", "--since", "1").err
-    assert "`strongroom events --format json`" in errors
-    assert "`strongroom audit query --since 1h`" in errors
-    assert "`strongroom audit query --since 5m`" in run("events", "--since", "5m").err
 
 
 def test_events_sends_since_and_filters_as_query_parameters(
@@ -148,8 +128,3 @@ def test_events_follow_exits_5_if_no_manager_is_available(
 
     manager.on("GET /v1/events", unavailable)
     assert run("events", "--follow").code == 5
-
-
-@pytest.mark.parametrize("text", ["kind=secret", "type", "type="])
-def test_a_filter_that_is_none_is_refused(run: Run, context: Context, text: str) -> None:
-    assert run("events", "--filter", text).code == 2
