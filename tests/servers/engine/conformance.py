@@ -38,13 +38,13 @@ from strongroom.cluster.protocol.errors import (
 from tests.harness.fakes.entropy import SeededEntropy
 
 SMALL_QUOTA_BYTES = 16 << 20
-WAIT_S = 60.0
-"""Timeout of a test."""
+TIMEOUT_S = 60.0
+"""How long a test waits for a watch or a campaign."""
 
 _numbers = itertools.count(1)
 
 
-def request_id() -> bytes:
+def new_request_id() -> bytes:
     """Return a unique request id."""
     return next(_numbers).to_bytes(16, "big")
 
@@ -52,38 +52,38 @@ def request_id() -> bytes:
 async def commit(
     engine: Engine, *operations: Operation, compares: Sequence[Compare] = ()
 ) -> Committed:
-    """Commit or fail the test."""
-    outcome = await engine.transact(request_id(), compares, operations)
+    """Commit the operations in one transaction, and fail the test if it does not commit."""
+    outcome = await engine.transact(new_request_id(), compares, operations)
     assert isinstance(outcome, Committed), outcome
     return outcome
 
 
-async def present(engine: Engine, key: bytes) -> Entry:
+async def read_existing(engine: Engine, key: bytes) -> Entry:
     """Return a key's entry or fail the test."""
     entry = await engine.read(key)
     assert entry is not None
     return entry
 
 
-async def take(stream: AsyncIterator[WatchBatch], count: int) -> list[WatchBatch]:
+async def read_batches(stream: AsyncIterator[WatchBatch], count: int) -> list[WatchBatch]:
     """Return the next batches of a watch."""
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(TIMEOUT_S):
         return [await anext(stream) for _ in range(count)]
 
 
 async def increment(engine: Engine, key: bytes) -> int:
     """Increment a counter by compare-and-set, with retries; return the revision."""
     while True:
-        met = await engine.read(key)
-        compare = Absent(key) if met is None else Unchanged(key, met.mod_revision)
-        value = b"1" if met is None else b"%d" % (int(met.value) + 1)
-        outcome = await engine.transact(request_id(), [compare], [Put(key, value)])
+        found = await engine.read(key)
+        compare = Absent(key) if found is None else Unchanged(key, found.mod_revision)
+        value = b"1" if found is None else b"%d" % (int(found.value) + 1)
+        outcome = await engine.transact(new_request_id(), [compare], [Put(key, value)])
         if isinstance(outcome, Committed):
             return outcome.revision
         assert isinstance(outcome, CompareFailed), outcome
 
 
-async def _fill(engine: Engine, key: bytes) -> bytes:
+async def _fill_quota(engine: Engine, key: bytes) -> bytes:
     """Overwrite a key until the quota is reached; return the last acknowledged value."""
     acknowledged = b""
     for number in range(200):
@@ -97,7 +97,7 @@ async def _fill(engine: Engine, key: bytes) -> bytes:
 
 
 class EngineConformance:
-    """The tests of the interface; see the module."""
+    """The tests of the `Engine` interface, which each engine's test class inherits."""
 
     async def test_written_value_is_read_with_its_revisions(self, engine: Engine) -> None:
         first = await commit(engine, Put(b"k", b"one"))
@@ -111,51 +111,53 @@ class EngineConformance:
         await commit(engine, Put(b"kk", b"v"))
         assert await engine.read(b"k") is None
 
-    async def test_binary_keys_and_values_survive(self, engine: Engine) -> None:
+    async def test_binary_keys_and_values_are_read_back_unchanged(self, engine: Engine) -> None:
         key, value = b"\x00\xff" * 8, bytes(range(256))
         await commit(engine, Put(key, value), Put(b"\xff\xff", b""))
-        assert (await present(engine, key)).value == value
-        assert (await present(engine, b"\xff\xff")).value == b""
+        assert (await read_existing(engine, key)).value == value
+        assert (await read_existing(engine, b"\xff\xff")).value == b""
         page = await engine.list_page(b"\xff")
         assert [entry.key for entry in page.entries] == [b"\xff\xff"]
 
-    async def test_absent_compare_lets_one_writer_in(self, engine: Engine) -> None:
-        first = await engine.transact(request_id(), [Absent(b"k")], [Put(b"k", b"one")])
-        second = await engine.transact(request_id(), [Absent(b"k")], [Put(b"k", b"two")])
+    async def test_absent_compare_fails_once_key_exists(self, engine: Engine) -> None:
+        first = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"one")])
+        second = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"two")])
         assert isinstance(first, Committed)
         assert second == CompareFailed((Entry(b"k", b"one", first.revision, first.revision),))
-        assert (await present(engine, b"k")).value == b"one"
+        assert (await read_existing(engine, b"k")).value == b"one"
 
-    async def test_unchanged_compare_fails_on_newer_and_on_absent(self, engine: Engine) -> None:
+    async def test_unchanged_compare_fails_for_modified_or_missing_key(
+        self, engine: Engine
+    ) -> None:
         old = await commit(engine, Put(b"k", b"one"))
         await commit(engine, Put(b"k", b"two"))
         compares = [Unchanged(b"k", old.revision), Unchanged(b"none", old.revision)]
-        outcome = await engine.transact(request_id(), compares, [Put(b"other", b"x")])
-        assert outcome == CompareFailed((await present(engine, b"k"), None))
+        outcome = await engine.transact(new_request_id(), compares, [Put(b"other", b"x")])
+        assert outcome == CompareFailed((await read_existing(engine, b"k"), None))
         assert await engine.read(b"other") is None
 
-    async def test_recreated_key_is_not_unchanged(self, engine: Engine) -> None:
+    async def test_unchanged_compare_fails_for_recreated_key(self, engine: Engine) -> None:
         old = await commit(engine, Put(b"k", b"same"))
         await commit(engine, Delete(b"k"))
         new = await commit(engine, Put(b"k", b"same"))
         outcome = await engine.transact(
-            request_id(), [Unchanged(b"k", old.revision)], [Put(b"k", b"x")]
+            new_request_id(), [Unchanged(b"k", old.revision)], [Put(b"k", b"x")]
         )
         assert outcome == CompareFailed((Entry(b"k", b"same", new.revision, new.revision),))
 
-    async def test_current_names_holding_and_violated_compares_in_order(
+    async def test_failed_compare_returns_all_compared_entries_in_order(
         self, engine: Engine
     ) -> None:
         done = await commit(engine, Put(b"a", b"1"), Put(b"b", b"2"))
         compares: list[Compare] = [Unchanged(b"a", done.revision), Absent(b"c"), Absent(b"b")]
-        outcome = await engine.transact(request_id(), compares, [Delete(b"a")])
+        outcome = await engine.transact(new_request_id(), compares, [Delete(b"a")])
         assert isinstance(outcome, CompareFailed)
         assert [entry and entry.value for entry in outcome.current] == [b"1", None, b"2"]
 
     async def test_transaction_applies_all_at_one_revision(self, engine: Engine) -> None:
         await commit(engine, Put(b"gone", b"x"))
         done = await commit(engine, Put(b"a", b"1"), Put(b"b", b"2"), Delete(b"gone"))
-        a, b = await present(engine, b"a"), await present(engine, b"b")
+        a, b = await read_existing(engine, b"a"), await read_existing(engine, b"b")
         assert a.mod_revision == b.mod_revision == done.revision
         assert await engine.read(b"gone") is None
 
@@ -164,100 +166,104 @@ class EngineConformance:
         assert await engine.read(b"never") is None
 
     async def test_same_request_id_applies_once(self, engine: Engine) -> None:
-        once = request_id()
+        once = new_request_id()
         first = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"1")])
         await commit(engine, Put(b"k", b"2"))
         again = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"1")])
         assert isinstance(first, Committed)
         assert again == first
-        assert (await present(engine, b"k")).value == b"2"
+        assert (await read_existing(engine, b"k")).value == b"2"
 
     async def test_failed_request_id_may_commit_when_sent_again(self, engine: Engine) -> None:
         await commit(engine, Put(b"k", b"1"))
-        once = request_id()
+        once = new_request_id()
         failed = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"2")])
         await commit(engine, Delete(b"k"))
         then = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"2")])
         assert isinstance(failed, CompareFailed)
         assert isinstance(then, Committed)
 
-    async def test_same_request_sent_at_once_applies_once(self, engine: Engine) -> None:
-        once = request_id()
+    async def test_concurrent_requests_with_same_id_apply_once(self, engine: Engine) -> None:
+        once = new_request_id()
         outcomes = await asyncio.gather(
             *(engine.transact(once, [], [Put(b"k", b"v")]) for _ in range(8))
         )
         assert len(set(outcomes)) == 1
         assert isinstance(outcomes[0], Committed)
-        assert (await present(engine, b"k")).mod_revision == outcomes[0].revision
+        assert (await read_existing(engine, b"k")).mod_revision == outcomes[0].revision
 
-    async def test_cancelled_before_it_was_sent_never_commits(self, engine: Engine) -> None:
-        never = request_id()
+    async def test_request_cancelled_before_sending_never_commits(self, engine: Engine) -> None:
+        never = new_request_id()
         assert await engine.cancel(never) == Cancelled()
         assert await engine.transact(never, [], [Put(b"k", b"v")]) == CompareFailed(())
         assert await engine.cancel(never) == Cancelled()
         assert await engine.read(b"k") is None
 
-    async def test_cancel_after_commit_tells_the_revision(self, engine: Engine) -> None:
-        done = request_id()
+    async def test_cancel_after_commit_returns_commit_revision(self, engine: Engine) -> None:
+        done = new_request_id()
         outcome = await engine.transact(done, [], [Put(b"k", b"v")])
         assert await engine.cancel(done) == outcome
-        assert (await present(engine, b"k")).value == b"v"
+        assert (await read_existing(engine, b"k")).value == b"v"
 
-    async def test_cancel_in_flight_agrees_with_the_outcome(self, engine: Engine) -> None:
+    async def test_concurrent_cancel_and_transaction_report_same_outcome(
+        self, engine: Engine
+    ) -> None:
         for number in range(20):
-            key, racing = b"race%d" % number, request_id()
-            sent, settled = await asyncio.gather(
+            key, racing = b"race%d" % number, new_request_id()
+            sent, result = await asyncio.gather(
                 engine.transact(racing, [], [Put(key, b"v")]), engine.cancel(racing)
             )
-            met = await engine.read(key)
-            if isinstance(settled, Committed):
-                assert sent == settled
-                assert met is not None
-                assert met.mod_revision == settled.revision
+            found = await engine.read(key)
+            if isinstance(result, Committed):
+                assert sent == result
+                assert found is not None
+                assert found.mod_revision == result.revision
             else:
-                assert settled == Cancelled()
+                assert result == Cancelled()
                 assert sent == CompareFailed(())
-                assert met is None
+                assert found is None
 
-    async def test_abandoned_transaction_is_settled_by_cancel(self, engine: Engine) -> None:
+    async def test_cancel_reports_whether_abandoned_transaction_committed(
+        self, engine: Engine
+    ) -> None:
         for number in range(20):
-            key, left = b"left%d" % number, request_id()
+            key, left = b"left%d" % number, new_request_id()
             sending = asyncio.ensure_future(engine.transact(left, [], [Put(key, b"v")]))
             await asyncio.sleep(0.0005 * number)
             sending.cancel()
             await asyncio.wait([sending])
-            settled = await engine.cancel(left)
-            met = await engine.read(key)
-            assert not isinstance(settled, OutcomeUnknown)
-            assert (met is not None) == isinstance(settled, Committed)
+            result = await engine.cancel(left)
+            found = await engine.read(key)
+            assert not isinstance(result, OutcomeUnknown)
+            assert (found is not None) == isinstance(result, Committed)
 
-    async def test_concurrent_counters_lose_nothing(self, engine: Engine) -> None:
+    async def test_concurrent_increments_lose_no_update(self, engine: Engine) -> None:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(increment(engine, b"n")) for _ in range(40)]
-        assert (await present(engine, b"n")).value == b"40"
+        assert (await read_existing(engine, b"n")).value == b"40"
         assert len({task.result() for task in tasks}) == 40
 
-    async def test_read_follows_every_acknowledged_write(self, engine: Engine) -> None:
+    async def test_read_sees_every_acknowledged_write(self, engine: Engine) -> None:
         for number in range(20):
             done = await commit(engine, Put(b"k", b"%d" % number))
             assert await engine.barrier() >= done.revision
-            assert (await present(engine, b"k")).mod_revision == done.revision
+            assert (await read_existing(engine, b"k")).mod_revision == done.revision
 
-    async def test_pages_join_to_the_whole_in_key_order(self, engine: Engine) -> None:
+    async def test_paged_listing_returns_all_keys_in_order(self, engine: Engine) -> None:
         names = [b"p/%03d" % number for number in range(25)]
         await commit(engine, *(Put(name, name) for name in reversed(names)), Put(b"q", b""))
         await commit(engine, Put(b"o", b""))
-        met: list[bytes] = []
+        found: list[bytes] = []
         after: bytes | None = None
         while True:
             page = await engine.list_page(b"p/", after=after, limit=10)
-            met += [entry.value for entry in page.entries]
+            found += [entry.value for entry in page.entries]
             if not page.more:
                 break
             after = page.entries[-1].key
-        assert met == names
+        assert found == names
 
-    async def test_exact_page_has_no_more(self, engine: Engine) -> None:
+    async def test_full_last_page_reports_no_more_pages(self, engine: Engine) -> None:
         await commit(engine, Put(b"p/1", b""), Put(b"p/2", b""))
         assert not (await engine.list_page(b"p/", limit=2)).more
         assert (await engine.list_page(b"p/", limit=1)).more
@@ -287,7 +293,7 @@ class EngineConformance:
         assert [entry.key for entry in page.entries] == [b"\x00", b"m", b"\xff"]
         await leadership.resign()
 
-    async def test_state_before_compaction_is_gone(self, engine: Engine) -> None:
+    async def test_listing_at_compacted_revision_fails(self, engine: Engine) -> None:
         old = await commit(engine, Put(b"k", b"1"))
         for number in range(5):
             new = await commit(engine, Put(b"k", b"%d" % number))
@@ -299,11 +305,11 @@ class EngineConformance:
         await engine.compact(new.revision)
         await engine.compact(old.revision)
 
-    async def test_the_future_cannot_be_compacted(self, engine: Engine) -> None:
+    async def test_future_revision_cannot_be_compacted(self, engine: Engine) -> None:
         with pytest.raises(InvalidRequest):
             await engine.compact(await engine.barrier() + 100)
 
-    async def test_the_future_cannot_be_listed(self, engine: Engine) -> None:
+    async def test_future_revision_cannot_be_listed(self, engine: Engine) -> None:
         head = await engine.barrier()
         with pytest.raises(InvalidRequest):
             await engine.list_page(b"", at_revision=head + 100)
@@ -314,35 +320,37 @@ class EngineConformance:
         made = [await commit(engine, Put(b"w/a", b"1"), Put(b"w/b", b"2"), Put(b"x", b"0"))]
         made.append(await commit(engine, Delete(b"w/a")))
         stream = engine.watch(b"w/", start + 1)
-        met = await take(stream, 2)
+        found = await read_batches(stream, 2)
         await commit(engine, Put(b"y", b"elsewhere"))
         made.append(await commit(engine, Put(b"w/b", b"3")))
-        met += await take(stream, 1)
-        assert [batch.revision for batch in met] == [done.revision for done in made]
-        assert sorted((c.entry.key, c.entry.value) for c in met[0].changes) == [
+        found += await read_batches(stream, 1)
+        assert [batch.revision for batch in found] == [done.revision for done in made]
+        assert sorted((c.entry.key, c.entry.value) for c in found[0].changes) == [
             (b"w/a", b"1"),
             (b"w/b", b"2"),
         ]
-        assert [(c.entry.key, c.entry.value, c.deleted) for c in met[1].changes] == [
+        assert [(c.entry.key, c.entry.value, c.deleted) for c in found[1].changes] == [
             (b"w/a", b"", True)
         ]
         last = Entry(b"w/b", b"3", made[0].revision, made[2].revision)
-        assert met[2].changes == (Change(last, deleted=False),)
+        assert found[2].changes == (Change(last, deleted=False),)
 
-    async def test_watch_from_the_middle_begins_there(self, engine: Engine) -> None:
+    async def test_watch_from_the_middle_of_history_skips_earlier_changes(
+        self, engine: Engine
+    ) -> None:
         made = [await commit(engine, Put(b"w", b"%d" % number)) for number in range(5)]
-        met = await take(engine.watch(b"w", made[3].revision), 2)
-        assert [batch.revision for batch in met] == [made[3].revision, made[4].revision]
+        found = await read_batches(engine.watch(b"w", made[3].revision), 2)
+        assert [batch.revision for batch in found] == [made[3].revision, made[4].revision]
 
-    async def test_watch_carries_a_long_history(self, engine: Engine) -> None:
+    async def test_watch_replays_long_history_completely(self, engine: Engine) -> None:
         start = await engine.barrier()
         made = [
             await commit(engine, *(Put(b"w/%d/%d" % (n, i), b"v") for i in range(50)))
             for n in range(12)
         ]
-        met = await take(engine.watch(b"w/", start + 1), 12)
-        assert [batch.revision for batch in met] == [done.revision for done in made]
-        assert {len(batch.changes) for batch in met} == {50}
+        found = await read_batches(engine.watch(b"w/", start + 1), 12)
+        assert [batch.revision for batch in found] == [done.revision for done in made]
+        assert {len(batch.changes) for batch in found} == {50}
 
     async def test_large_values_are_watched_and_listed_whole(self, engine: Engine) -> None:
         start = await engine.barrier()
@@ -350,8 +358,8 @@ class EngineConformance:
         names = sorted(values)
         for pair in zip(names[::2], names[1::2], strict=True):
             await commit(engine, *(Put(name, values[name]) for name in pair))
-        met = await take(engine.watch(b"w/", start + 1), 8)
-        assert {c.entry.key: c.entry.value for b in met for c in b.changes} == values
+        found = await read_batches(engine.watch(b"w/", start + 1), 8)
+        assert {c.entry.key: c.entry.value for b in found for c in b.changes} == values
         listed: dict[bytes, bytes] = {}
         page = await engine.list_page(b"w/")
         listed |= {entry.key: entry.value for entry in page.entries}
@@ -376,7 +384,7 @@ class EngineConformance:
             operations: list[Operation] = [
                 Put(key, b"%d" % number) if drawn[3] % 3 else Delete(key) for key in keys
             ]
-            outcome = await engine.transact(request_id(), [compare], operations)
+            outcome = await engine.transact(new_request_id(), [compare], operations)
             holds = isinstance(compare, Unchanged) or known is None
             assert isinstance(outcome, Committed if holds else CompareFailed)
             if isinstance(outcome, Committed):
@@ -391,41 +399,41 @@ class EngineConformance:
             page = await engine.list_page(b"m/", at_revision=revision)
             assert {entry.key: entry.value for entry in page.entries} == state
 
-    async def test_watch_below_compaction_says_so(self, engine: Engine) -> None:
+    async def test_watch_from_before_compaction_raises_compacted(self, engine: Engine) -> None:
         old = await commit(engine, Put(b"k", b"1"))
         await commit(engine, Put(b"k", b"2"))
         new = await commit(engine, Put(b"k", b"3"))
         await engine.compact(new.revision)
         with pytest.raises(Compacted):
-            await take(engine.watch(b"k", old.revision), 1)
+            await read_batches(engine.watch(b"k", old.revision), 1)
 
-    async def test_watch_from_the_compacted_revision_is_whole(self, engine: Engine) -> None:
+    async def test_watch_from_compaction_revision_misses_no_change(self, engine: Engine) -> None:
         await commit(engine, Put(b"k", b"1"))
         gone = await commit(engine, Delete(b"k"))
         later = await commit(engine, Put(b"k", b"2"))
         await engine.compact(gone.revision)
-        met = await take(engine.watch(b"k", gone.revision), 2)
-        assert [batch.revision for batch in met] == [gone.revision, later.revision]
-        assert met[0].changes[0].deleted
+        found = await read_batches(engine.watch(b"k", gone.revision), 2)
+        assert [batch.revision for batch in found] == [gone.revision, later.revision]
+        assert found[0].changes[0].deleted
 
-    async def test_a_compacted_removal_is_never_skipped(self, engine: Engine) -> None:
+    async def test_watch_fails_instead_of_skipping_compacted_delete(self, engine: Engine) -> None:
         await commit(engine, Put(b"k", b"1"))
         gone = await commit(engine, Delete(b"k"))
         later = await commit(engine, Put(b"k", b"2"))
         await engine.compact(later.revision)
         with pytest.raises(Compacted):
-            await take(engine.watch(b"k", gone.revision), 1)
+            await read_batches(engine.watch(b"k", gone.revision), 1)
 
-    async def test_watches_see_concurrent_writers_once(self, engine: Engine) -> None:
+    async def test_watch_reports_each_concurrent_write_once(self, engine: Engine) -> None:
         start = await engine.barrier()
-        watching = asyncio.ensure_future(take(engine.watch(b"c/", start + 1), 40))
+        watching = asyncio.ensure_future(read_batches(engine.watch(b"c/", start + 1), 40))
         async with asyncio.TaskGroup() as group:
             for number in range(40):
                 group.create_task(commit(engine, Put(b"c/%d" % number, b"v")))
-        met = await watching
-        revisions = [batch.revision for batch in met]
+        found = await watching
+        revisions = [batch.revision for batch in found]
         assert revisions == sorted(set(revisions))
-        assert {c.entry.key for batch in met for c in batch.changes} == {
+        assert {c.entry.key for batch in found for c in batch.changes} == {
             b"c/%d" % number for number in range(40)
         }
 
@@ -438,34 +446,34 @@ class EngineConformance:
         ],
         ids=["too many", "value too large", "too large together"],
     )
-    async def test_limits_are_clear_errors(
+    async def test_oversized_transaction_is_refused(
         self, engine: Engine, operations: list[Operation]
     ) -> None:
         with pytest.raises(TransactionTooLarge):
-            await engine.transact(request_id(), [], operations)
+            await engine.transact(new_request_id(), [], operations)
 
     async def test_the_largest_transactions_fit(self, engine: Engine) -> None:
         await commit(engine, *(Put(b"k%d" % n, b"") for n in range(MAX_OPERATIONS - 1)))
         await commit(engine, Put(b"k" * MAX_KEY_BYTES, bytes(MAX_VALUE_BYTES)), Put(b"b", b""))
-        assert len((await present(engine, b"k" * MAX_KEY_BYTES)).value) == MAX_VALUE_BYTES
+        assert len((await read_existing(engine, b"k" * MAX_KEY_BYTES)).value) == MAX_VALUE_BYTES
 
     @pytest.mark.parametrize("key", [b"", bytes(MAX_KEY_BYTES + 1)], ids=["empty", "too long"])
-    async def test_unusable_keys_are_refused(self, engine: Engine, key: bytes) -> None:
+    async def test_empty_or_too_long_key_is_refused(self, engine: Engine, key: bytes) -> None:
         with pytest.raises(InvalidRequest):
-            await engine.transact(request_id(), [], [Put(key, b"")])
+            await engine.transact(new_request_id(), [], [Put(key, b"")])
 
-    async def test_one_key_takes_one_operation(self, engine: Engine) -> None:
+    async def test_two_operations_on_same_key_are_refused(self, engine: Engine) -> None:
         with pytest.raises(InvalidRequest):
-            await engine.transact(request_id(), [], [Put(b"k", b"1"), Delete(b"k")])
+            await engine.transact(new_request_id(), [], [Put(b"k", b"1"), Delete(b"k")])
 
     @pytest.mark.parametrize("size", [0, 15, 17])
-    async def test_request_ids_have_one_size(self, engine: Engine, size: int) -> None:
+    async def test_request_id_of_wrong_size_is_refused(self, engine: Engine, size: int) -> None:
         with pytest.raises(InvalidRequest):
             await engine.transact(bytes(size), [], [Put(b"k", b"")])
         with pytest.raises(InvalidRequest):
             await engine.cancel(bytes(size))
 
-    async def test_one_holds_a_duty_until_he_resigns(self, engine: Engine) -> None:
+    async def test_second_candidate_waits_until_leader_resigns(self, engine: Engine) -> None:
         first = await engine.campaign("placement", "m1", 10)
         assert await engine.holders() == {"placement": "m1"}
         waiting = asyncio.ensure_future(engine.campaign("placement", "m2", 10))
@@ -473,7 +481,7 @@ class EngineConformance:
         await commit(engine, Put(b"k", b"1"), compares=[first.guard])
         assert not waiting.done()
         await first.resign()
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await first.lost()
             second = await waiting
         assert await engine.holders() == {"placement": "m2", "schedule": "m2"}
@@ -481,13 +489,11 @@ class EngineConformance:
         await second.resign()
         assert await engine.holders() == {}
 
-    async def test_a_duty_that_was_taken_over_outlives_its_former_holder(
-        self, engine: Engine
-    ) -> None:
+    async def test_replaced_leader_cannot_write_or_end_new_leadership(self, engine: Engine) -> None:
         former = await engine.campaign("alive", "former", 10, take_over=True)
         async with asyncio.timeout(30):
             current = await engine.campaign("alive", "current", 10, take_over=True)
-        late = await engine.transact(request_id(), [former.guard], [Put(b"k", b"late")])
+        late = await engine.transact(new_request_id(), [former.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         await former.resign()
         assert await engine.holders() == {"alive": "current"}
@@ -495,19 +501,19 @@ class EngineConformance:
         await current.resign()
         assert await engine.holders() == {}
 
-    async def test_a_lost_duty_cannot_write(self, engine: Engine) -> None:
+    async def test_guarded_write_fails_after_leader_resigns(self, engine: Engine) -> None:
         first = await engine.campaign("placement", "m1", 10)
         await first.resign()
-        late = await engine.transact(request_id(), [first.guard], [Put(b"k", b"late")])
+        late = await engine.transact(new_request_id(), [first.guard], [Put(b"k", b"late")])
         assert late == CompareFailed((None,))
         second = await engine.campaign("placement", "m2", 10)
-        late = await engine.transact(request_id(), [first.guard], [Put(b"k", b"late")])
+        late = await engine.transact(new_request_id(), [first.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         assert await engine.read(b"k") is None
         await commit(engine, Put(b"k", b"mine"), compares=[second.guard])
         await second.resign()
 
-    async def test_an_abandoned_campaign_blocks_nobody(self, engine: Engine) -> None:
+    async def test_cancelled_campaign_does_not_block_next_candidate(self, engine: Engine) -> None:
         for number in range(5):
             waiting = asyncio.ensure_future(engine.campaign("duty", "left", 10))
             await asyncio.sleep(0.001 * number)
@@ -515,20 +521,20 @@ class EngineConformance:
             await asyncio.wait([waiting])
             if not waiting.cancelled():
                 await waiting.result().resign()
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(TIMEOUT_S):
             held = await engine.campaign("duty", "next", 10)
         assert await engine.holders() == {"duty": "next"}
         await held.resign()
 
     async def test_reached_quota_is_told_and_recovered(self, small_engine: Engine) -> None:
         engine = small_engine
-        acknowledged = await _fill(engine, b"k")
-        assert (await present(engine, b"k")).value == acknowledged
+        acknowledged = await _fill_quota(engine, b"k")
+        assert (await read_existing(engine, b"k")).value == acknowledged
         await engine.recover_space()
         await commit(engine, Put(b"k", b"again"))
-        assert (await present(engine, b"k")).value == b"again"
+        assert (await read_existing(engine, b"k")).value == b"again"
 
-    async def test_status_names_the_members(self, engine: Engine) -> None:
+    async def test_status_reports_leader_revision_and_size(self, engine: Engine) -> None:
         done = await commit(engine, Put(b"k", b"1"))
         status = await engine.status()
         assert status.revision >= done.revision

@@ -35,9 +35,9 @@ from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,
     commit,
-    present,
-    request_id,
-    take,
+    new_request_id,
+    read_batches,
+    read_existing,
 )
 
 
@@ -59,7 +59,7 @@ async def small_engine(tmp_path: Path, program: Path) -> AsyncIterator[EtcdEngin
 
 
 class TestEtcdConformance(EngineConformance):
-    """The suite every engine passes."""
+    """Runs the conformance suite against etcd."""
 
 
 async def test_acknowledged_writes_survive_kill(member: RunningMember) -> None:
@@ -76,24 +76,24 @@ async def test_acknowledged_writes_survive_kill(member: RunningMember) -> None:
         await member.kill()
         await member.restart()
     for number in range(150):
-        assert (await present(member.engine, b"%08d" % number)).value == b"v" * 900
+        assert (await read_existing(member.engine, b"%08d" % number)).value == b"v" * 900
 
 
-async def test_watch_goes_on_after_the_member_was_killed(member: RunningMember) -> None:
+async def test_watch_resumes_after_member_is_killed_and_restarted(member: RunningMember) -> None:
     start = await member.engine.barrier()
     stream = member.engine.watch(b"", start + 1)
     made = [await commit(member.engine, Put(b"k", b"%d" % number)) for number in range(3)]
-    met = await take(stream, 3)
+    found = await read_batches(stream, 3)
     await member.kill()
     await member.restart()
     made += [await commit(member.engine, Put(b"k", b"%d" % number)) for number in range(3)]
-    met += await take(stream, 3)
-    assert [batch.revision for batch in met] == [done.revision for done in made]
+    found += await read_batches(stream, 3)
+    assert [batch.revision for batch in found] == [done.revision for done in made]
 
 
-async def test_without_a_member_writes_are_unknown_and_reads_fail(tmp_path: Path) -> None:
+async def test_without_etcd_reads_fail_and_write_outcome_is_unknown(tmp_path: Path) -> None:
     engine = await EtcdEngine.connect(tmp_path / "none.sock:0", Clock(), Entropy(), give_up_s=0.3)
-    outcome = await engine.transact(request_id(), [], [Put(b"k", b"v")])
+    outcome = await engine.transact(new_request_id(), [], [Put(b"k", b"v")])
     assert isinstance(outcome, OutcomeUnknown)
     with pytest.raises(Unavailable, match="is not running"):
         await engine.read(b"k")
@@ -102,26 +102,26 @@ async def test_without_a_member_writes_are_unknown_and_reads_fail(tmp_path: Path
     await engine.close()
 
 
-async def test_an_unknown_outcome_is_settled_by_sending_again(member: RunningMember) -> None:
+async def test_write_with_unknown_outcome_commits_when_resent(member: RunningMember) -> None:
     impatient = await EtcdEngine.connect(
         member.member.settings.socket_path, Clock(), Entropy(), give_up_s=0.5
     )
-    warm = partial(impatient.transact, request_id(), [], [Put(b"warm", b"")])
+    warm = partial(impatient.transact, new_request_id(), [], [Put(b"warm", b"")])
     async with asyncio.timeout(60):  # a busy machine may take longer than this engine waits
         while not isinstance(await warm(), Committed):
             pass
-    once = request_id()
+    once = new_request_id()
     member.freeze()
     outcome = await impatient.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
     member.thaw()
     assert isinstance(outcome, OutcomeUnknown)
-    settled = await member.engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
-    assert isinstance(settled, Committed)
-    assert (await present(member.engine, b"k")).mod_revision == settled.revision
+    result = await member.engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
+    assert isinstance(result, Committed)
+    assert (await read_existing(member.engine, b"k")).mod_revision == result.revision
     await impatient.close()
 
 
-async def test_a_lost_lease_of_request_ids_is_replaced(engine: EtcdEngine) -> None:
+async def test_revoked_request_id_lease_is_replaced(engine: EtcdEngine) -> None:
     await commit(engine, Put(b"k", b"1"))
     lease = await engine._calls.lease.current()
     await engine._channel.ask(LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease))
@@ -129,7 +129,7 @@ async def test_a_lost_lease_of_request_ids_is_replaced(engine: EtcdEngine) -> No
     assert await engine._calls.lease.current() != lease
 
 
-async def test_only_a_busy_lease_of_request_ids_is_replaced_every_minute(engine, clock) -> None:
+async def test_request_id_lease_is_replaced_sooner_when_busy(engine, clock) -> None:
     lease = RollingLease(engine._calls._terms, clock)
     first = await lease.current()
     clock.advance(IDLE_ROLL_S - 1)
@@ -140,7 +140,7 @@ async def test_only_a_busy_lease_of_request_ids_is_replaced_every_minute(engine,
     assert first != second != await lease.current()
 
 
-async def test_a_duty_is_lost_when_its_member_is_silent(member: RunningMember) -> None:
+async def test_leadership_is_lost_when_etcd_member_freezes(member: RunningMember) -> None:
     held = await member.engine.campaign("placement", "m1", 2)
     member.freeze()
     async with asyncio.timeout(60):
@@ -148,7 +148,9 @@ async def test_a_duty_is_lost_when_its_member_is_silent(member: RunningMember) -
     member.thaw()
 
 
-async def test_a_duty_is_won_although_its_write_outlasts_the_lease(member: RunningMember) -> None:
+async def test_campaign_succeeds_if_its_write_takes_longer_than_lease(
+    member: RunningMember,
+) -> None:
     class SlowChannel(EtcdChannel):
         async def ask(self, method, request, *, timeout_s=None):
             await asyncio.sleep(6 if method is TXN else 0)
@@ -158,18 +160,20 @@ async def test_a_duty_is_won_although_its_write_outlasts_the_lease(member: Runni
     campaigns = EtcdCampaigns(channel, Clock())
     try:
         held = await asyncio.wait_for(campaigns.campaign(b"slow", "m1", 5), 30)
-        outcome = await member.engine.transact(request_id(), [held.guard], [Put(b"k", b"v")])
+        outcome = await member.engine.transact(new_request_id(), [held.guard], [Put(b"k", b"v")])
         assert isinstance(outcome, Committed)
     finally:
         campaigns.close()
         await channel.close()
 
 
-async def test_closed_engine_says_so(member: RunningMember) -> None:
+async def test_closing_engine_ends_reads_writes_watches_and_leadership(
+    member: RunningMember,
+) -> None:
     engine = await EtcdEngine.connect(member.member.settings.socket_path, Clock(), Entropy())
     held = await engine.campaign("duty", "me", 10)
     start = await engine.barrier()
-    watching = asyncio.ensure_future(take(engine.watch(b"", start + 1), 1))
+    watching = asyncio.ensure_future(read_batches(engine.watch(b"", start + 1), 1))
     await asyncio.sleep(0.1)
     await engine.close()
     await held.lost()
@@ -177,11 +181,11 @@ async def test_closed_engine_says_so(member: RunningMember) -> None:
         await watching
     with pytest.raises(Unavailable):
         await engine.read(b"k")
-    outcome = await engine.transact(request_id(), [], [Put(b"k", b"v")])
+    outcome = await engine.transact(new_request_id(), [], [Put(b"k", b"v")])
     assert isinstance(outcome, OutcomeUnknown)
 
 
-async def test_reads_without_an_answer_name_the_quorum(member: RunningMember) -> None:
+async def test_read_from_frozen_member_raises_no_quorum(member: RunningMember) -> None:
     member.freeze()
     with pytest.raises(NoQuorum):
         await member.engine.read(b"k")
@@ -189,7 +193,7 @@ async def test_reads_without_an_answer_name_the_quorum(member: RunningMember) ->
 
 
 @pytest.mark.parametrize("freed", [False, True])
-async def test_a_refusal_tells_what_was_there_then(
+async def test_failed_compare_never_reports_entries_written_later(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch, freed: bool
 ) -> None:
     first = await commit(engine, Put(b"k", b"one"))
@@ -202,16 +206,16 @@ async def test_a_refusal_tells_what_was_there_then(
         return await look(compares, revision)
 
     monkeypatch.setattr(engine._calls, "fetch_compared", late)
-    outcome = await engine.transact(request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
+    outcome = await engine.transact(new_request_id(), [Absent(b"k")], [Put(b"k", b"mine")])
     then = Entry(b"k", b"one", first.revision, first.revision)
     assert outcome == CompareFailed(() if freed else (then,))
-    assert (await present(engine, b"k")).value == b"two"
+    assert (await read_existing(engine, b"k")).value == b"two"
 
 
-def test_a_transaction_reads_no_more_with_more_compares() -> None:
-    """Each member keeps and parses all of it, and nearly none is refused."""
+def test_transaction_does_not_add_a_read_for_each_compare() -> None:
+    """Every member stores and parses the failure branch, although few transactions fail."""
     compares = [Absent(b"%d" % number) for number in range(40)]
-    message = build_transaction(request_id(), compares, [Put(b"k", b"v")], lease=0)
+    message = build_transaction(new_request_id(), compares, [Put(b"k", b"v")], lease=0)
     assert len(message.compare) == 41
     assert len(message.success) == 2
     assert len(message.failure) == 1

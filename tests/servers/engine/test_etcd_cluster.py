@@ -27,7 +27,13 @@ from tests.harness.servers.etcd_cluster import (
     start_member,
     wait_until_serving,
 )
-from tests.servers.engine.conformance import commit, increment, present, request_id, take
+from tests.servers.engine.conformance import (
+    commit,
+    increment,
+    new_request_id,
+    read_batches,
+    read_existing,
+)
 
 
 @pytest.fixture
@@ -36,16 +42,17 @@ async def members(tmp_path: Path, program: Path) -> AsyncIterator[list[RunningMe
         yield members
 
 
-def others(members: list[RunningMember], one: RunningMember) -> list[RunningMember]:
-    """Return the other members."""
-    return [member for member in members if member is not one]
+def list_other_members(
+    members: list[RunningMember], excluded: RunningMember
+) -> list[RunningMember]:
+    return [member for member in members if member is not excluded]
 
 
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
     members: list[RunningMember],
 ) -> None:
     leader = await leader_of(members)
-    survivors = others(members, leader)
+    survivors = list_other_members(members, leader)
     start = await leader.engine.barrier()
     revisions: dict[int, bytes] = {}
 
@@ -56,7 +63,9 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
             revisions[done.revision] = key
 
     async with asyncio.TaskGroup() as group:
-        watching = group.create_task(take(survivors[0].engine.watch(b"w/", start + 1), 4 * 60))
+        watching = group.create_task(
+            read_batches(survivors[0].engine.watch(b"w/", start + 1), 4 * 60)
+        )
         for member in survivors:
             group.create_task(write(member, member.name.encode()))
             group.create_task(write(member, member.name.encode() + b"-too"))
@@ -67,12 +76,14 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
     for batch in batches:
         assert [change.entry.key for change in batch.changes] == [revisions[batch.revision]]
     for revision, key in revisions.items():
-        assert (await present(survivors[1].engine, key)).mod_revision == revision
+        assert (await read_existing(survivors[1].engine, key)).mod_revision == revision
 
 
-async def test_counters_survive_the_leaders_death(members: list[RunningMember]) -> None:
+async def test_no_increment_is_lost_or_repeated_when_leader_is_killed(
+    members: list[RunningMember],
+) -> None:
     leader = await leader_of(members)
-    survivors = others(members, leader)
+    survivors = list_other_members(members, leader)
 
     async def count(member: RunningMember) -> None:
         for _ in range(30):
@@ -83,38 +94,38 @@ async def test_counters_survive_the_leaders_death(members: list[RunningMember]) 
             group.create_task(count(member))
         await asyncio.sleep(0.05)
         await leader.kill()
-    assert (await present(survivors[0].engine, b"n")).value == b"60"
+    assert (await read_existing(survivors[0].engine, b"n")).value == b"60"
 
 
 async def test_a_killed_member_catches_up(members: list[RunningMember]) -> None:
     first = members[0]
     stream = first.engine.watch(b"k", await first.engine.barrier() + 1)
     made = [await commit(members[1].engine, Put(b"k", b"0"))]
-    met = await take(stream, 1)
+    found = await read_batches(stream, 1)
     await first.kill()
     made += [await commit(members[1].engine, Put(b"k", b"%d" % n)) for n in range(1, 20)]
     await first.restart()
-    met += await take(stream, 19)
-    assert [batch.revision for batch in met] == [done.revision for done in made]
+    found += await read_batches(stream, 19)
+    assert [batch.revision for batch in found] == [done.revision for done in made]
 
 
-async def test_a_watch_outlives_a_frozen_member(members: list[RunningMember]) -> None:
+async def test_watch_resumes_after_frozen_member_thaws(members: list[RunningMember]) -> None:
     frozen, other = members[0], members[1]
     stream = frozen.engine.watch(b"k", await frozen.engine.barrier() + 1)
     made = [await commit(other.engine, Put(b"k", b"0"))]
-    met = await take(stream, 1)
+    found = await read_batches(stream, 1)
     frozen.freeze()
     made += [await commit(other.engine, Put(b"k", b"%d" % n)) for n in range(1, 10)]
-    waiting = asyncio.ensure_future(take(stream, 9))
+    waiting = asyncio.ensure_future(read_batches(stream, 9))
     await asyncio.sleep(SILENCE_S + 1)
     assert not waiting.done()
     frozen.thaw()
-    met += await waiting
-    assert [batch.revision for batch in met] == [done.revision for done in made]
+    found += await waiting
+    assert [batch.revision for batch in found] == [done.revision for done in made]
 
 
-async def test_without_a_majority_nothing_is_decided(members: list[RunningMember]) -> None:
-    once = request_id()
+async def test_without_quorum_only_local_reads_succeed(members: list[RunningMember]) -> None:
+    once = new_request_id()
     last = members[0]
     await commit(last.engine, Put(b"before", b"v"))
     listed = await last.engine.list_page(b"")
@@ -134,13 +145,15 @@ async def test_without_a_majority_nothing_is_decided(members: list[RunningMember
     assert len((await last.engine.status()).members) == 3
     await members[1].restart()
     await wait_until_serving(last.engine)
-    settled = await last.engine.cancel(once)
-    met = await last.engine.read(b"k")
-    assert isinstance(settled, Committed | Cancelled)
-    assert (met is not None) == isinstance(settled, Committed)
+    result = await last.engine.cancel(once)
+    found = await last.engine.read(b"k")
+    assert isinstance(result, Committed | Cancelled)
+    assert (found is not None) == isinstance(result, Committed)
 
 
-async def test_a_duty_passes_on_when_its_holder_is_gone(members: list[RunningMember]) -> None:
+async def test_leadership_passes_to_next_candidate_when_member_is_killed(
+    members: list[RunningMember],
+) -> None:
     held = await members[0].engine.campaign("placement", "m1", 5)
     waiting = asyncio.ensure_future(members[1].engine.campaign("placement", "m2", 5))
     await commit(members[2].engine, Put(b"k", b"m1"), compares=[held.guard])
@@ -148,7 +161,7 @@ async def test_a_duty_passes_on_when_its_holder_is_gone(members: list[RunningMem
     async with asyncio.timeout(60):
         await held.lost()
         taken = await waiting
-    late = await members[2].engine.transact(request_id(), [held.guard], [Put(b"k", b"late")])
+    late = await members[2].engine.transact(new_request_id(), [held.guard], [Put(b"k", b"late")])
     assert isinstance(late, CompareFailed)
     await commit(members[2].engine, Put(b"k", b"m2"), compares=[taken.guard])
     assert await members[2].engine.holders() == {"placement": "m2"}
@@ -174,7 +187,7 @@ async def test_members_join_as_learners_and_leave(tmp_path: Path, program: Path)
             known = await first.engine.membership.promote(joining.member_id)
         assert not any(member.is_learner for member in known)
         await wait_until_serving(second.engine)
-        assert (await present(second.engine, b"k")).value == b"v"
+        assert (await read_existing(second.engine, b"k")).value == b"v"
         for _ in range(2):
             rest = await first.engine.membership.remove_member(joining.member_id)
         assert [member.name for member in rest] == ["m1"]
@@ -196,7 +209,9 @@ async def test_a_member_that_moved_is_found_at_its_new_address(
         await membership.move(new, taken)
 
 
-async def test_a_member_of_the_wrong_name_is_kept_out(tmp_path: Path, program: Path) -> None:
+async def test_member_with_wrong_certificate_name_is_rejected(
+    tmp_path: Path, program: Path
+) -> None:
     ca = PeerCa()
     async with etcd_cluster(tmp_path, 1, program=program, ca=ca) as members:
         first = members[0]

@@ -1,4 +1,4 @@
-"""The version of a member's data is read from them, and a member starts only on one that fits."""
+"""Reading the cluster version from etcd's data files, and refusing an incompatible etcd."""
 
 import asyncio
 import io
@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 from tests.harness.servers.etcd_cluster import RunningMember, binary_params, etcd_cluster
 from tests.harness.servers.etcd_versions import etcd_reporting, hash_files, need_etcd_of
 from tests.search.fuzz.etcd_database import PAGE_BYTES, database
-from tests.servers.engine.conformance import commit, present
+from tests.servers.engine.conformance import commit, read_existing
 
 
 async def wait_for_version(member: RunningMember, minor: Minor) -> None:
@@ -33,7 +33,7 @@ async def wait_for_version(member: RunningMember, minor: Minor) -> None:
 
 
 @pytest.mark.parametrize("program", binary_params())
-async def test_version_and_members_are_read_whatever_is_stored(
+async def test_stored_values_are_not_mistaken_for_cluster_version(
     tmp_path: Path, program: Path
 ) -> None:
     async with etcd_cluster(tmp_path, program=program) as (member,):
@@ -45,7 +45,7 @@ async def test_version_and_members_are_read_whatever_is_stored(
     )
 
 
-def test_the_last_complete_transaction_counts() -> None:
+def test_version_is_read_from_last_complete_transaction() -> None:
     content = bytearray(database())
     assert read_stored_cluster(io.BytesIO(content)) == StoredCluster((3, 5), {"m1": "c4n4ry77:1"})
     content[PAGE_BYTES + 40] ^= 1
@@ -57,14 +57,14 @@ def test_the_last_complete_transaction_counts() -> None:
     [b"", bytes(16_384), database()[:700], database(members_root=7), database(1 << 60)],
     ids=["empty", "zeros", "truncated", "loop", "beyond the end"],
 )
-def test_damaged_data_are_left_to_etcd(tmp_path: Path, content: bytes) -> None:
+def test_damaged_database_yields_no_version_and_no_error(tmp_path: Path, content: bytes) -> None:
     (tmp_path / DATABASE).parent.mkdir(parents=True)
     (tmp_path / DATABASE).write_bytes(content)
     assert load_stored_cluster(tmp_path) == StoredCluster()
 
 
-async def test_a_program_that_was_replaced_is_checked_before_the_restart(tmp_path: Path) -> None:
-    """A package upgrade replaces the file while the manager runs; then etcd crashes."""
+async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: Path) -> None:
+    """A package upgrade replaces the etcd binary while the manager runs, and then etcd crashes."""
     program = tmp_path / "etcd"
     program.symlink_to(need_etcd_of("3.4"))
     async with etcd_cluster(tmp_path, program=program) as (member,):
@@ -83,11 +83,11 @@ async def test_a_program_that_was_replaced_is_checked_before_the_restart(tmp_pat
         assert hash_files(settings.data_dir) == before
         program.unlink()
         program.symlink_to(need_etcd_of("3.5"))
-        assert (await present(member.engine, b"k")).value == b"v"
+        assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
-async def test_a_member_that_missed_the_upgrade_asks_the_others(tmp_path: Path) -> None:
-    """Its data are from before the cluster's version rose; a new member has no data at all."""
+async def test_old_etcd_is_refused_when_peers_report_newer_version(tmp_path: Path) -> None:
+    """Local data cannot show the cluster's version if they predate the upgrade or do not exist."""
     old, new = need_etcd_of("3.4"), need_etcd_of("3.5")
     async with etcd_cluster(tmp_path, size=2, program=old) as members:
         late, settings = members[0], members[0].member.settings

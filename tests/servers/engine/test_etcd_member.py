@@ -44,7 +44,7 @@ from tests.harness.servers.etcd_cluster import (
     start_member,
     wait_until_serving,
 )
-from tests.servers.engine.conformance import commit, present
+from tests.servers.engine.conformance import commit, read_existing
 
 MANAGER = """
 import asyncio, sys
@@ -81,7 +81,7 @@ async def test_a_program_that_is_not_etcd_is_refused() -> None:
         await check_version(Path("/bin/true"))
 
 
-def test_a_missing_program_names_the_package(
+def test_missing_etcd_error_names_debian_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -91,7 +91,7 @@ def test_a_missing_program_names_the_package(
         find_etcd(tmp_path / "etcd")
 
 
-def test_a_program_is_found_where_configured_and_on_path(
+def test_etcd_is_found_at_configured_path_or_on_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "etcd"
@@ -104,13 +104,13 @@ def test_a_program_is_found_where_configured_and_on_path(
 @pytest.mark.parametrize(
     ("minor", "prefix"), [((3, 5), "experimental-"), ((3, 6), ""), ((3, 7), "")]
 )
-def test_command_line_holds_what_trust_rests_on(
+def test_etcd_command_line_has_security_options(
     tmp_path: Path, minor: tuple[int, int], prefix: str
 ) -> None:
     settings = member_settings(tmp_path, PeerCa(), Path("/bin/etcd"), "m1", "127.0.0.1:2380")
     members = {"m1": "127.0.0.1:2380", "m2": "127.0.0.1:2381"}
     command = command_line(settings, members, "existing", minor)
-    assert [one for one in command if "skip-client-san" in one] == [
+    assert [option for option in command if "skip-client-san" in option] == [
         f"--{prefix}peer-skip-client-san-verification=true"
     ]
     assert command[0] == "/bin/etcd"
@@ -129,7 +129,7 @@ def test_command_line_holds_what_trust_rests_on(
 async def test_members_may_connect_from_another_address_than_the_advertised_one(
     tmp_path: Path, program: Path
 ) -> None:
-    """Their certificates name 127.0.0.2 alone; Linux connects to it from 127.0.0.1."""
+    """The certificates name only 127.0.0.2, but Linux connects to that address from 127.0.0.1."""
     address = "127.0.0.2"
     async with etcd_cluster(
         tmp_path, size=2, program=program, ca=PeerCa(address), host=address
@@ -138,18 +138,20 @@ async def test_members_may_connect_from_another_address_than_the_advertised_one(
 
 
 @pytest.mark.parametrize("program", binary_params())
-async def test_a_peer_needs_the_engines_authority_and_name(tmp_path: Path, program: Path) -> None:
+async def test_peer_certificate_needs_engine_ca_and_manager_name(
+    tmp_path: Path, program: Path
+) -> None:
     ca = PeerCa()
     async with etcd_cluster(tmp_path, program=program, ca=ca) as (member,):
         settings = member.member.settings
         address, trusted = settings.peer_advertise, settings.peer_ca_pem.read_bytes()
         assert fetch_view(address, ca.write_leaf(tmp_path / "peer.pem"), trusted).voters
-        for stranger in (
+        for untrusted in (
             PeerCa().write_leaf(tmp_path / "foreign.pem"),
             ca.write_leaf(tmp_path / "misnamed.pem", "somebody"),
         ):
             with pytest.raises(Unavailable):
-                fetch_view(address, stranger, trusted)
+                fetch_view(address, untrusted, trusted)
 
 
 async def test_the_socket_is_behind_a_private_directory(member: RunningMember) -> None:
@@ -175,13 +177,14 @@ async def test_a_crashed_member_is_started_again(member: RunningMember) -> None:
     os.kill(crashed, signal.SIGKILL)
     await commit(member.engine, Put(b"after", b"v"))
     assert member.member.pid not in {None, crashed}
-    assert (await present(member.engine, b"k")).value == b"v"
+    assert (await read_existing(member.engine, b"k")).value == b"v"
     assert not member.member.removed.is_set()
 
 
-async def test_a_member_whose_log_is_gone_waits_for_it(member: RunningMember) -> None:
-    """An empty member with the old name would lack acknowledged entries. Control: once the log is
-    back, so is the data."""
+async def test_crashed_member_is_not_restarted_while_its_wal_is_missing(
+    member: RunningMember,
+) -> None:
+    """An empty member that started under the old name would lack acknowledged entries."""
     await commit(member.engine, Put(b"k", b"v"))
     await member.member.stop()
     member.member = EtcdMember(member.member.settings)
@@ -190,25 +193,24 @@ async def test_a_member_whose_log_is_gone_waits_for_it(member: RunningMember) ->
     crashed = member.member.pid
     assert crashed is not None
     data_dir = member.member.settings.data_dir
-    with capture_logs() as said:
+    with capture_logs() as logs:
         os.kill(crashed, signal.SIGSTOP)
         data_dir.rename(data_dir.with_name("unmounted"))
         os.kill(crashed, signal.SIGKILL)
         async with asyncio.timeout(60):
-            while not any(line["event"] == "engine.member_log_gone" for line in said):  # noqa: ASYNC110  # a log
+            while not any(line["event"] == "engine.member_log_gone" for line in logs):  # noqa: ASYNC110  # a log
                 await asyncio.sleep(0.05)
     assert member.member.pid is None
     assert not data_dir.exists()
     data_dir.with_name("unmounted").rename(data_dir)
-    assert (await present(member.engine, b"k")).value == b"v"
+    assert (await read_existing(member.engine, b"k")).value == b"v"
     assert member.member.pid not in {None, crashed}
 
 
-async def test_so_does_one_that_died_before_anybody_looked_for_its_log(
+async def test_missing_wal_blocks_restart_if_member_died_before_first_poll(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first start ends before the first check of the log; the disk disappears once that is
-    logged."""
+    """The data directory disappears as soon as the supervisor logs that etcd has exited."""
     await member.member.stop()
     shutil.rmtree(member.member.settings.data_dir)
     member.member = EtcdMember(member.member.settings)
@@ -218,11 +220,11 @@ async def test_so_does_one_that_died_before_anybody_looked_for_its_log(
     crashed = member.member.pid
     assert crashed is not None
     data_dir = member.member.settings.data_dir
-    told: list[str] = []
+    events: list[str] = []
 
     def take_away(_: object, __: str, event: EventDict) -> EventDict:
-        told.append(event["event"])
-        if told[-1] == "engine.member_ended":
+        events.append(event["event"])
+        if events[-1] == "engine.member_ended":
             data_dir.rename(data_dir.with_name("unmounted"))
             monkeypatch.setattr(etcd_member, "LOG_POLL_S", 0.05)
         return event
@@ -230,11 +232,11 @@ async def test_so_does_one_that_died_before_anybody_looked_for_its_log(
     with capture_logs(processors=[take_away]):
         os.kill(crashed, signal.SIGKILL)
         async with asyncio.timeout(60):
-            while len(told) < 2:  # noqa: ASYNC110  # a log
+            while len(events) < 2:  # noqa: ASYNC110  # a log
                 await asyncio.sleep(0.05)
-    assert told == ["engine.member_ended", "engine.member_log_gone"]
+    assert events == ["engine.member_ended", "engine.member_log_gone"]
     data_dir.with_name("unmounted").rename(data_dir)
-    assert (await present(member.engine, b"k")).value == b"v"
+    assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
 async def test_a_stopped_member_stays_down(member: RunningMember) -> None:
@@ -246,7 +248,7 @@ async def test_a_stopped_member_stays_down(member: RunningMember) -> None:
     assert not member.member.removed.is_set()
 
 
-async def test_a_stuck_member_is_killed(member: RunningMember) -> None:
+async def test_stop_kills_frozen_member(member: RunningMember) -> None:
     member.freeze()
     pid = member.member.pid
     await member.member.stop()
@@ -259,11 +261,11 @@ async def test_a_member_can_be_started_again_on_its_data(member: RunningMember) 
     member.member = EtcdMember(member.member.settings)
     await member.member.start(member.initial, "new")
     await wait_until_serving(member.engine)
-    assert (await present(member.engine, b"k")).value == b"v"
+    assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
 async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> None:
-    """Longer than the address of a unix socket may be."""
+    """The path is longer than the limit for the address of a Unix socket."""
     settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
     settings = replace(settings, run_dir=tmp_path / ("r" * 120))
     member = await start_member(settings, {"m1": settings.peer_advertise})
@@ -274,7 +276,7 @@ async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> Non
         await member.end()
 
 
-async def test_an_identity_in_memory_is_inherited(tmp_path: Path) -> None:
+async def test_etcd_reads_its_certificate_from_inherited_memory_file(tmp_path: Path) -> None:
     settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
     memory = create_memory_file("engine-identity")
     os.write(memory, settings.peer_pem.read_bytes())
@@ -321,8 +323,8 @@ def _is_running(pid: int) -> bool:
     return state != "Z"
 
 
-async def test_output_stays_short_while_the_member_runs(member: RunningMember) -> None:
-    """It is in memory, and etcd may write a line for each request on a slow disk."""
+async def test_etcd_log_is_rotated_while_member_runs(member: RunningMember) -> None:
+    """The log is stored in memory, and on a slow disk etcd may log a line for each request."""
     output = member.member.settings.log_path
     earlier = output.with_suffix(".log.1")
     with output.open("ab") as appended:
@@ -333,8 +335,8 @@ async def test_output_stays_short_while_the_member_runs(member: RunningMember) -
     assert b"the last line\n" in earlier.read_bytes()[-LOG_BYTES // 2 :]
 
 
-def test_etcd_is_told_to_start_on_arm() -> None:
-    """Upstream's 3.4 refuses arm64 without this variable."""
+def test_etcd_unsupported_arch_is_set_only_on_arm() -> None:
+    """Upstream etcd 3.4 refuses to start on arm64 without ETCD_UNSUPPORTED_ARCH."""
     assert environment("aarch64", 0)["ETCD_UNSUPPORTED_ARCH"] == "arm64"
     assert "ETCD_UNSUPPORTED_ARCH" not in environment("x86_64", 0)
 
@@ -350,7 +352,7 @@ def test_etcd_is_told_to_start_on_arm() -> None:
 def test_etcd_collects_garbage_less_often_where_memory_is_plenty(
     tmp_path: Path, group: str, limit: str
 ) -> None:
-    """A limit of a unit, a slice or a container counts as the machine's memory does."""
+    """The cgroup limit of a unit, slice or container caps the usable memory."""
     machine = usable_memory(tmp_path)  # a kernel without control groups
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text(f"9:name=systemd:/\n{group}\n")
@@ -365,14 +367,14 @@ def test_etcd_collects_garbage_less_often_where_memory_is_plenty(
 
 
 def test_engine_leaves_no_core_dump() -> None:
-    """A program that receives dumps gets one at any limit but 1 (core(5))."""
+    """The kernel pipes a dump to a crash handler unless the size limit is exactly 1 (core(5))."""
     command = [sys.executable, "-I", "-S", launcher, str(os.getpid()), "/bin/cat"]
     done = subprocess.run([*command, "/proc/self/limits"], capture_output=True, check=True)
     (limit,) = re.findall(rb"Max core file size +(\S+) +(\S+)", done.stdout)
     assert limit == ((b"1", b"1") if resource.getrlimit(resource.RLIMIT_CORE)[1] else (b"0", b"0"))
 
 
-def test_an_orphaned_launch_starts_nothing() -> None:
+def test_launcher_starts_nothing_if_its_parent_has_exited() -> None:
     command = [sys.executable, "-I", "-S", launcher, str(os.getpid() + 1), "/bin/true"]
     assert subprocess.run(command, check=False).returncode == ORPHANED
     command[4] = str(os.getpid())

@@ -36,7 +36,7 @@ async def engine(tmp_path: Path, program: Path) -> AsyncIterator[EtcdEngine]:
         yield members[0].engine
 
 
-async def listed(engine: EtcdEngine, limit: int, at: int | None = None) -> list[bytes]:
+async def list_all_keys(engine: EtcdEngine, limit: int, at: int | None = None) -> list[bytes]:
     """Return every key under the prefix, page by page."""
     keys: list[bytes] = []
     more, revision = True, at
@@ -51,29 +51,29 @@ async def listed(engine: EtcdEngine, limit: int, at: int | None = None) -> list[
     return keys
 
 
-async def test_a_list_is_whole_and_in_order(
+async def test_listing_is_complete_and_sorted_for_any_key_distribution(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd, "CHEAP_COUNT", 3)
     await commit(engine, *(Put(key, b"x") for key in (b"o\xff" * 9, b"q", b"q\0")))
     for shape, ends in SHAPES.items():
         keys = sorted(PREFIX + end for end in set(ends))
-        for some in _by(keys):
+        for some in _split_into_batches(keys):
             await commit(engine, *(Put(key, b"v") for key in some))
         full = await engine.barrier()
         for limit in (1, 7, 100, 1_000):
-            assert await listed(engine, limit) == keys, (shape, limit)
-        for some in _by(keys):
+            assert await list_all_keys(engine, limit) == keys, (shape, limit)
+        for some in _split_into_batches(keys):
             await commit(engine, *(Delete(key) for key in some))
-        assert await listed(engine, 7) == []
-        assert await listed(engine, 7, full) == keys, shape
+        assert await list_all_keys(engine, 7) == []
+        assert await list_all_keys(engine, 7, full) == keys, shape
 
 
-async def test_each_key_is_counted_a_few_times(
+async def test_paged_listing_makes_etcd_count_each_key_only_a_few_times(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = sorted(PREFIX + end for end in BLINDED)
-    for some in _by(keys):
+    for some in _split_into_batches(keys):
         await commit(engine, *(Put(key, b"v") for key in some))
     counted = []
     ask = engine._calls.range
@@ -84,27 +84,27 @@ async def test_each_key_is_counted_a_few_times(
         return reply
 
     monkeypatch.setattr(engine._calls, "range", counting)
-    assert await listed(engine, 10) == keys
+    assert await list_all_keys(engine, 10) == keys
     each_page_up_to_the_end = sum(counted)
     assert each_page_up_to_the_end > 15 * len(keys)
     counted.clear()
     monkeypatch.setattr(etcd, "CHEAP_COUNT", 10)
-    assert await listed(engine, 10) == keys
+    assert await list_all_keys(engine, 10) == keys
     assert sum(counted) < 4 * len(keys)
 
 
-async def test_what_comes_behind_a_prefix_is_none_of_it(
+async def test_listing_after_end_of_prefix_is_empty(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd, "CHEAP_COUNT", 10)
     keys = sorted(PREFIX + end for end in BLINDED)
-    for some in _by(keys):
+    for some in _split_into_batches(keys):
         await commit(engine, *(Put(key, b"v") for key in some))
-    assert await listed(engine, 7) == keys
+    assert await list_all_keys(engine, 7) == keys
     assert (await engine.list_page(PREFIX, after=b"q")).entries == ()
 
 
-async def test_large_values_behind_small_ones_come_a_few_at_a_time(
+async def test_request_limit_grows_only_tenfold_after_small_values(
     engine: EtcdEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A response must stay below the size limit, even if earlier values were small."""
@@ -126,5 +126,5 @@ async def test_large_values_behind_small_ones_come_a_few_at_a_time(
     assert wanted == [100, 1_000]
 
 
-def _by(keys: list[bytes]) -> list[list[bytes]]:
+def _split_into_batches(keys: list[bytes]) -> list[list[bytes]]:
     return [keys[at : at + 100] for at in range(0, len(keys), 100)]

@@ -1,4 +1,4 @@
-"""The relay of a real etcd member that has moved: whom it serves, and whom it connects to."""
+"""The local proxy through which etcd reaches members whose addresses have changed."""
 
 import asyncio
 import http.client
@@ -22,7 +22,7 @@ from tests.harness.servers.etcd_cluster import free_address, need_etcd
 
 @pytest.fixture
 async def start(tmp_path_factory):
-    """Starts members that have one engine CA."""
+    """A function that starts or restarts an etcd member. All members share one CA."""
     directory, authority = tmp_path_factory.mktemp("r"), new_engine_authority(Clock(), Entropy())
     key = authority.key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     contents = SealFileContents(
@@ -74,7 +74,7 @@ async def fetch_names(settings, address, *, has_certificate=True):
     return await asyncio.to_thread(fetch)
 
 
-async def test_a_member_is_not_mistaken_for_the_one_whose_address_it_took(start):
+async def test_relay_reaches_moved_member_not_new_owner_of_its_address(start):
     old, new = free_address(), free_address()
     await start("m1", old)
     moved = await start("m1", new, old, new)

@@ -1,4 +1,4 @@
-"""When a member is polled for its term: only for a late request, which a new term gives up."""
+"""While a request is late, etcd is polled for its Raft term. A new term cancels the request."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import POLL_S, RANGE, NewTerm, TermWatch
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 class LosingChannel:
@@ -36,8 +36,8 @@ async def channel(tmp_path, program):
         yield LosingChannel(member.engine._channel)
 
 
-async def test_a_request_that_is_not_late_causes_no_poll(channel, monkeypatch):
-    monkeypatch.setattr(etcd_channel, "LATE_S", PATIENCE_S)
+async def test_prompt_reply_causes_no_raft_term_poll(channel, monkeypatch):
+    monkeypatch.setattr(etcd_channel, "LATE_S", TIMEOUT_S)
     asking = asyncio.create_task(TermWatch(channel).ask(RANGE, pb.RangeRequest()))
     await asyncio.sleep(8 * POLL_S)
     channel.lost.set_result("the reply")
@@ -45,9 +45,9 @@ async def test_a_request_that_is_not_late_causes_no_poll(channel, monkeypatch):
     assert channel.polls.empty()
 
 
-async def test_a_late_request_waits_in_its_term_and_is_given_up_in_a_later_one(channel):
+async def test_late_request_is_cancelled_only_when_raft_term_changes(channel):
     watch = TermWatch(channel)
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         asking = asyncio.create_task(watch.ask(RANGE, pb.RangeRequest()))
         (term,) = {await channel.polls.get() for _ in range(3)}
         channel.lost.set_result("the reply")

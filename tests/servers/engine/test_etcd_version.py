@@ -1,4 +1,4 @@
-"""Which etcd versions are accepted, and on which data."""
+"""Which etcd versions a manager accepts, given the version of its data and of its peers."""
 
 import re
 from pathlib import Path
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 
 
 @pytest.mark.parametrize("version", [(3, 4, 22), (3, 5, 6), (3, 5, 16), (3, 6, 0), (3, 7, 0)])
-def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
+def test_supported_etcd_versions_are_accepted(version: tuple[int, int, int]) -> None:
     assert accept_version(version) == ".".join(map(str, version))
 
 
@@ -32,7 +32,9 @@ def test_sound_versions_are_accepted(version: tuple[int, int, int]) -> None:
         ((4, 0, 0), "not tested .* `--allow-untested-etcd 4.0`"),
     ],
 )
-def test_unsound_versions_are_refused(version: tuple[int, int, int], why: str) -> None:
+def test_old_buggy_or_untested_etcd_versions_are_refused(
+    version: tuple[int, int, int], why: str
+) -> None:
     with pytest.raises(Unavailable, match=why):
         accept_version(version)
 
@@ -48,7 +50,7 @@ def test_the_advised_line_of_manager_toml_allows_an_untested_version(tmp_path: P
     assert accept_version((3, 10, 1), settings.allow_untested_etcd) == "3.10.1"
 
 
-def test_the_flag_allows_one_untested_version_and_nothing_else() -> None:
+def test_allow_untested_etcd_allows_only_named_untested_version() -> None:
     assert accept_version((3, 8, 1), "3.8") == "3.8.1"
     assert accept_version((3, 7, 1), "3.7") == "3.7.1"  # as releases up to 0.7.0 required
     for version, allowed in (((3, 8, 0), "3.7"), ((3, 3, 27), "3.3"), ((3, 5, 2), "3.5")):
@@ -70,7 +72,7 @@ def test_the_flag_allows_one_untested_version_and_nothing_else() -> None:
         ("3.5.30", (3, 4), (3, 6), "replace-a-manager"),
     ],
 )
-def test_skips_and_downgrades_are_refused_with_the_next_step(
+def test_skipped_etcd_version_or_downgrade_is_refused_with_advice(
     version: str, stored: Minor | None, of_peers: Minor | None, why: str
 ) -> None:
     with pytest.raises(Unavailable, match=why):
@@ -79,7 +81,7 @@ def test_skips_and_downgrades_are_refused_with_the_next_step(
 
 @pytest.mark.parametrize("stored", [None, (3, 4), (3, 5)])
 @pytest.mark.parametrize("of_peers", [None, (3, 4), (3, 5)])
-def test_the_same_and_the_next_version_may_run(
+def test_etcd_of_same_or_next_minor_version_is_compatible(
     stored: Minor | None, of_peers: Minor | None
 ) -> None:
     require_compatible("3.5.16", stored, of_peers)

@@ -30,9 +30,9 @@ from tests.servers.engine.conformance import (
     SMALL_QUOTA_BYTES,
     EngineConformance,
     commit,
-    present,
-    request_id,
-    take,
+    new_request_id,
+    read_batches,
+    read_existing,
 )
 
 WRITER = """
@@ -53,10 +53,10 @@ asyncio.run(main())
 
 
 @contextlib.asynccontextmanager
-async def opened(
+async def open_engine(
     path: Path, clock: ManualClock, quota_bytes: int = 1 << 30
 ) -> AsyncIterator[SqliteEngine]:
-    """Open and close an engine."""
+    """Yield an open SQLite engine, and close it afterwards."""
     engine = await SqliteEngine.open(path, clock, quota_bytes=quota_bytes)
     try:
         yield engine
@@ -71,34 +71,34 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 async def engine(path: Path, clock: ManualClock) -> AsyncIterator[SqliteEngine]:
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         yield engine
 
 
 @pytest.fixture
 async def small_engine(path: Path, clock: ManualClock) -> AsyncIterator[SqliteEngine]:
-    async with opened(path, clock, SMALL_QUOTA_BYTES) as engine:
+    async with open_engine(path, clock, SMALL_QUOTA_BYTES) as engine:
         yield engine
 
 
 class TestSqliteConformance(EngineConformance):
-    """The suite every engine passes."""
+    """Runs the conformance suite against SQLite."""
 
 
 async def test_reopened_store_keeps_values_revisions_and_request_ids(
     path: Path, clock: ManualClock
 ) -> None:
-    once = request_id()
-    async with opened(path, clock) as engine:
+    once = new_request_id()
+    async with open_engine(path, clock) as engine:
         first = await engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")])
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         assert await engine.transact(once, [Absent(b"k")], [Put(b"k", b"v")]) == first
         assert isinstance(first, Committed)
-        assert (await present(engine, b"k")).mod_revision == first.revision
+        assert (await read_existing(engine, b"k")).mod_revision == first.revision
         assert (await commit(engine, Put(b"k", b"w"))).revision > first.revision
 
 
-async def test_second_opener_is_refused(engine: SqliteEngine, path: Path) -> None:
+async def test_store_cannot_be_opened_twice(engine: SqliteEngine, path: Path) -> None:
     with pytest.raises(Unavailable, match="another process has the store open"):
         await SqliteEngine.open(path, ManualClock())
     await commit(engine, Put(b"k", b"v"))
@@ -110,7 +110,7 @@ async def test_cancelled_opening_leaves_the_store_unlocked(path: Path, clock: Ma
     opening.cancel()
     with pytest.raises(asyncio.CancelledError):
         await opening
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         await commit(engine, Put(b"k", b"v"))
 
 
@@ -139,7 +139,7 @@ def _overwrite(path: Path, at: int) -> None:
 async def test_a_damaged_store_is_reported_as_damaged(
     path: Path, clock: ManualClock, damage: Callable[[Path], None]
 ) -> None:
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         await commit(engine, Put(b"k", b"v"))
     assert tombstone_of(path) is None
     damage(path)
@@ -147,20 +147,20 @@ async def test_a_damaged_store_is_reported_as_damaged(
         await SqliteEngine.open(path, clock)
 
 
-async def test_a_file_that_is_no_database_has_no_tombstone_to_read(path: Path) -> None:
+async def test_reading_tombstone_of_non_database_raises_integrity_error(path: Path) -> None:
     """A manager looks for the tombstone before it opens its store."""
     path.write_bytes(b"not a database, " * 512)
     with pytest.raises(IntegrityError, match=r"audit\.md#integrity"):
         tombstone_of(path)
 
 
-async def test_a_store_locked_by_another_program_is_writable_again_after_it(
+async def test_store_is_writable_again_after_another_program_unlocks_it(
     engine: SqliteEngine, path: Path, clock: ManualClock
 ) -> None:
-    """A backup script or `sqlite3` by hand; SQLite waits for it for some seconds first."""
+    """A backup script or a manual `sqlite3` session can hold the lock beyond the busy timeout."""
     duty = await engine.campaign("placement", "m1", 10)
     engine._file._writer.execute("PRAGMA busy_timeout = 50")
-    refused = request_id()
+    refused = new_request_id()
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
         with pytest.raises(Unavailable, match="another program has locked the store"):
@@ -178,7 +178,7 @@ async def test_a_store_locked_by_another_program_is_writable_again_after_it(
 
 
 async def test_a_store_of_another_format_is_refused(path: Path, clock: ManualClock) -> None:
-    async with opened(path, clock):
+    async with open_engine(path, clock):
         pass
     with contextlib.closing(sqlite3.connect(path)) as db, db:
         db.execute("UPDATE state SET format = 2")
@@ -186,24 +186,22 @@ async def test_a_store_of_another_format_is_refused(path: Path, clock: ManualClo
         await SqliteEngine.open(path, clock)
 
 
-async def test_reopening_voids_campaigns(path: Path, clock: ManualClock) -> None:
-    async with opened(path, clock) as engine:
+async def test_reopening_store_ends_all_leaderships(path: Path, clock: ManualClock) -> None:
+    async with open_engine(path, clock) as engine:
         held = await engine.campaign("placement", "m1", 10)
         waiting = asyncio.ensure_future(held.lost())
     await waiting
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         assert await engine.holders() == {}
         again = await engine.campaign("placement", "m1", 10)
-        late = await engine.transact(request_id(), [held.guard], [Put(b"k", b"late")])
+        late = await engine.transact(new_request_id(), [held.guard], [Put(b"k", b"late")])
         assert isinstance(late, CompareFailed)
         await commit(engine, Put(b"k", b"mine"), compares=[again.guard])
 
 
-async def test_request_ids_are_kept_for_their_term_and_dropped_after(
-    path: Path, clock: ManualClock
-) -> None:
-    old = request_id()
-    async with opened(path, clock) as engine:
+async def test_request_ids_expire_after_their_ttl(path: Path, clock: ManualClock) -> None:
+    old = new_request_id()
+    async with open_engine(path, clock) as engine:
         done = await engine.transact(old, [], [Put(b"k", b"1")])
         clock.advance(REQUEST_TTL_S)
         await commit(engine, Put(b"other", b""))
@@ -213,13 +211,13 @@ async def test_request_ids_are_kept_for_their_term_and_dropped_after(
         assert await engine.cancel(old) == Cancelled()
 
 
-async def test_request_ids_outlive_a_reopening_for_a_whole_term(
+async def test_request_ids_do_not_expire_when_store_is_reopened(
     path: Path, clock: ManualClock
 ) -> None:
-    old = request_id()
-    async with opened(path, clock) as engine:
+    old = new_request_id()
+    async with open_engine(path, clock) as engine:
         done = await engine.transact(old, [], [Put(b"k", b"1")])
-    async with opened(path, ManualClock()) as engine:
+    async with open_engine(path, ManualClock()) as engine:
         await commit(engine, Put(b"other", b""))
         assert await engine.cancel(old) == done
 
@@ -229,12 +227,12 @@ async def test_history_is_compacted_by_itself(engine: SqliteEngine) -> None:
     for _ in range(2 * RETAINED_REVISIONS):
         await commit(engine, Put(b"k", b"v"))
     with pytest.raises(Compacted):
-        await take(engine.watch(b"k", first.revision), 1)
+        await read_batches(engine.watch(b"k", first.revision), 1)
 
 
-async def test_closed_engine_says_so(path: Path, clock: ManualClock) -> None:
-    async with opened(path, clock) as engine:
-        watching = asyncio.ensure_future(take(engine.watch(b"k", 1), 1))
+async def test_closed_engine_fails_reads_and_watches(path: Path, clock: ManualClock) -> None:
+    async with open_engine(path, clock) as engine:
+        watching = asyncio.ensure_future(read_batches(engine.watch(b"k", 1), 1))
         await asyncio.sleep(0.01)
     with pytest.raises(Unavailable):
         await watching
@@ -244,10 +242,10 @@ async def test_closed_engine_says_so(path: Path, clock: ManualClock) -> None:
 
 async def test_abandoned_write_still_wakes_watches(engine: SqliteEngine, path: Path) -> None:
     start = await engine.barrier()
-    watching = asyncio.ensure_future(take(engine.watch(b"k", start + 1), 1))
+    watching = asyncio.ensure_future(read_batches(engine.watch(b"k", start + 1), 1))
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as blocker:
         blocker.execute("BEGIN IMMEDIATE")
-        sending = asyncio.ensure_future(engine.transact(request_id(), [], [Put(b"k", b"v")]))
+        sending = asyncio.ensure_future(engine.transact(new_request_id(), [], [Put(b"k", b"v")]))
         await asyncio.sleep(0.2)  # the writing thread waits for the blocker now
         sending.cancel()
         await asyncio.wait([sending])
@@ -259,9 +257,9 @@ async def test_abandoned_write_still_wakes_watches(engine: SqliteEngine, path: P
 async def test_a_failed_disk_ends_writing_until_the_store_is_opened_again(
     path: Path, clock: ManualClock
 ) -> None:
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         kept = await commit(engine, Put(b"k", b"kept"))
-        lost = request_id()
+        lost = new_request_id()
         usual = resource.getrlimit(resource.RLIMIT_FSIZE)
         resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, usual[1]))
         try:
@@ -273,8 +271,8 @@ async def test_a_failed_disk_ends_writing_until_the_store_is_opened_again(
         assert isinstance(await engine.cancel(lost), OutcomeUnknown)
         with pytest.raises(Unavailable):
             await engine.compact(kept.revision)
-        assert (await present(engine, b"k")).value == b"kept"
-    async with opened(path, clock) as engine:
+        assert (await read_existing(engine, b"k")).value == b"kept"
+    async with open_engine(path, clock) as engine:
         assert await engine.cancel(lost) == Cancelled()
         assert (await commit(engine, Put(b"k", b"new"))).revision > kept.revision
 
@@ -283,37 +281,37 @@ async def test_a_failed_disk_ends_writing_until_the_store_is_opened_again(
 async def test_a_full_disk_refuses_writes_and_keeps_what_was_acknowledged(
     tmp_path: Path, clock: ManualClock
 ) -> None:
-    with small_disk(tmp_path / "disk") as disk:
+    with mount_small_disk(tmp_path / "disk") as disk:
         path = disk / "store.db"
-        async with opened(path, clock) as engine:
+        async with open_engine(path, clock) as engine:
             acknowledged = await _fill_disk(engine)
-            assert (await present(engine, b"%08d" % acknowledged)).value == b"v" * 9_000
-        async with opened(path, clock) as engine:
+            assert (await read_existing(engine, b"%08d" % acknowledged)).value == b"v" * 9_000
+        async with open_engine(path, clock) as engine:
             for number in range(acknowledged + 1):
-                assert (await present(engine, b"%08d" % number)).value == b"v" * 9_000
+                assert (await read_existing(engine, b"%08d" % number)).value == b"v" * 9_000
 
 
 @pytest.mark.needs_root
-async def test_a_store_that_a_full_disk_keeps_closed_is_not_called_damaged(tmp_path, clock):
-    with small_disk(tmp_path / "disk") as disk:
-        async with opened(disk / "store.db", clock):
+async def test_opening_on_full_disk_raises_storage_full(tmp_path, clock):
+    with mount_small_disk(tmp_path / "disk") as disk:
+        async with open_engine(disk / "store.db", clock):
             pass
         with contextlib.suppress(OSError):
             (disk / "other").write_bytes(bytes(3_000_000))
         with pytest.raises(StorageFull):
-            async with opened(disk / "store.db", clock):
+            async with open_engine(disk / "store.db", clock):
                 pass
         (disk / "other").unlink()
-        async with opened(disk / "store.db", clock) as engine:
+        async with open_engine(disk / "store.db", clock) as engine:
             assert await engine.holders() == {}
 
 
 @pytest.mark.needs_root
-async def test_a_duty_that_was_resigned_on_a_full_disk_is_taken_again(
+async def test_leadership_resigned_on_full_disk_can_be_acquired_again(
     tmp_path: Path, clock: ManualClock
 ) -> None:
-    with small_disk(tmp_path / "disk") as disk:
-        async with opened(disk / "store.db", clock) as engine:
+    with mount_small_disk(tmp_path / "disk") as disk:
+        async with open_engine(disk / "store.db", clock) as engine:
             first = await engine.campaign("duty", "m1", 5.0)
             with contextlib.suppress(OSError):
                 (disk / "other").write_bytes(bytes(3_000_000))
@@ -327,7 +325,7 @@ async def test_a_duty_that_was_resigned_on_a_full_disk_is_taken_again(
 
 
 @contextlib.contextmanager
-def small_disk(directory: Path) -> Iterator[Path]:
+def mount_small_disk(directory: Path) -> Iterator[Path]:
     """Mount a disk of 2 MB."""
     directory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "tmpfs", str(directory)], check=True)
@@ -338,7 +336,7 @@ def small_disk(directory: Path) -> Iterator[Path]:
 
 
 async def _fill_disk(engine: SqliteEngine) -> int:
-    """Write until it is refused; return the last acknowledged number."""
+    """Write numbered keys until the disk is full; return the last acknowledged number."""
     for number in range(10_000):
         try:
             await commit(engine, Put(b"%08d" % number, b"v" * 9_000))
@@ -361,9 +359,9 @@ async def test_acknowledged_writes_survive_kill(path: Path, clock: ManualClock, 
     writer.stdout.close()
     writer.wait()
     acknowledged = max([after, *(int(line) for line in rest[:-1] if line)])
-    async with opened(path, clock) as engine:
+    async with open_engine(path, clock) as engine:
         for number in range(acknowledged + 1):
-            assert (await present(engine, b"%08d" % number)).value == b"v" * 900
+            assert (await read_existing(engine, b"%08d" % number)).value == b"v" * 900
         again = await engine.transact(bytes(16), [Absent(b"00000000")], [Put(b"x", b"")])
         assert isinstance(again, Committed)
         assert await engine.read(b"x") is None

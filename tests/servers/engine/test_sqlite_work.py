@@ -14,7 +14,7 @@ _GRAIN = 20
 
 
 class CountedFile:
-    """A store file whose reader's steps are counted."""
+    """A store file that counts the SQLite virtual machine steps of its reads."""
 
     def __init__(self, path: Path, records: int) -> None:
         self.file = SqliteFile(path, quota_bytes=1 << 30, opened_s=0.0)
@@ -31,15 +31,15 @@ class CountedFile:
         self._calls += 1
         return 0
 
-    def steps_of_last_change(self) -> int:
-        """Return the steps of a watch that takes in the newest revision."""
+    def count_watch_steps(self) -> int:
+        """Return how many SQLite steps a watch needs to read the newest revision."""
         self._calls = 0
         batches, _ = self.file.changes(b"", self.file.revision)
         assert [len(batch.changes) for batch in batches] == [100]
         return self._calls * _GRAIN
 
-    def steps_of_listing(self) -> int:
-        """Return the steps of a listing in pages."""
+    def count_listing_steps(self) -> int:
+        """Return how many SQLite steps it takes to list all keys, page by page."""
         self._calls = 0
         after, seen = None, 0
         while True:
@@ -64,11 +64,9 @@ def many(tmp_path: Path) -> Iterator[CountedFile]:
         yield file
 
 
-def test_a_watch_reads_what_changed_and_not_the_history(
-    few: CountedFile, many: CountedFile
-) -> None:
-    assert many.steps_of_last_change() < 1.5 * few.steps_of_last_change()
+def test_watch_cost_does_not_grow_with_history(few: CountedFile, many: CountedFile) -> None:
+    assert many.count_watch_steps() < 1.5 * few.count_watch_steps()
 
 
-def test_a_listing_reads_each_page_once(few: CountedFile, many: CountedFile) -> None:
-    assert many.steps_of_listing() < 8 * 1.5 * few.steps_of_listing()
+def test_listing_cost_grows_linearly_with_key_count(few: CountedFile, many: CountedFile) -> None:
+    assert many.count_listing_steps() < 8 * 1.5 * few.count_listing_steps()

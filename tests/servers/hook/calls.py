@@ -1,4 +1,4 @@
-"""A call of a hook."""
+"""A sample `prepare` call that the tests of hooks share."""
 
 from strongroom.cluster.hook.contract import Credential, HookAction, HookCall
 from strongroom.cluster.protocol.ids import VersionNumber

@@ -1,4 +1,4 @@
-"""Hooks over HTTPS: mutual authentication, and the status as result."""
+"""HTTPS hooks use mutual TLS, and the HTTP status decides whether a call succeeded."""
 
 import ssl
 import time
@@ -24,8 +24,8 @@ CALL = HookCall(
 )
 
 
-class Party:
-    """A running endpoint and the hook directory that describes it."""
+class HookServer:
+    """A running HTTPS hook endpoint, and the directory with its configuration file."""
 
     def __init__(self, directory: Path, authority: Authority) -> None:
         self.directory = directory
@@ -35,12 +35,12 @@ class Party:
         self.url = ""
         self.received = Received()
 
-    def answer(self) -> int:
+    def respond(self) -> int:
         time.sleep(self.delay_s)
         return self.status
 
-    def describe(self, **fields: str) -> HookDirectory:
-        """Write the description and return the hooks."""
+    def write_hook(self, **fields: str) -> HookDirectory:
+        """Write the hook's TOML file, with `fields` overriding defaults; return its directory."""
         chain, key = self.authority.issue(self.directory, "manager", server=False)
         content = {
             "url": f"{self.url}/rotate?of=db",
@@ -55,103 +55,110 @@ class Party:
 
 
 @pytest.fixture
-def party(tmp_path: Path) -> Iterator[Party]:
+def server(tmp_path: Path) -> Iterator[HookServer]:
     directory = tmp_path / "hooks"
     directory.mkdir()
-    party = Party(directory, Authority())
-    with endpoint(directory, party.authority, party.answer) as (url, received):
-        party.url, party.received = url, received
-        yield party
+    server = HookServer(directory, Authority())
+    with endpoint(directory, server.authority, server.respond) as (url, received):
+        server.url, server.received = url, received
+        yield server
 
 
-async def why(hooks: HookDirectory) -> str:
+async def call_expecting_failure(hooks: HookDirectory) -> str:
     with pytest.raises(HookFailed) as failed:
         await hooks.call("party", CALL)
     return failed.value.message
 
 
-async def test_call_is_posted_with_a_client_certificate(party: Party) -> None:
-    hooks = party.describe()
+async def test_call_is_posted_with_a_client_certificate(server: HookServer) -> None:
+    hooks = server.write_hook()
     assert ("party", "https", "") in hooks.listed()
     await hooks.call("party", CALL)
     await hooks.call("party", CALL)
-    assert party.received.bodies == [CALL.encode()] * 2
-    assert party.received.keys == ["op1/confirm"] * 2
-    assert party.received.paths == ["/rotate?of=db"] * 2
-    assert "manager" in party.received.subjects[0]
+    assert server.received.bodies == [CALL.encode()] * 2
+    assert server.received.keys == ["op1/confirm"] * 2
+    assert server.received.paths == ["/rotate?of=db"] * 2
+    assert "manager" in server.received.subjects[0]
 
 
 @pytest.mark.parametrize("status", [199 + 101, 301, 401, 409, 500])
-async def test_status_outside_2xx_is_no(party: Party, status: int) -> None:
-    party.status = status
-    assert await why(party.describe()) == f"the hook answered with status {status}"
+async def test_status_outside_2xx_fails_hook_call(server: HookServer, status: int) -> None:
+    server.status = status
+    assert (
+        await call_expecting_failure(server.write_hook())
+        == f"the hook answered with status {status}"
+    )
 
 
-async def test_endpoint_that_hangs_is_left(party: Party) -> None:
-    party.delay_s = 1.5
-    party.describe()
-    hooks = HookDirectory(party.directory, timeout_s=0.5)
-    assert await why(hooks) == "the hook did not answer within 0.5 s"
+async def test_call_to_hanging_endpoint_times_out(server: HookServer) -> None:
+    server.delay_s = 1.5
+    server.write_hook()
+    hooks = HookDirectory(server.directory, timeout_s=0.5)
+    assert await call_expecting_failure(hooks) == "the hook did not answer within 0.5 s"
 
 
-async def test_endpoint_that_is_not_there(party: Party) -> None:
-    reason = await why(party.describe(url="https://127.0.0.1:1/"))
+async def test_unreachable_endpoint_is_reported_with_its_address(server: HookServer) -> None:
+    reason = await call_expecting_failure(server.write_hook(url="https://127.0.0.1:1/"))
     assert reason.startswith("the hook was not reached: 127.0.0.1:1")
     assert "manager" not in reason
 
 
 @pytest.mark.threat("T-38")
-async def test_value_goes_to_nobody_but_the_endpoint_that_is_named(party: Party) -> None:
+async def test_value_is_not_sent_to_server_with_wrong_certificate(server: HookServer) -> None:
     """No request is sent to a server with a certificate of another authority or for another
     host."""
-    stranger = party.directory / "stranger"
-    stranger.mkdir()
-    Authority("stranger").write(stranger)
-    assert "does not verify" in await why(party.describe(ca_file="stranger/ca.crt"))
-    other_name = party.url.replace("127.0.0.1", "localhost")
-    assert "does not verify" in await why(party.describe(url=other_name))
-    assert party.received.bodies == []
-    await party.describe().call("party", CALL)
-    assert len(party.received.bodies) == 1
+    other_ca = server.directory / "stranger"
+    other_ca.mkdir()
+    Authority("stranger").write(other_ca)
+    assert "does not verify" in await call_expecting_failure(
+        server.write_hook(ca_file="stranger/ca.crt")
+    )
+    other_name = server.url.replace("127.0.0.1", "localhost")
+    assert "does not verify" in await call_expecting_failure(server.write_hook(url=other_name))
+    assert server.received.bodies == []
+    await server.write_hook().call("party", CALL)
+    assert len(server.received.bodies) == 1
 
 
 @pytest.mark.control("T-38", without="cluster/hook/endpoint.py::read_endpoint")
-async def test_stranger_gets_the_value_if_its_certificate_is_not_checked(
-    party: Party,
+async def test_without_certificate_check_untrusted_server_gets_value(
+    server: HookServer,
 ) -> None:
-    stranger = party.directory / "stranger"
-    stranger.mkdir()
-    Authority("stranger").write(stranger)
-    assert "does not verify" in await why(party.describe(ca_file="stranger/ca.crt"))
-    assert party.received.bodies == []
-    named = read_endpoint(party.directory / "party.toml")
+    other_ca = server.directory / "stranger"
+    other_ca.mkdir()
+    Authority("stranger").write(other_ca)
+    assert "does not verify" in await call_expecting_failure(
+        server.write_hook(ca_file="stranger/ca.crt")
+    )
+    assert server.received.bodies == []
+    named = read_endpoint(server.directory / "party.toml")
     named.context.check_hostname = False
     named.context.verify_mode = ssl.CERT_NONE
     await post(named, CALL, 30.0)
-    assert len(party.received.bodies) == 1
+    assert len(server.received.bodies) == 1
 
 
-async def test_words_between_certificates_are_comments(party: Party) -> None:
-    """As `openssl pkcs12` writes them, before the first one too."""
-    pem = (party.directory / "ca.crt").read_bytes()
-    (party.directory / "ca.crt").write_bytes(b"Bag Attributes\n    localKeyID: 01\n" + pem)
-    await party.describe().call("party", CALL)
-    assert len(party.received.bodies) == 1
+async def test_text_outside_pem_blocks_in_ca_file_is_ignored(server: HookServer) -> None:
+    """`openssl pkcs12` writes such text before each certificate."""
+    pem = (server.directory / "ca.crt").read_bytes()
+    (server.directory / "ca.crt").write_bytes(b"Bag Attributes\n    localKeyID: 01\n" + pem)
+    await server.write_hook().call("party", CALL)
+    assert len(server.received.bodies) == 1
 
 
-async def test_ca_file_may_be_der_or_a_system_bundle(party: Party) -> None:
-    bundle = party.directory / "bundle.pem"
-    bundle.write_bytes(system_bundle() + (party.directory / "ca.crt").read_bytes())
-    for file in (bundle, party.authority.write_der(party.directory)):
-        await party.describe(ca_file=file.name).call("party", CALL)
-    assert len(party.received.bodies) == 2
+async def test_ca_file_may_be_der_or_a_system_bundle(server: HookServer) -> None:
+    bundle = server.directory / "bundle.pem"
+    bundle.write_bytes(system_bundle() + (server.directory / "ca.crt").read_bytes())
+    for file in (bundle, server.authority.write_der(server.directory)):
+        await server.write_hook(ca_file=file.name).call("party", CALL)
+    assert len(server.received.bodies) == 2
 
 
-async def test_endpoint_refuses_a_certificate_it_does_not_know(party: Party) -> None:
-    chain, key = Authority("other").issue(party.directory, "intruder", server=False)
-    hooks = party.describe(certificate_file=chain.name, key_file=key.name)
-    assert await why(hooks)
-    assert party.received.bodies == []
+async def test_endpoint_refuses_a_certificate_it_does_not_know(server: HookServer) -> None:
+    chain, key = Authority("other").issue(server.directory, "intruder", server=False)
+    hooks = server.write_hook(certificate_file=chain.name, key_file=key.name)
+    assert await call_expecting_failure(hooks)
+    assert server.received.bodies == []
 
 
 @pytest.mark.parametrize(
@@ -172,41 +179,41 @@ async def test_endpoint_refuses_a_certificate_it_does_not_know(party: Party) -> 
         {"surplus": "field"},
     ],
 )
-async def test_bad_description_is_told_before_anything_is_sent(
-    party: Party, fields: dict[str, str]
+async def test_invalid_hook_settings_fail_before_anything_is_sent(
+    server: HookServer, fields: dict[str, str]
 ) -> None:
-    hooks = party.describe(**fields)
+    hooks = server.write_hook(**fields)
     with pytest.raises(HookFailed):
         hooks.check("party")
-    assert await why(hooks)
-    assert party.received.bodies == []
+    assert await call_expecting_failure(hooks)
+    assert server.received.bodies == []
 
 
-async def test_key_that_others_can_read_is_not_used(party: Party) -> None:
-    hooks = party.describe()
+async def test_key_that_others_can_read_is_not_used(server: HookServer) -> None:
+    hooks = server.write_hook()
     hooks.check("party")
-    (party.directory / "manager.key").chmod(0o644)
+    (server.directory / "manager.key").chmod(0o644)
     with pytest.raises(HookFailed, match="chmod 0600"):
         hooks.check("party")
 
 
-async def test_description_that_is_not_toml(party: Party) -> None:
-    hooks = party.describe()
-    (party.directory / "party.toml").write_bytes(b"\xff=")
+async def test_hook_file_with_invalid_toml_is_refused(server: HookServer) -> None:
+    hooks = server.write_hook()
+    (server.directory / "party.toml").write_bytes(b"\xff=")
     with pytest.raises(HookFailed, match="not TOML"):
         hooks.check("party")
 
 
 @pytest.mark.parametrize("content", [b"", b"\x30\x82\x01\x00", b"-----BEGIN CERTIFICATE-----\n"])
-async def test_ca_file_without_a_certificate(party: Party, content: bytes) -> None:
-    hooks = party.describe()
-    (party.directory / "ca.crt").write_bytes(content)
+async def test_ca_file_without_certificate_is_refused(server: HookServer, content: bytes) -> None:
+    hooks = server.write_hook()
+    (server.directory / "ca.crt").write_bytes(content)
     with pytest.raises(HookFailed, match=r"ca_file is (empty|damaged)"):
         hooks.check("party")
 
 
-async def test_description_with_a_byte_order_mark(party: Party) -> None:
-    hooks = party.describe()
-    description = party.directory / "party.toml"
+async def test_hook_file_with_byte_order_mark_is_accepted(server: HookServer) -> None:
+    hooks = server.write_hook()
+    description = server.directory / "party.toml"
     description.write_bytes(b"\xef\xbb\xbf" + description.read_bytes())
     hooks.check("party")

@@ -29,7 +29,7 @@ def hooks(tmp_path: Path) -> HookDirectory:
     return HookDirectory(directory, timeout_s=10.0)
 
 
-def script(hooks: HookDirectory, *lines: str, name: str = "party", mode: int = 0o755) -> Path:
+def write_script(hooks: HookDirectory, *lines: str, name: str = "party", mode: int = 0o755) -> Path:
     assert hooks.path is not None
     path = hooks.path / name
     path.write_text("\n".join(("#!/bin/sh", *lines, "")))
@@ -37,15 +37,17 @@ def script(hooks: HookDirectory, *lines: str, name: str = "party", mode: int = 0
     return path
 
 
-async def why(hooks: HookDirectory, name: str = "party") -> str:
+async def call_expecting_failure(hooks: HookDirectory, name: str = "party") -> str:
     with pytest.raises(HookFailed) as failed:
         await hooks.call(name, CALL)
     return failed.value.message
 
 
-async def test_call_comes_by_standard_input_alone(hooks: HookDirectory, tmp_path: Path) -> None:
+async def test_hook_receives_call_only_on_standard_input(
+    hooks: HookDirectory, tmp_path: Path
+) -> None:
     seen = tmp_path / "seen"
-    script(
+    write_script(
         hooks,
         f"cat > {seen}.stdin",
         f"env > {seen}.env",
@@ -54,9 +56,9 @@ async def test_call_comes_by_standard_input_alone(hooks: HookDirectory, tmp_path
         f"for fd in /proc/$$/fd/*; do readlink $fd; done > {seen}.fds; true",
     )
     await hooks.call("party", CALL)
-    told = json.loads(Path(f"{seen}.stdin").read_bytes())
-    assert base64.b64decode(told.pop("value")) == VALUE
-    assert told == {
+    call = json.loads(Path(f"{seen}.stdin").read_bytes())
+    assert base64.b64decode(call.pop("value")) == VALUE
+    assert call == {
         "operation": "op1",
         "action": "prepare",
         "secret": "db",
@@ -74,8 +76,8 @@ async def test_call_comes_by_standard_input_alone(hooks: HookDirectory, tmp_path
 
 
 async def test_hook_leaves_no_core_dump(hooks: HookDirectory, tmp_path: Path) -> None:
-    """A program that receives dumps gets one at any limit but 1 (core(5))."""
-    script(hooks, f"grep 'core file' /proc/$$/limits > {tmp_path}/limit")
+    """The kernel pipes a dump to a crash handler unless the size limit is exactly 1 (core(5))."""
+    write_script(hooks, f"grep 'core file' /proc/$$/limits > {tmp_path}/limit")
     await hooks.call("party", CALL)
     found = (tmp_path / "limit").read_text().split()[4:6]
     assert found == (["1", "1"] if resource.getrlimit(resource.RLIMIT_CORE)[1] else ["0", "0"])
@@ -84,8 +86,8 @@ async def test_hook_leaves_no_core_dump(hooks: HookDirectory, tmp_path: Path) ->
 @pytest.mark.threat("T-29")
 @pytest.mark.control("T-29", without="cluster/hook/launch.py::main")
 def test_crashing_hook_is_not_dumped(hooks: HookDirectory, tmp_path: Path) -> None:
-    """Its memory holds the old and the new credential."""
-    hook = str(script(hooks, "kill -ABRT $$"))
+    """A hook's memory holds the old and the new credential."""
+    hook = str(write_script(hooks, "kill -ABRT $$"))
     launched = [sys.executable, "-I", "-S", launch.__file__, str(os.getpid()), hook]
     assert not is_dumped(launched, tmp_path)
     if not Path("/proc/sys/kernel/core_pattern").read_text().startswith("|"):
@@ -97,7 +99,7 @@ def test_crashing_hook_is_not_dumped(hooks: HookDirectory, tmp_path: Path) -> No
 @pytest.mark.control("T-217", without="cluster/hook/launch.py::main")
 @pytest.mark.parametrize(("managers", "hooks_score"), [("-900", "0"), ("200", "200")])
 def test_hook_does_not_inherit_protection_from_the_oom_killer(managers, hooks_score) -> None:
-    """The score is a plain file here, because a container may not lower the real one."""
+    """A plain file replaces oom_score_adj, because a container may not lower the real score."""
     require_mounting()
     score = "/proc/self/oom_score_adj"
     prepare = f'mount -t tmpfs none /proc; mkdir /proc/self; echo {managers} >{score}; exec "$@"'
@@ -111,7 +113,7 @@ def test_hook_does_not_inherit_protection_from_the_oom_killer(managers, hooks_sc
 
 
 def is_dumped(command: list[str], directory: Path) -> bool:
-    """Run a command that aborts, with the highest limit; return whether the kernel dumped it."""
+    """Run an aborting command with the highest core size limit; return whether it dumped core."""
     raised = 'ulimit -S -c "$(ulimit -H -c)"; exec "$@"'
     child = subprocess.Popen(["sh", "-c", raised, "sh", *command], cwd=directory)
     ended = os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
@@ -121,83 +123,89 @@ def is_dumped(command: list[str], directory: Path) -> bool:
 
 
 @pytest.mark.parametrize("status", [1, 7, 255])
-async def test_exit_status_is_the_answer_and_output_is_not_told(
+async def test_failed_hook_reports_exit_status_but_not_output(
     hooks: HookDirectory, status: int
 ) -> None:
-    script(hooks, "cat", "cat >&2 /proc/self/environ", f"exit {status}")
-    assert await why(hooks) == f"the hook ended with exit status {status}"
+    write_script(hooks, "cat", "cat >&2 /proc/self/environ", f"exit {status}")
+    assert await call_expecting_failure(hooks) == f"the hook ended with exit status {status}"
 
 
-async def test_hook_that_hangs_is_killed_with_all_it_started(
+async def test_hanging_hook_is_killed_with_its_children(
     hooks: HookDirectory, tmp_path: Path
 ) -> None:
     pids = tmp_path / "pids"
-    script(hooks, f"sleep 600 & echo $! > {pids}; echo $$ >> {pids}; sleep 600")
+    write_script(hooks, f"sleep 600 & echo $! > {pids}; echo $$ >> {pids}; sleep 600")
     impatient = HookDirectory(hooks.path, timeout_s=1.0)
-    assert await why(impatient) == "the hook did not end within 1 s; it was killed"
+    assert (
+        await call_expecting_failure(impatient) == "the hook did not end within 1 s; it was killed"
+    )
     async with asyncio.timeout(20):
-        while any(_runs(int(pid)) for pid in pids.read_text().split()):  # noqa: ASYNC110  # polled
+        while any(_is_running(int(pid)) for pid in pids.read_text().split()):  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.02)
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except FileNotFoundError:
         return False
 
 
-async def test_hook_that_leaves_a_child_behind_leaves_none(
+async def test_child_processes_are_killed_when_hook_exits(
     hooks: HookDirectory, tmp_path: Path
 ) -> None:
     pids = tmp_path / "pids"
-    script(hooks, f"sleep 600 & echo $! > {pids}")
+    write_script(hooks, f"sleep 600 & echo $! > {pids}")
     await hooks.call("party", CALL)
     async with asyncio.timeout(20):
-        while _runs(int(pids.read_text())):  # noqa: ASYNC110  # polled
+        while _is_running(int(pids.read_text())):  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.02)
 
 
-async def test_hook_that_never_reads_or_writes_without_end(hooks: HookDirectory) -> None:
-    script(hooks, "exit 0", name="deaf")
-    script(hooks, "head -c 50000000 /dev/zero; exit 3", name="loud")
-    large = HookCall("op1", HookAction.PREPARE, "db", _large(), CALL.previous)
+async def test_hook_that_ignores_input_or_floods_output_does_not_block(
+    hooks: HookDirectory,
+) -> None:
+    write_script(hooks, "exit 0", name="deaf")
+    write_script(hooks, "head -c 50000000 /dev/zero; exit 3", name="loud")
+    large = HookCall("op1", HookAction.PREPARE, "db", _build_large_credential(), CALL.previous)
     await hooks.call("deaf", large)
-    assert await why(hooks, "loud") == "the hook ended with exit status 3"
+    assert await call_expecting_failure(hooks, "loud") == "the hook ended with exit status 3"
 
 
-def _large() -> Credential:
+def _build_large_credential() -> Credential:
     return Credential(SECOND, SecretBytes(bytes(500_000)))
 
 
-async def test_hook_ended_by_a_signal(hooks: HookDirectory) -> None:
-    script(hooks, "kill -9 $$")
-    assert await why(hooks) == "the hook was ended by signal 9"
+async def test_hook_killed_by_signal_reports_signal_number(hooks: HookDirectory) -> None:
+    write_script(hooks, "kill -9 $$")
+    assert await call_expecting_failure(hooks) == "the hook was ended by signal 9"
 
 
-async def test_hook_that_cannot_be_executed(hooks: HookDirectory) -> None:
-    path = script(hooks)
+async def test_hook_with_missing_interpreter_reports_start_failure(hooks: HookDirectory) -> None:
+    path = write_script(hooks)
     path.write_text("#!/no/such/interpreter\n")
-    assert "could not be started" in await why(hooks)
+    assert "could not be started" in await call_expecting_failure(hooks)
 
 
-# --- what is no hook ----------------------------------------------------------------------------
+# --- unusable hooks  ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     "name", ["", ".", "..", "../party", "a/b", "/bin/true", "party.toml", "-x"]
 )
 @pytest.mark.threat("T-37")
-async def test_hook_is_named_by_a_plain_name(hooks: HookDirectory, name: str) -> None:
+async def test_hook_name_that_is_a_path_or_malformed_is_refused(
+    hooks: HookDirectory, name: str
+) -> None:
     """A path outside the directory would run any program with a new credential."""
-    script(hooks)
+    write_script(hooks)
     hooks.check("party")
     outside = Path(str(hooks.path)).parent / "party"
     outside.write_text("#!/bin/sh\n")
     outside.chmod(0o755)
     with pytest.raises(HookFailed):
         hooks.check(name)
-    assert await why(hooks, name)
+    assert await call_expecting_failure(hooks, name)
 
 
 def _writable_directory(hooks: HookDirectory) -> None:
@@ -279,38 +287,38 @@ async def test_hook_that_others_could_have_put_there_is_not_run(
     hooks: HookDirectory, tmp_path: Path, spoil: object
 ) -> None:
     ran = tmp_path / "ran"
-    script(hooks, f"touch {ran}")
+    write_script(hooks, f"touch {ran}")
     await hooks.call("party", CALL)
     assert ran.exists()
     ran.unlink()
     assert callable(spoil)
     spoil(hooks)
-    assert await why(hooks)
+    assert await call_expecting_failure(hooks)
     assert not ran.exists()
 
 
 async def test_without_a_directory_there_are_no_hooks() -> None:
     assert HookDirectory().listed() == []
-    assert "set hook_directory" in await why(HookDirectory())
+    assert "set hook_directory" in await call_expecting_failure(HookDirectory())
 
 
-def test_listing_names_what_is_wrong(hooks: HookDirectory) -> None:
-    script(hooks, name="good")
-    script(hooks, name="bad", mode=0o644)
+def test_listing_reports_problem_of_non_executable_hook(hooks: HookDirectory) -> None:
+    write_script(hooks, name="good")
+    write_script(hooks, name="bad", mode=0o644)
     assert [(name, kind, bool(problem)) for name, kind, problem in hooks.listed()] == [
         ("bad", "", True),
         ("good", "program", False),
     ]
 
 
-def test_listing_leaves_out_what_a_description_names(hooks: HookDirectory) -> None:
+def test_listing_omits_key_and_certificate_files(hooks: HookDirectory) -> None:
     """Operators might follow advice to make a private key executable."""
-    script(hooks, name="db.key", mode=0o600)
-    script(hooks, name="ca.crt", mode=0o644)
+    write_script(hooks, name="db.key", mode=0o600)
+    write_script(hooks, name="ca.crt", mode=0o644)
     assert hooks.listed() == []
 
 
-def test_name_that_is_no_text_is_listed(hooks: HookDirectory) -> None:
+def test_file_name_with_invalid_utf8_is_listed_escaped(hooks: HookDirectory) -> None:
     assert hooks.path is not None
     Path(os.fsdecode(os.fsencode(hooks.path) + b"/gr\xf6\xdfe")).touch()
     ((name, _, problem),) = hooks.listed()
@@ -318,16 +326,16 @@ def test_name_that_is_no_text_is_listed(hooks: HookDirectory) -> None:
     assert bool(problem) is True
 
 
-async def test_script_with_lines_of_windows_is_told_apart(hooks: HookDirectory) -> None:
-    path = script(hooks)
+async def test_script_with_windows_line_endings_gets_specific_error(hooks: HookDirectory) -> None:
+    path = write_script(hooks)
     path.write_bytes(b"#!/bin/sh\r\nexit 0\r\n")
-    assert "end as on Windows" in await why(hooks)
+    assert "end as on Windows" in await call_expecting_failure(hooks)
     assert "end as on Windows" in hooks.listed()[0][2]
 
 
-async def test_test_gives_a_program_no_value(hooks: HookDirectory, tmp_path: Path) -> None:
-    """A program that does not know the action cannot put a made value into use."""
-    script(hooks, f"cat > {tmp_path}/seen")
+async def test_hook_test_passes_no_secret_value(hooks: HookDirectory, tmp_path: Path) -> None:
+    """A program that does not know the action `test` might otherwise install a dummy value."""
+    write_script(hooks, f"cat > {tmp_path}/seen")
     await hooks.test("party", "op1", "db")
     assert json.loads((tmp_path / "seen").read_bytes()) == {
         "operation": "op1",
@@ -337,7 +345,7 @@ async def test_test_gives_a_program_no_value(hooks: HookDirectory, tmp_path: Pat
         "value": None,
         "previous": {"version": 1, "value": None},
     }
-    script(hooks, "exit 3")
+    write_script(hooks, "exit 3")
     with pytest.raises(
         HookFailed, match=r"exit status 3 \(it was given action 'test', secret 'db'"
     ):
@@ -346,8 +354,8 @@ async def test_test_gives_a_program_no_value(hooks: HookDirectory, tmp_path: Pat
         await hooks.test("party", "op1", "")
 
 
-def test_advice_on_a_byte_order_mark_works(hooks: HookDirectory) -> None:
-    path = script(hooks, "exit 0")
+def test_advised_command_removes_byte_order_mark_from_script(hooks: HookDirectory) -> None:
+    path = write_script(hooks, "exit 0")
     path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes())
     _name, _kind, problem = hooks.listed()[0]
     _before, advice, _after = problem.split("`")
@@ -356,8 +364,8 @@ def test_advice_on_a_byte_order_mark_works(hooks: HookDirectory) -> None:
 
 
 @pytest.mark.parametrize("reads", [False, True])
-def test_a_program_that_ended_before_its_input_is_judged_by_its_output(reads: bool) -> None:
-    """On the managers' event loop. A large input still reaches a program that reads it."""
+def test_output_and_status_are_returned_whether_or_not_input_is_read(reads: bool) -> None:
+    """The test uses uvloop, because managers run on that event loop."""
 
     async def exchange() -> tuple[bytes, int | None]:
         line = "wc -c; exit 3" if reads else "echo 0; exit 3"

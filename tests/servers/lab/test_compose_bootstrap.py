@@ -1,4 +1,4 @@
-"""What the bootstrap makes of real managers that it meets in the middle of a restart.
+"""How the lab's bootstrap handles real managers that are in the middle of a restart.
 
 tests/systems/containers/test_demo.py restarts the lab on a real engine, where the timing varies.
 """
@@ -22,7 +22,7 @@ def cluster():
 
 @pytest.fixture(autouse=True)
 def _volumes(cluster, tmp_path, monkeypatch):
-    """Give the bootstrap what its container has, and the managers their key file."""
+    """Point the bootstrap at the test's sockets and files, and give the managers a key file."""
     monkeypatch.setattr(bootstrap, "ADMIN", tmp_path)
     monkeypatch.setattr(bootstrap, "UNLOCK_KEY", tmp_path / "key")
     monkeypatch.setattr(bootstrap, "SAVED_KEY", tmp_path / "saved")
@@ -39,7 +39,7 @@ def _volumes(cluster, tmp_path, monkeypatch):
         manager.unlock(cluster.unlock_key)
 
 
-def describe(*managers, timeout_s=PATIENCE_S):
+def describe_cluster(*managers, timeout_s=PATIENCE_S):
     return Cluster(managers, (), "etcd", timeout_s, is_small=False)
 
 
@@ -48,23 +48,23 @@ def restart_m3(cluster):
     cluster.managers[2].start()
 
 
-def test_manager_that_is_unlocking_itself_is_waited_for(cluster, capsys):
+def test_bootstrap_waits_for_manager_that_is_unlocking_itself(cluster, capsys):
     os.mkfifo(bootstrap.UNLOCK_KEY)  # the manager reads until the test writes
     restart_m3(cluster)
     with bootstrap.UNLOCK_KEY.open("w") as pipe:
         bootstrap.UNLOCK_KEY.unlink()
         bootstrap.UNLOCK_KEY.write_text(cluster.unlock_key)
         assert bootstrap.state_of("m3") == "unlocking"
-        bootstrap.complete_setup(describe("m3", timeout_s=0))
+        bootstrap.complete_setup(describe_cluster("m3", timeout_s=0))
         after_timeout = capsys.readouterr().out
         assert "docker compose logs m3" in after_timeout
         assert START_OVER not in after_timeout
         pipe.write(cluster.unlock_key)
-    bootstrap.complete_setup(describe("m3"))
+    bootstrap.complete_setup(describe_cluster("m3"))
     assert capsys.readouterr().out.startswith("bootstrap: the cluster is up")
 
 
-def test_manager_that_is_stopping_is_waited_for(cluster):
+def test_bootstrap_waits_for_manager_that_is_stopping(cluster):
     manager = cluster.managers[2]
     tasks = Path(f"/proc/{manager.pid}/task")
     (etcd,) = (int(pid) for file in tasks.glob("*/children") for pid in file.read_text().split())
@@ -73,17 +73,17 @@ def test_manager_that_is_stopping_is_waited_for(cluster):
         os.kill(manager.pid, signal.SIGTERM)
         wait_until(lambda: "cluster" not in manager.admin("GET", "/admin/status").body, "it stops")
         with pytest.raises(BootstrapError):
-            bootstrap.wait_for_stable_state(describe("m3", timeout_s=0), "m3")
+            bootstrap.wait_for_stable_state(describe_cluster("m3", timeout_s=0), "m3")
     finally:
         manager.kill()
 
 
-def test_deleting_is_advised_only_without_a_key_and_an_unlocked_manager(cluster, capsys):
+def test_starting_over_is_advised_only_without_key_or_unlocked_manager(cluster, capsys):
     def advises_deleting(*managers):
-        bootstrap.complete_setup(describe(*managers))
-        said = capsys.readouterr().out
-        assert "exec -T m3 strongroom unlock" in said
-        return START_OVER in said
+        bootstrap.complete_setup(describe_cluster(*managers))
+        output = capsys.readouterr().out
+        assert "exec -T m3 strongroom unlock" in output
+        return START_OVER in output
 
     restart_m3(cluster)
     assert advises_deleting("m3")

@@ -1,4 +1,4 @@
-"""What any_engine.sh and the small cluster's script do on engines that lack something.
+"""How any_engine.sh and `small-cluster` handle container engines without memlock or noswap.
 
 Compose is real, and the engine is a mock. tests/systems/rootless/test_rootless.py has a real one.
 """
@@ -54,7 +54,7 @@ def add_program(clone: Path, name: str, text: str) -> None:
     (clone.parent / name).chmod(0o755)
 
 
-def enter(clone: Path, line: str, **variables: str) -> subprocess.CompletedProcess[str]:
+def run_shell(clone: Path, line: str, **variables: str) -> subprocess.CompletedProcess[str]:
     environment = {"PATH": f"{clone.parent}:{os.defpath}", "HOME": str(clone.parent), **variables}
     return subprocess.run(
         ["sh", "-c", line],
@@ -67,71 +67,77 @@ def enter(clone: Path, line: str, **variables: str) -> subprocess.CompletedProce
     )
 
 
-def resolve(clone: Path, command: str) -> dict:
-    return json.loads(enter(clone, f"{command} config --format json").stdout)
+def resolve_compose(clone: Path, command: str) -> dict:
+    return json.loads(run_shell(clone, f"{command} config --format json").stdout)
 
 
 def list_protections(project: dict, agent: str) -> list[bool]:
-    """Return whether memory is locked, volumes have noswap, and the agent insists on that."""
+    """Return three flags: memory is locked, volumes have noswap, and the agent forbids swap."""
     options = [
-        one["driver_opts"]["o"] for one in project["volumes"].values() if "driver_opts" in one
+        volume["driver_opts"]["o"]
+        for volume in project["volumes"].values()
+        if "driver_opts" in volume
     ]
     return [
         project["services"]["m1"]["ulimits"]["memlock"] == -1,
-        all("noswap" in one for one in options),
+        all("noswap" in option for option in options),
         not project["services"][agent].get("environment", {}).get("STRONGROOM_ALLOW_SWAP"),
     ]
 
 
 @pytest.mark.threat("T-203")
-def test_only_the_lab_is_weakened_and_only_when_asked(clone: Path) -> None:
-    assert list_protections(resolve(clone, "docker compose"), "node1") == [True] * 3
-    small_cluster = resolve(clone, f"{SMALL_CLUSTER} compose")
-    assert enter(clone, ANY_ENGINE).returncode == 0
-    assert list_protections(resolve(clone, "docker compose"), "node1") == [False] * 3
-    assert resolve(clone, f"{SMALL_CLUSTER} compose") == small_cluster
-    by_hand = resolve(clone, "docker compose -f packaging/small-cluster/strongroom.yml")
+def test_any_engine_script_weakens_lab_but_not_small_cluster(clone: Path) -> None:
+    assert list_protections(resolve_compose(clone, "docker compose"), "node1") == [True] * 3
+    small_cluster = resolve_compose(clone, f"{SMALL_CLUSTER} compose")
+    assert run_shell(clone, ANY_ENGINE).returncode == 0
+    assert list_protections(resolve_compose(clone, "docker compose"), "node1") == [False] * 3
+    assert resolve_compose(clone, f"{SMALL_CLUSTER} compose") == small_cluster
+    by_hand = resolve_compose(clone, "docker compose -f packaging/small-cluster/strongroom.yml")
     assert list_protections(by_hand, "agent") == [True] * 3
 
 
 @pytest.mark.control("T-203", without="packaging/small-cluster/small-cluster")
-def test_small_cluster_with_the_labs_settings_can_be_swapped(clone: Path) -> None:
-    enter(clone, ANY_ENGINE)
-    assert list_protections(resolve(clone, f"{SMALL_CLUSTER} compose"), "agent") == [True] * 3
+def test_small_cluster_with_lab_settings_loses_swap_protection(clone: Path) -> None:
+    run_shell(clone, ANY_ENGINE)
+    assert (
+        list_protections(resolve_compose(clone, f"{SMALL_CLUSTER} compose"), "agent") == [True] * 3
+    )
     script = clone / SMALL_CLUSTER
     script.write_text(script.read_text().replace(f"=$checkout/{SETTINGS}", "=$checkout"))
-    weakened = list_protections(resolve(clone, f"{SMALL_CLUSTER} compose"), "agent")
+    weakened = list_protections(resolve_compose(clone, f"{SMALL_CLUSTER} compose"), "agent")
     assert weakened == [False, False, True]
 
 
-def test_no_image_of_the_lab_is_looked_for_in_a_registry(clone: Path) -> None:
-    services = resolve(clone, "docker compose --profile '*'")["services"]
+def test_lab_images_are_never_pulled(clone: Path) -> None:
+    services = resolve_compose(clone, "docker compose --profile '*'")["services"]
     assert "lesson" in services
     assert {service.get("pull_policy") for service in services.values()} == {"never"}
 
 
 @pytest.mark.parametrize("last_line", ["", "\nSTRONGROOM_MEMLOCK=-1", "\n# no newline"])
-def test_settings_are_added_once_and_others_stay(clone: Path, last_line: str) -> None:
+def test_any_engine_script_is_idempotent_and_keeps_other_settings(
+    clone: Path, last_line: str
+) -> None:
     (clone / ".env").write_text(f"STRONGROOM_PAGE=8001{last_line}")
-    enter(clone, ANY_ENGINE)
+    run_shell(clone, ANY_ENGINE)
     once = (clone / ".env").read_text()
-    assert enter(clone, f"cd lab && ../{ANY_ENGINE}").returncode == 0
+    assert run_shell(clone, f"cd lab && ../{ANY_ENGINE}").returncode == 0
     assert (clone / ".env").read_text() == once
-    lab = resolve(clone, "docker compose --profile page")
+    lab = resolve_compose(clone, "docker compose --profile page")
     assert lab["services"]["page"]["command"][-1] == "8001"
     assert list_protections(lab, "node1") == [False] * 3
 
 
-def test_running_lab_is_left_alone(clone: Path) -> None:
-    done = enter(clone, ANY_ENGINE, VOLUME="clone_lab-unlock")
+def test_any_engine_script_refuses_while_lab_is_running(clone: Path) -> None:
+    done = run_shell(clone, ANY_ENGINE, VOLUME="clone_lab-unlock")
     assert done.returncode == 1
     assert not (clone / ".env").exists()
-    assert enter(clone, ANY_ENGINE, VOLUME="clone_unlock").returncode == 0, "a small cluster's"
+    assert run_shell(clone, ANY_ENGINE, VOLUME="clone_unlock").returncode == 0, "a small cluster's"
 
 
-def start(clone: Path, **variables: str) -> tuple[bool, str]:
-    """Return whether `start` gets as far as the build, and its messages."""
-    done = enter(clone, f"{SMALL_CLUSTER} start --key ~/key", **variables)
+def start_small_cluster(clone: Path, **variables: str) -> tuple[bool, str]:
+    """Run `small-cluster start`; return whether it reached the image build, and its stderr."""
+    done = run_shell(clone, f"{SMALL_CLUSTER} start --key ~/key", **variables)
     return (clone.parent / "built").exists(), done.stderr
 
 
@@ -142,20 +148,20 @@ def start(clone: Path, **variables: str) -> tuple[bool, str]:
         (NO_NOSWAP, "STRONGROOM_NOSWAP="),
     ],
 )
-def test_small_cluster_is_refused_until_a_setting_helps(clone, engine, setting) -> None:
-    assert not start(clone, **engine)[0]
+def test_start_without_memlock_or_noswap_needs_explicit_setting(clone, engine, setting) -> None:
+    assert not start_small_cluster(clone, **engine)[0]
     (clone / SETTINGS / ".env").write_text(f"{setting}\n")
-    assert start(clone, **engine) == (True, "")
+    assert start_small_cluster(clone, **engine) == (True, "")
 
 
 def test_rootless_engine_is_refused_unless_it_has_a_small_cluster(clone: Path) -> None:
-    assert not start(clone, **ROOTLESS)[0]
-    assert start(clone, **ROOTLESS, AGENT="0123abcd")[0]
+    assert not start_small_cluster(clone, **ROOTLESS)[0]
+    assert start_small_cluster(clone, **ROOTLESS, AGENT="0123abcd")[0]
 
 
-def test_small_cluster_with_an_override_is_only_warned(clone: Path) -> None:
+def test_start_with_override_file_only_warns_of_missing_memlock(clone: Path) -> None:
     (clone / SETTINGS / "strongroom.override.yml").write_text("services: {}\n")
-    is_built, messages = start(clone, **NO_MEMLOCK)
+    is_built, messages = start_small_cluster(clone, **NO_MEMLOCK)
     assert is_built is True
     assert "STRONGROOM_MEMLOCK" in messages
 
@@ -169,29 +175,29 @@ def test_small_cluster_with_an_override_is_only_warned(clone: Path) -> None:
         ("Fedora Linux /var/lib/docker [name=selinux]", "SELinux"),
     ],
 )
-def test_untried_engine_gets_a_warning(clone: Path, engine: str, named: str) -> None:
-    is_built, messages = start(clone, ENGINE=engine)
+def test_untested_container_engine_gets_warning(clone: Path, engine: str, named: str) -> None:
+    is_built, messages = start_small_cluster(clone, ENGINE=engine)
     assert is_built is True
     assert named in messages
 
 
-def test_other_system_is_refused_only_without_gnu_programs(clone: Path) -> None:
+def test_start_on_macos_is_refused_only_without_gnu_coreutils(clone: Path) -> None:
     add_program(clone, "uname", "#!/bin/sh\necho Darwin\n")
     realpath = f'#!/bin/sh\n[ "$1" != -m ] && exec {shutil.which("realpath")} "$@"\n'
     add_program(clone, "realpath", realpath)
-    is_built, messages = start(clone)
+    is_built, messages = start_small_cluster(clone)
     assert is_built is False
     assert "coreutils" in messages
     (clone.parent / "realpath").unlink()
-    is_built, messages = start(clone)
+    is_built, messages = start_small_cluster(clone)
     assert is_built is True
     assert "made for Linux" in messages
 
 
 def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
-    """Return the unlocker's mount for a remembered choice, which has the same form in 0.6.0."""
+    """Save the key's location in the format of 0.6.0, and return the unlocker's bind mount."""
     (clone / SETTINGS / "strongroom.unlock").write_text(f"1000:1000\n{directory}\n{file}\n")
-    mounts = resolve(clone, f"{SMALL_CLUSTER} compose")["services"]["unlocker"]["volumes"]
+    mounts = resolve_compose(clone, f"{SMALL_CLUSTER} compose")["services"]["unlocker"]["volumes"]
     (mount,) = [mount for mount in mounts if mount["type"] == "bind"]
     return mount
 
@@ -208,7 +214,7 @@ def resolve_key_mount(clone: Path, directory: str, file: str) -> dict:
         ("/mnt/a:b", "/mnt/a:b/run/media/usb/key", "/mnt/a:b"),
     ],
 )
-def test_unlocker_mounts_a_directory_that_it_has_after_a_boot(clone, directory, file, source):
+def test_unlocker_mounts_parent_directory_that_exists_after_reboot(clone, directory, file, source):
     mount = resolve_key_mount(clone, directory, file)
     assert mount["source"] == source
     assert mount["target"] == f"/host{source}"
@@ -230,9 +236,9 @@ def test_unlocker_mounts_a_directory_that_it_has_after_a_boot(clone, directory, 
         ("secret rm image sign db", False),
     ],
 )
-def test_command_leaves_its_container_only_for_docker_or_ssh_keygen(clone, words, is_on_host):
+def test_command_runs_on_host_only_if_it_needs_docker_or_ssh_keygen(clone, words, is_on_host):
     (clone / SMALL_CLUSTER).with_name("run-on-host.sh").write_text('shift; printf %s "$*"')
-    done = enter(clone, f"packaging/small-cluster/strongroom {words}")
+    done = run_shell(clone, f"packaging/small-cluster/strongroom {words}")
     assert done.returncode == 0
     assert done.stdout == (words if is_on_host else "")
 
@@ -243,7 +249,7 @@ def test_uninstall_without_an_image_says_that_it_has_not_checked_the_mounts(clon
     add_program(clone, "docker", '#!/bin/sh\n[ "$1" != image ]\n')
     leftover = clone / SETTINGS / "strongroom.unlock"
     leftover.touch()
-    done = enter(clone, f"{SMALL_CLUSTER} uninstall --yes")
+    done = run_shell(clone, f"{SMALL_CLUSTER} uninstall --yes")
     assert done.returncode == 0, done.stderr
     assert not leftover.exists()
     assert "were not checked" in done.stderr

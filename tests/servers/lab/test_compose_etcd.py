@@ -28,7 +28,7 @@ def write_program(root: Path, version: str) -> None:
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Return a home of gpg with two keys; `keyring.gpg` in it has only the archive's."""
+    """A GnuPG home with two signing keys. Its `keyring.gpg` trusts only the key `archive`."""
     home = tmp_path_factory.mktemp("gpg")
     gpg = ("gpg", "--homedir", home, "--batch")
     for name in ("archive", "stranger"):
@@ -39,13 +39,13 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 class Mirror:
-    """A Debian mirror, and a system whose suite is bookworm."""
+    """A local Debian mirror, against which fetch_etcd.sh runs as on bookworm."""
 
     def __init__(self, place: Path, keys: Path) -> None:
         self.place, self.keys, self.root = place, keys, place / "debian"
 
     def publish(self, suite: str, version: str, signer: str = "archive") -> Path:
-        """Offer a version in a suite, and return the package's file."""
+        """Publish an etcd package in a Debian suite, and return the package's path."""
         tree, index = self.place / suite, self.root / "dists" / suite
         write_program(tree, version)
         (tree / "DEBIAN").mkdir(mode=0o755)
@@ -55,10 +55,10 @@ class Mirror:
         packages.parent.mkdir(parents=True)
         package = self.root / f"etcd-server_{version}_all.deb"
         run("dpkg-deb", "-Znone", "--build", tree, package)
-        digest, size = measure(package)
+        digest, size = compute_digest_and_size(package)
         place = f"Filename: {package.name}\nSize: {size}\nSHA256: {digest}\n"
         packages.write_text(CONTROL.format(version) + place)
-        digest, size = measure(packages)
+        digest, size = compute_digest_and_size(packages)
         (index / "unsigned").write_text(
             f"Codename: {suite}\nDate: Sat, 01 Jan 2022 00:00:00 UTC\nComponents: main\n"
             f"Architectures: {architecture}\n"
@@ -68,11 +68,11 @@ class Mirror:
         run(*sign, "--output", index / "InRelease", index / "unsigned")
         return package
 
-    def carry(self, suite: str, version: str) -> None:
+    def add_offline_copy(self, suite: str, version: str) -> None:
         write_program(self.place / "tools" / f"etcd-{suite}", version)
 
     def fetch(self) -> tuple[str, str]:
-        """Return the version that the images get, or nothing, and the script's messages."""
+        """Run fetch_etcd.sh; return the chosen etcd version (empty on failure) and stderr."""
         keyring, output = self.keys / "keyring.gpg", self.place / "out" / "etcd"
         sources = self.place / "sources.list"
         sources.write_text(f"deb [signed-by={keyring}] copy:{self.root} bookworm main\n")
@@ -91,7 +91,7 @@ class Mirror:
         return run(output).split()[-1] if output.exists() else "", done.stderr
 
 
-def measure(file: Path) -> tuple[str, int]:
+def compute_digest_and_size(file: Path) -> tuple[str, int]:
     return hashlib.sha256(file.read_bytes()).hexdigest(), file.stat().st_size
 
 
@@ -111,13 +111,13 @@ def mirror(tmp_path: Path, keys: Path) -> Mirror:
         ({}, {"bookworm": "3.4.23", "trixie": "3.5.16"}, "3.5.16"),
     ],
 )
-def test_best_etcd_that_opens_volumes_of_3_4_is_taken(
+def test_newest_etcd_compatible_with_3_4_data_is_chosen(
     mirror: Mirror, offered: dict[str, str], carried: dict[str, str], taken: str
 ) -> None:
     for suite, version in offered.items():
         mirror.publish(suite, version)
     for suite, version in carried.items():
-        mirror.carry(suite, version)
+        mirror.add_offline_copy(suite, version)
     version, messages = mirror.fetch()
     assert version == taken, messages
     if taken:
@@ -137,7 +137,7 @@ def test_package_that_the_archive_did_not_sign_is_not_taken(mirror: Mirror) -> N
     assert messages.count("cannot be downloaded and verified") == 2
 
 
-def test_script_and_status_agree_on_what_is_weak() -> None:
+def test_script_and_status_agree_on_etcd_versions_with_stale_reads() -> None:
     (patch,) = map(int, re.findall(r"^fresh_patch=(\d+)$", SCRIPT.read_text(), re.MULTILINE))
     assert may_read_stale(f"3.5.{patch - 1}") is True
     assert may_read_stale(f"3.5.{patch}") is False

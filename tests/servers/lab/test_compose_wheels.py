@@ -13,7 +13,7 @@ SCRIPT = Path(__file__).resolve().parents[3] / "lab/compose/install_pinned.sh"
 
 
 def write_wheel(directory: Path, platform: str) -> str:
-    """Write a wheel whose module has the directory's name in it; return its option in a lock."""
+    """Write a wheel whose module contains the directory's name; return its `--hash` option."""
     directory.mkdir(parents=True)
     file = directory / f"sample-1-py3-none-{platform}.whl"
     with ZipFile(file, "w") as wheel:
@@ -27,7 +27,7 @@ def write_wheel(directory: Path, platform: str) -> str:
 
 
 @pytest.mark.parametrize(("carried", "origin"), [("any", "build"), ("linux_other", "sample")])
-def test_index_is_used_only_if_the_carried_wheels_do_not_fit(tmp_path, carried, origin) -> None:
+def test_package_index_is_used_only_if_offline_wheels_do_not_fit(tmp_path, carried, origin) -> None:
     hashes = write_wheel(tmp_path / "build", carried), write_wheel(tmp_path / "index/sample", "any")
     (tmp_path / "lock").write_text(f"sample==1 {hashes[0] if origin == 'build' else hashes[1]}\n")
     script = SCRIPT.read_text().replace("/build/venv/bin/python", sys.executable)

@@ -1,4 +1,4 @@
-"""What the exercise says about the real scanner does not depend on the keys."""
+"""detect-secrets behaves as the Kubernetes leak exercise says, whichever keys are generated."""
 
 import json
 import random
@@ -11,8 +11,8 @@ from strongroom.lab.tasks.leaks import kubernetes_manifest, leak
 ALPHABET = string.ascii_letters + string.digits + "-_"
 
 
-def test_scanner_reports_the_secret_and_misses_the_job(tmp_path) -> None:
-    """With each first character, and from the lowest entropy to the highest."""
+def test_scanner_finds_key_in_secret_manifest_but_not_in_job_manifest(tmp_path) -> None:
+    """The keys cover every first character, and range from the lowest entropy to the highest."""
     draw = random.Random(0)
     keys = [first + "".join(draw.choices(ALPHABET, k=39)) for first in ALPHABET]
     keys += ["a" * 40, "-" * 40, ALPHABET[:40]]

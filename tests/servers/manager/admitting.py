@@ -1,4 +1,4 @@
-"""A manager that asks to be admitted, and the certificates of those that are."""
+"""Builds join requests, admission handlers and certificate renewers for tests of managers."""
 
 from typing import Any, cast
 
@@ -16,30 +16,30 @@ from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.servers.manager.founded import Founded
 
 
-def admission(founded: Founded) -> ManagerAdmission:
-    """Return the admission. The engine is SQLite: `admit` does not use the engine's members."""
-    engine = cast("EtcdEngine", founded.started.engine)
+def admission(cluster: Founded) -> ManagerAdmission:
+    """Return the handler of managers' join requests. SQLite suffices, as `admit` adds no member."""
+    engine = cast("EtcdEngine", cluster.started.engine)
     return ManagerAdmission(
-        founded.store,
-        founded.cases.managers,
+        cluster.store,
+        cluster.cases.managers,
         engine,
-        founded.founding.contents,
-        founded.started.load_cluster_version,
+        cluster.founding.contents,
+        cluster.started.load_cluster_version,
     )
 
 
 async def request_of(
-    founded: Founded, hpke_key: bytes, unlock_key: UnlockKey | None = None
+    cluster: Founded, hpke_key: bytes, unlock_key: UnlockKey | None = None
 ) -> ManagerJoinRequest:
-    context = RequestContext(admin_of(founded), founded.entropy.id(), "digest")
-    made: Any = await founded.cases.tokens.create(
+    context = RequestContext(build_admin(cluster), cluster.entropy.id(), "digest")
+    made: Any = await cluster.cases.tokens.create(
         context, TokenDraft(role="manager", ttl_s=300, uses=1, name="")
     )
     return ManagerJoinRequest(
         token=made.body["token"],
         csr=make_csr(new_key()),
         hpke_key=hpke_key,
-        unlock_verifier=unlock_verifier(unlock_key or founded.unlock_key),
+        unlock_verifier=unlock_verifier(unlock_key or cluster.unlock_key),
         name="m2",
         api_address="127.0.0.2:7443",
         join_address="127.0.0.2:7444",
@@ -47,24 +47,24 @@ async def request_of(
     )
 
 
-def admin_of(founded: Founded) -> Principal:
-    """Return the first operator."""
-    identity = SpiffeId(founded.founding.contents.trust_domain, Kind.OPERATOR, "ada")
+def build_admin(cluster: Founded) -> Principal:
+    """Return the principal of ada, the cluster's first admin."""
+    identity = SpiffeId(cluster.founding.contents.trust_domain, Kind.OPERATOR, "ada")
     return Principal(identity, str(identity), Role.ADMIN)
 
 
-def certificate_of(founded: Founded) -> ManagerCertificate:
+def build_certificate(cluster: Founded) -> ManagerCertificate:
     return ManagerCertificate(
-        founded.config,
+        cluster.config,
         SealFile(
-            founded.config.seal_file,
-            founded.founding.contents,
-            founded.seal_key,
-            founded.entropy,
+            cluster.config.seal_file,
+            cluster.founding.contents,
+            cluster.seal_key,
+            cluster.entropy,
         ),
-        founded.store,
-        founded.cases.managers,
-        founded.cases.own,
-        founded.clock,
-        founded.entropy,
+        cluster.store,
+        cluster.cases.managers,
+        cluster.cases.own,
+        cluster.clock,
+        cluster.entropy,
     )

@@ -1,4 +1,4 @@
-"""The tests of restoring share the lab of the backups' tests; probes of peers wait longer."""
+"""Fixtures for tests of managers: a cluster to back up, and a longer timeout for peer probes."""
 
 import pytest
 
@@ -9,6 +9,6 @@ __all__ = ["lab"]
 
 
 @pytest.fixture(autouse=True)
-def patient_probes(monkeypatch):
-    """Keep a busy machine from making a peer unreachable; a closed port still refuses at once."""
+def long_probe_timeout(monkeypatch):
+    """Raise the timeout of peer probes, so that a busy machine does not make a peer look down."""
     monkeypatch.setattr(engine_start, "PROBE_S", 10.0)

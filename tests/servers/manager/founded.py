@@ -1,4 +1,4 @@
-"""A cluster founded in this process: the records of `init` in a real store, without listeners."""
+"""An in-process cluster without listeners, whose real store holds the records of `init`."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -25,7 +25,7 @@ TRUST_DOMAIN = "test.strongroom"
 
 @dataclass
 class Founded:
-    """A founded cluster and its parts."""
+    """A newly initialised cluster: its configuration, keys, open store and use cases."""
 
     config: Config
     clock: ManualClock
@@ -38,8 +38,8 @@ class Founded:
     cases: UseCases
 
 
-def config_in(directory: Path) -> Config:
-    """Return a configuration whose directories exist."""
+def create_config(directory: Path) -> Config:
+    """Create a manager's data and run directories, and return its configuration."""
     for name in ("data", "run"):
         (directory / name).mkdir(mode=0o700)
     any_port = Address("127.0.0.1", 7443)
@@ -50,8 +50,8 @@ def config_in(directory: Path) -> Config:
 
 @asynccontextmanager
 async def founded_cluster(directory: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    """Found a cluster and open its store."""
-    config, entropy = config_in(directory), SeededEntropy(seed)
+    """Initialise a cluster on SQLite, and yield it with its store open."""
+    config, entropy = create_config(directory), SeededEntropy(seed)
     unlock_key = UnlockKey.generate(entropy)
     founding = Founder(config, clock, entropy).found(
         TRUST_DOMAIN, unlock_key, "ada", make_csr(new_key()), node_ttl_s=3_600.0
@@ -88,8 +88,8 @@ async def founded_cluster(directory: Path, clock: ManualClock, seed: int) -> Asy
         await engine.close()
 
 
-class OnEtcd:
-    """An engine that says it is a version of etcd."""
+class EngineReportingEtcd:
+    """Wraps an engine so that its status reports etcd of the given version."""
 
     def __init__(self, engine: Engine, version: str) -> None:
         self._engine, self._version = engine, version

@@ -1,4 +1,4 @@
-"""A manager's lifecycle, from its founding."""
+"""Helpers that run and initialise a manager in the test's process."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -25,34 +25,34 @@ def config(tmp_path: Path) -> Config:
 
 
 @asynccontextmanager
-async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
+async def run_manager(config: Config) -> AsyncIterator[Lifecycle]:
     """Yield a manager's lifecycle, and stop it at the end."""
-    life = Lifecycle(config, Clock(), Entropy())
+    manager = Lifecycle(config, Clock(), Entropy())
     try:
-        yield life
+        yield manager
     finally:
-        await life.stop()
+        await manager.stop()
 
 
-def stands(life: Lifecycle, state: State) -> bool:
-    """Return whether a manager is in this state. (A function, so that mypy keeps no old state.)"""
-    return life.state is state
+def is_in_state(manager: Lifecycle, state: State) -> bool:
+    """Return whether a manager is in `state`. Unlike `is`, a call does not make mypy narrow it."""
+    return manager.state is state
 
 
-def founding(unlock_key: str, /, **changes: object) -> InitRequest:
-    asked = InitRequest(
+def build_init_request(unlock_key: str, /, **changes: object) -> InitRequest:
+    request = InitRequest(
         unlock_key=unlock_key,
         engine="sqlite",
         trust_domain="test.strongroom",
         operator="ada",
         csr=make_csr(new_key()),
     )
-    return InitRequest(**vars(asked) | changes)
+    return InitRequest(**vars(request) | changes)
 
 
-async def founded(config: Config) -> str:
-    """Found a cluster, stop the manager, and return the unlock key."""
-    async with lifecycle(config) as life:
-        unlock_key = life.new_unlock_key()
-        await life.init(founding(unlock_key))
+async def init_and_stop(config: Config) -> str:
+    """Initialise a cluster, stop the manager, and return the unlock key."""
+    async with run_manager(config) as manager:
+        unlock_key = manager.new_unlock_key()
+        await manager.init(build_init_request(unlock_key))
     return unlock_key

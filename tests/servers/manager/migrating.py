@@ -1,4 +1,4 @@
-"""A manager that moves from SQLite to etcd."""
+"""Helpers that create a manager on SQLite and migrate its store to etcd."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.config import Config
-from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
@@ -20,8 +19,9 @@ from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import secret, value
 from tests.harness.network.ports import free_ports
 from tests.harness.servers.etcd_cluster import need_etcd
+from tests.servers.manager.lifecycles import run_manager
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -34,22 +34,12 @@ def config(tmp_path: Path) -> Config:
 
 
 @asynccontextmanager
-async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
-    """Yield a manager's lifecycle, and stop it at the end."""
-    life = Lifecycle(config, Clock(), Entropy())
-    try:
-        yield life
-    finally:
-        await life.stop()
-
-
-@asynccontextmanager
-async def founded(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]:
-    """Found a cluster on SQLite with a secret in it."""
-    async with lifecycle(config) as life:
-        key = life.new_unlock_key()
+async def init_on_sqlite(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]:
+    """Initialise a cluster on SQLite with one secret; yield the manager and its unlock key."""
+    async with run_manager(config) as manager:
+        key = manager.new_unlock_key()
         csr = make_csr(new_key())
-        await life.init(
+        await manager.init(
             InitRequest(
                 unlock_key=key,
                 engine="sqlite",
@@ -58,19 +48,19 @@ async def founded(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]:
                 csr=csr,
             )
         )
-        store = life.serving().store
+        store = manager.serving().store
         await store.commit(Write((Create(secret("s", 1)), Create(value("s", 1, b"kept")))))
-        yield life, key
+        yield manager, key
 
 
-async def migrate(life: Lifecycle) -> list[str]:
-    async with asyncio.timeout(PATIENCE_S):
-        return [step.get("step", "") async for step in life.migrate(MigrateRequest(to="etcd"))]
+async def migrate(manager: Lifecycle) -> list[str]:
+    async with asyncio.timeout(TIMEOUT_S):
+        return [step.get("step", "") async for step in manager.migrate(MigrateRequest(to="etcd"))]
 
 
-def held(life: Lifecycle) -> tuple[str, bytes]:
+def read_engine_and_value(manager: Lifecycle) -> tuple[str, bytes]:
     """Return the engine's kind, and the secret's value."""
-    serving = life.serving()
+    serving = manager.serving()
     stored = serving.store.view.table(Kind.SECRET).get("s")
     assert stored is not None
     assert isinstance(stored.record, SecretRecord)

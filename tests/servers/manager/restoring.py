@@ -1,17 +1,14 @@
-"""Backups, and their restore on an empty manager."""
+"""Helpers that create backups and restore them on an empty manager."""
 
 import asyncio
 import json
 import subprocess
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from strongroom.cluster.config import Config
 from strongroom.cluster.control.callers import LOCAL_ROOT
-from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
@@ -19,13 +16,13 @@ from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from tests.harness.network.ports import free_ports
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 VECTORS = Path(__file__).parents[2] / "vectors"
 CONTENT = (VECTORS / "backup_v1.bin").read_bytes()
 KNOWN = json.loads((VECTORS / "backup_v1.json").read_text())
 
 
-def resize(directory: Path, mebibytes: int) -> None:
+def resize_disk(directory: Path, mebibytes: int) -> None:
     subprocess.run(["mount", "-o", f"remount,size={mebibytes}m", directory], check=True)
 
 
@@ -38,22 +35,13 @@ def config(tmp_path: Path) -> Config:
     return Config("m1", "127.0.0.1", data_dir, run_dir, api, join, peer)
 
 
-@asynccontextmanager
-async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
-    life = Lifecycle(config, Clock(), Entropy())
-    try:
-        yield life
-    finally:
-        await life.stop()
-
-
-async def send(life: Lifecycle, content: bytes = CONTENT) -> None:
+async def upload_backup(manager: Lifecycle, content: bytes = CONTENT) -> None:
     half = len(content) // 2
-    await life.receive_backup(0, content[:half])
-    assert await life.receive_backup(half, content[half:]) == {"size": len(content)}
+    await manager.receive_backup(0, content[:half])
+    assert await manager.receive_backup(half, content[half:]) == {"size": len(content)}
 
 
-def request(engine: str = "sqlite", **more: str) -> RestoreRequest:
+def build_request(engine: str = "sqlite", **more: str) -> RestoreRequest:
     return RestoreRequest(
         unlock_key=more.get("unlock_key", KNOWN["unlock_key"]),
         engine=engine,
@@ -63,15 +51,17 @@ def request(engine: str = "sqlite", **more: str) -> RestoreRequest:
     )
 
 
-async def restore(life: Lifecycle, asked: RestoreRequest) -> Restored:
-    async with asyncio.timeout(PATIENCE_S):
-        (answer,) = [one async for one in life.restore(asked) if "reply" in one]
-    return answer
+async def restore(manager: Lifecycle, request: RestoreRequest) -> Restored:
+    async with asyncio.timeout(TIMEOUT_S):
+        (response,) = [
+            progress async for progress in manager.restore(request) if "reply" in progress
+        ]
+    return response
 
 
-def values_in(life: Lifecycle) -> dict[str, bytes]:
-    """Return the first version of each secret that has it."""
-    store = life.serving().store
+def read_values(manager: Lifecycle) -> dict[str, bytes]:
+    """Return the value of version 1 of each secret, by the secret's name."""
+    store = manager.serving().store
     secrets = [stored.record for stored in store.view.secrets.values()]
     return {
         secret.name: store.open_value(SecretId(secret.id), VersionNumber(1)).reveal()
@@ -79,7 +69,7 @@ def values_in(life: Lifecycle) -> dict[str, bytes]:
     }
 
 
-async def create_backup(life, path):
-    backups = life.serving().applications.backups
+async def create_backup(manager, path):
+    backups = manager.serving().applications.backups
     path.write_bytes(b"".join([part async for part in await backups.create(LOCAL_ROOT)]))
     return path

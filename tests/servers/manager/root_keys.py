@@ -1,4 +1,4 @@
-"""Managers that follow a change of the root key."""
+"""Helpers that drive a root key rotation step by step on in-process managers."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,7 +19,7 @@ from tests.unit.backup.lab import ADA
 
 @dataclass
 class Manager:
-    """A manager's seal file, and its parts that replace the root key."""
+    """A manager's seal file, store, and the components that take part in a root key rotation."""
 
     seal: Path
     store: SealedStore
@@ -31,7 +31,7 @@ class Manager:
 
     @classmethod
     def of(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
-        """Return the manager with this seal file and view."""
+        """Open the seal file, and build a manager on the given store."""
         contents, seal_key = open_seal_file(seal, key)
         clock = cases.requests.clock
         entropy = SeededEntropy(int.from_bytes(cases.manager_id.encode()))
@@ -46,16 +46,16 @@ class Manager:
         return cls(seal, store, shares, duty, audit, archives, cases)
 
     async def rotation(self) -> dict[str, Any]:
-        """Return how far the rotation is, in the newest state."""
+        """Return the current progress of the root key rotation."""
         await self.store.barrier()
         return dict(self.cases.root_key.show(ADA))
 
 
 async def settle(*managers: Manager, rounds: int = 8) -> None:
-    """Let the managers do their parts; the first has the duties."""
+    """Run rounds of the root key rotation. The first manager runs the cluster-wide duties."""
     for _ in range(rounds):
-        for one in managers:
-            await one.store.barrier()
-            await one.shares.exchange_keys()
+        for manager in managers:
+            await manager.store.barrier()
+            await manager.shares.exchange_keys()
         await managers[0].duty.round()
         await managers[0].audit.look()

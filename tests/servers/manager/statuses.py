@@ -1,4 +1,4 @@
-"""Records that `status` reports on."""
+"""Builds and stores records of managers, nodes and services for tests of `status`."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -26,18 +26,18 @@ ADMIN = operator("ada", Role.ADMIN)
 RED = operator("dan", Role.DEPLOYER, team="red")
 
 
-def status_of(founded: Founded, provider: Path | None = None) -> ClusterStatus:
+def status_of(cluster: Founded, provider: Path | None = None) -> ClusterStatus:
     return ClusterStatus(
-        replace(founded.config, unlock_key_file=provider),
-        founded.store,
-        founded.started,
-        founded.cases.requests,
-        founded.cases.presence,
+        replace(cluster.config, unlock_key_file=provider),
+        cluster.store,
+        cluster.started,
+        cluster.cases.requests,
+        cluster.cases.presence,
     )
 
 
-async def write(founded: Founded, *records: Record) -> None:
-    await founded.store.commit(Write(tuple(Create(record) for record in records)))
+async def write(cluster: Founded, *records: Record) -> None:
+    await cluster.store.commit(Write(tuple(Create(record) for record in records)))
 
 
 def manager(name: str, state: ManagerState = ManagerState.ACTIVE) -> ManagerRecord:
@@ -58,17 +58,17 @@ def standing(name: str, state: NodeState, strength: str = "secure") -> NodeStatu
 
 
 async def run_service(
-    founded: Founded, name: str, team: str, *nodes: str, **reported: Any
+    cluster: Founded, name: str, team: str, *nodes: str, **reported: Any
 ) -> ServiceRecord:
     """Store a service with a task on each node, and what their agents reported."""
     spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
     service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
-    await write(founded, service)
+    await write(cluster, service)
     for node_id in map(NodeId, nodes):
         task = task_id(ServiceId(name), node_id)
         placed = TaskRecord(
             id=task, service_id=ServiceId(name), node_id=node_id, state=TaskState.RUNNING,
             created_at=0.0,
         )  # fmt: skip
-        await write(founded, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
+        await write(cluster, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
     return service

@@ -1,4 +1,4 @@
-"""The duties, and the test whether this manager can write."""
+"""The background duties that one elected manager runs, and each manager's periodic write probe."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -27,7 +27,7 @@ from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import StoreLab, sqlite_lab
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class EngineWithoutHolders:
@@ -36,14 +36,14 @@ class EngineWithoutHolders:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.fail_next = 0
-        self.asked = 0
+        self.calls = 0
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._engine, name)
 
     async def holders(self) -> dict[str, str]:
         """Ask the engine, or fail as if there were no quorum."""
-        self.asked += 1
+        self.calls += 1
         if self.fail_next:
             self.fail_next -= 1
             raise NoQuorum
@@ -63,14 +63,14 @@ async def lab(stores: StoreLab) -> ControlLab:
     return lab
 
 
-def duties_of(lab: ControlLab, engine: Engine, name: str = "m1") -> Duties:
+def build_duties(lab: ControlLab, engine: Engine, name: str = "m1") -> Duties:
     identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, name)
     principal = Principal(identity, str(identity), Role.MANAGER)
     return Duties(engine, lab.store, principal, lab.clock, ManagerId(name))
 
 
 @asynccontextmanager
-async def running(*tasks: asyncio.Task[None]) -> AsyncIterator[None]:
+async def cancel_on_exit(*tasks: asyncio.Task[None]) -> AsyncIterator[None]:
     try:
         yield
     finally:
@@ -80,56 +80,54 @@ async def running(*tasks: asyncio.Task[None]) -> AsyncIterator[None]:
                 await task
 
 
-async def placed(lab: ControlLab, service: str) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+async def wait_until_placed(lab: ControlLab, service: str) -> None:
+    async with asyncio.timeout(TIMEOUT_S):
         while not lab.placed(service):  # noqa: ASYNC110  # polled, as a person would
             await asyncio.sleep(0.01)
 
 
-def state(lab: ControlLab, node_id: NodeId) -> NodeState:
+def get_node_state(lab: ControlLab, node_id: NodeId) -> NodeState:
     stored = lab.view.node_statuses.get(node_id)
     assert stored is not None
     return stored.record.state
 
 
-async def test_holder_places_services_and_resigns_when_it_stops(
+async def test_duty_holder_places_services_and_resigns_when_stopped(
     lab: ControlLab, stores: StoreLab
 ) -> None:
     await lab.join("one")
-    duties = duties_of(lab, stores.engine)
-    async with running(asyncio.create_task(duties.run())):
+    duties = build_duties(lab, stores.engine)
+    async with cancel_on_exit(asyncio.create_task(duties.run())):
         await lab.service("red")
-        await placed(lab, "red")
+        await wait_until_placed(lab, "red")
         assert (await stores.engine.holders())["placement"] == "m1"
     assert "placement" not in await stores.engine.holders()
 
 
-async def test_duty_that_failed_is_given_up_and_taken_again(
-    lab: ControlLab, stores: StoreLab
-) -> None:
+async def test_duties_are_acquired_again_after_failure(lab: ControlLab, stores: StoreLab) -> None:
     """If a failed manager kept the duties, no manager would place services any more."""
     engine = EngineWithoutHolders(stores.engine)
     engine.fail_next = 1
     await lab.join("one")
-    duties = duties_of(lab, cast("Engine", engine))
-    async with running(asyncio.create_task(duties.run())):
+    duties = build_duties(lab, cast("Engine", engine))
+    async with cancel_on_exit(asyncio.create_task(duties.run())):
         await lab.service("red")
-        await placed(lab, "red")
-    assert engine.asked > 1
+        await wait_until_placed(lab, "red")
+    assert engine.calls > 1
 
 
-async def test_manager_gives_the_duties_up_while_it_cannot_write(
+async def test_manager_resigns_duties_while_it_cannot_write(
     lab: ControlLab, stores: StoreLab
 ) -> None:
     able = True
-    duties = replace(duties_of(lab, stores.engine), is_able=lambda: able)
+    duties = replace(build_duties(lab, stores.engine), is_able=lambda: able)
 
     async def held(by: str | None) -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while (await stores.engine.holders()).get("placement") != by:  # noqa: ASYNC110  # polled
                 await asyncio.sleep(0.01)
 
-    async with running(asyncio.create_task(duties.run())):
+    async with cancel_on_exit(asyncio.create_task(duties.run())):
         await held("m1")
         able = False
         await held(None)
@@ -139,11 +137,9 @@ async def test_manager_gives_the_duties_up_while_it_cannot_write(
         await held("m1")
 
 
-async def test_liveness_campaign_is_held_while_the_manager_runs(
-    lab: ControlLab, stores: StoreLab
-) -> None:
-    duties = duties_of(lab, stores.engine)
-    async with running(asyncio.create_task(duties.stay_alive())), asyncio.timeout(PATIENCE_S):
+async def test_running_manager_holds_its_liveness_lease(lab: ControlLab, stores: StoreLab) -> None:
+    duties = build_duties(lab, stores.engine)
+    async with cancel_on_exit(asyncio.create_task(duties.stay_alive())), asyncio.timeout(TIMEOUT_S):
         while ALIVE_PREFIX + "m1" not in await stores.engine.holders():  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.01)
 
@@ -153,8 +149,8 @@ async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
 ) -> None:
     name = ALIVE_PREFIX + "m1"
     former = await stores.engine.campaign(name, "former", 60.0)
-    duties = duties_of(lab, stores.engine)
-    async with running(asyncio.create_task(duties.stay_alive())), asyncio.timeout(PATIENCE_S):
+    duties = build_duties(lab, stores.engine)
+    async with cancel_on_exit(asyncio.create_task(duties.stay_alive())), asyncio.timeout(TIMEOUT_S):
         while (await stores.engine.holders())[name] == "former":  # noqa: ASYNC110  # polled
             await asyncio.sleep(0.01)
         await former.resign()
@@ -168,19 +164,19 @@ async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
     for node_id in (lost, back):
         await lab.state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
     guard = (await stores.engine.campaign("placement", "m1", 5.0)).guard
-    duties = duties_of(lab, stores.engine)
+    duties = build_duties(lab, stores.engine)
     await duties._look_for_orphans(guard)
     await lab.state(back, NodeState.READY, manager_id=ManagerId("m1"))
     lab.clock.advance(ORPHAN_AFTER_S - 1)
     await duties._look_for_orphans(guard)
-    assert state(lab, lost) is NodeState.READY
+    assert get_node_state(lab, lost) is NodeState.READY
     lab.clock.advance(1)
     await duties._look_for_orphans(guard)
-    assert state(lab, lost) == NodeState.DOWN
-    assert state(lab, back) == NodeState.READY
+    assert get_node_state(lab, lost) == NodeState.DOWN
+    assert get_node_state(lab, back) == NodeState.READY
 
 
-async def test_holder_that_was_replaced_cannot_write(lab: ControlLab, stores: StoreLab) -> None:
+async def test_former_duty_holder_cannot_mark_node_down(lab: ControlLab, stores: StoreLab) -> None:
     node_id = await lab.join("one")
     status = lab.view.node_statuses.get(node_id)
     assert status is not None
@@ -189,10 +185,10 @@ async def test_holder_that_was_replaced_cannot_write(lab: ControlLab, stores: St
     await stores.engine.campaign("placement", "m2", 5.0)
     with pytest.raises(Conflict):
         await mark_down(lab.store, status.record, lab.clock, (duty.guard,))
-    assert state(lab, node_id) is NodeState.READY
+    assert get_node_state(lab, node_id) is NodeState.READY
 
 
-class Failing:
+class FailingEngine:
     """A real engine whose writes and alarms a test can replace."""
 
     def __init__(self, lab: StoreLab) -> None:
@@ -203,10 +199,10 @@ class Failing:
     async def status(self) -> EngineStatus:
         return replace(await self._engine.status(), alarms=self.alarms)
 
-    async def transact(self, *asked: Any) -> Any:
+    async def transact(self, *arguments: Any) -> Any:
         if isinstance(self.outcome, Exception):
             raise self.outcome
-        return self.outcome or await self._engine.transact(*asked)
+        return self.outcome or await self._engine.transact(*arguments)
 
 
 @pytest.fixture
@@ -215,54 +211,56 @@ async def store(stores: StoreLab) -> SealedStore:
 
 
 @pytest.fixture
-def engine(stores: StoreLab) -> Failing:
-    return Failing(stores)
+def engine(stores: StoreLab) -> FailingEngine:
+    return FailingEngine(stores)
 
 
 @pytest.fixture
-def looking(stores: StoreLab, store: SealedStore, engine: Failing, tmp_path: Path) -> Writability:
+def probe(
+    stores: StoreLab, store: SealedStore, engine: FailingEngine, tmp_path: Path
+) -> Writability:
     port = cast("Engine", engine)
     return Writability(port, store, ManagerId("m1"), stores.clock, stores.entropy, tmp_path)
 
 
-async def look_writes(looking: Writability) -> bool:
-    before = (await looking.engine.status()).revision
-    await looking.check_once()
-    assert looking.reason == ""
-    return (await looking.engine.status()).revision > before
+async def does_probe_write(probe: Writability) -> bool:
+    before = (await probe.engine.status()).revision
+    await probe.check_once()
+    assert probe.reason == ""
+    return (await probe.engine.status()).revision > before
 
 
 @pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stall of the machine does not make a test slow."""
-    monkeypatch.setattr(writability, "SLOW_WRITE_S", PATIENCE_S)
+def high_slow_write_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Raise the threshold for slow writes, so that a stall of the machine does not reach it."""
+    monkeypatch.setattr(writability, "SLOW_WRITE_S", TIMEOUT_S)
 
 
-@pytest.mark.usefixtures("patient")
-async def test_idle_manager_writes_rarely(stores: StoreLab, looking: Writability) -> None:
-    assert await look_writes(looking)
+@pytest.mark.usefixtures("high_slow_write_limit")
+async def test_idle_manager_writes_rarely(stores: StoreLab, probe: Writability) -> None:
+    assert await does_probe_write(probe)
     stores.clock.advance(writability.IDLE_WRITE_S - 1)
-    assert not await look_writes(looking)
+    assert not await does_probe_write(probe)
     stores.clock.advance(1)
-    assert await look_writes(looking)
+    assert await does_probe_write(probe)
 
 
-@pytest.mark.usefixtures("patient")
-async def test_every_test_writes_while_the_disk_has_little_room(
-    looking: Writability, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.usefixtures("high_slow_write_limit")
+async def test_every_probe_writes_while_disk_is_nearly_full(
+    probe: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await looking.check_once()
+    await probe.check_once()
     monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
-    assert await look_writes(looking)
-    assert await look_writes(looking)
+    assert await does_probe_write(probe)
+    assert await does_probe_write(probe)
 
 
-@pytest.mark.usefixtures("patient")
-async def test_write_that_failed_makes_the_next_test_write(
-    stores: StoreLab, store: SealedStore, looking: Writability
+@pytest.mark.usefixtures("high_slow_write_limit")
+async def test_failed_commit_makes_next_probe_write(
+    stores: StoreLab, store: SealedStore, probe: Writability
 ) -> None:
     """A quota or a disk error does not show in the free space."""
-    await looking.check_once()
+    await probe.check_once()
     stores.engine._file.quota_pages = (await stores.engine.status()).size_bytes // 4096 + 20
     record = RequestRecord(
         id="large", caller="", digest="", status=200, answer=bytes(500_000), expires_at=0.0
@@ -270,18 +268,18 @@ async def test_write_that_failed_makes_the_next_test_write(
     entry = AuditEntry(at=0.0, caller="", action="test", resource="", allowed=True)
     with pytest.raises(StorageFull):
         await store.commit(Write((Create(record),), (entry,)))
-    assert await look_writes(looking)
-    assert not await look_writes(looking)
+    assert await does_probe_write(probe)
+    assert not await does_probe_write(probe)
 
 
 async def test_idle_manager_notices_at_once_that_it_is_cut_off(
-    store: SealedStore, engine: Failing, looking: Writability
+    store: SealedStore, engine: FailingEngine, probe: Writability
 ) -> None:
-    await looking.check_once()
+    await probe.check_once()
     store.majority.record(is_lost=True)
     engine.outcome = OutcomeUnknown("lost")
-    await looking.check_once()
-    assert looking.reason == writability.NO_QUORUM
+    await probe.check_once()
+    assert probe.reason == writability.NO_QUORUM
 
 
 @pytest.mark.parametrize(
@@ -296,60 +294,60 @@ async def test_idle_manager_notices_at_once_that_it_is_cut_off(
 )
 async def test_store_that_reads_but_does_not_write_is_reported(
     store: SealedStore,
-    engine: Failing,
-    looking: Writability,
+    engine: FailingEngine,
+    probe: Writability,
     outcome: object,
     alarms: tuple[str, ...],
     reason: str,
 ) -> None:
-    """A barrier still succeeds."""
+    """A read barrier still succeeds on such a store, so it cannot detect the fault."""
     engine.outcome, engine.alarms = outcome, alarms
     await store.barrier()
-    await looking.check_once()
-    assert looking.reason == reason
+    await probe.check_once()
+    assert probe.reason == reason
     engine.outcome, engine.alarms = None, ()
-    await looking.check_once()
-    assert looking.reason == ""
+    await probe.check_once()
+    assert probe.reason == ""
 
 
-async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, looking, monkeypatch):
+async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, probe, monkeypatch):
     monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
     engine.outcome = OutcomeUnknown("etcd has ended")
-    await looking.check_once()
-    assert looking.reason == writability.DISK_FULL.format(looking.directory)
+    await probe.check_once()
+    assert probe.reason == writability.DISK_FULL.format(probe.directory)
 
 
-async def test_duties_are_given_up_only_after_a_while(
-    stores: StoreLab, engine: Failing, looking: Writability
+async def test_duties_are_resigned_only_after_prolonged_write_failure(
+    stores: StoreLab, engine: FailingEngine, probe: Writability
 ) -> None:
-    await looking.check_once()
+    await probe.check_once()
     stores.clock.advance(writability.IDLE_WRITE_S)
-    assert not looking.is_lost()
+    assert not probe.is_lost()
     engine.outcome = OutcomeUnknown("lost")
-    await looking.check_once()
-    assert looking.is_lost()
+    await probe.check_once()
+    assert probe.is_lost()
     engine.outcome = None
-    await looking.check_once()
-    assert not looking.is_lost()
+    await probe.check_once()
+    assert not probe.is_lost()
     engine.alarms = ("no space",)
-    await looking.check_once()
-    assert looking.reason
-    assert not looking.is_lost()
+    await probe.check_once()
+    assert probe.reason
+    assert not probe.is_lost()
 
 
 async def test_view_that_lags_behind_writes_is_reported(
-    looking: Writability, monkeypatch: pytest.MonkeyPatch
+    probe: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The engine accepts writes, but the manager's watch has ended."""
-    await looking.check_once()
-    assert looking.reason == ""
-    await looking.store.close()
-    await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
+    await probe.check_once()
+    assert probe.reason == ""
+    await probe.store.close()
+    await probe.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
     monkeypatch.setattr(writability, "SLOW_WRITE_S", 0.01)
-    # `look` waits for its whole limit, but on a busy disk the write alone can miss a short one.
-    for limit_s in (0.3, 3.0, PATIENCE_S):
+    # The probe waits for its whole limit, but on a busy disk the write alone can miss a short one.
+    for limit_s in (0.3, 3.0, TIMEOUT_S):
         monkeypatch.setattr(writability, "SLOW_TEST_S", limit_s)
-        await looking.check_once()
-        if looking.reason != writability.NO_QUORUM:
+        await probe.check_once()
+        if probe.reason != writability.NO_QUORUM:
             break
-    assert looking.reason == writability.BEHIND
+    assert probe.reason == writability.BEHIND

@@ -1,4 +1,4 @@
-"""The test writes of an idle manager turn etcd's log over as fast as those of a busy one."""
+"""An idle manager's rare write probes fill etcd's write-ahead log as fast as frequent ones."""
 
 from strongroom.cluster.manager import writability
 from strongroom.cluster.manager.storage import space_estimates
@@ -7,15 +7,15 @@ from tests.harness.components.stores import initialised
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
 
-def used_bytes(root):
-    """etcd allocates a file of its log in advance, with zeros."""
+def measure_wal(root):
+    """Return the used size of etcd's write-ahead log, without the preallocated zeros."""
     (log,) = root.rglob("*.wal")
     with log.open("rb") as file:
         return len(file.read(1 << 20).rstrip(b"\0"))
 
 
-async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, monkeypatch):
-    monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # a stall of the machine is no slow test
+async def test_idle_probes_write_as_many_wal_bytes_in_fewer_writes(tmp_path, seed, monkeypatch):
+    monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # tolerate a stall of the machine
     async with etcd_cluster(tmp_path) as (member,):
         lab = await initialised(member.engine, seed)
         store = await lab.open("m1")
@@ -24,12 +24,12 @@ async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, 
         )
 
         async def run_period():
-            before = used_bytes(tmp_path), await member.engine.barrier()
+            before = measure_wal(tmp_path), await member.engine.barrier()
             for _ in range(int(writability.IDLE_WRITE_S / writability.WRITE_TEST_S)):
                 lab.clock.advance(writability.WRITE_TEST_S)
                 await tester.check_once()
                 assert tester.reason == ""
-            return used_bytes(tmp_path) - before[0], await member.engine.barrier() - before[1]
+            return measure_wal(tmp_path) - before[0], await member.engine.barrier() - before[1]
 
         try:
             await tester.check_once()

@@ -23,7 +23,7 @@ def cases():
     return UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
 
 
-def example_path(route):
+def build_example_path(route):
     return re.sub(r"\{.*?\}", "41", route.path)
 
 
@@ -35,7 +35,7 @@ def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
         (feature.paths, [*loaded.api, *loaded.local]),
         (feature.join_paths, loaded.join),
     ):
-        examples = [example_path(route) for router in routers for route in router.routes]
+        examples = [build_example_path(route) for router in routers for route in router.routes]
         assert [path for path in examples if not re.match(paths, path)] == []
 
 
@@ -44,15 +44,15 @@ def test_routes_of_the_core_neither_load_nor_hide_a_feature(cases, create):
     app = getattr(applications_of(cases), create)()
     core = list(app.routes)
     for route in core:
-        app.load_deferred(example_path(route))
+        app.load_deferred(build_example_path(route))
     assert len(app.routes) == len(core)
     app.load_deferred()
-    added = [example_path(route) for route in app.routes[len(core) :]]
+    added = [build_example_path(route) for route in app.routes[len(core) :]]
     assert added
     assert [path for path in added if any(route.path_regex.match(path) for route in core)] == []
 
 
-async def test_first_request_finds_the_routes_and_the_second_adds_none(cases):
+async def test_feature_routes_are_loaded_once_at_first_request(cases):
     app = applications_of(cases).create_join_api()
     assert (await ask(app, "PUT", "/v1/login")).headers["allow"] == "GET, POST"
     count = len(app.routes)
@@ -60,11 +60,11 @@ async def test_first_request_finds_the_routes_and_the_second_adds_none(cases):
     assert len(app.routes) == count
 
 
-def test_description_has_routes_that_nobody_has_called(cases):
+def test_openapi_schema_includes_routes_not_yet_loaded(cases):
     assert "/v1/login" in applications_of(cases).create_join_api().openapi()["paths"]
 
 
-def test_features_share_a_limit_on_one_manager_only(cases):
+def test_create_once_shares_object_within_but_not_between_managers(cases):
     first, second = (applications_of(cases).parts for _ in range(2))
     assert first.create_once(event_places) is first.create_once(event_places)
     assert first.create_once(event_places) is not second.create_once(event_places)

@@ -1,4 +1,4 @@
-"""A manager's lifecycle: founded once, locked after every restart, never over existing data."""
+"""A manager is initialised once, never over existing data, and is locked after every restart."""
 
 import asyncio
 import hashlib
@@ -35,52 +35,58 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.store.records.kinds import Kind
 from tests.harness.servers.etcd_cluster import need_etcd
-from tests.servers.manager.lifecycles import config, founded, founding, lifecycle, stands
+from tests.servers.manager.lifecycles import (
+    build_init_request,
+    config,
+    init_and_stop,
+    is_in_state,
+    run_manager,
+)
 
 __all__ = ["config"]  # fixtures
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
-async def steps(life: Lifecycle, unlock_key: str) -> list[Step]:
-    async with asyncio.timeout(PATIENCE_S):
-        return [step async for step in life.unlock(UnlockRequest(unlock_key=unlock_key))]
+async def unlock_manager(manager: Lifecycle, unlock_key: str) -> list[Step]:
+    async with asyncio.timeout(TIMEOUT_S):
+        return [step async for step in manager.unlock(UnlockRequest(unlock_key=unlock_key))]
 
 
-# --- founding -----------------------------------------------------------------------------------
+# --- init ---------------------------------------------------------------------------------------
 
 
-async def test_founded_manager_serves(config: Config) -> None:
-    async with lifecycle(config) as life:
-        assert stands(life, State.EMPTY)
-        reply = await life.init(founding(life.new_unlock_key()))
-        assert stands(life, State.SERVING)
-        assert life.health() == (True, "")
+async def test_manager_serves_after_init(config: Config) -> None:
+    async with run_manager(config) as manager:
+        assert is_in_state(manager, State.EMPTY)
+        reply = await manager.init(build_init_request(manager.new_unlock_key()))
+        assert is_in_state(manager, State.SERVING)
+        assert manager.health() == (True, "")
         assert reply["managers"] == [config.api_address]
-        status = await life.status()
+        status = await manager.status()
         assert isinstance(status["cluster"], dict)
         assert status["cluster"]["lock"] == "unlocked"
     assert not (config.data_dir / FOUNDING_MARK).exists()
     assert config.seal_file.stat().st_mode & 0o777 == 0o600
 
 
-async def test_an_engine_that_is_missing_is_named_before_there_is_a_key(config: Config) -> None:
+async def test_missing_etcd_is_reported_before_init(config: Config) -> None:
     config = replace(config, etcd=config.data_dir / "no-etcd")
-    async with lifecycle(config) as life:
-        await life.check_engine("sqlite")
+    async with run_manager(config) as manager:
+        await manager.check_engine("sqlite")
         with pytest.raises(Unavailable, match=r"no etcd program at .* in manager\.toml"):
-            await life.check_engine("etcd")
+            await manager.check_engine("etcd")
 
 
-async def test_cluster_is_founded_once(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await life.init(founding(life.new_unlock_key()))
+async def test_second_init_is_refused(config: Config) -> None:
+    async with run_manager(config) as manager:
+        await manager.init(build_init_request(manager.new_unlock_key()))
         with pytest.raises(AlreadyExists):
-            await life.init(founding(life.new_unlock_key()))
-        assert stands(life, State.SERVING)
-    async with lifecycle(config) as life:
+            await manager.init(build_init_request(manager.new_unlock_key()))
+        assert is_in_state(manager, State.SERVING)
+    async with run_manager(config) as manager:
         with pytest.raises(AlreadyExists):
-            await life.init(founding(life.new_unlock_key()))
+            await manager.init(build_init_request(manager.new_unlock_key()))
 
 
 @pytest.mark.parametrize(
@@ -94,72 +100,74 @@ async def test_cluster_is_founded_once(config: Config) -> None:
     ],
     ids=lambda changes: next(iter(changes)),
 )
-async def test_refused_founding_leaves_nothing(config: Config, changes: dict[str, object]) -> None:
-    async with lifecycle(config) as life:
+async def test_refused_init_leaves_data_directory_empty(
+    config: Config, changes: dict[str, object]
+) -> None:
+    async with run_manager(config) as manager:
         with pytest.raises(InvalidRequest):
-            await life.init(founding(life.new_unlock_key(), **changes))
-        assert stands(life, State.EMPTY)
+            await manager.init(build_init_request(manager.new_unlock_key(), **changes))
+        assert is_in_state(manager, State.EMPTY)
     assert list(config.data_dir.iterdir()) == []
 
 
-async def test_founding_that_failed_half_way_can_be_repeated(config: Config) -> None:
+async def test_init_that_failed_half_way_can_be_repeated(config: Config) -> None:
     """Another process writes a seal file meanwhile: the store exists, but its key is not saved."""
-    async with lifecycle(config) as life:
-        founding_ = asyncio.create_task(life.init(founding(life.new_unlock_key())))
-        async with asyncio.timeout(PATIENCE_S):
+    async with run_manager(config) as manager:
+        founding_ = asyncio.create_task(manager.init(build_init_request(manager.new_unlock_key())))
+        async with asyncio.timeout(TIMEOUT_S):
             while not (config.data_dir / FOUNDING_MARK).exists():  # noqa: ASYNC110  # a file
                 await asyncio.sleep(0)
         config.seal_file.write_bytes(b"of another process")
         with pytest.raises(AlreadyExists):
             await founding_
-        assert stands(life, State.EMPTY)
+        assert is_in_state(manager, State.EMPTY)
         config.seal_file.unlink()
-        await life.init(founding(life.new_unlock_key()))
-        assert stands(life, State.SERVING)
+        await manager.init(build_init_request(manager.new_unlock_key()))
+        assert is_in_state(manager, State.SERVING)
 
 
-async def test_interrupted_founding_is_deleted_and_repeated(config: Config) -> None:
-    await founded(config)
+async def test_init_replaces_data_of_interrupted_init(config: Config) -> None:
+    await init_and_stop(config)
     config.seal_file.unlink()
     (config.data_dir / FOUNDING_MARK).touch()
-    async with lifecycle(config) as life:
-        assert stands(life, State.EMPTY)
-        await life.init(founding(life.new_unlock_key()))
-        assert stands(life, State.SERVING)
+    async with run_manager(config) as manager:
+        assert is_in_state(manager, State.EMPTY)
+        await manager.init(build_init_request(manager.new_unlock_key()))
+        assert is_in_state(manager, State.SERVING)
 
 
 async def test_data_without_a_seal_file_are_not_overwritten(config: Config) -> None:
-    await founded(config)
+    await init_and_stop(config)
     config.seal_file.rename(config.data_dir.parent / "seal")
     for attempt in (_init, _join):
-        async with lifecycle(config) as life:
+        async with run_manager(config) as manager:
             with pytest.raises(AlreadyExists, match="restore the seal file"):
-                await attempt(life)
+                await attempt(manager)
     assert (config.engine_dir / "store.db").exists()
 
 
-async def _init(life: Lifecycle) -> None:
-    await life.init(founding(life.new_unlock_key()))
+async def _init(manager: Lifecycle) -> None:
+    await manager.init(build_init_request(manager.new_unlock_key()))
 
 
-async def _join(life: Lifecycle) -> None:
+async def _join(manager: Lifecycle) -> None:
     token = JoinToken.new(hashlib.sha256(b"root").hexdigest(), Entropy()).format()
-    async for _ in life.join(
-        JoinRequest(unlock_key=life.new_unlock_key(), token=token, managers=("127.0.0.1:1",))
+    async for _ in manager.join(
+        JoinRequest(unlock_key=manager.new_unlock_key(), token=token, managers=("127.0.0.1:1",))
     ):
         pass
 
 
-async def test_leftover_founding_mark_does_no_harm(config: Config) -> None:
-    """With the mark and without the seal file, `init` would delete a whole cluster."""
-    unlock_key = await founded(config)
+async def test_leftover_init_marker_does_not_let_init_delete_cluster(config: Config) -> None:
+    """A marker file without a seal file means an interrupted `init`, whose data are deleted."""
+    unlock_key = await init_and_stop(config)
     (config.data_dir / FOUNDING_MARK).touch()
-    async with lifecycle(config) as life:
-        await steps(life, unlock_key)
+    async with run_manager(config) as manager:
+        await unlock_manager(manager, unlock_key)
     config.seal_file.unlink()
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(AlreadyExists):
-            await life.init(founding(life.new_unlock_key()))
+            await manager.init(build_init_request(manager.new_unlock_key()))
 
 
 # --- unlocking ----------------------------------------------------------------------------------
@@ -167,61 +175,61 @@ async def test_leftover_founding_mark_does_no_harm(config: Config) -> None:
 
 @pytest.mark.threat("T-24")
 async def test_restarted_manager_is_locked_until_unlocked(config: Config) -> None:
-    unlock_key = await founded(config)
-    async with lifecycle(config) as life:
-        assert stands(life, State.LOCKED)
-        assert life.health() == (False, "the manager is locked")
-        assert "cluster" not in await life.status()
+    unlock_key = await init_and_stop(config)
+    async with run_manager(config) as manager:
+        assert is_in_state(manager, State.LOCKED)
+        assert manager.health() == (False, "the manager is locked")
+        assert "cluster" not in await manager.status()
         with pytest.raises(Locked):
-            await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
-        assert (await steps(life, unlock_key))[-1] == Step(done=True)
-        assert stands(life, State.SERVING)
-        assert await steps(life, unlock_key) == [Step(done=True)]
+            await manager.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
+        assert (await unlock_manager(manager, unlock_key))[-1] == Step(done=True)
+        assert is_in_state(manager, State.SERVING)
+        assert await unlock_manager(manager, unlock_key) == [Step(done=True)]
 
 
 @pytest.mark.threat("T-24")
 async def test_wrong_unlock_key_changes_nothing(config: Config) -> None:
-    unlock_key = await founded(config)
-    async with lifecycle(config) as life:
+    unlock_key = await init_and_stop(config)
+    async with run_manager(config) as manager:
         with pytest.raises(PermissionDenied):
-            await steps(life, life.new_unlock_key())
-        assert stands(life, State.LOCKED)
-        assert (await steps(life, unlock_key))[-1] == Step(done=True)
+            await unlock_manager(manager, manager.new_unlock_key())
+        assert is_in_state(manager, State.LOCKED)
+        assert (await unlock_manager(manager, unlock_key))[-1] == Step(done=True)
 
 
-async def test_a_saved_key_can_be_checked_without_a_restart(config: Config) -> None:
-    unlock_key = await founded(config)
-    async with lifecycle(config) as life:
+async def test_unlock_of_serving_manager_verifies_key(config: Config) -> None:
+    unlock_key = await init_and_stop(config)
+    async with run_manager(config) as manager:
         for _ in range(2):
-            assert (await steps(life, unlock_key))[-1]["done"]
+            assert (await unlock_manager(manager, unlock_key))[-1]["done"]
         with pytest.raises(PermissionDenied):
-            await steps(life, life.new_unlock_key())
-        assert life.state is State.SERVING
+            await unlock_manager(manager, manager.new_unlock_key())
+        assert manager.state is State.SERVING
 
 
 async def test_empty_manager_cannot_be_unlocked(config: Config) -> None:
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(Conflict, match="strongroom init"):
-            await steps(life, life.new_unlock_key())
+            await unlock_manager(manager, manager.new_unlock_key())
         with pytest.raises(Unavailable):
-            await life.renew_operator(RenewRequest(name="ada", csr=b""))
+            await manager.renew_operator(RenewRequest(name="ada", csr=b""))
 
 
-async def test_store_that_was_replaced_is_not_served(config: Config) -> None:
+async def test_unlock_fails_if_store_was_emptied(config: Config) -> None:
     """An empty store with a seal file means lost data, which must not go unnoticed."""
-    unlock_key = await founded(config)
+    unlock_key = await init_and_stop(config)
     for file in config.engine_dir.iterdir():
         file.unlink()
     (config.engine_dir / "store.db").touch()
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(ClusterError):
-            await steps(life, unlock_key)
-        assert stands(life, State.FAILED)
-        assert life.failed.is_set()
+            await unlock_manager(manager, unlock_key)
+        assert is_in_state(manager, State.FAILED)
+        assert manager.failed.is_set()
 
 
 async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) -> None:
-    unlock_key = await founded(config)
+    unlock_key = await init_and_stop(config)
     path = config.engine_dir / "store.db"
     with closing(sqlite3.connect(path)) as db:
         (page,) = db.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'record'").fetchone()
@@ -229,18 +237,18 @@ async def test_manager_stays_up_to_report_a_corrupt_sqlite_file(config: Config) 
     content = bytearray(path.read_bytes())
     content[(page - 1) * page_bytes] ^= 0x40
     path.write_bytes(content)
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(ClusterError, match="SQLITE_CORRUPT"):
-            await steps(life, unlock_key)
-        assert life.state == State.FAILED
-        assert not life.failed.is_set()
-        assert "SQLITE_CORRUPT" in str((await life.status())["reason"])
+            await unlock_manager(manager, unlock_key)
+        assert manager.state == State.FAILED
+        assert not manager.failed.is_set()
+        assert "SQLITE_CORRUPT" in str((await manager.status())["reason"])
 
 
 async def test_local_root_renews_an_operator(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await life.init(founding(life.new_unlock_key()))
-        reply = await life.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
+    async with run_manager(config) as manager:
+        await manager.init(build_init_request(manager.new_unlock_key()))
+        reply = await manager.renew_operator(RenewRequest(name="ada", csr=make_csr(new_key())))
         assert reply["certificate_chain"]
 
 
@@ -248,14 +256,14 @@ async def test_local_root_renews_an_operator(config: Config) -> None:
 
 
 async def test_damaged_store_is_reported_as_not_ready(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await life.init(founding(life.new_unlock_key()))
-        assert life._unlocked is not None
-        life._unlocked.store.view.report_fault(Kind.NODE, "a record cannot be opened")
-        ready, reason = life.health()
+    async with run_manager(config) as manager:
+        await manager.init(build_init_request(manager.new_unlock_key()))
+        assert manager._unlocked is not None
+        manager._unlocked.store.view.report_fault(Kind.NODE, "a record cannot be opened")
+        ready, reason = manager.health()
         assert not ready
         assert "node" in reason
-        status = await life.status()
+        status = await manager.status()
         assert status["reason"] == reason
         assert status["cluster"]["nodes"] is None
         assert status["cluster"]["secrets"] == 0
@@ -270,7 +278,7 @@ async def test_port_in_use_is_reported_before_a_secret_is_requested(config: Conf
         Lifecycle(config, Clock(), Entropy())
 
 
-def require_held(*addresses: Address) -> None:
+def assert_ports_reserved(*addresses: Address) -> None:
     for address in addresses:
         with pytest.raises(OSError, match="in use"):
             socket.create_server(tuple(address)).close()
@@ -280,44 +288,44 @@ def require_held(*addresses: Address) -> None:
 
 async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config: Config) -> None:
     config = replace(config, etcd=need_etcd())
-    async with lifecycle(config) as life:
-        require_held(config.api_listen, config.join_listen)
+    async with run_manager(config) as manager:
+        assert_ports_reserved(config.api_listen, config.join_listen)
         with pytest.raises(Unavailable, match=f"{config.api_listen} cannot be used"):
             Lifecycle(config, Clock(), Entropy())
-        key = life.new_unlock_key()
-        await life.init(founding(key, engine="etcd"))
+        key = manager.new_unlock_key()
+        await manager.init(build_init_request(key, engine="etcd"))
         # A connection that the manager closes first lingers on its port.
         reader, writer = await asyncio.open_connection(*config.api_listen)
         writer.write(b"not TLS")
         await reader.read()
         writer.close()
-        started = life.engine()
-        held = await life.pause(State.MIGRATING)
+        started = manager.engine()
+        held = await manager.pause(State.MIGRATING)
         try:
-            require_held(config.api_listen, config.join_listen)
+            assert_ports_reserved(config.api_listen, config.join_listen)
         finally:
-            await life.resume(*held, started)
-    async with lifecycle(config) as life:
-        require_held(config.api_listen, config.join_listen, config.peer_listen)
-        async for _ in life.unlock(UnlockRequest(unlock_key=key)):
+            await manager.resume(*held, started)
+    async with run_manager(config) as manager:
+        assert_ports_reserved(config.api_listen, config.join_listen, config.peer_listen)
+        async for _ in manager.unlock(UnlockRequest(unlock_key=key)):
             pass
-        assert stands(life, State.SERVING)
+        assert is_in_state(manager, State.SERVING)
 
 
-async def test_peer_port_in_use_is_reported_before_anything_is_founded(config: Config) -> None:
-    """For example a second cluster on one machine, configured with other ports for its API only."""
-    told = f"{config.peer_listen} cannot be used"
+async def test_peer_port_in_use_fails_init_and_join_before_any_write(config: Config) -> None:
+    """This happens if a second cluster on the same machine changes only its API ports."""
+    message = f"{config.peer_listen} cannot be used"
     with socket.create_server((config.peer_listen.host, config.peer_listen.port)):
-        async with lifecycle(config) as life:
-            with pytest.raises(Unavailable, match=told):
-                await life.init(founding(life.new_unlock_key(), engine="etcd"))
-            with pytest.raises(Unavailable, match=told):
-                await _join(life)
-            assert stands(life, State.EMPTY)
+        async with run_manager(config) as manager:
+            with pytest.raises(Unavailable, match=message):
+                await manager.init(build_init_request(manager.new_unlock_key(), engine="etcd"))
+            with pytest.raises(Unavailable, match=message):
+                await _join(manager)
+            assert is_in_state(manager, State.EMPTY)
             assert list(config.data_dir.iterdir()) == []
             # SQLite does not need that port.
-            await life.init(founding(life.new_unlock_key()))
-            assert stands(life, State.SERVING)
+            await manager.init(build_init_request(manager.new_unlock_key()))
+            assert is_in_state(manager, State.SERVING)
 
 
 NO_MEMORY = """

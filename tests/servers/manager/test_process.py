@@ -68,7 +68,7 @@ print('CANARY' in open(f'/proc/{sys.argv[1]}/environ').read())
 @pytest.mark.needs_root
 @pytest.mark.parametrize(("mode", "is_locked"), [("free", True), ("restricted", False)])
 def test_hardening_takes_each_measure_that_is_permitted(mode: str, is_locked: bool) -> None:
-    """Not dumpable, no core size, memory locked. A measure that is not permitted is logged."""
+    """Hardening disables core dumps and locks memory, and logs a measure that is not permitted."""
     done = subprocess.run(
         [sys.executable, "-c", HARDENING, mode], capture_output=True, text=True, check=True
     )
@@ -84,28 +84,28 @@ def test_hardening_takes_each_measure_that_is_permitted(mode: str, is_locked: bo
 @pytest.mark.needs_root
 @pytest.mark.threat("T-29")
 @pytest.mark.control("T-29", without="cluster/manager/process.py::harden")
-def test_process_of_the_same_uid_reads_nothing_of_a_manager() -> None:
+def test_process_of_same_uid_cannot_read_manager_environment() -> None:
     """A thief with the manager's uid reads /proc/PID, which works without hardening."""
-    with holding("hardened") as pid:
+    with run_target_process("hardened") as pid:
         assert Path(f"/proc/{pid}/environ").stat().st_uid == 0
         refused = read_as_nobody(pid)
         assert refused.returncode != 0
         assert "PermissionError" in refused.stderr
-    with holding("as it is") as pid:
+    with run_target_process("as it is") as pid:
         assert Path(f"/proc/{pid}/environ").stat().st_uid == NOBODY
         assert read_as_nobody(pid).stdout.strip() == "True", "the control reads it"
 
 
 @pytest.mark.needs_root
 @pytest.mark.threat("T-29")
-def test_flag_alone_leaves_no_core_dump(tmp_path: Path) -> None:
+def test_non_dumpable_flag_alone_prevents_core_dump(tmp_path: Path) -> None:
     """Both processes may write core files of any size; the one that is not dumpable writes none."""
-    assert not crash(tmp_path / "hardened", "")
+    assert not crash_process(tmp_path / "hardened", "")
     if not Path("/proc/sys/kernel/core_pattern").read_text().startswith("|"):
-        assert crash(tmp_path / "control", "ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)")
+        assert crash_process(tmp_path / "control", "ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)")
 
 
-def crash(directory: Path, then: str) -> bool:
+def crash_process(directory: Path, then: str) -> bool:
     """Abort a hardened process after it ran `then`; return whether the kernel dumped it."""
     directory.mkdir()
     script = CRASHING.format(then=then)
@@ -117,7 +117,7 @@ def crash(directory: Path, then: str) -> bool:
 
 
 @contextmanager
-def holding(mode: str) -> Iterator[int]:
+def run_target_process(mode: str) -> Iterator[int]:
     """Run a process of the user nobody with a value in its environment."""
     child = subprocess.Popen(
         [sys.executable, "-c", HOLDING, mode], stdin=subprocess.PIPE, stdout=subprocess.PIPE,

@@ -1,7 +1,5 @@
-"""Two managers on etcd, one of which is to be lost."""
+"""A fixture of two managers on etcd, for tests in which one manager is lost."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -12,7 +10,6 @@ from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.control.requests import RequestContext
 from strongroom.cluster.host.system import Clock, Entropy
-from strongroom.cluster.manager.lifecycle import Lifecycle
 from strongroom.cluster.manager.storage.engine_start import StartedEngine, start_engine
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
@@ -35,11 +32,12 @@ from tests.harness.components.stores import secret, value
 from tests.harness.network.ports import free_ports
 from tests.harness.servers.etcd_cluster import need_etcd
 from tests.harness.servers.id_tokens import sign_on_record
+from tests.servers.manager.lifecycles import run_manager
 
 YES = RecoverRequest(data_may_be_lost=True)
 
 
-def _config(base: Path, name: str) -> Config:
+def create_manager_config(base: Path, name: str) -> Config:
     api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
     data_dir, run_dir = base / name / "data", base / name / "run"
     for directory in (data_dir, run_dir):
@@ -48,8 +46,8 @@ def _config(base: Path, name: str) -> Config:
 
 
 @dataclass
-class Two:
-    """A manager, and a second voter that is lost."""
+class TwoManagers:
+    """The configurations and keys of two managers: the survivor and the lost manager."""
 
     survivor: Config
     lost: Config
@@ -58,7 +56,7 @@ class Two:
     contents: SealFileContents | None = None
 
     async def start_lost(self, members: dict[str, str] | None = None) -> StartedEngine:
-        """Start the second voter, for the first time with `members`."""
+        """Start the lost manager's etcd. Its first start needs the list of `members`."""
         assert self.contents is not None
         return await start_engine(
             self.lost, "etcd", self.contents, Clock(), Entropy(),
@@ -66,16 +64,7 @@ class Two:
         )  # fmt: skip
 
 
-@asynccontextmanager
-async def lifecycle(config: Config) -> AsyncIterator[Lifecycle]:
-    life = Lifecycle(config, Clock(), Entropy())
-    try:
-        yield life
-    finally:
-        await life.stop()
-
-
-def _records(lost: Config) -> tuple[Record, ...]:
+def _build_records(lost: Config) -> tuple[Record, ...]:
     """Return the second manager's records, join tokens, and rights that may be removed later."""
     return (
         sign_on_record(),
@@ -101,13 +90,13 @@ def _records(lost: Config) -> tuple[Record, ...]:
 
 
 @pytest.fixture
-async def two(tmp_path: Path) -> Two:
-    """Two voters that hold a secret; both are stopped."""
-    two = Two(_config(tmp_path, "m1"), _config(tmp_path, "m2"))
-    async with lifecycle(two.survivor) as life:
-        two.key = life.new_unlock_key()
+async def two(tmp_path: Path) -> TwoManagers:
+    """A stopped cluster of two etcd voters that stores one secret."""
+    two = TwoManagers(create_manager_config(tmp_path, "m1"), create_manager_config(tmp_path, "m2"))
+    async with run_manager(two.survivor) as manager:
+        two.key = manager.new_unlock_key()
         csr = make_csr(new_key())
-        await life.init(
+        await manager.init(
             InitRequest(
                 unlock_key=two.key,
                 engine="etcd",
@@ -116,9 +105,9 @@ async def two(tmp_path: Path) -> Two:
                 csr=csr,
             )
         )
-        serving = life.serving()
+        serving = manager.serving()
         two.contents, two.before = serving.contents, serving.store.incarnation
-        creations = (secret("s", 1), value("s", 1, b"kept"), *_records(two.lost))
+        creations = (secret("s", 1), value("s", 1, b"kept"), *_build_records(two.lost))
         await serving.store.commit(Write(tuple(map(Create, creations))))
         context = RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
         await UnlockKeys(serving.cases.requests).add(
@@ -127,9 +116,9 @@ async def two(tmp_path: Path) -> Two:
         assert serving.started.etcd is not None
         membership = serving.started.etcd.membership
         members = await membership.add_learner(two.lost.peer_address)
-        named = {one.name or two.lost.name: one.peer_address for one in members}
+        named = {member.name or two.lost.name: member.peer_address for member in members}
         second = await two.start_lost(named)
-        (learner,) = (one for one in members if one.is_learner)
+        (learner,) = (member for member in members if member.is_learner)
         await membership.promote(learner.member_id)
         await second.stop()
     return two

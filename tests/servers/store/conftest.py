@@ -1,4 +1,4 @@
-"""The store over SQLite, as in the unit tests."""
+"""Reuses the unit tests' fixtures for a store on SQLite."""
 
 from tests.unit.store.fixtures import lab, store
 

@@ -1,5 +1,4 @@
-"""Trimming the audit: removed links are in the export, and the start check still finds
-tampering."""
+"""Trimming moves audit records to an export file, and the startup check still finds tampering."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -33,21 +32,21 @@ from tests.harness.servers.etcd_cluster import etcd_cluster
 MANAGER = ManagerId("m1")
 
 
-def describe(detail: str) -> AuditEntry:
+def build_entry(detail: str) -> AuditEntry:
     return AuditEntry(
         at=0.0, caller="m1", action="audit.trim", resource="audit", allowed=True, detail=detail
     )
 
 
-def trimmer(lab: StoreLab, store: SealedStore, directory: Path) -> AuditTrim:
+def build_trimmer(lab: StoreLab, store: SealedStore, directory: Path) -> AuditTrim:
     return AuditTrim(store, lab.clock, lab.entropy, directory / "audit", MANAGER)
 
 
 async def trim(lab: StoreLab, store: SealedStore, directory: Path) -> AuditCheckpointRecord:
-    return await trimmer(lab, store, directory).trim((), describe)
+    return await build_trimmer(lab, store, directory).trim((), build_entry)
 
 
-async def nodes(store: SealedStore, *names: str) -> None:
+async def create_nodes(store: SealedStore, *names: str) -> None:
     for name in names:
         await store.commit(Write((Create(node(name)),)))
 
@@ -64,8 +63,8 @@ async def remove(store: SealedStore, name: str) -> None:
     await store.commit(Write((Remove(stored),)))
 
 
-async def links(lab: StoreLab, store: SealedStore) -> dict[tuple[str, int], AuditRecord]:
-    """Return every link in the store."""
+async def read_audit(lab: StoreLab, store: SealedStore) -> dict[tuple[str, int], AuditRecord]:
+    """Return every audit record in the store, by stream and sequence number."""
     await store.barrier()
     return {
         (stream, link.sequence): link
@@ -74,8 +73,8 @@ async def links(lab: StoreLab, store: SealedStore) -> dict[tuple[str, int], Audi
     }
 
 
-def exported(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
-    """Return every link in the exports, after verifying their order."""
+def read_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
+    """Return every audit record in the export files, after verifying the files' order."""
     found = {}
     behind = None
     for path in sorted((directory / "audit").glob("*.links")):
@@ -86,47 +85,47 @@ def exported(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecor
     return found
 
 
-async def faults(lab: StoreLab) -> set[str]:
-    """Return the kinds with faults that a newly started manager finds."""
+async def find_faults(lab: StoreLab) -> set[str]:
+    """Run a manager's startup integrity check, and return the kinds of records that fail it."""
     store = await lab.open("m9", "fresh")
     await check_against_chains(store)
     await store.close()
     return {kind for kind, _ in store.view.faults}
 
 
-async def test_what_is_trimmed_is_in_the_export_and_the_rest_in_the_store(
+async def test_trim_moves_audit_records_from_store_to_export(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, *(f"n{number}" for number in range(20)))
-    before = await links(lab, store)
+    await create_nodes(store, *(f"n{number}" for number in range(20)))
+    before = await read_audit(lab, store)
     checkpoint = await trim(lab, store, tmp_path)
-    assert exported(lab, tmp_path) == before
-    left = await links(lab, store)
+    assert read_exports(lab, tmp_path) == before
+    left = await read_audit(lab, store)
     assert not left.keys() & before.keys()
     assert any(entry.action == "audit.trim" for link in left.values() for entry in link.entries)
     assert checkpoint == checkpoint_of(store)
-    assert await faults(lab) == set()
+    assert await find_faults(lab) == set()
 
 
-async def test_trimming_goes_on_behind_its_own_checkpoint(
+async def test_each_trim_continues_from_previous_checkpoint(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
     seen: dict[tuple[str, int], AuditRecord] = {}
     for round_number in range(4):
-        await nodes(store, *(f"n{round_number}-{number}" for number in range(10)))
+        await create_nodes(store, *(f"n{round_number}-{number}" for number in range(10)))
         await rename(store, f"n{round_number}-1")
         await remove(store, f"n{round_number}-2")
-        seen |= await links(lab, store)
+        seen |= await read_audit(lab, store)
         await trim(lab, store, tmp_path)
-        assert await faults(lab) == set()
-    assert exported(lab, tmp_path) == seen
+        assert await find_faults(lab) == set()
+    assert read_exports(lab, tmp_path) == seen
     assert len(store.view.audit_summaries) == 1
     stored = store.view.audit_checkpoints.get(CHECKPOINT_ID)
     assert stored is not None
     assert stored.record.number == 4
 
 
-async def test_an_export_shows_nothing_and_belongs_to_its_owner_alone(
+async def test_export_is_encrypted_and_readable_only_by_owner(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
     entry = AuditEntry(at=0.0, caller="CANARY", action="a", resource="r", allowed=True)
@@ -136,14 +135,16 @@ async def test_an_export_shows_nothing_and_belongs_to_its_owner_alone(
     assert path.stat().st_mode & 0o777 == 0o600
     assert path.parent.stat().st_mode & 0o777 == 0o700
     assert b"CANARY" not in path.read_bytes()
-    assert "CANARY" in {e.caller for link in exported(lab, tmp_path).values() for e in link.entries}
+    assert "CANARY" in {
+        e.caller for link in read_exports(lab, tmp_path).values() for e in link.entries
+    }
 
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "grown"])
-async def test_a_damaged_export_is_not_believed(
+async def test_damaged_export_fails_verification(
     lab: StoreLab, store: SealedStore, tmp_path: Path, damage: str
 ) -> None:
-    await nodes(store, "n1", "n2", "n3")
+    await create_nodes(store, "n1", "n2", "n3")
     await trim(lab, store, tmp_path)
     (path,) = (tmp_path / "audit").iterdir()
     whole = path.read_bytes()
@@ -158,12 +159,14 @@ async def test_a_damaged_export_is_not_believed(
         list(ExportReader(path, lab.root_key).read_records())
 
 
-# --- what a start finds in a store that was trimmed and then changed ---
+# --- tampering with a trimmed store ---
 
 
-async def trimmed_history(lab: StoreLab, store: SealedStore, directory: Path) -> dict[str, bytes]:
-    """Write, trim, write again; return earlier engine entries of the nodes."""
-    await nodes(store, "old", "gone", "kept", "later")
+async def write_trimmed_history(
+    lab: StoreLab, store: SealedStore, directory: Path
+) -> dict[str, bytes]:
+    """Change nodes before and after a trim; return their original ciphertexts, by name."""
+    await create_nodes(store, "old", "gone", "kept", "later")
     states = {
         name: (await lab.entry(lab.key(Kind.NODE, name))).value for name in ("old", "gone", "later")
     }
@@ -176,88 +179,88 @@ async def trimmed_history(lab: StoreLab, store: SealedStore, directory: Path) ->
 
 
 @pytest.mark.parametrize("name", ["old", "gone", "later"])
-async def test_an_old_state_is_found_after_a_trim(
+async def test_replayed_old_record_is_detected_after_trim(
     lab: StoreLab, store: SealedStore, tmp_path: Path, name: str
 ) -> None:
-    states = await trimmed_history(lab, store, tmp_path)
-    assert await faults(lab) == set()
+    states = await write_trimmed_history(lab, store, tmp_path)
+    assert await find_faults(lab) == set()
     await lab.put_raw(lab.key(Kind.NODE, name), states[name])
-    assert await faults(lab) == {Kind.NODE}
+    assert await find_faults(lab) == {Kind.NODE}
 
 
 @pytest.mark.parametrize("name", ["old", "kept", "later"])
-async def test_a_missing_record_is_found_after_a_trim(
+async def test_deleted_record_is_detected_after_trim(
     lab: StoreLab, store: SealedStore, tmp_path: Path, name: str
 ) -> None:
-    await trimmed_history(lab, store, tmp_path)
+    await write_trimmed_history(lab, store, tmp_path)
     await lab.write_raw(Delete(lab.key(Kind.NODE, name)))
-    assert await faults(lab) == {Kind.NODE}
+    assert await find_faults(lab) == {Kind.NODE}
 
 
-async def test_a_link_cut_behind_the_checkpoint_is_found(
+async def test_deleted_audit_record_after_checkpoint_is_detected(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1", "n2")
+    await create_nodes(store, "n1", "n2")
     await trim(lab, store, tmp_path)
-    await nodes(store, *(f"m{number}" for number in range(8)))
-    first = min(await links(lab, store))
+    await create_nodes(store, *(f"m{number}" for number in range(8)))
+    first = min(await read_audit(lab, store))
     await store.close()
     await lab.write_raw(Delete(lab.keyring.stream_key(*first)))
-    assert "audit" in await faults(lab)
+    assert "audit" in await find_faults(lab)
 
 
-async def test_the_newest_links_cut_without_what_they_told_are_found(
+async def test_deleting_newest_audit_records_but_not_their_changes_is_detected(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1")
+    await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
     await rename(store, "n1")
-    newest = {stream: sequence for stream, sequence in sorted(await links(lab, store))}  # noqa: C416  # the last of each stream
+    newest = {stream: sequence for stream, sequence in sorted(await read_audit(lab, store))}  # noqa: C416  # the last of each stream
     await store.close()
     await lab.write_raw(*(Delete(lab.keyring.stream_key(*last)) for last in newest.items()))
-    assert Kind.NODE in await faults(lab)
+    assert Kind.NODE in await find_faults(lab)
 
 
-async def test_a_checkpoint_that_went_back_is_found(
+async def test_replayed_old_checkpoint_is_detected(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1")
+    await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
     key = lab.key(Kind.AUDIT_CHECKPOINT, CHECKPOINT_ID)
     old = (await lab.entry(key)).value
-    await nodes(store, "n2")
+    await create_nodes(store, "n2")
     await trim(lab, store, tmp_path)
     await store.close()
     await lab.put_raw(key, old)
-    assert "audit" in await faults(lab)
+    assert "audit" in await find_faults(lab)
 
 
 @pytest.mark.parametrize("kind", [Kind.AUDIT_CHECKPOINT, Kind.AUDIT_SUMMARY])
-async def test_a_removed_checkpoint_or_summary_is_found(
+async def test_deleted_checkpoint_or_summary_is_detected(
     lab: StoreLab, store: SealedStore, tmp_path: Path, kind: Kind
 ) -> None:
-    await nodes(store, "n1")
+    await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
     (record_id,) = store.view.table(kind)
     await store.close()
     await lab.write_raw(Delete(lab.key(kind, record_id)))
-    assert "audit" in await faults(lab)
+    assert "audit" in await find_faults(lab)
 
 
-async def test_a_store_that_was_changed_is_not_trimmed(
+async def test_tampered_store_is_not_trimmed(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1")
+    await create_nodes(store, "n1")
     old = (await lab.entry(lab.key(Kind.NODE, "n1"))).value
     await rename(store, "n1")
     await store.close()
     await lab.put_raw(lab.key(Kind.NODE, "n1"), old)
     fresh = await lab.open("m2", "b2")
-    before = await links(lab, fresh)
+    before = await read_audit(lab, fresh)
     with pytest.raises(AuditChainBroken):
         await trim(lab, fresh, tmp_path)
     assert [kind for kind, _ in fresh.view.faults] == [Kind.NODE]
-    assert (await links(lab, fresh)).items() >= before.items()
+    assert (await read_audit(lab, fresh)).items() >= before.items()
     assert list((tmp_path / "audit").iterdir()) == []
 
 
@@ -265,7 +268,7 @@ async def test_a_store_that_was_changed_is_not_trimmed(
 
 
 class Stopped(Exception):  # noqa: N818  # simulates a crash
-    """The manager crashed."""
+    """Raised to simulate a crash of the manager."""
 
 
 class DyingEngine:
@@ -282,7 +285,7 @@ class DyingEngine:
     async def transact(
         self, request_id: bytes, compares: tuple[object, ...], operations: tuple[Operation, ...]
     ) -> Outcome:
-        """Forward the call, or crash."""
+        """Run the transaction, or raise `Stopped` once the countdown has reached zero."""
         transact: Callable[..., Awaitable[Outcome]] = self._engine.transact
         if self.left == 0:
             if self.after:
@@ -292,8 +295,8 @@ class DyingEngine:
         return await transact(request_id, compares, operations)
 
 
-async def die_at(lab: StoreLab, directory: Path, step: int, *, after: bool) -> bool:
-    """Trim, and crash at the `step`-th transaction; return whether there was one."""
+async def trim_and_crash(lab: StoreLab, directory: Path, step: int, *, after: bool) -> bool:
+    """Trim the audit log, crashing at transaction number `step`; return whether it crashed."""
     engine = DyingEngine(lab.engine)
     store = await lab.open("m1", f"dying-{step}-{after}", engine=engine)  # type: ignore[arg-type]  # a port by delegation
     engine.left, engine.after = step, after
@@ -309,32 +312,32 @@ async def die_at(lab: StoreLab, directory: Path, step: int, *, after: bool) -> b
 
 
 @pytest.mark.parametrize("after", [False, True])
-async def test_a_crash_at_any_step_loses_no_link_and_the_next_goes_on(
+async def test_crash_during_trim_loses_no_record_and_next_trim_succeeds(
     lab: StoreLab, store: SealedStore, tmp_path: Path, after: bool
 ) -> None:
-    await nodes(store, *(f"n{number}" for number in range(30)))
+    await create_nodes(store, *(f"n{number}" for number in range(30)))
     await remove(store, "n3")
-    first = await links(lab, store)
+    first = await read_audit(lab, store)
     await store.close()
     step = 0
-    while await die_at(lab, tmp_path, step, after=after):
+    while await trim_and_crash(lab, tmp_path, step, after=after):
         step += 1
         survivor = await lab.open("m2", f"after-{step}")
-        here, there = await links(lab, survivor), exported_anywhere(lab, tmp_path)
+        here, there = await read_audit(lab, survivor), read_all_exports(lab, tmp_path)
         assert first.items() <= (here | there).items()
-        assert await faults(lab) == set()
+        assert await find_faults(lab) == set()
         await survivor.close()
     assert step > 3
     last = await lab.open("m3", "last")
     await trim(lab, last, tmp_path)
-    assert not first.keys() & (await links(lab, last)).keys()
+    assert not first.keys() & (await read_audit(lab, last)).keys()
     assert not list((tmp_path / "audit").glob(f"*{PART}"))
     assert len(last.view.audit_summaries) == 1
-    assert await faults(lab) == set()
+    assert await find_faults(lab) == set()
 
 
-def exported_anywhere(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
-    """Return the links of every complete file, including those of unfinished trims."""
+def read_all_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
+    """Return the audit records of every complete export file, even from unfinished trims."""
     return {
         (f"audit/{link.manager_id}/{link.boot}/{link.lane}", link.sequence): link
         for path in (directory / "audit").glob("*.links")
@@ -342,60 +345,60 @@ def exported_anywhere(lab: StoreLab, directory: Path) -> dict[tuple[str, int], A
     }
 
 
-async def test_an_export_that_cannot_be_written_trims_nothing(
+async def test_nothing_is_trimmed_if_export_cannot_be_written(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1")
-    before = await links(lab, store)
+    await create_nodes(store, "n1")
+    before = await read_audit(lab, store)
     (tmp_path / "audit").write_text("in the way")
     with pytest.raises(Unavailable):
         await trim(lab, store, tmp_path)
-    assert await links(lab, store) == before
+    assert await read_audit(lab, store) == before
     assert checkpoint_of(store) is None
 
 
-async def test_who_lost_the_duty_trims_nothing(
+async def test_manager_that_lost_leadership_cannot_trim(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    await nodes(store, "n1")
+    await create_nodes(store, "n1")
     duty = await lab.engine.campaign("placement", "m1", 5.0)
     await duty.resign()
-    before = await links(lab, store)
+    before = await read_audit(lab, store)
     with pytest.raises(Conflict):
-        await trimmer(lab, store, tmp_path).trim((duty.guard,), describe)
-    assert (await links(lab, store)).items() >= before.items()
+        await build_trimmer(lab, store, tmp_path).trim((duty.guard,), build_entry)
+    assert (await read_audit(lab, store)).items() >= before.items()
     assert checkpoint_of(store) is None
 
 
 # --- chains that ended, growth ---
 
 
-async def boots(store: SealedStore) -> set[str]:
+async def list_boot_ids(store: SealedStore) -> set[str]:
     await store.barrier()
     return {stored.record.boot for stored in store.view.audit_streams.values()}
 
 
-async def test_chains_of_earlier_boots_go_and_those_of_idle_managers_stay(
+async def test_trim_drops_chains_of_earlier_boots_but_not_of_idle_managers(
     lab: StoreLab, tmp_path: Path
 ) -> None:
     idle = await lab.open("m2", "idle")
-    await nodes(idle, "a")
+    await create_nodes(idle, "a")
     first = await lab.open("m1", "first")
-    await nodes(first, "b")
+    await create_nodes(first, "b")
     await trim(lab, first, tmp_path)
     await first.close()
     second = await lab.open("m1", "second")
-    await nodes(second, "c")
-    for _ in range(2):  # the first of them finds the links of the trim before
+    await create_nodes(second, "c")
+    for _ in range(2):  # the first pass still exports the earlier trim's audit records
         await trim(lab, second, tmp_path)
-    assert await boots(second) == {"idle", "second"}
-    await nodes(idle, "d")
+    assert await list_boot_ids(second) == {"idle", "second"}
+    await create_nodes(idle, "d")
     await trim(lab, second, tmp_path)
-    assert await faults(lab) == set()
-    assert {"idle", "second"} <= await boots(second)
+    assert await find_faults(lab) == set()
+    assert {"idle", "second"} <= await list_boot_ids(second)
 
 
-async def test_chains_of_a_removed_manager_go(
+async def test_trim_drops_audit_chains_of_removed_manager(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
     removed = ManagerRecord(
@@ -407,27 +410,27 @@ async def test_chains_of_a_removed_manager_go(
         joined_at=0.0,
     )
     other = await lab.open("m2", "other")
-    await nodes(other, "a")
+    await create_nodes(other, "a")
     await store.barrier()
     await trim(lab, store, tmp_path)
     await store.commit(Write((Create(removed),)))
     await trim(lab, store, tmp_path)
-    assert await boots(store) == {"b1"}
-    assert await faults(lab) == set()
+    assert await list_boot_ids(store) == {"b1"}
+    assert await find_faults(lab) == set()
 
 
-async def test_growth_is_counted_behind_the_checkpoint_only(
+async def test_audit_growth_counts_only_records_after_checkpoint(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
-    trim_here = trimmer(lab, store, tmp_path)
-    await nodes(store, *(f"n{number}" for number in range(12)))
+    trim_here = build_trimmer(lab, store, tmp_path)
+    await create_nodes(store, *(f"n{number}" for number in range(12)))
     for _ in range(2):
         growth = await trim_here.measure()
         assert growth.audit_record_count == 12
         assert growth.epochs == {1}
     assert growth.size_bytes > 12 * 256
-    await trim_here.trim((), describe)
-    assert (await trim_here.measure()).audit_record_count == len(await links(lab, store))
+    await trim_here.trim((), build_entry)
+    assert (await trim_here.measure()).audit_record_count == len(await read_audit(lab, store))
 
 
 class InterruptedEngine:
@@ -441,7 +444,7 @@ class InterruptedEngine:
         return getattr(self._engine, name)
 
     async def list_page(self, prefix: bytes, **options: object) -> Page:
-        """Run the function, then forward the call."""
+        """Call `before_page` once if it is set, then list the page on the real engine."""
         if self.before_page is not None:
             before, self.before_page = self.before_page, None
             await before()
@@ -449,12 +452,12 @@ class InterruptedEngine:
         return await list_page(prefix, **options)
 
 
-async def test_links_trimmed_under_the_eyes_of_a_check_are_no_fault(
+async def test_trim_during_integrity_check_causes_no_fault(
     lab: StoreLab, store: SealedStore, tmp_path: Path
 ) -> None:
     engine = InterruptedEngine(lab.engine)
     other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # a port by delegation
-    await nodes(store, *(f"n{number}" for number in range(20)))
+    await create_nodes(store, *(f"n{number}" for number in range(20)))
     await other.barrier()
     engine.before_page = lambda: trim(lab, store, tmp_path)
     assert await check_against_chains(other) < 20
@@ -470,31 +473,33 @@ async def etcd_lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
         await lab.close()
 
 
-async def test_trimming_on_etcd(etcd_lab: StoreLab, tmp_path: Path) -> None:
+async def test_trim_on_etcd_exports_records_and_tampering_is_still_detected(
+    etcd_lab: StoreLab, tmp_path: Path
+) -> None:
     store = await etcd_lab.open()
     duty = await etcd_lab.engine.campaign("placement", "m1", 10.0)
-    await nodes(store, *(f"n{number}" for number in range(130)))
+    await create_nodes(store, *(f"n{number}" for number in range(130)))
     await store.commit(Write((Create(NameRecord(id="node/a", owner="n1")),)))
-    before = await links(etcd_lab, store)
-    await trimmer(etcd_lab, store, tmp_path).trim((duty.guard,), describe)
-    assert exported(etcd_lab, tmp_path) == before
-    assert not (await links(etcd_lab, store)).keys() & before.keys()
+    before = await read_audit(etcd_lab, store)
+    await build_trimmer(etcd_lab, store, tmp_path).trim((duty.guard,), build_entry)
+    assert read_exports(etcd_lab, tmp_path) == before
+    assert not (await read_audit(etcd_lab, store)).keys() & before.keys()
     old = await etcd_lab.entry(etcd_lab.key(Kind.NODE, "n1"))
     await rename(store, "n1")
-    assert await faults(etcd_lab) == set()
+    assert await find_faults(etcd_lab) == set()
     await etcd_lab.put_raw(old.key, old.value)
-    assert await faults(etcd_lab) == {Kind.NODE}
+    assert await find_faults(etcd_lab) == {Kind.NODE}
     await duty.resign()
 
 
-async def test_deleting_never_lists_deleted_links_again(
+async def test_trim_never_rescans_deleted_audit_records(
     lab: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An engine passes over the history of deleted keys, which would take quadratic time."""
+    """Listings scan deleted keys too, so starting each from the first key takes quadratic time."""
     monkeypatch.setattr(audit_trim, "RECORDS_PER_DELETE", 2)
     engine = PassingEngine(lab.engine)
     store = await lab.open(engine=engine)
-    await nodes(store, *(f"n{number}" for number in range(20)))
+    await create_nodes(store, *(f"n{number}" for number in range(20)))
     await trim(lab, store, tmp_path)
     assert len(engine.deleted) == 20
     assert engine.passed == 0
@@ -512,11 +517,11 @@ class PassingEngine:
         return getattr(self._engine, name)
 
     async def transact(self, request_id, compares, operations) -> Outcome:
-        """Forward the call."""
-        self.deleted += [one.key for one in operations if isinstance(one, Delete)]
+        """Record the keys that the transaction deletes, and run it."""
+        self.deleted += [operation.key for operation in operations if isinstance(operation, Delete)]
         return await self._engine.transact(request_id, compares, operations)
 
     async def list_page(self, prefix: bytes, *, after: bytes | None = None, **options) -> Page:
-        """Forward the call."""
+        """Count the deleted keys in the requested range, and list the page."""
         self.passed += sum(key.startswith(prefix) and key > (after or b"") for key in self.deleted)
         return await self._engine.list_page(prefix, after=after, **options)

@@ -1,4 +1,4 @@
-"""The store over real etcd members: two managers, a lost leader, duties."""
+"""The encrypted store on real etcd, with two managers writing and with a killed leader."""
 
 import asyncio
 from pathlib import Path
@@ -13,7 +13,7 @@ from tests.harness.components.stores import StoreLab, initialised, node, secret,
 from tests.harness.servers.etcd_cluster import etcd_cluster, leader_of
 
 
-async def verify(lab: StoreLab, store: SealedStore) -> int:
+async def verify_audit(lab: StoreLab, store: SealedStore) -> int:
     """Verify every chain; return how many audit entries they hold."""
     await store.barrier()
     count = 0
@@ -24,7 +24,7 @@ async def verify(lab: StoreLab, store: SealedStore) -> int:
     return count
 
 
-def writing(node_id: str) -> Write:
+def build_node_write(node_id: str) -> Write:
     entry = AuditEntry(at=0.0, caller="c", action="a", resource=node_id, allowed=True)
     return Write((Create(node(node_id)),), audit=(entry,))
 
@@ -36,7 +36,9 @@ def count(view: View) -> Write:
     return Write((Replace(stored, node("counter", name=str(number))),))
 
 
-async def test_two_managers_on_one_member(tmp_path: Path, seed: int) -> None:
+async def test_concurrent_updates_by_two_managers_are_all_applied(
+    tmp_path: Path, seed: int
+) -> None:
     async with etcd_cluster(tmp_path) as (member,):
         lab = await initialised(member.engine, seed)
         stores = [await lab.open("m1"), await lab.open("m2")]
@@ -54,7 +56,7 @@ async def test_two_managers_on_one_member(tmp_path: Path, seed: int) -> None:
             assert stored is not None
             assert stored.record.name == "40"
             assert store.open_value("s", 1).reveal() == b"v"  # type: ignore[arg-type]  # plain ids
-        await verify(lab, stores[0])
+        await verify_audit(lab, stores[0])
         late = await lab.open("m3")
         for node_id in ("counter", "n1"):
             assert late.view.nodes.get(node_id) == stores[0].view.nodes.get(node_id)
@@ -72,7 +74,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
         stores = [await lab.open(member.name, engine=member.engine) for member in followers]
         names = [f"n{number:03}" for number in range(300)]
         writers = [
-            asyncio.create_task(stores[index % 2].commit(writing(name)))
+            asyncio.create_task(stores[index % 2].commit(build_node_write(name)))
             for index, name in enumerate(names)
         ]
         await writers[0]
@@ -82,6 +84,6 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
             await store.barrier()
             assert set(store.view.nodes) == set(names)
             assert store.view.faults == ()
-        assert await verify(lab, stores[0]) == len(names)
+        assert await verify_audit(lab, stores[0]) == len(names)
         for store in stores:
             await store.close()

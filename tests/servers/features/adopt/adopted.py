@@ -1,4 +1,4 @@
-"""A compose project with its plan, as the real compose reads it."""
+"""Plans `compose adopt` for a temporary project, using the real compose program."""
 
 import re
 import shlex
@@ -25,8 +25,8 @@ IMAGES = {
 }
 
 
-class Adopted:
-    """A project with its plan; nothing is stored."""
+class AdoptedProject:
+    """A compose project with its adoption plan and override file. No cluster is involved."""
 
     def __init__(self, directory: Path, files, harmless=(), **corrections):
         self.directory = directory / "shop"
@@ -41,17 +41,19 @@ class Adopted:
         result = self.project.resolve(self.override)
         check_result(self.resolved, self.plan, result)
         self.services = services_of(result)
-        self.values = {one.secret: one.value for one in self.plan.new}
-        self.left = {(one.service, *one.names): one.reason for one in self.plan.left}
+        self.values = {credential.secret: credential.value for credential in self.plan.new}
+        self.left = {
+            (skipped.service, *skipped.names): skipped.reason for skipped in self.plan.left
+        }
 
     def remove_originals(self):
-        """Return the files afterwards, without the `volumes:` that were added for guards."""
+        """Remove the plaintext values; return the files' texts without the added guard volumes."""
         changes = removal.plan_removal(self.project, self.resolved, self.plan.adoption.moves)
         removal.carry_out(self.project, changes, [self.override], self.plan.adoption.moves)
         added = rf'volumes: \["{GUARD_VOLUME}:[a-z/]+"\],?\s+'
         return {name: re.sub(added, "", text) for name, text in self.files().items()}
 
-    def without_override(self, *words):
+    def run_config_without_override(self, *words):
         command = ["docker-compose", "-f", "compose.yaml", "config", *words]
         return subprocess.run(
             command, cwd=self.directory, capture_output=True, text=True, check=False
@@ -68,17 +70,17 @@ class Adopted:
         return {path.name: path.read_bytes().decode() for path in self.directory.iterdir()}
 
     def run(self, service, *words):
-        """Run the words with the service's shell file, which is written here as a node would."""
-        (move,) = (one for one in self.plan.adoption.moves if one.service == service)
+        """Write the service's secrets to its shell file, run a command, and return its output."""
+        (move,) = (move for move in self.plan.adoption.moves if move.service == service)
         lines = [
-            f"strongroom_{number}={shlex.quote(self.values[one.secret])}\n"
-            for number, one in enumerate(move.inserts(), 1)
+            f"strongroom_{number}={shlex.quote(self.values[insert.secret])}\n"
+            for number, insert in enumerate(move.inserts(), 1)
         ]
         (self.directory.parent / "strongroom.sh").write_text("".join(lines))
         argv = [word.replace(move.directory, str(self.directory.parent)) for word in words]
         return subprocess.run(argv, capture_output=True, text=True, check=True).stdout
 
 
-def renew(shop, override, image):
+def renew_override(shop, override, image):
     adoption = parse_override(override)
     return plan_renewal(shop.project, shop.resolved, adoption, override, lambda _: image)

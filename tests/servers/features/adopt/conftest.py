@@ -1,4 +1,4 @@
-"""The command is tested against a manager with canned responses."""
+"""Fixtures for `compose adopt`: the real compose, and a manager with canned responses."""
 
 import pytest
 

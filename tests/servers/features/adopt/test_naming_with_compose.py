@@ -16,7 +16,7 @@ from strongroom.cluster.features.adopt.moves import Corrections
 from strongroom.cluster.features.adopt.project import services_of
 from strongroom.cluster.features.adopt.report import list_guessed_words
 from strongroom.cluster.features.imports.patterns import Needle
-from tests.servers.features.adopt.adopted import IMAGES, Adopted, renew
+from tests.servers.features.adopt.adopted import IMAGES, AdoptedProject, renew_override
 
 pytestmark = pytest.mark.usefixtures("with_compose")
 
@@ -27,13 +27,15 @@ MARIADB = "MYSQL_USER=shop MYSQL_PASSWORD=all-equal MYSQL_ROOT_PASSWORD=all-equa
 REDIS = "REDIS_PASSWORD=all-equal REDIS_URL=redis://:all-equal@db BROKER=redis://:all-equal@db/1"
 
 
-def share(tmp_path, image, variables, **server):
+def adopt_with_shared_env_file(tmp_path, image, variables, **server):
     services = {
         "db": {"image": image, "env_file": ".env", **server},
         "web": {"image": "app", "env_file": ".env"},
     }
     env = "\n".join(variables.split())
-    return Adopted(tmp_path, {"compose.yaml": json.dumps({"services": services}), ".env": env})
+    return AdoptedProject(
+        tmp_path, {"compose.yaml": json.dumps({"services": services}), ".env": env}
+    )
 
 
 @pytest.fixture(autouse=True)
@@ -83,18 +85,20 @@ def _images(monkeypatch):
     ],
 )
 def test_shared_env_file_yields_one_secret_for_each_account(tmp_path, image, variables, secrets):
-    shop = share(tmp_path, image, variables)
+    shop = adopt_with_shared_env_file(tmp_path, image, variables)
     assert sorted(shop.values) == [f"shop-{secret}" for secret in secrets]
     assert list(list_split_passwords(shop.resolved, shop.plan.adoption)) == []
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_password_that_an_earlier_run_split_stays_and_its_repair_is_named(
+def test_password_split_into_two_secrets_stays_and_merge_is_advised(
     tmp_path, monkeypatch, are_removed
 ):
     with monkeypatch.context() as earlier:
         earlier.setattr(naming.Servers, "find_account", lambda *_: [])
-        shop = share(tmp_path, "postgres", f"{OWN} {URL} API_TOKEN=another-one")
+        shop = adopt_with_shared_env_file(
+            tmp_path, "postgres", f"{OWN} {URL} API_TOKEN=another-one"
+        )
     if are_removed:
         shop.remove_originals()
     resolved, adoption = resolve_project(shop.project), shop.plan.adoption
@@ -107,26 +111,26 @@ def test_password_that_an_earlier_run_split_stays_and_its_repair_is_named(
     assert list(list_split_passwords(resolved, merge_secrets(adoption, merges))) == []
 
 
-def check_health(tmp_path, test, **corrections):
+def adopt_with_healthcheck(tmp_path, test, **corrections):
     web = {"image": "app", "environment": {"DB_PASSWORD": "shop"}, "healthcheck": {"test": test}}
-    shop = Adopted(
+    shop = AdoptedProject(
         tmp_path, {"compose.yaml": json.dumps({"services": {"web": web}})}, **corrections
     )
     return shop, "healthcheck" in shop.plan.adoption.moves[0].secrets_by_key()
 
 
-def test_name_after_an_option_is_no_password(tmp_path):
-    shop, follows_rotation = check_health(tmp_path, "celery -A shop inspect ping")
+def test_celery_app_name_equal_to_password_is_not_replaced(tmp_path):
+    shop, follows_rotation = adopt_with_healthcheck(tmp_path, "celery -A shop inspect ping")
     assert not follows_rotation
     assert "-A shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_word_that_may_be_a_name_is_reported_with_a_flag_that_works(tmp_path):
-    shop, follows_rotation = check_health(tmp_path, "check -a shop")
+def test_ambiguous_argument_is_reported_with_flags_that_exclude_it(tmp_path):
+    shop, follows_rotation = adopt_with_healthcheck(tmp_path, "check -a shop")
     (note,) = list_guessed_words(shop.resolved, shop.plan.new)
     (tmp_path / "again").mkdir()
     exclude, harmless = re.search(r"--exclude (\S+) --harmless (\S+)$", note).groups()
-    shop, still_follows = check_health(
+    shop, still_follows = adopt_with_healthcheck(
         tmp_path / "again", "check -a shop", exclude=(exclude,), harmless=(harmless,)
     )
     assert follows_rotation is True
@@ -134,8 +138,8 @@ def test_word_that_may_be_a_name_is_reported_with_a_flag_that_works(tmp_path):
     assert "-a shop" in shop.remove_originals()["compose.yaml"]
 
 
-def test_name_that_an_earlier_run_moved_does_not_count_as_removed(tmp_path):
-    shop, _ = check_health(tmp_path, "celery -a shop")
+def test_argument_once_mistaken_for_password_is_not_reported_as_removed(tmp_path):
+    shop, _ = adopt_with_healthcheck(tmp_path, "celery -a shop")
     (move,) = shop.plan.adoption.moves
     earlier = move.with_copy("healthcheck", [("CMD-SHELL",), ("celery -A ", move.inserts()[0])])
     file = shop.directory / "compose.yaml"
@@ -145,21 +149,21 @@ def test_name_that_an_earlier_run_moved_does_not_count_as_removed(tmp_path):
     assert originals.find_removed(resolved, earlier, present) == []
 
 
-def test_option_that_is_appended_after_a_removed_password_is_followed(tmp_path):
+def test_option_appended_after_password_removal_reaches_override(tmp_path):
     compose = "services:\n  cache:\n    image: app\n    command: serve --requirepass ${PASSWORD}\n"
-    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-cache\n"})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-cache\n"})
     shop.remove_originals()
     file = shop.directory / "compose.yaml"
     file.write_text(file.read_text().replace("${PASSWORD}", "${PASSWORD} --appendonly yes"))
     shop.resolved = resolve_project(shop.project)
-    after = services_of(shop.project.resolve(renew(shop, shop.override, IMAGES["app"]).override))
+    after = services_of(
+        shop.project.resolve(renew_override(shop, shop.override, IMAGES["app"]).override)
+    )
     printed = shop.run("cache", *after["cache"]["entrypoint"])
     assert printed == "serve|--requirepass|of-the-cache|--appendonly|yes|"
 
 
-def test_second_run_compares_neither_all_text_nor_each_value_with_each_variable(
-    tmp_path, monkeypatch
-):
+def test_second_adopt_run_avoids_quadratic_comparisons(tmp_path, monkeypatch):
     settings = "".join(f"option{number}_size: {number}\n" for number in range(1_000))
     services = {
         f"s{number}": {"image": "app", "environment": {"TOKEN": f"T{number:03}-value", "A": "b"}}
@@ -168,7 +172,7 @@ def test_second_run_compares_neither_all_text_nor_each_value_with_each_variable(
     services["s0"]["environment"]["CONFIG"] = f"{settings}url: db://me:of-the-shop@db/old\n"
     file = json.dumps({"services": services})
     monkeypatch.setattr("strongroom.cluster.features.adopt.harmless.find_doubts", lambda *_: {})
-    shop = Adopted(tmp_path, {"compose.yaml": file})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": file})
     (shop.directory / "compose.yaml").write_text(file.replace("db/old", "db/new"))
     shop.resolved = resolve_project(shop.project)
 
@@ -180,6 +184,6 @@ def test_second_run_compares_neither_all_text_nor_each_value_with_each_variable(
         lambda junk, old, new, **more: compared.append(len(old)) or matcher(junk, old, new, **more),
     )
     monkeypatch.setattr(Needle, "find", lambda *given: searches.append(1) or find(*given))
-    assert "@db/new" in renew(shop, shop.override, IMAGES["app"]).override
+    assert "@db/new" in renew_override(shop, shop.override, IMAGES["app"]).override
     assert 0 < max(compared) < 1_000
     assert len(searches) < len(services)

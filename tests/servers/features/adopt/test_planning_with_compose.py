@@ -24,7 +24,7 @@ from strongroom.cluster.features.adopt.report import list_notes
 from strongroom.cluster.features.adopt.rotation import list_rotations
 from strongroom.cluster.features.adopt.suspects import find_suspects
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.servers.features.adopt.adopted import IMAGES, Adopted, renew
+from tests.servers.features.adopt.adopted import IMAGES, AdoptedProject, renew_override
 
 pytestmark = pytest.mark.usefixtures("with_compose")
 
@@ -52,9 +52,9 @@ services:
 """
 
 
-def test_wrapped_programs_and_healthchecks_get_the_same_bytes(tmp_path):
+def test_wrapped_commands_and_healthchecks_get_exact_secret_value(tmp_path):
     env = 'HARD="it\'s $$HOME; `x` \\"y\\""\n'
-    shop = Adopted(tmp_path, {"compose.yaml": WRAPPED, ".env": env})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": WRAPPED, ".env": env})
 
     def started(name):
         words = [*shop.services[name]["entrypoint"], *(shop.services[name].get("command") or ())]
@@ -125,13 +125,13 @@ FILES = {
 
 
 @pytest.mark.parametrize(("start", "line_end"), [("", "\n"), ("\ufeff", "\r\n")])
-def test_removal_changes_only_values_and_none_of_an_unmoved_service(tmp_path, start, line_end):
+def test_removing_originals_edits_only_values_of_adopted_services(tmp_path, start, line_end):
     def saved(text):
         marked = text.translate(dict.fromkeys(map(ord, "«»⟦⟧")))
         return start + marked.replace("\n", line_end)
 
     files = {name: saved(text) for name, text in FILES.items()}
-    shop = Adopted(tmp_path, {**files, "db.txt": "file-of-db\n"})
+    shop = AdoptedProject(tmp_path, {**files, "db.txt": "file-of-db\n"})
     expected = {
         "compose.yaml": LAYOUT.replace("«shared-token»", '""')
         .replace("⟦shop⟧", "")
@@ -152,7 +152,9 @@ def test_removal_changes_only_values_and_none_of_an_unmoved_service(tmp_path, st
     again = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
     assert again.new == []
     assert again.adoption == shop.plan.adoption
-    assert [one.service for one in again.left if "no real value" in one.reason] == ["later"]
+    assert [skipped.service for skipped in again.left if "no real value" in skipped.reason] == [
+        "later"
+    ]
 
 
 SHARED = {
@@ -165,8 +167,8 @@ services:
 }
 
 
-def test_edits_that_would_change_a_service_are_undone(tmp_path):
-    shop = Adopted(tmp_path, SHARED)
+def test_removal_that_would_change_a_service_is_rolled_back(tmp_path):
+    shop = AdoptedProject(tmp_path, SHARED)
     wrong = removal.Removal({shop.directory / ".env": b"PASSWORD=\n"}, [shop.directory / ".env"])
     with pytest.raises(InvalidRequest, match="nothing was changed"):
         removal.carry_out(shop.project, wrong, [shop.override], [])
@@ -192,17 +194,17 @@ secrets:
 """
 
 
-def test_the_volume_never_collides_with_secrets_that_stay(tmp_path):
+def test_secrets_volume_does_not_collide_with_remaining_compose_secrets(tmp_path):
     files = {"inside.txt": "first-file", "other.txt": "second-file", "compose.yaml": MOUNTS}
     files[".env"] = "POSTGRES_PASSWORD=from-env-file\n"
-    shop = Adopted(tmp_path, files, include=("cache.LICENCE",), exclude=("CACHE_TOKEN",))
+    shop = AdoptedProject(tmp_path, files, include=("cache.LICENCE",), exclude=("CACHE_TOKEN",))
     db, cache = shop.services["db"], shop.services["cache"]
     assert environment_of(db) == {
         "POSTGRES_PASSWORD": "",
         "POSTGRES_PASSWORD_FILE": "/run/strongroom/shop-postgres-password",
     }
-    assert [one["source"] for one in db["secrets"]] == ["outside", "inside"]
-    assert [one["target"] for one in cache["secrets"]] == ["/etc/key"]
+    assert [secret["source"] for secret in db["secrets"]] == ["outside", "inside"]
+    assert [secret["target"] for secret in cache["secrets"]] == ["/etc/key"]
     assert environment_of(cache) == {"LICENCE": None, "CACHE_TOKEN": "no-credential"}
     assert set(shop.left) == {("db", "outside"), ("db", "inside"), ("cache", "other")}
     files[".env"] = 'POSTGRES_PASSWORD=""\n'
@@ -232,9 +234,9 @@ configs: {{settings: {{file: app.env}}}}
 secrets: {{settings: {{file: app.env}}}}
 """
     unused = [key for key in ("configs:", "secrets:") if key not in use]
-    compose = "".join(one for one in compose.splitlines(True) if one.split()[0] not in unused)
+    compose = "".join(line for line in compose.splitlines(True) if line.split()[0] not in unused)
     files = {"compose.yaml": compose, "app.env": "API_TOKEN=read-by-cron\n"}
-    shop = Adopted(tmp_path, files)
+    shop = AdoptedProject(tmp_path, files)
     assert shop.remove_originals() == files | {"compose.yaml": compose.replace("literal-key", "")}
     mounted = removal.find_mounted_files(shop.project, shop.resolved, shop.plan.adoption.moves)
     assert mounted == [shop.directory / "app.env"]
@@ -248,7 +250,7 @@ services:
     environment: {CACHE_PASSWORD: first-value}
     command: --requirepass first-value --password second-value --password third-value
 """
-    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     printed = shop.run("cache", *shop.services["cache"]["entrypoint"])
     assert printed == "--requirepass|first-value|--password|second-value|--password|third-value|"
     named = Adoption("shop", "n1", "owner", Corrections(names={"cache.command": "one"}))
@@ -256,7 +258,7 @@ services:
         make_plan(shop.resolved, named, IMAGES.get)
 
 
-def test_later_edits_that_the_override_hides_are_named(tmp_path):
+def test_compose_edits_hidden_by_override_are_reported(tmp_path):
     compose = """\
 services:
   web:
@@ -265,7 +267,7 @@ services:
     command: serve --password ${PASSWORD} --on old
     healthcheck: {test: check old}
 """
-    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-shop\n"})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASSWORD=of-the-shop\n"})
     (move,) = shop.plan.adoption.moves
     assert originals.find_hidden_edits(shop.resolved, move) == []
     removed = shop.remove_originals()["compose.yaml"]
@@ -291,12 +293,12 @@ services:
 
 @pytest.mark.threat("T-181")
 def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch):
-    shop = Adopted(tmp_path, SOURCES)
+    shop = AdoptedProject(tmp_path, SOURCES)
     shop.remove_originals()
     assert services_of(shop.project.resolve(shop.override)) == shop.services
     for name in shop.services:
         monkeypatch.setenv("COMPOSE_PROFILES", name)
-        done = shop.without_override(name)
+        done = shop.run_config_without_override(name)
         assert done.returncode != 0
         assert "start-with-its-override-file" in done.stderr
     moves = shop.plan.adoption.moves
@@ -304,22 +306,22 @@ def test_without_the_override_compose_refuses_each_service(tmp_path, monkeypatch
 
 
 @pytest.mark.control("T-181", without="cluster/features/adopt/guard.py::add_guards")
-def test_without_guards_a_service_gets_the_placeholder(tmp_path, monkeypatch):
+def test_without_guard_volume_service_gets_placeholder_as_secret(tmp_path, monkeypatch):
     monkeypatch.setenv("COMPOSE_PROFILES", "inserted")
     (tmp_path / "guarded").mkdir()
-    guarded = Adopted(tmp_path / "guarded", SOURCES)
+    guarded = AdoptedProject(tmp_path / "guarded", SOURCES)
     guarded.remove_originals()
-    assert GUARD_VOLUME in guarded.without_override("inserted").stderr
+    assert GUARD_VOLUME in guarded.run_config_without_override("inserted").stderr
 
     monkeypatch.setattr(removal, "add_guards", lambda text, _: text)
     monkeypatch.setattr(removal, "_require_guards", lambda *_: None)
-    shop = Adopted(tmp_path, SOURCES)
+    shop = AdoptedProject(tmp_path, SOURCES)
     shop.remove_originals()
-    assert "SECRET_KEY: moved-to-strongroom" in shop.without_override("inserted").stdout
+    assert "SECRET_KEY: moved-to-strongroom" in shop.run_config_without_override("inserted").stdout
 
 
-def test_missing_guards_are_found_once_the_originals_are_gone(tmp_path):
-    shop = Adopted(tmp_path, SOURCES)
+def test_repair_finds_missing_guard_volumes_after_originals_are_removed(tmp_path):
+    shop = AdoptedProject(tmp_path, SOURCES)
     compose = shop.directory / "compose.yaml"
     compose.write_text(SOURCES["compose.yaml"].replace("@old", "@new"))
     assert shop.plan_repair(shop.override).findings == []
@@ -354,9 +356,9 @@ services:
 """
 
 
-def test_guards_join_the_volumes_that_a_service_has(tmp_path):
+def test_guard_volume_is_added_without_changing_existing_volumes(tmp_path):
     own = "services: {empty: {volumes: !override [./d:/d]}}"
-    shop = Adopted(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": VOLUMES, "compose.override.yaml": own})
     edited = shop.remove_originals()["compose.yaml"]
     assert re.findall("#.*", edited) == re.findall("#.*", VOLUMES)
     assert resolve_project(shop.project).guarded == shop.services.keys() - {"unmoved"}
@@ -369,23 +371,23 @@ def test_guards_join_the_volumes_that_a_service_has(tmp_path):
 @pytest.mark.parametrize(
     ("inherits", "reason"), [("<<: *web", "add by hand"), ("extends: web", "always stop plain")]
 )
-def test_no_original_is_removed_where_the_guard_cannot_be_written(tmp_path, inherits, reason):
+def test_originals_stay_if_guard_volume_cannot_be_added(tmp_path, inherits, reason):
     compose = f"""\
 services:
   web: &web {{image: app, environment: {{API_TOKEN: of-the-web}}}}
   plain: {{{inherits}, environment: {{API_TOKEN: ""}}}}
 """
-    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     with pytest.raises(InvalidRequest, match=reason):
         shop.remove_originals()
     assert shop.files() == {"compose.yaml": compose}
 
 
-def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monkeypatch):
+def test_repair_replaces_unsupported_file_variable_with_shell_wrapper(tmp_path, monkeypatch):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
     with monkeypatch.context() as earlier:
         earlier.setattr(images, "_CONVENTIONS", [images.Convention("app", "API_TOKEN")])
-        shop = Adopted(tmp_path, {"compose.yaml": compose})
+        shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     own = """\
     entrypoint:
       - printenv
@@ -404,7 +406,7 @@ def test_a_file_setting_that_is_no_longer_known_becomes_a_wrapper(tmp_path, monk
     assert web["healthcheck"]["retries"] == 7
     assert "# mine" in repaired
     assert not any(environment_of(web).values())
-    assert renew(shop, repaired, IMAGES["app"]).override == repaired
+    assert renew_override(shop, repaired, IMAGES["app"]).override == repaired
 
 
 LOGINS = """\
@@ -427,9 +429,14 @@ services:
 
 def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_path):
     env = "API_TOKEN=of-one-line\nCACHE=redis://:of-the-cache@cache\n"
-    shop = Adopted(tmp_path, {"compose.yaml": LOGINS, "app.env": env, ".env": "OLD_TOKEN=unused"})
+    shop = AdoptedProject(
+        tmp_path, {"compose.yaml": LOGINS, "app.env": env, ".env": "OLD_TOKEN=unused"}
+    )
     found = {
-        secret: (kind, *(one.service for one in shop.plan.new if one.secret == secret))
+        secret: (
+            kind,
+            *(credential.service for credential in shop.plan.new if credential.secret == secret),
+        )
         for secret, kind, _ in list_rotations(shop.resolved.configuration, shop.plan.adoption.moves)
     }
     assert found == {
@@ -448,7 +455,10 @@ def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_pat
 
     (shop.directory / "compose.yaml").write_text(LOGINS + "  a: {image: app, env_file: app.env}")
     later = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
-    assert {one.secret for one in later.new} == {"shop-web-api-token", "shop-cache-requirepass"}
+    assert {credential.secret for credential in later.new} == {
+        "shop-web-api-token",
+        "shop-cache-requirepass",
+    }
 
 
 @pytest.mark.parametrize(
@@ -460,20 +470,20 @@ def test_one_credential_is_one_secret_and_the_plan_says_how_to_rotate_it(tmp_pat
         ("; exec", "; printf mine; exec", "mine<new>"),
     ],
 )
-def test_a_stale_wrapper_is_renewed_and_edits_stay(tmp_path, old, edit, printed):
+def test_wrapper_is_updated_for_new_image_and_keeps_manual_edits(tmp_path, old, edit, printed):
     compose = "services: {web: {image: app, environment: {API_TOKEN: of-the-web}}}"
-    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     image = Image(("printf", "<%s>"), ("new",), ("CMD", "printenv", "API_TOKEN"), has_shell=True)
-    renewal = renew(shop, shop.override.replace(old, edit, 1), image)
+    renewal = renew_override(shop, shop.override.replace(old, edit, 1), image)
     web = services_of(shop.project.resolve(renewal.override))["web"]
     assert shop.run("web", *web["entrypoint"], *web["command"]) == printed
     assert shop.run("web", *web["healthcheck"]["test"][1:]) == "of-the-web\n"
     assert ("your own `command`" in renewal.notes[-1]) == (edit == "[mine]")
-    assert renew(shop, renewal.override, image).notes == []
-    back = renew(shop, renewal.override, IMAGES["app"]).override
+    assert renew_override(shop, renewal.override, image).notes == []
+    back = renew_override(shop, renewal.override, IMAGES["app"]).override
     assert not words_of(services_of(shop.project.resolve(back))["web"], "healthcheck")
     assert edit in back.replace('"--mine"', "--mine")
-    again = services_of(shop.project.resolve(renew(shop, back, image).override))
+    again = services_of(shop.project.resolve(renew_override(shop, back, image).override))
     assert again["web"] == web
 
 
@@ -488,10 +498,10 @@ def adopt_scripts(tmp_path, scripts):
         for number, script in enumerate(scripts)
     }
     compose = json.dumps({"services": services})
-    return Adopted(tmp_path, {"compose.yaml": compose, ".env": "TOKEN=first-value\n"})
+    return AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "TOKEN=first-value\n"})
 
 
-def test_a_rotated_value_stays_data_in_a_script(tmp_path):
+def test_rotated_value_is_not_interpreted_by_shell_script(tmp_path):
     scripts = [
         "printf %s ${TOKEN} | /bin/cat",
         "printf %s '${TOKEN}'",
@@ -504,10 +514,10 @@ def test_a_rotated_value_stays_data_in_a_script(tmp_path):
     for name, service in shop.services.items():
         assert shop.run(name, *service["entrypoint"]) == rotated
         assert shop.run(name, *service["healthcheck"]["test"][1:]) == rotated
-    assert renew(shop, shop.override, IMAGES["app"]).notes == []
+    assert renew_override(shop, shop.override, IMAGES["app"]).notes == []
 
 
-def test_a_script_that_may_run_a_value_is_named(tmp_path):
+def test_plan_warns_of_script_that_may_run_secret_as_code(tmp_path):
     scripts = ["eval a ${TOKEN}", "`a ${TOKEN} b`", "cat <<E\n${TOKEN}\nE", "sh -c 'a ${TOKEN}'"]
     shop = adopt_scripts(tmp_path, scripts)
     assert sum("as shell code" in note for note in shop.plan.warnings()) == 2 * len(scripts)
@@ -529,8 +539,8 @@ services:
 """
 
 
-def test_text_beside_a_value_is_copied_only_if_it_is_known_to_be_harmless(tmp_path):
-    shop = Adopted(tmp_path, {"compose.yaml": CONFIGURED})
+def test_text_around_secret_is_copied_to_override_only_if_harmless(tmp_path):
+    shop = AdoptedProject(tmp_path, {"compose.yaml": CONFIGURED})
     templates = [move.templates() for move in shop.plan.adoption.moves]
     assert not re.search("Harbour|swordfish", f"{shop.override}{templates}")
     original = environment_of(services_of(shop.resolved.configuration)["known"])["SETTINGS"]
@@ -547,7 +557,9 @@ def test_text_beside_a_value_is_copied_only_if_it_is_known_to_be_harmless(tmp_pa
     assert corrected.left == []
     assert "swordfish" not in override
     assert "Gate" in override
-    stored = [originals.Original(one.secret, one.value) for one in corrected.new]
+    stored = [
+        originals.Original(credential.secret, credential.value) for credential in corrected.new
+    ]
     (note,) = list_notes(shop.resolved, [], stored)
     assert note.startswith("shop-settings contains the value of shop-postgres-password")
 
@@ -569,7 +581,7 @@ services:
 
 
 @pytest.mark.parametrize("are_removed", [False, True])
-def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed):
+def test_edit_around_secret_updates_override_or_is_reported(tmp_path, are_removed):
     def edit(name, *pairs):
         text = shop.files()[name]
         for old, new in pairs:
@@ -577,7 +589,7 @@ def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed)
         (shop.directory / name).write_text(text)
         shop.resolved = resolve_project(shop.project)
 
-    shop = Adopted(tmp_path, EDITED)
+    shop = AdoptedProject(tmp_path, EDITED)
     if are_removed:
         shop.remove_originals()
     edit(".env", ("=me", "=you"), ("=old", "=a$$b"))
@@ -586,7 +598,7 @@ def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed)
     )
     edit("compose.yaml", ("east", "@"), ("west", "east"), ("@@", "@west"))
     mine = shop.override.replace('"DSN"]', '"DSN", PWD]', 1)
-    renewal = renew(shop, mine, IMAGES["app"])
+    renewal = renew_override(shop, mine, IMAGES["app"])
     after = services_of(shop.project.resolve(renewal.override))
     assert after["web"]["entrypoint"][-1] == "PWD"
     assert shop.run("web", *after["web"]["entrypoint"][:-1]).splitlines() == [
@@ -599,20 +611,20 @@ def test_a_later_edit_beside_a_value_is_followed_or_named(tmp_path, are_removed)
     assert hidden == [[], ["URLS"], []]
 
     edit("compose.yaml", ("sslmode=require", "door=swordfish"))
-    refused = renew(shop, renewal.override, IMAGES["app"])
+    refused = renew_override(shop, renewal.override, IMAGES["app"])
     assert refused.override == renewal.override
     assert ["--harmless web.DSN" in note for note in refused.notes] == [True]
 
 
-def test_a_setting_that_was_emptied_with_the_password_keeps_its_text(tmp_path):
+def test_override_keeps_database_name_that_shared_password_variable(tmp_path):
     compose = "services: {web: {image: app, environment: {URL: 'db://me:${PASS}@db/${PASS}'}}}"
-    shop = Adopted(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose, ".env": "PASS=shop\n"})
     assert shop.remove_originals()[".env"] == 'PASS=""\n'
     shop.resolved = resolve_project(shop.project)
-    assert renew(shop, shop.override, IMAGES["app"]).override == shop.override
+    assert renew_override(shop, shop.override, IMAGES["app"]).override == shop.override
 
 
-def test_scripts_that_use_a_name_are_listed_before_and_after_it_is_emptied(tmp_path):
+def test_scripts_that_read_moved_variable_are_listed_also_after_removal(tmp_path):
     compose = """\
 services:
   db:
@@ -630,7 +642,7 @@ secrets: {key: {file: tls.key}}
         "other.sh": "echo $DBNAME $OLD_DBROOT\n",
         "README.md": "Set DBROOT.\n",
     }
-    shop = Adopted(tmp_path, {"compose.yaml": compose, **files})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose, **files})
     expected = [
         ("`labels` of service db", ("MYSQL_ROOT_PASSWORD",), (), ""),
         ("Makefile", ("tls.key",), (2,), ""),
@@ -643,14 +655,14 @@ secrets: {key: {file: tls.key}}
 
 
 @pytest.mark.parametrize("field", ["pre_start", "post_start", "pre_stop", "develop"])
-def test_a_hook_is_listed_although_its_text_names_no_variable(tmp_path, field):
+def test_lifecycle_hook_is_listed_as_possible_reader_of_secrets(tmp_path, field):
     compose = """\
 services:
   web: {image: app, environment: {API_TOKEN: of-web}, secrets: [outside]}
   other: {image: app}
 secrets: {outside: {external: true}}
 """
-    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     command = {"command": ["/migrate"]}
     for service in shop.resolved.configuration["services"].values():  # too new for this compose
         service[field] = {"watch": [{"exec": command}]} if field == "develop" else [command]
@@ -659,7 +671,7 @@ secrets: {outside: {external: true}}
     assert readers == [(f"`{field}` of service web", ("API_TOKEN",), (), prefix)]
 
 
-def test_an_equal_placeholder_joins_no_variables(tmp_path):
+def test_variables_with_equal_placeholder_get_separate_secrets(tmp_path):
     compose = """\
 services:
   api:
@@ -673,8 +685,8 @@ services:
   web: {image: app, environment: {DBROOT: "${DBROOT}"}}
 """
     files = {"compose.yaml": compose, ".env": "DBROOT=changeme\n", "code.php": "echo 'invalid';"}
-    shop = Adopted(tmp_path, files)
-    assert {one.key: one.secret for one in shop.plan.new} == {
+    shop = AdoptedProject(tmp_path, files)
+    assert {credential.key: credential.secret for credential in shop.plan.new} == {
         "API_KEY": "shop-api-key",
         "API_KEY_READ_ONLY": "shop-api-key-read-only",
         "MYSQL_ROOT_PASSWORD": "shop-dbroot",
@@ -690,7 +702,7 @@ services:
 
 def test_a_container_that_is_not_yet_recreated_keeps_its_values(tmp_path):
     compose = "services: {web: {image: app, command: '--password of-the-first', environment: {}}}"
-    shop = Adopted(tmp_path, {"compose.yaml": compose})
+    shop = AdoptedProject(tmp_path, {"compose.yaml": compose})
     (shop.directory / "compose.yaml").write_text(compose.replace("{}", "{TOKEN: of-the-second}"))
     shop.plan = make_plan(resolve_project(shop.project), shop.plan.adoption, IMAGES.get)
     shop.values["shop-token"] = "of-the-second"

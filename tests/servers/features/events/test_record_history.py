@@ -1,4 +1,4 @@
-"""The history of records, read from either engine."""
+"""Reading past changes of records, on SQLite and on etcd."""
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
@@ -18,7 +18,7 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from tests.harness.components.stores import StoreLab, initialised, node, secret, sqlite_lab, value
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
-Told = list[tuple[str, str | None, str | None, str | None]]
+NodeChanges = list[tuple[str, str | None, str | None, str | None]]
 
 
 @pytest.fixture(params=["sqlite", "etcd"])
@@ -38,7 +38,7 @@ async def commit(store: SealedStore, action: str, *steps: Step) -> int:
     return await store.commit(Write(steps, (entry,)))
 
 
-async def life_of_a_node(store: SealedStore) -> list[int]:
+async def write_node_history(store: SealedStore) -> list[int]:
     """Create, change and remove a node, and write other records; return the revisions."""
     revisions = [await commit(store, "create", Create(node("n1", name="old")))]
     stored = store.view.nodes.get("n1")
@@ -51,19 +51,19 @@ async def life_of_a_node(store: SealedStore) -> list[int]:
     return revisions
 
 
-async def told(store: SealedStore, since: int | None) -> Told:
+async def list_node_changes(store: SealedStore, since: int | None) -> NodeChanges:
     """Return all changes of nodes up to now: id, names before and after, and the action."""
     up_to = await store.mark()
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(since)
-    found: Told = []
+    found: NodeChanges = []
     async with aclosing(past.revisions()) as revisions:
         async for moment in revisions:
             assert moment.revision > past.since
             found += [
-                (one.change.id, _name(one.change.before), _name(one.change.after),
-                 one.entry.action if one.entry else None)
-                for one in moment.changes
+                (item.change.id, _name(item.change.before), _name(item.change.after),
+                 item.entry.action if item.entry else None)
+                for item in moment.changes
             ]  # fmt: skip
             if moment.revision >= up_to:
                 return found
@@ -74,36 +74,36 @@ def _name(record: Record | None) -> str | None:
     return None if record is None else str(getattr(record, "name", None))
 
 
-async def test_every_state_is_told_with_the_one_before_and_who(lab: StoreLab) -> None:
+async def test_history_lists_each_change_with_previous_state_and_action(lab: StoreLab) -> None:
     store = await lab.open()
     since = store.view.revision
-    revisions = await life_of_a_node(store)
-    whole: Told = [
+    revisions = await write_node_history(store)
+    whole: NodeChanges = [
         ("n1", None, "old", "create"),
         ("n1", "old", "new", "change"),
         ("n1", "new", None, "remove"),
     ]
-    assert await told(store, since) == whole
+    assert await list_node_changes(store, since) == whole
     for at, revision in enumerate(revisions):
-        assert await told(store, revision) == whole[at + 1 :]
-    # All that is kept, from a manager that has just started.
-    assert await told(await lab.open("m2", "b2"), None) == whole
+        assert await list_node_changes(store, revision) == whole[at + 1 :]
+    # A manager that has just started also reads the whole retained history.
+    assert await list_node_changes(await lab.open("m2", "b2"), None) == whole
 
 
 async def test_history_that_was_compacted_is_refused(lab: StoreLab) -> None:
     store = await lab.open()
     since = store.view.revision
-    revisions = await life_of_a_node(store)
+    revisions = await write_node_history(store)
     await store.mark()
     await lab.engine.compact(revisions[1])
     with pytest.raises(HistoryGone, match="history starts at"):
-        await told(store, since)
-    assert await told(store, revisions[1]) == [("n1", "new", None, "remove")]
-    assert ("n1", "new", None, "remove") in await told(store, None)
+        await list_node_changes(store, since)
+    assert await list_node_changes(store, revisions[1]) == [("n1", "new", None, "remove")]
+    assert ("n1", "new", None, "remove") in await list_node_changes(store, None)
 
 
-async def new_epoch(lab: StoreLab, store: SealedStore) -> None:
-    """Rotate the store's key and destroy the old one, as the audit's duty does."""
+async def rotate_store_key(lab: StoreLab, store: SealedStore) -> None:
+    """Rotate the store's key and destroy the old key, as the manager does in the background."""
     old = store.keyring.current
     await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
     async for _ in reseal(store):
@@ -115,41 +115,39 @@ async def new_epoch(lab: StoreLab, store: SealedStore) -> None:
     await drop_epoch(store, old)
 
 
-async def test_history_begins_where_the_keys_that_are_left_open_it(lab: StoreLab) -> None:
-    """After each rotation everything since the last reseal can be read, and what is lost is
-    told."""
+async def test_history_starts_after_last_destroyed_store_key(lab: StoreLab) -> None:
     store = await lab.open()
     since = store.view.revision
     for number in (1, 2):
         await commit(store, "create", Create(node(f"lost{number}")))
-        await new_epoch(lab, store)
+        await rotate_store_key(lab, store)
         await commit(store, "create", Create(node(f"kept{number}")))
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(None)
     assert past.cut
-    assert [one[0] for one in await told(store, None)] == ["kept2"]
+    assert [change[0] for change in await list_node_changes(store, None)] == ["kept2"]
     with pytest.raises(HistoryGone, match=f"history starts at revision .*{past.since};"):
-        await told(store, since)
-    assert await told(store, past.since) == await told(store, None)
+        await list_node_changes(store, since)
+    assert await list_node_changes(store, past.since) == await list_node_changes(store, None)
 
 
-async def test_history_without_a_loss_is_whole(lab: StoreLab) -> None:
+async def test_history_of_new_store_is_not_marked_truncated(lab: StoreLab) -> None:
     store = await lab.open()
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(None)
     assert not past.cut
 
 
-async def test_a_record_that_is_only_sealed_anew_has_not_changed(lab: StoreLab) -> None:
+async def test_rewriting_identical_record_is_not_listed_as_change(lab: StoreLab) -> None:
     store = await lab.open()
     await commit(store, "create", Create(node("n1", name="old")))
     since = store.view.revision
     stored = store.view.nodes.get("n1")
     assert stored is not None
     await commit(store, "same", Replace(stored, stored.record))
-    assert await told(store, since) == []
+    assert await list_node_changes(store, since) == []
 
 
-async def test_values_have_no_past(lab: StoreLab) -> None:
+async def test_history_of_secret_values_cannot_be_requested(lab: StoreLab) -> None:
     with pytest.raises(InvariantViolation):
         RecordHistory(await lab.open(), [Kind.SECRET_VALUE])

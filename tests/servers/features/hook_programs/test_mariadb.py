@@ -41,7 +41,7 @@ def port() -> int:
 
 @pytest.fixture(scope="module")
 def certificates() -> Iterator[Path]:
-    """A directory that the server's user can read."""
+    """A directory of TLS certificates that MariaDB's system user can read."""
     with tempfile.TemporaryDirectory() as name:
         directory, authority = Path(name), Authority()
         directory.chmod(0o755)
@@ -63,7 +63,7 @@ def running(port: int, certificates: Path) -> Iterator[Path]:
 
 @pytest.fixture
 def server(running: Path) -> Path:
-    """The server with the service's account, and the hook's with the one right that it needs."""
+    """MariaDB with the accounts `web` and `strongroom`. The latter has only CREATE USER."""
     password = MANAGERS.replace("\\", "\\\\").replace("'", "''")
     run_as_root(
         running,
@@ -85,7 +85,7 @@ def query_as_root(server: Path, statement: str) -> str:
 
 
 @contextmanager
-def plugin(server: Path, name: str) -> Iterator[None]:
+def install_plugin(server: Path, name: str) -> Iterator[None]:
     run_as_root(server, f"INSTALL SONAME '{name}'")
     try:
         yield
@@ -93,7 +93,7 @@ def plugin(server: Path, name: str) -> Iterator[None]:
         run_as_root(server, f"UNINSTALL SONAME '{name}'")
 
 
-def hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
     content = {
         "type": "mariadb",
         "address": f"{server}/socket",
@@ -104,29 +104,31 @@ def hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
     return describe(tmp_path / "hooks", **content)
 
 
-def accepted(server: Path) -> tuple[bool, bool]:
+def try_old_and_new(server: Path) -> tuple[bool, bool]:
     return mariadb_admits(server, "web", OLD), mariadb_admits(server, "web", NEW)
 
 
 async def test_both_passwords_are_accepted_until_one_is_retired(
     server: Path, tmp_path: Path
 ) -> None:
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
         await tell(hooks, action, NEW, OLD)
-        assert accepted(server) == (True, True)
+        assert try_old_and_new(server) == (True, True)
     for _ in range(2):
         await tell(hooks, HookAction.RETIRE, NEW, OLD)
-        assert accepted(server) == (False, True)
+        assert try_old_and_new(server) == (False, True)
     for _ in range(2):
         await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
-        assert accepted(server) == (True, False)
+        assert try_old_and_new(server) == (True, False)
     assert "IDENTIFIED VIA" in (server / "log").read_text()
     assert "canary" not in (server / "log").read_text()
 
 
-async def test_test_changes_nothing_and_says_what_is_wrong(server: Path, tmp_path: Path) -> None:
-    await hook(server, tmp_path).test("db", "a" * 26, "")
+async def test_hook_test_changes_nothing_and_reports_wrong_settings(
+    server: Path, tmp_path: Path
+) -> None:
+    await write_hook(server, tmp_path).test("db", "a" * 26, "")
     assert mariadb_admits(server, "web", "first")
     assert not mariadb_admits(
         server, "root", "", "SHOW GRANTS FOR 'strongroom-aaaaaaaaaaaa'@localhost"
@@ -137,14 +139,14 @@ async def test_test_changes_nothing_and_says_what_is_wrong(server: Path, tmp_pat
         ("address", f"{tmp_path}/none", "refused the connection: ERROR 2002"),
     ):
         with pytest.raises(HookFailed, match=problem):
-            await hook(server, tmp_path, **{field: value}).test("db", "a" * 26, "")
+            await write_hook(server, tmp_path, **{field: value}).test("db", "a" * 26, "")
     assert mariadb_admits(server, "root", "", "REVOKE CREATE USER ON *.* FROM strongroom@localhost")
     with pytest.raises(HookFailed, match="user strongroom needs the right CREATE USER"):
-        await hook(server, tmp_path).test("db", "a" * 26, "")
+        await write_hook(server, tmp_path).test("db", "a" * 26, "")
 
 
 async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> None:
-    """The test and the rotation name the reason, and the rollback that follows succeeds."""
+    """Assert that `hook test` and prepare fail with `reason`, and that rollback succeeds."""
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, current)
     with pytest.raises(CredentialRefused, match=reason):
@@ -152,9 +154,11 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
     await tell(hooks, HookAction.ROLLBACK, NEW, current)
 
 
-async def test_existing_password_is_retained_and_named(server: Path, tmp_path: Path) -> None:
-    """The secret was created without a file, so no version has that password."""
-    hooks = hook(server, tmp_path)
+async def test_retire_keeps_and_reports_password_unknown_to_strongroom(
+    server: Path, tmp_path: Path
+) -> None:
+    """The secret's value was generated, so no version holds the account's existing password."""
+    hooks = write_hook(server, tmp_path)
     await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
     run_as_root(server, READ_RIGHT)
     assert await tell(hooks, HookAction.PREPARE, NEW, GENERATED) == HookResult()
@@ -164,63 +168,76 @@ async def test_existing_password_is_retained_and_named(server: Path, tmp_path: P
     assert "rule 1 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
     assert result.checked is True
     assert result.open_sessions == 0
-    logins = [mariadb_admits(server, "web", one) for one in ("first", GENERATED, NEW)]
+    logins = [mariadb_admits(server, "web", password) for password in ("first", GENERATED, NEW)]
     assert logins == [True, False, True]
 
     assert "without this rule, and with ALTER in place of CREATE" in other
     shown = query_as_root(server, other.split("`")[1])
     run_as_root(server, re.sub(r"VIA .*? OR ", "VIA ", shown).replace("CREATE", "ALTER"))
-    assert [mariadb_admits(server, "web", one) for one in ("first", NEW)] == [False, True]
+    assert [mariadb_admits(server, "web", password) for password in ("first", NEW)] == [False, True]
 
 
-async def test_late_retire_leaves_active_versions_and_the_socket_rule(
+async def test_retire_keeps_active_passwords_and_unix_socket_authentication(
     server: Path, tmp_path: Path
 ) -> None:
     rules = "unix_socket OR mysql_native_password USING PASSWORD('first')"
     run_as_root(server, f"ALTER USER web@localhost IDENTIFIED VIA {rules}")
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     await tell(hooks, HookAction.PREPARE, OLD, "first")
     await tell(hooks, HookAction.PREPARE, NEW, OLD, active=["first"])
     result = await tell(hooks, HookAction.RETIRE, NEW, "first", active=[OLD])
     assert result == HookResult(open_sessions=0)
-    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (False, True, True)
+    assert mariadb_admits(server, "web", "first") is False
+    assert try_old_and_new(server) == (True, True)
     last = (server / "log").read_text().rpartition("ALTER USER")[2]
     assert last.startswith(" 'web'@'localhost' IDENTIFIED VIA unix_socket OR ")
 
 
-async def test_second_entry_with_the_password_is_refused(server: Path, tmp_path: Path) -> None:
+async def test_rotation_is_refused_if_user_has_same_password_for_another_host(
+    server: Path, tmp_path: Path
+) -> None:
     run_as_root(server, "CREATE USER web@'%' IDENTIFIED BY 'first'")
-    await assert_refused(hook(server, tmp_path, account="web"), "first", "clients at web@localhost")
+    await assert_refused(
+        write_hook(server, tmp_path, account="web"), "first", "clients at web@localhost"
+    )
     # An entry that the manager's own login does not reach.
     run_as_root(server, "RENAME USER web@'%' TO web@'192.0.2.1'", READ_RIGHT)
-    await assert_refused(hook(server, tmp_path), "first", "clients at web@192.0.2.1")
-    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (True, False, False)
+    await assert_refused(write_hook(server, tmp_path), "first", "clients at web@192.0.2.1")
+    assert mariadb_admits(server, "web", "first") is True
+    assert try_old_and_new(server) == (False, False)
 
 
-async def test_account_that_does_not_admit_the_manager_is_not_checked(
+async def test_login_check_is_skipped_if_account_excludes_manager_host(
     server: Path, tmp_path: Path
 ) -> None:
     run_as_root(server, "RENAME USER web@localhost TO web@'192.0.2.1'")
-    hooks = hook(server, tmp_path, account="web@192.0.2.1")
+    hooks = write_hook(server, tmp_path, account="web@192.0.2.1")
     for action in (HookAction.PREPARE, HookAction.RETIRE):
         result = await tell(hooks, action, NEW, "first", active=[OLD])
         assert not result.checked
         assert "this manager cannot log in as the account" in result.not_checked_reason
     run_as_root(server, "RENAME USER web@'192.0.2.1' TO web@localhost")
-    assert (mariadb_admits(server, "web", "first"), *accepted(server)) == (False, True, True)
+    assert mariadb_admits(server, "web", "first") is False
+    assert try_old_and_new(server) == (True, True)
 
 
-async def test_other_plugin_is_never_replaced(server: Path, tmp_path: Path) -> None:
-    with plugin(server, "auth_ed25519"):
+async def test_account_with_other_authentication_plugin_is_not_rotated(
+    server: Path, tmp_path: Path
+) -> None:
+    with install_plugin(server, "auth_ed25519"):
         run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA ed25519 USING PASSWORD('ed')")
-        await assert_refused(hook(server, tmp_path), "ed", "account web@localhost authenticates by")
-        await assert_refused(hook(server, tmp_path), "unknown", "cannot see whether account")
+        await assert_refused(
+            write_hook(server, tmp_path), "ed", "account web@localhost authenticates by"
+        )
+        await assert_refused(write_hook(server, tmp_path), "unknown", "cannot see whether account")
         assert mariadb_admits(server, "web", "ed")
 
 
-async def test_password_policy_is_named_with_a_way_on(server: Path, tmp_path: Path) -> None:
-    hooks = hook(server, tmp_path)
-    with plugin(server, "simple_password_check"):
+async def test_password_policy_refusal_names_setting_that_allows_rotation(
+    server: Path, tmp_path: Path
+) -> None:
+    hooks = write_hook(server, tmp_path)
+    with install_plugin(server, "simple_password_check"):
         await assert_refused(hooks, "first", "simple_password_check .* strict_password_validation")
         run_as_root(server, "SET GLOBAL strict_password_validation = OFF")
         assert await run_hook_test(hooks, "first") == HookResult()
@@ -228,11 +245,13 @@ async def test_password_policy_is_named_with_a_way_on(server: Path, tmp_path: Pa
         run_as_root(server, "SET GLOBAL strict_password_validation = ON")
 
 
-async def test_own_or_locked_account_is_refused(server: Path, tmp_path: Path) -> None:
-    own = hook(server, tmp_path, account="strongroom@localhost")
+async def test_hook_refuses_to_rotate_its_own_or_a_locked_account(
+    server: Path, tmp_path: Path
+) -> None:
+    own = write_hook(server, tmp_path, account="strongroom@localhost")
     await assert_refused(own, MANAGERS, "would lock itself out")
     run_as_root(server, "ALTER USER web@localhost ACCOUNT LOCK")
-    await assert_refused(hook(server, tmp_path), "first", "is locked")
+    await assert_refused(write_hook(server, tmp_path), "first", "is locked")
 
 
 @pytest.mark.threat("T-113")
@@ -240,9 +259,9 @@ async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
     server: Path, port: int, tmp_path: Path
 ) -> None:
     remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
-    hooks = hook(server, tmp_path, **remote)
+    hooks = write_hook(server, tmp_path, **remote)
     assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
-    with plugin(server, "auth_pam_v1"):
+    with install_plugin(server, "auth_pam_v1"):
         run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA pam")
         description = tmp_path / "hooks" / "db.toml"
         described = read_server(description, read_fields(description))
@@ -256,32 +275,33 @@ async def test_client_certificate_is_presented(
     run_as_root(server, "ALTER USER strongroom@localhost, web@localhost REQUIRE X509")
     tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.crt"}
     with pytest.raises(HookFailed, match="Access denied"):
-        await run_hook_test(hook(server, tmp_path, **tls))
+        await run_hook_test(write_hook(server, tmp_path, **tls))
     tls |= {
         "certificate_file": f"{certificates}/client.crt",
         "key_file": f"{certificates}/client.key",
     }
     assert (
-        await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first") == HookResult()
+        await tell(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+        == HookResult()
     )
 
 
 async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, tmp_path):
     tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.cer"}
-    await tell(hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
-    assert accepted(server) == (False, True)
+    await tell(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+    assert try_old_and_new(server) == (False, True)
     tls["ca_file"] = str(Authority("issuing", parent=Authority()).write_der(tmp_path))
     with pytest.raises(HookFailed, match="certificate"):
-        await run_hook_test(hook(server, tmp_path, **tls))
+        await run_hook_test(write_hook(server, tmp_path, **tls))
 
 
-async def test_server_that_lacks_mariadbs_variables_is_told_that_mysql_has_no_hook(
+async def test_mysql_server_is_refused_as_unsupported(
     server: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Debian has no MySQL, so MariaDB is asked for a variable that it lacks."""
+    """Debian has no MySQL, so the test imitates it by querying a variable that MariaDB lacks."""
     settings = mariadb_hook._SETTINGS.replace("max_password_errors", "no_such_variable")
     monkeypatch.setattr(mariadb_hook, "_SETTINGS", settings)
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     with pytest.raises(HookFailed, match="MySQL has no built-in hook"):
         await run_hook_test(hooks)
     with pytest.raises(CredentialRefused, match="MySQL has no built-in hook"):

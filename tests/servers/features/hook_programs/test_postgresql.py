@@ -26,7 +26,7 @@ def running() -> Iterator[PostgreSQL]:
 
 @pytest.fixture
 def server(running: PostgreSQL) -> PostgreSQL:
-    """The server with the service's role, and the hook's, which is no superuser."""
+    """PostgreSQL with the service's role `web` and the hook's non-superuser role `strongroom`."""
     running.set_hba()
     running.query("DROP DATABASE IF EXISTS app")
     roles = running.query(
@@ -43,7 +43,7 @@ def server(running: PostgreSQL) -> PostgreSQL:
     return running
 
 
-def hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
     content = {
         "type": "postgresql",
         "address": server.socket,
@@ -54,59 +54,65 @@ def hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirectory:
     return describe(tmp_path / "hooks", **content)
 
 
-def admits(server: PostgreSQL, value: str) -> bool:
-    """Log in as an application does: the value's first characters end the user's name."""
+def can_log_in(server: PostgreSQL, value: str) -> bool:
+    """Try a login with a secret's value: 8 characters of role suffix, then the password."""
     return server.admits(f"web_{value[:8]}", value[8:])
 
 
 async def test_each_version_has_a_role_until_it_is_retired(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     await tell(hooks, HookAction.PREPARE, OLD, "typed by hand")
     for action in ACCEPTED:
         await tell(hooks, action, NEW, OLD)
-        assert admits(server, OLD)
-        assert admits(server, NEW)
+        assert can_log_in(server, OLD)
+        assert can_log_in(server, NEW)
     for _ in range(2):
         await tell(hooks, HookAction.RETIRE, NEW, OLD)
-        assert admits(server, OLD) is False
-        assert admits(server, NEW) is True
+        assert can_log_in(server, OLD) is False
+        assert can_log_in(server, NEW) is True
     login = {"user": f"web_{NEW[:8]}", "password": NEW[8:]}
     assert server.query("SELECT current_user", **login) == "web"
     for _ in range(2):
         await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
-        assert not admits(server, NEW)
+        assert not can_log_in(server, NEW)
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
-async def test_role_of_somebody_else_stays(server: PostgreSQL, tmp_path: Path) -> None:
-    """The value before the first rotation was typed, and can begin like another role's name."""
+async def test_retire_does_not_drop_unrelated_role_with_matching_name(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    """A value that an operator chose can happen to start with the suffix of another role."""
     server.query("CREATE ROLE web_archiver LOGIN PASSWORD 'theirs'")
     server.query("CREATE ROLE web_disabled LOGIN VALID UNTIL '-infinity'")
-    await tell(hook(server, tmp_path), HookAction.RETIRE, NEW, "archiver-0123456789-0123456789")
+    await tell(
+        write_hook(server, tmp_path), HookAction.RETIRE, NEW, "archiver-0123456789-0123456789"
+    )
     assert server.admits("web_archiver", "theirs")
     assert server.query("SELECT count(*) FROM pg_roles WHERE rolname = 'web_disabled'") == "1"
 
 
-async def test_session_of_a_retired_version_goes_on(server: PostgreSQL, tmp_path: Path) -> None:
-    """Its role goes with a later rotation; a pool would fail without it."""
-    hooks = hook(server, tmp_path)
+async def test_open_session_survives_retirement_of_its_version(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
+    """A connection pool would fail without its role, so only a later rotation drops the role."""
+    hooks = write_hook(server, tmp_path)
     await tell(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
         result = await tell(hooks, HookAction.RETIRE, NEW, OLD)
         assert result.checked is True
         assert result.open_sessions == 1
-        assert not admits(server, OLD)
+        assert not can_log_in(server, OLD)
         assert ask("SELECT session_user") == f"web_{OLD[:8]}"
     await tell(hooks, HookAction.RETIRE, NEW, OLD)
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
-async def test_one_role_gets_the_new_password_and_the_old_one_back(
+async def test_one_role_hook_sets_new_password_and_rollback_restores_old(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     for action in (*ACCEPTED, HookAction.RETIRE):
         await tell(hooks, action, "second", "first\n")
         assert server.admits("web", "first") is False
@@ -118,8 +124,8 @@ async def test_one_role_gets_the_new_password_and_the_old_one_back(
 
 @pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
 async def test_servers_log_has_no_password(server: PostgreSQL, tmp_path: Path, kind: str) -> None:
-    """The server logs every statement, and failed ones twice; here the role is gone in the end."""
-    hooks = hook(server, tmp_path, type=kind)
+    """PostgreSQL logs failed statements a second time, so the test also makes a call fail."""
+    hooks = write_hook(server, tmp_path, type=kind)
     for action in (*ACCEPTED, HookAction.RETIRE, HookAction.ROLLBACK):
         await tell(hooks, action, NEW, OLD)
     server.query("DROP ROLE web")
@@ -130,27 +136,27 @@ async def test_servers_log_has_no_password(server: PostgreSQL, tmp_path: Path, k
 
 
 @pytest.mark.threat("T-68")
-async def test_operators_text_is_a_password_and_no_program(
+async def test_password_cannot_inject_sql_or_psql_commands(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     await tell(hooks, HookAction.ROLLBACK, "second", INJECTED)
     assert server.admits("web", INJECTED)
     with pytest.raises(HookFailed, match="version 1 is not a password"):
         await tell(hooks, HookAction.ROLLBACK, "second", f"x\n\\! touch {tmp_path}/owned\n")
     assert not (tmp_path / "owned").exists()
     with pytest.raises(HookFailed, match="names no role"):
-        await tell(hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
+        await tell(write_hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
     assert server.query("SELECT rolname FROM pg_roles WHERE rolsuper") == "admin"
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "postgresql-one-role"])
-async def test_test_changes_nothing_and_says_what_is_wrong(
+async def test_hook_test_changes_nothing_and_reports_wrong_settings(
     server: PostgreSQL, tmp_path: Path, kind: str
 ) -> None:
     state = "SELECT rolname, rolpassword, rolvaliduntil FROM pg_authid ORDER BY 1"
     before = server.query(state)
-    await hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
+    await write_hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
     assert server.query(state) == before
     for field, value, problem in (
         ("account", "nobody", "there is no role nobody"),
@@ -158,28 +164,30 @@ async def test_test_changes_nothing_and_says_what_is_wrong(
         ("address", f"{tmp_path}/none", "refused the connection.*No such file"),
     ):
         with pytest.raises(HookFailed, match=problem):
-            await hook(server, tmp_path, type=kind, **{field: value}).test("db", "a" * 26, "")
+            await write_hook(server, tmp_path, type=kind, **{field: value}).test("db", "a" * 26, "")
     server.query("ALTER ROLE strongroom NOCREATEROLE; REVOKE web FROM strongroom")
     with pytest.raises(HookFailed, match="user strongroom lacks a right"):
-        await hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
+        await write_hook(server, tmp_path, type=kind).test("db", "a" * 26, "")
 
 
-async def test_hook_is_for_the_secret_it_names(server: PostgreSQL, tmp_path: Path) -> None:
+async def test_hook_refuses_secret_other_than_configured(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
-        await tell(hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other")
+        await tell(write_hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other")
 
 
-def version_roles(server: PostgreSQL) -> list[str]:
+def list_version_roles(server: PostgreSQL) -> list[str]:
     return server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'").split()
 
 
 @pytest.mark.parametrize("has_version", [False, True])
-async def test_hba_that_admits_the_account_by_name_is_refused(
+async def test_rotation_is_refused_if_pg_hba_would_reject_new_role(
     server: PostgreSQL, tmp_path: Path, has_version: bool
 ) -> None:
-    """Only for the application's database: a login to `postgres` would not show it."""
+    """The rule covers only the application's database, so a login to `postgres` would succeed."""
     server.query("CREATE DATABASE app OWNER web")
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     if has_version:
         assert await tell(hooks, HookAction.PREPARE, OLD, "-") == HookResult()
     by_name = f"web_{OLD[:8]}" if has_version else "web"
@@ -191,18 +199,18 @@ async def test_hba_that_admits_the_account_by_name_is_refused(
             await tell(hooks, HookAction.PREPARE, NEW, OLD)
     assert NEW[:8] not in refused.value.message
     await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
-    assert version_roles(server) == ([by_name] if has_version else [])
+    assert list_version_roles(server) == ([by_name] if has_version else [])
 
 
 @pytest.mark.parametrize(
     ("method", "reason"),
     [("reject", "cannot log in as the account"), ("trust", "without a password")],
 )
-async def test_login_that_proves_nothing_is_not_checked(
+async def test_result_is_unchecked_if_pg_hba_uses_trust_or_reject(
     server: PostgreSQL, tmp_path: Path, method: str, reason: str
 ) -> None:
     server.set_hba("local all strongroom scram-sha-256", f"local all all {method}")
-    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     for action in (HookAction.PREPARE, HookAction.RETIRE):
         result = await tell(hooks, action, "second", "first")
         assert not result.checked
@@ -211,24 +219,24 @@ async def test_login_that_proves_nothing_is_not_checked(
     assert server.admits("web", "second")
 
 
-async def test_ordinary_password_is_not_replaced_by_a_role(
+async def test_role_per_version_hook_refuses_secret_with_ordinary_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     with pytest.raises(HookFailed, match="version 1 is an ordinary password"):
         await run_hook_test(hooks, "first")
     server.query(f"ALTER ROLE web PASSWORD '{OLD[::-1]}'")  # it looks like a generated one
     with pytest.raises(CredentialRefused, match="version 1 is an ordinary password"):
         await tell(hooks, HookAction.PREPARE, NEW, OLD[::-1])
-    assert version_roles(server) == []
+    assert list_version_roles(server) == []
     with pytest.raises(HookFailed, match='ALTER ROLE "web" PASSWORD NULL'):
         await tell(hooks, HookAction.RETIRE, NEW, OLD[::-1])
 
 
-async def test_retire_names_the_other_logins_until_its_commands_are_run(
+async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
-    hooks, lost, pinned = hook(server, tmp_path), "l" * 32, "p" * 32
+    hooks, lost, pinned = write_hook(server, tmp_path), "l" * 32, "p" * 32
     for value in (lost, pinned, OLD, NEW):
         await tell(hooks, HookAction.PREPARE, value, "-")
     server.stop()
@@ -236,19 +244,19 @@ async def test_retire_names_the_other_logins_until_its_commands_are_run(
         await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     server.start()
     result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
-    assert admits(server, lost) is True
+    assert can_log_in(server, lost) is True
     assert server.admits("web", "first") is True
     assert "only after every client logs in with a version's role" in result.other_passwords[-1]
     for other in result.other_passwords:
         server.query(other.split("`")[1])
-    assert admits(server, lost) is False
+    assert can_log_in(server, lost) is False
     assert server.admits("web", "first") is False
-    assert [admits(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
+    assert [can_log_in(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
     result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     assert result == HookResult(open_sessions=0)
 
 
-async def test_settings_of_the_account_carry_over(server: PostgreSQL, tmp_path: Path) -> None:
+async def test_version_role_gets_settings_of_main_role(server: PostgreSQL, tmp_path: Path) -> None:
     server.query(
         """ALTER ROLE web CONNECTION LIMIT 7;
         ALTER ROLE web SET search_path = '$user', 'Odd, "name''s', public;
@@ -257,7 +265,7 @@ async def test_settings_of_the_account_carry_over(server: PostgreSQL, tmp_path: 
         ALTER ROLE web SET log_min_duration_statement = 50;
         ALTER ROLE web IN DATABASE postgres SET timezone = 'Asia/Tokyo'"""
     )
-    hooks = hook(server, tmp_path)
+    hooks = write_hook(server, tmp_path)
     with pytest.raises(HookFailed, match="log_min_duration_statement") as refused:
         await run_hook_test(hooks)
     server.query(refused.value.message.split("`")[1])
@@ -275,7 +283,7 @@ async def test_expired_role_is_refused_and_retains_its_password(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     server.query("ALTER ROLE web VALID UNTIL '2001-01-01'")
-    hooks = hook(server, tmp_path, type="postgresql-one-role")
+    hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     with pytest.raises(HookFailed, match="role web has expired"):
         await run_hook_test(hooks)
     with pytest.raises(CredentialRefused, match="role web has expired") as refused:
@@ -301,14 +309,18 @@ async def test_password_crosses_the_network_in_clear_only_with_permission(
         "host all strongroom 127.0.0.1/32 scram-sha-256", f"host all all 127.0.0.1/32 {method}"
     )
     remote = {"address": f"{SEEMS_REMOTE}:{server.port}", "ca_file": ""}
-    hooks = hook(server, tmp_path, **remote, type="postgresql-one-role", cleartext_check=permission)
+    hooks = write_hook(
+        server, tmp_path, **remote, type="postgresql-one-role", cleartext_check=permission
+    )
     start = len(server.log)
     result = await tell(hooks, HookAction.PREPARE, "second", "first")
     assert result.checked == is_checked
     assert ('connection authenticated: identity="web"' in server.log[start:]) == is_checked
 
 
-async def test_both_sides_are_verified_by_certificates(server: PostgreSQL, tmp_path: Path) -> None:
+async def test_hook_and_server_verify_each_others_certificates(
+    server: PostgreSQL, tmp_path: Path
+) -> None:
     authority, data = Authority(), server.base / "data"
     issuing = Authority("issuing", parent=authority)
     for file in (*issuing.issue(data, "server", server=True), authority.write(data)):
@@ -318,10 +330,10 @@ async def test_both_sides_are_verified_by_certificates(server: PostgreSQL, tmp_p
     server.set_hba("hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca")
     tls = {"address": f"127.0.0.1:{server.port}", "ca_file": str(authority.write(tmp_path))}
     with pytest.raises(HookFailed, match="requires a valid client certificate"):
-        await run_hook_test(hook(server, tmp_path, **tls))
+        await run_hook_test(write_hook(server, tmp_path, **tls))
     chain, key = authority.issue(tmp_path, "client", server=False)
     tls["ca_file"] = str(issuing.write_der(tmp_path))
-    hooks = hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
+    hooks = write_hook(server, tmp_path, **tls, certificate_file=str(chain), key_file=str(key))
     assert await run_hook_test(hooks) == HookResult()
     Authority("issuing", parent=authority).write_der(tmp_path)
     with pytest.raises(HookFailed, match="certificate verify failed"):

@@ -1,4 +1,4 @@
-"""The hook for Redis against real servers, which keep its changes in their files."""
+"""The hook for Redis, against real servers that save their users to a file."""
 
 import socket
 from collections.abc import Iterator
@@ -27,13 +27,13 @@ from tests.harness.servers.hook_endpoint import Authority
 
 OLD, NEW = "canary-old", "canary-new"
 RIGHTS = ("+acl", "+config", "+info")
-"""Of the hook's login, as docs/how-to/hooks.md#rotate-a-database-password says."""
+"""The rights of the hook's Redis user, from docs/how-to/hooks.md#rotate-a-database-password."""
 USERS = ("user web on >canary-old ~* +@all", "user strongroom on >hook +acl +config +info")
 
 
 @pytest.fixture(params=["redis.conf", "users.acl"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Path, Path]]:
-    """A server, and the file where it keeps its users."""
+    """The directory of a running Redis server, and the file in which it saves its users."""
     users = tmp_path / "users.acl"
     users.touch()
     is_list = request.param == users.name
@@ -43,7 +43,7 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Pat
         yield base, users if is_list else base / "redis.conf"
 
 
-def hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+def write_hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
     content = {
         "type": "redis",
         "address": f"{base}/socket",
@@ -54,7 +54,7 @@ def hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
     return describe(tmp_path / "hooks", **content)
 
 
-def accepted(base: Path) -> tuple[bool, bool]:
+def try_old_and_new(base: Path) -> tuple[bool, bool]:
     return redis_admits(base, "web", OLD), redis_admits(base, "web", NEW)
 
 
@@ -62,16 +62,16 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, users = server
-    hooks = hook(base, tmp_path)
+    hooks = write_hook(base, tmp_path)
     for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
         await tell(hooks, action, NEW, OLD)
-        assert accepted(base) == (True, True)
+        assert try_old_and_new(base) == (True, True)
     for _ in range(2):
         await tell(hooks, HookAction.RETIRE, NEW, OLD)
-        assert accepted(base) == (False, True)
+        assert try_old_and_new(base) == (False, True)
     for _ in range(2):
         await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
-        assert accepted(base) == (True, False)
+        assert try_old_and_new(base) == (True, False)
     assert redis_admits(base, "web", "first"), "another client's password stays"
     kept = redis_says(base, "ACL", "LIST")
     assert any(
@@ -79,12 +79,12 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
     )
 
 
-async def test_test_changes_nothing_and_says_what_is_wrong(
+async def test_hook_test_changes_nothing_and_reports_wrong_settings(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, users = server
     before = redis_says(base, "ACL", "LIST"), users.read_text()
-    await hook(base, tmp_path).test("db", "a" * 26, "")
+    await write_hook(base, tmp_path).test("db", "a" * 26, "")
     assert (redis_says(base, "ACL", "LIST"), users.read_text()) == before
     for field, value, problem in (
         ("account", "nobody", "Redis has no user nobody"),
@@ -92,24 +92,23 @@ async def test_test_changes_nothing_and_says_what_is_wrong(
         ("address", f"{tmp_path}/none", "Redis was not reached: No such file"),
     ):
         with pytest.raises(HookFailed, match=problem):
-            await hook(base, tmp_path, **{field: value}).test("db", "a" * 26, "")
+            await write_hook(base, tmp_path, **{field: value}).test("db", "a" * 26, "")
     redis_says(base, "ACL", "SETUSER", "strongroom", "-acl")
     with pytest.raises(HookFailed, match="user strongroom lacks a right"):
-        await hook(base, tmp_path).test("db", "a" * 26, "")
+        await write_hook(base, tmp_path).test("db", "a" * 26, "")
 
 
-async def test_server_that_would_forget_the_password_is_refused(tmp_path: Path) -> None:
+async def test_rotation_is_refused_if_redis_cannot_save_passwords(tmp_path: Path) -> None:
     with redis() as base:
         redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
         redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
         with pytest.raises(HookFailed, match="a restart of Redis would bring the old password"):
-            await tell(hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
-        assert accepted(base) == (False, False)
+            await tell(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+        assert try_old_and_new(base) == (False, False)
 
 
 @pytest.mark.threat("T-38")
-async def test_login_goes_to_no_server_but_the_one_that_is_named(tmp_path: Path) -> None:
-    """A certificate of another authority, or for another host, ends the connection."""
+async def test_hook_rejects_certificate_of_other_ca_or_host(tmp_path: Path) -> None:
     authority = Authority("issuing", parent=Authority())
     chain, key = authority.issue(tmp_path, "server", server=True)
     (port,) = free_ports(1)
@@ -118,13 +117,13 @@ async def test_login_goes_to_no_server_but_the_one_that_is_named(tmp_path: Path)
         redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
         redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
         named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write_der(tmp_path))}
-        await hook(base, tmp_path, **named).test("db", "a" * 26, "")
+        await write_hook(base, tmp_path, **named).test("db", "a" * 26, "")
         other_name = {**named, "address": f"localhost:{port}"}
         with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
-            await hook(base, tmp_path, **other_name).test("db", "a" * 26, "")
+            await write_hook(base, tmp_path, **other_name).test("db", "a" * 26, "")
         Authority("stranger").write_der(tmp_path)
         with pytest.raises(HookFailed, match="certificate of Redis does not verify"):
-            await hook(base, tmp_path, **named).test("db", "a" * 26, "")
+            await write_hook(base, tmp_path, **named).test("db", "a" * 26, "")
 
 
 def add_users(base: Path) -> None:
@@ -132,14 +131,14 @@ def add_users(base: Path) -> None:
     redis_says(base, "ACL", "SETUSER", "web", "on", f">{OLD}")
 
 
-def hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
-    hooks = hook(base, tmp_path, **fields)
+def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
+    hooks = write_hook(base, tmp_path, **fields)
     (tmp_path / "hooks" / "db.password").write_text("hook")
     return hooks
 
 
 async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
-    """The test and the rotation name the reason, and the rollback that follows succeeds."""
+    """Assert that `hook test` and prepare fail, rollback succeeds, and no Redis user changes."""
     before = redis_says(base, "ACL", "LIST")
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, OLD)
@@ -151,7 +150,7 @@ async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str
 
 async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: Path) -> None:
     base, _users = server
-    hooks = hook(base, tmp_path)
+    hooks = write_hook(base, tmp_path)
     for old, new in (("first", OLD), (OLD, NEW)):
         assert await tell(hooks, HookAction.PREPARE, new, old) == HookResult()
         restart(base)
@@ -161,11 +160,11 @@ async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: P
         assert redis_admits(base, "web", new) is True
 
 
-async def test_retire_names_other_passwords_and_sessions(
+async def test_retire_reports_unknown_passwords_and_open_sessions(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, _users = server
-    hooks = hook(base, tmp_path)
+    hooks = write_hook(base, tmp_path)
     redis_says(base, "ACL", "SETUSER", "web", ">pinned")
     redis_says(base, "ACL", "SETUSER", "strongroom", "+client|list")
     await tell(hooks, HookAction.PREPARE, NEW, OLD)
@@ -180,14 +179,14 @@ async def test_retire_names_other_passwords_and_sessions(
     assert result.open_sessions == 1
     with pytest.raises(HookFailed, match="has the same value as version 10"):
         await tell(hooks, HookAction.RETIRE, NEW, "pinned", active=["pinned\n"])
-    assert all(redis_admits(base, "web", one) for one in ("first", "pinned", NEW))
+    assert all(redis_admits(base, "web", password) for password in ("first", "pinned", NEW))
 
 
-async def test_user_that_admits_nobody_or_everybody_is_found(
+async def test_hook_fails_for_disabled_or_nopass_user(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, _users = server
-    hooks = hook(base, tmp_path)
+    hooks = write_hook(base, tmp_path)
     await tell(hooks, HookAction.PREPARE, NEW, OLD)
     redis_says(base, "ACL", "SETUSER", "web", "off")
     with pytest.raises(CredentialRefused, match="refuses the new credential"):
@@ -202,7 +201,7 @@ async def test_user_that_admits_nobody_or_everybody_is_found(
 
 
 @pytest.mark.parametrize("source", ["include", "arguments"])
-async def test_rewrite_that_would_stop_the_next_start_is_refused(
+async def test_config_rewrite_that_would_break_redis_restart_is_refused(
     tmp_path: Path, source: str
 ) -> None:
     included = tmp_path / "users.conf"
@@ -210,42 +209,42 @@ async def test_rewrite_that_would_stop_the_next_start_is_refused(
     words = [f"--{line}".split() for line in USERS if source == "arguments"]
     with redis(f"include {included}", arguments=[w for line in words for w in line]) as base:
         await assert_refused_unchanged(
-            hook_for_listed_users(base, tmp_path), base, "move its users to an aclfile"
+            write_hook_for_listed_users(base, tmp_path), base, "move its users to an aclfile"
         )
         restart(base)
-        assert accepted(base) == (True, False)
+        assert try_old_and_new(base) == (True, False)
 
 
-async def test_unseen_configuration_is_rewritten_with_permission_or_as_before(
+async def test_remote_config_rewrite_needs_permission_only_at_first_rotation(
     tmp_path: Path,
 ) -> None:
     (port,) = free_ports(1)
     remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
     generated = "g" * 32
     with redis(*USERS, "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
-        hooks = hook_for_listed_users(base, tmp_path, **remote)
+        hooks = write_hook_for_listed_users(base, tmp_path, **remote)
         await assert_refused_unchanged(hooks, base, 'set config_rewrite = "allow"')
-        hooks = hook_for_listed_users(base, tmp_path, **remote, config_rewrite="allow")
+        hooks = write_hook_for_listed_users(base, tmp_path, **remote, config_rewrite="allow")
         await tell(hooks, HookAction.PREPARE, generated, OLD)
-        hooks = hook_for_listed_users(base, tmp_path, **remote)
+        hooks = write_hook_for_listed_users(base, tmp_path, **remote)
         await tell(hooks, HookAction.PREPARE, NEW, generated, old_version=2)
         await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[generated])
         restart(base)
-        assert accepted(base) == (False, True)
+        assert try_old_and_new(base) == (False, True)
 
 
 @pytest.mark.needs_root
-async def test_aclfile_mounted_alone_is_refused(tmp_path: Path) -> None:
+async def test_aclfile_that_is_a_bind_mount_is_refused(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     users.write_text("\n".join(USERS))
     mounted = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && exec "$@"', str(users)]
     with redis(f"aclfile {users}", launcher=mounted) as base:
         await assert_refused_unchanged(
-            hook_for_listed_users(base, tmp_path), base, "mount the directory instead"
+            write_hook_for_listed_users(base, tmp_path), base, "mount the directory instead"
         )
 
 
-async def test_replica_is_refused_and_named(tmp_path: Path) -> None:
+async def test_replica_needs_permission_and_primary_warns_of_replicas(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with (
         redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
@@ -253,26 +252,26 @@ async def test_replica_is_refused_and_named(tmp_path: Path) -> None:
     ):
         add_users(primary)
         add_users(replica)
-        await assert_refused_unchanged(hook(replica, tmp_path), replica, "is a replica")
-        await tell(hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD)
-        assert accepted(primary) == (True, False)
-        assert accepted(replica) == (True, True)
+        await assert_refused_unchanged(write_hook(replica, tmp_path), replica, "is a replica")
+        await tell(write_hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD)
+        assert try_old_and_new(primary) == (True, False)
+        assert try_old_and_new(replica) == (True, True)
         wait_until(lambda: "connected_slaves:1" in redis_says(primary, "INFO"), "it replicates")
-        result = await tell(hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
+        result = await tell(write_hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
         assert "does not copy passwords to its replicas" in result.not_checked_reason
 
 
-async def test_hook_may_be_the_account_only_with_a_password_of_its_own(tmp_path: Path) -> None:
+async def test_hook_rotates_its_own_user_only_with_separate_password(tmp_path: Path) -> None:
     with redis("maxclients 100") as base:
         redis_says(base, "ACL", "SETUSER", "web", "on", f">{MANAGERS}", *RIGHTS)
-        hooks = hook(base, tmp_path, user="web")
+        hooks = write_hook(base, tmp_path, user="web")
         with pytest.raises(HookFailed, match="would lock itself out"):
             await run_hook_test(hooks)
         with pytest.raises(CredentialRefused, match="would lock itself out"):
             await tell(hooks, HookAction.PREPARE, NEW, MANAGERS)
         await tell(hooks, HookAction.PREPARE, NEW, OLD)
         assert await tell(hooks, HookAction.RETIRE, NEW, OLD) == HookResult()
-        assert accepted(base) == (False, True)
+        assert try_old_and_new(base) == (False, True)
 
 
 async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResult, int]:
@@ -281,13 +280,13 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
     users = tmp_path / "users.acl"
     users.write_text(f"{USERS[0]}\nuser default on nopass +@all\n")
     with redis(f"aclfile {users}", "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
-        hooks = hook(base, tmp_path, address=f"{SEEMS_REMOTE}:{port}", ca_file="", **fields)
+        hooks = write_hook(base, tmp_path, address=f"{SEEMS_REMOTE}:{port}", ca_file="", **fields)
         description = tmp_path / "hooks" / "db.toml"
         description.write_text(description.read_text().partition("\n")[2])  # no password_file
         result = await tell(hooks, HookAction.PREPARE, NEW, OLD)
         assert (await tell(hooks, HookAction.RETIRE, NEW, OLD)).checked
         calls = redis_says(base, "INFO", "commandstats").partition("cmdstat_auth:calls=")[2]
-        assert accepted(base) == (False, True)
+        assert try_old_and_new(base) == (False, True)
         return result, int(calls.partition(",")[0] or 0)
 
 
@@ -295,7 +294,7 @@ async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResu
 async def test_password_crosses_the_network_in_clear_only_with_permission(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the description's decision, every check sends the password."""
+    """The control bypasses `cleartext_check`, so that every login check sends the password."""
     result, logins = await count_logins_in_clear(tmp_path)
     assert result.checked is False
     assert logins == 0
@@ -315,9 +314,9 @@ async def test_client_certificate_is_presented(tmp_path: Path) -> None:
     with redis(*tls, "bind 127.0.0.1", f"tls-ca-cert-file {named['ca_file']}") as base:
         add_users(base)
         with pytest.raises(HookFailed, match="set certificate_file and key_file"):
-            await run_hook_test(hook(base, tmp_path, **named))
-        hooks = hook(
+            await run_hook_test(write_hook(base, tmp_path, **named))
+        hooks = write_hook(
             base, tmp_path, **named, certificate_file=str(client), key_file=str(client_key)
         )
         assert await tell(hooks, HookAction.PREPARE, NEW, OLD) == HookResult()
-        assert accepted(base) == (True, True)
+        assert try_old_and_new(base) == (True, True)

@@ -1,4 +1,4 @@
-"""The Redis hook leaves a server with modules able to start, and its advice leaves it closed."""
+"""Saving passwords must not break the restart of a Redis with modules, or disable its login."""
 
 import shutil
 import subprocess
@@ -37,7 +37,7 @@ int RedisModule_OnLoad(void **context, void **words, int count) {
     return 0;
 }
 """
-"""Does nothing, and like a real module refuses to be loaded twice."""
+"""The C source of an empty Redis module that, like real modules, cannot be loaded twice."""
 
 
 @pytest.fixture(scope="module")
@@ -51,8 +51,8 @@ def module(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextmanager
-def server_with(module: Path, source: str, tmp_path: Path) -> Iterator[Path]:
-    """Give a server with all users in its main file, and a module from `source`."""
+def run_redis_with_module(module: Path, source: str, tmp_path: Path) -> Iterator[Path]:
+    """Run Redis with its users in redis.conf, and load the module as `source` specifies."""
     included = tmp_path / "modules.conf"
     included.write_text(f"loadmodule {module}" if source == "include" else "")
     settings = [*USERS, f"include {included}", "bind 127.0.0.1", "enable-module-command yes"]
@@ -67,7 +67,9 @@ def server_with(module: Path, source: str, tmp_path: Path) -> Iterator[Path]:
         yield base
 
 
-def hook(base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str) -> HookDirectory:
+def write_hook(
+    base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str
+) -> HookDirectory:
     place = {"address": f"{base}/socket"}
     if is_remote:
         port = redis_says(base, "CONFIG", "GET", "port").split()[1]
@@ -80,12 +82,12 @@ def hook(base: Path, tmp_path: Path, *, is_remote: bool = False, **fields: str) 
 
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize("source", ["arguments", "include"])
-async def test_module_from_elsewhere_is_refused_and_allow_is_not_advised(
+async def test_rotation_is_refused_if_module_is_loaded_by_flag_or_include(
     module: Path, tmp_path: Path, source: str, is_remote: bool
 ) -> None:
-    """Also after an earlier rotation: the server may have been upgraded since."""
-    with server_with(module, source, tmp_path) as base:
-        hooks = hook(base, tmp_path, is_remote=is_remote)
+    """Later rotations are refused too, because Redis may have been upgraded since the first."""
+    with run_redis_with_module(module, source, tmp_path) as base:
+        hooks = write_hook(base, tmp_path, is_remote=is_remote)
         with pytest.raises(HookFailed, match="modules") as refusal:
             await run_hook_test(hooks, OLD)
         assert "allow" not in refusal.value.message
@@ -98,11 +100,11 @@ async def test_module_from_elsewhere_is_refused_and_allow_is_not_advised(
 
 
 @pytest.mark.parametrize("source", ["file", "command"])
-async def test_module_that_is_loaded_once_is_no_obstacle(
+async def test_rotation_works_if_module_is_loaded_by_main_file_or_command(
     module: Path, tmp_path: Path, source: str
 ) -> None:
-    with server_with(module, source, tmp_path) as base:
-        hooks = hook(base, tmp_path)
+    with run_redis_with_module(module, source, tmp_path) as base:
+        hooks = write_hook(base, tmp_path)
         assert await run_hook_test(hooks, OLD) == HookResult()
         await tell(hooks, HookAction.PREPARE, NEW, OLD)
         restart(base)
@@ -110,11 +112,11 @@ async def test_module_that_is_loaded_once_is_no_obstacle(
 
 
 @pytest.mark.parametrize(("source", "is_remote"), [("arguments", False), ("file", True)])
-async def test_with_permission_the_test_warns_and_only_a_rotation_saves(
+async def test_with_rewrite_allowed_hook_test_warns_and_only_rotation_saves(
     module: Path, tmp_path: Path, source: str, is_remote: bool
 ) -> None:
-    with server_with(module, source, tmp_path) as base:
-        hooks = hook(base, tmp_path, is_remote=is_remote, config_rewrite="allow")
+    with run_redis_with_module(module, source, tmp_path) as base:
+        hooks = write_hook(base, tmp_path, is_remote=is_remote, config_rewrite="allow")
         before = (base / "redis.conf").read_text()
         assert "modules" in (await run_hook_test(hooks, OLD)).warning
         assert (base / "redis.conf").read_text() == before
@@ -122,10 +124,10 @@ async def test_with_permission_the_test_warns_and_only_a_rotation_saves(
         assert (base / "redis.conf").read_text() != before
 
 
-async def test_with_permission_the_test_warns_of_users_from_elsewhere(tmp_path: Path) -> None:
+async def test_with_rewrite_allowed_hook_test_warns_of_included_users(tmp_path: Path) -> None:
     (tmp_path / "users.conf").write_text("\n".join(USERS))
     with redis(f"include {tmp_path}/users.conf") as base:
-        result = await run_hook_test(hook(base, tmp_path, config_rewrite="allow"), OLD)
+        result = await run_hook_test(write_hook(base, tmp_path, config_rewrite="allow"), OLD)
         assert "users" in result.warning
 
 
@@ -133,10 +135,10 @@ async def test_advised_aclfile_keeps_requirepass_and_lets_the_hook_work(
     module: Path, tmp_path: Path
 ) -> None:
     users = tmp_path / "users.acl"
-    with server_with(module, "arguments", tmp_path) as base:
+    with run_redis_with_module(module, "arguments", tmp_path) as base:
         redis_says(base, "CONFIG", "SET", "requirepass", "shared")
         with pytest.raises(HookFailed, match="aclfile") as refusal:
-            await run_hook_test(hook(base, tmp_path), OLD)
+            await run_hook_test(write_hook(base, tmp_path), OLD)
         command = refusal.value.message.split("`")[1].split()
         users.write_text(redis_says(base, *command, login=("-a", "shared")))
     (tmp_path / "empty.acl").touch()
@@ -144,7 +146,7 @@ async def test_advised_aclfile_keeps_requirepass_and_lets_the_hook_work(
     with redis(f"aclfile {tmp_path}/empty.acl", arguments=["--loadmodule", str(module)]) as base:
         users.replace(tmp_path / "empty.acl")
         redis_says(base, "ACL", "LOAD")
-        await tell(hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+        await tell(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
         assert redis_says(base, "PING").startswith("NOAUTH")
         assert redis_admits(base, "default", "shared")
         assert redis_admits(base, "web", NEW)

@@ -1,4 +1,4 @@
-"""Descriptions of hooks for databases: what is refused before a server is asked, and the list."""
+"""Validating and listing the TOML files that configure database hooks."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from tests.harness.servers.database import describe
 FIELDS = {"type": "redis", "address": "localhost", "user": "strongroom", "account": "web"}
 
 
-def problem(directory: Path, **fields: str) -> str:
+def find_problem(directory: Path, **fields: str) -> str:
     hooks = describe(directory / "hooks", **{**FIELDS, **fields})
     try:
         hooks.check("db")
@@ -24,19 +24,21 @@ def problem(directory: Path, **fields: str) -> str:
     "address",
     ["localhost", "127.0.0.1:6380", "::1", "[::1]:6380", "/run/redis/redis.sock"],
 )
-def test_this_machine_needs_no_certificate(tmp_path: Path, address: str) -> None:
-    assert problem(tmp_path, address=address) == ""
+def test_local_address_needs_no_ca_file(tmp_path: Path, address: str) -> None:
+    assert find_problem(tmp_path, address=address) == ""
 
 
 @pytest.mark.threat("T-38")
 @pytest.mark.parametrize("address", ["db.example", "192.0.2.1:6379", "localhost.example"])
-def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) -> None:
-    assert "db.toml lacks ca_file" in problem(tmp_path, address=address)
-    assert problem(tmp_path, address=address, ca_file="") == ""
+def test_remote_address_without_tls_needs_explicit_empty_ca_file(
+    tmp_path: Path, address: str
+) -> None:
+    assert "db.toml lacks ca_file" in find_problem(tmp_path, address=address)
+    assert find_problem(tmp_path, address=address, ca_file="") == ""
 
 
 @pytest.mark.parametrize(
-    ("fields", "told"),
+    ("fields", "message"),
     [
         ({"type": "oracle"}, "takes postgresql, postgresql-one-role, mariadb, redis"),
         ({"type": "mysql"}, "MySQL has no built-in hook"),
@@ -56,18 +58,20 @@ def test_connection_without_tls_must_be_asked_for(tmp_path: Path, address: str) 
         ({"password_file": "missing"}, "password_file cannot be read"),
     ],
 )
-def test_mistake_is_named(tmp_path: Path, fields: dict[str, str], told: str) -> None:
-    assert told in problem(tmp_path, **fields)
+def test_invalid_hook_setting_is_refused_with_reason(
+    tmp_path: Path, fields: dict[str, str], message: str
+) -> None:
+    assert message in find_problem(tmp_path, **fields)
 
 
-def test_password_is_for_the_managers_user_alone(tmp_path: Path) -> None:
+def test_password_file_readable_by_group_is_refused(tmp_path: Path) -> None:
     hooks = describe(tmp_path / "hooks", **FIELDS)
     (tmp_path / "hooks" / "db.password").chmod(0o640)
     with pytest.raises(HookFailed, match=r"password_file is readable by others.*chmod 0600"):
         hooks.check("db")
 
 
-def test_hook_is_set_only_on_the_secret_it_names(tmp_path: Path) -> None:
+def test_hook_check_refuses_secret_other_than_configured(tmp_path: Path) -> None:
     hooks = describe(tmp_path / "hooks", **FIELDS)
     hooks.check("db", "db-password")
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
@@ -75,15 +79,15 @@ def test_hook_is_set_only_on_the_secret_it_names(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"one\ntwo\n"])
-def test_password_file_holds_one_line(tmp_path: Path, content: bytes) -> None:
+def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: bytes) -> None:
     hooks = describe(tmp_path / "hooks", **FIELDS)
     (tmp_path / "hooks" / "db.password").write_bytes(content)
     with pytest.raises(HookFailed, match="the password alone, on one line"):
         hooks.check("db")
 
 
-def test_files_of_descriptions_are_no_hooks(tmp_path: Path) -> None:
-    """Whatever their names are: advice to make a private key executable would expose it."""
+def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
+    """The listing would advise making such a file executable, which would expose its secret."""
     directory = tmp_path / "hooks"
     hooks = describe(directory, **FIELDS, password_file="login")
     (directory / "login").write_text("x")
@@ -98,7 +102,7 @@ def test_files_of_descriptions_are_no_hooks(tmp_path: Path) -> None:
     assert listed.keys() == {"db", "broken", "forgotten"}
 
 
-def test_manager_without_this_feature_refuses_a_description(tmp_path):
-    assert problem(tmp_path) == ""
+def test_database_hook_is_refused_without_hook_programs_feature(tmp_path):
+    assert find_problem(tmp_path) == ""
     with pytest.raises(HookFailed):
         HookDirectory(tmp_path / "hooks").check("db")

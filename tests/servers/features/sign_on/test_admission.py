@@ -1,4 +1,4 @@
-"""Required groups and domains, and the admin group."""
+"""How required groups, required domains and the admin group decide a login and its role."""
 
 import pytest
 
@@ -6,15 +6,15 @@ from strongroom.cluster.features.sign_on import admission
 from strongroom.cluster.features.sign_on.operations import DEMOTIONS_PER_WRITE
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.members import OperatorRole
-from tests.servers.features.sign_on.scene import scene
+from tests.servers.features.sign_on.provider_cluster import cluster
 
-__all__ = ["scene"]
+__all__ = ["cluster"]
 
 
 @pytest.mark.threat("T-156")
 @pytest.mark.control("T-156", without="cluster/features/sign_on/admission.py::check_requirements")
-async def test_an_account_outside_the_required_groups_or_domains_is_no_operator(scene, monkeypatch):
-    await scene.connect(
+async def test_login_outside_required_groups_or_domains_is_refused(cluster, monkeypatch):
+    await cluster.connect(
         required_groups=("staff", "guests"), required_domains=("example.org",), admin_group="root"
     )
     right = {"groups": ["guests"], "email_verified": True}
@@ -25,32 +25,32 @@ async def test_an_account_outside_the_required_groups_or_domains_is_no_operator(
         {"email": "eve@example.org@example.com"},
     ):
         with pytest.raises(PermissionDenied, match="that this cluster requires"):
-            await scene.login("eve", **{**right, **wrong})
-    assert list(scene.founded.store.view.operators.rows) == ["ada"]
-    assert (await scene.login("bob", **right))["role"] == "member"
-    assert (await scene.login("carol", groups=["root"], email_verified=True))["role"] == "admin"
-    loss, warning = await scene.connect(required_groups=("staff",), admin_group="root")
+            await cluster.login("eve", **{**right, **wrong})
+    assert list(cluster.parts.store.view.operators.rows) == ["ada"]
+    assert (await cluster.login("bob", **right))["role"] == "member"
+    assert (await cluster.login("carol", groups=["root"], email_verified=True))["role"] == "admin"
+    loss, warning = await cluster.connect(required_groups=("staff",), admin_group="root")
     assert "lose access" in loss
     assert loss.endswith(": bob-example.org") is True
     assert "--require-domain no longer applies" in warning
     monkeypatch.setattr(admission, "check_requirements", lambda *_: None)
-    assert (await scene.login("eve"))["role"] == "member"
+    assert (await cluster.login("eve"))["role"] == "member"
 
 
 @pytest.mark.threat("T-156")
-async def test_admins_of_a_replaced_group_are_demoted_at_once(scene):
-    await scene.connect(admin_group="old")
+async def test_admins_of_a_replaced_group_are_demoted_at_once(cluster):
+    await cluster.connect(admin_group="old")
     for number in range(2 * DEMOTIONS_PER_WRITE + 1):
-        await scene.login(f"p{number}", groups=["old"])
-    await scene.login("bob", groups=["old", "new"])
+        await cluster.login(f"p{number}", groups=["old"])
+    await cluster.login("bob", groups=["old", "new"])
 
     def admins():
-        operators = (stored.record for stored in scene.founded.store.view.operators.values())
-        return {one.id for one in operators if one.role is OperatorRole.ADMIN}
+        operators = (stored.record for stored in cluster.parts.store.view.operators.values())
+        return {operator.id for operator in operators if operator.role is OperatorRole.ADMIN}
 
-    (warning,) = await scene.connect(admin_group="new")
+    (warning,) = await cluster.connect(admin_group="new")
     assert "p0-example.org" in warning
     assert admins() == {"ada", "bob-example.org"}
-    await scene.sign_on.remove(scene.context())
-    await scene.connect()
+    await cluster.sign_on.remove(cluster.context())
+    await cluster.connect()
     assert admins() == {"ada"}

@@ -1,4 +1,4 @@
-"""What is stored and published of a CA file."""
+"""Only the certificates in a provider's CA file are stored and published."""
 
 import pytest
 
@@ -7,18 +7,20 @@ from strongroom.cluster.features.sign_on.ldap.settings import make_record
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID
-from tests.servers.features.sign_on.scene import ADMIN, scene
+from tests.servers.features.sign_on.provider_cluster import ADMIN, cluster
 
-__all__ = ["scene"]
+__all__ = ["cluster"]
 
 
 @pytest.mark.threat("T-197")
 @pytest.mark.control("T-197", without="cluster/pki/ca_files.py::read_authorities")
-async def test_a_private_key_is_neither_stored_nor_published(scene, tmp_path, monkeypatch):
-    certificate, key = scene.provider.authorities, (tmp_path / "provider.key").read_text()
-    scene.provider.authorities += key
-    await scene.connect()
-    assert scene.founded.store.view.sign_on[SIGN_ON_ID].record.authorities == certificate
+async def test_private_key_in_ca_file_is_neither_stored_nor_published(
+    cluster, tmp_path, monkeypatch
+):
+    certificate, key = cluster.provider.authorities, (tmp_path / "provider.key").read_text()
+    cluster.provider.authorities += key
+    await cluster.connect()
+    assert cluster.parts.store.view.sign_on[SIGN_ON_ID].record.authorities == certificate
     directory = DirectoryDraft(
         urls=["ldaps://127.0.0.1"],
         preset="ad",
@@ -31,17 +33,17 @@ async def test_a_private_key_is_neither_stored_nor_published(scene, tmp_path, mo
 
     with monkeypatch.context() as older_manager:
         older_manager.setattr(authorities, "read_authorities", lambda content, _: content.decode())
-        await scene.connect()
-        assert key in scene.sign_on.offer()["authorities"]
-    assert scene.sign_on.offer()["authorities"] == certificate
-    assert scene.sign_on.show(ADMIN)["authorities"] == certificate
+        await cluster.connect()
+        assert key in cluster.sign_on.offer()["authorities"]
+    assert cluster.sign_on.offer()["authorities"] == certificate
+    assert cluster.sign_on.show(ADMIN)["authorities"] == certificate
 
 
-async def test_certificates_are_stored_up_to_the_limit(scene):
-    certificate = scene.provider.authorities
-    scene.provider.authorities *= authorities.STORED_BYTES // len(certificate)
-    await scene.connect()
-    assert scene.sign_on.offer()["authorities"] == scene.provider.authorities
-    scene.provider.authorities += certificate
+async def test_ca_file_over_size_limit_is_refused(cluster):
+    certificate = cluster.provider.authorities
+    cluster.provider.authorities *= authorities.STORED_BYTES // len(certificate)
+    await cluster.connect()
+    assert cluster.sign_on.offer()["authorities"] == cluster.provider.authorities
+    cluster.provider.authorities += certificate
     with pytest.raises(InvalidRequest, match="more than 400 KiB"):
-        await scene.connect()
+        await cluster.connect()

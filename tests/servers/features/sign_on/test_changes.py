@@ -1,62 +1,62 @@
-"""A cluster changes between a directory and a provider, both on loopback."""
+"""Switching a cluster's sign-on between an LDAP directory and an OpenID Connect provider."""
 
 import pytest
 
 from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.servers.directory import running_slapd
-from tests.servers.features.sign_on.ldap.scene import Scene as DirectoryScene
-from tests.servers.features.sign_on.scene import scene
+from tests.servers.features.sign_on.ldap.directory_cluster import DirectoryCluster
+from tests.servers.features.sign_on.provider_cluster import cluster
 
-__all__ = ["scene"]
+__all__ = ["cluster"]
 
 
 @pytest.fixture
-async def directory(scene, tmp_path):
+async def directory(cluster, tmp_path):
     with running_slapd(tmp_path / "slapd") as server:
         web = server.add_group("web", server.add_person("bob"))
-        directory = DirectoryScene(scene.founded, server)
+        directory = DirectoryCluster(cluster.parts, server)
         await directory.connect()
         await directory.add_team("web", web)
         yield directory
 
 
-async def test_a_hand_over_that_no_email_address_can_match_is_refused(scene, directory):
+async def test_admitting_ldap_operator_at_oidc_provider_needs_subject(cluster, directory):
     login = await directory.login("bob")
-    warnings = await scene.connect()
-    assert any("--subject" in one and one.endswith(": bob") for one in warnings)
+    warnings = await cluster.connect()
+    assert any("--subject" in warning and warning.endswith(": bob") for warning in warnings)
     with pytest.raises(Conflict, match=r"--subject.*--name-claim"):
-        await scene.sign_on.admit(scene.context(), "bob")
-    assert directory.access(login) == {"web"}
-    await scene.sign_on.admit(scene.context(), "bob", subject="7")
-    assert (await scene.login("bob", sub="7"))["name"] == "bob"
-    assert directory.access(login) is None
+        await cluster.sign_on.admit(cluster.context(), "bob")
+    assert directory.get_access(login) == {"web"}
+    await cluster.sign_on.admit(cluster.context(), "bob", subject="7")
+    assert (await cluster.login("bob", sub="7"))["name"] == "bob"
+    assert directory.get_access(login) is None
 
 
-async def test_a_name_claim_with_the_directory_name_hands_over(scene, directory):
+async def test_admitted_ldap_operator_is_matched_by_oidc_name_claim(cluster, directory):
     await directory.login("bob")
-    warnings = await scene.connect(name_claim="preferred_username")
-    assert not any("--subject" in one for one in warnings)
-    await scene.sign_on.admit(scene.context(), "bob")
-    assert (await scene.login("robert", preferred_username="bob"))["name"] == "bob"
+    warnings = await cluster.connect(name_claim="preferred_username")
+    assert not any("--subject" in warning for warning in warnings)
+    await cluster.sign_on.admit(cluster.context(), "bob")
+    assert (await cluster.login("robert", preferred_username="bob"))["name"] == "bob"
 
 
-async def test_a_change_of_kind_warns_of_unchecked_logins_and_of_groups(scene, directory):
+async def test_switch_between_ldap_and_oidc_warns_of_old_logins_and_groups(cluster, directory):
     await directory.login("bob")
     assert (await directory.connect())["warnings"] == []
-    for warnings in (await scene.connect(), (await directory.connect())["warnings"]):
+    for warnings in (await cluster.connect(), (await directory.connect())["warnings"]):
         *_, logins, groups = warnings
         assert "earlier logins stay valid" in logins
         assert "team update" in groups
         assert groups.endswith(": web") is True
 
 
-async def test_a_leaver_is_not_handed_over_and_stays_in_status(scene, directory):
+async def test_deleted_ldap_user_stays_in_status_after_switch_to_oidc(cluster, directory):
     carol = directory.server.add_person("carol")
     await directory.login("carol")
     directory.server.delete(carol)
-    (finding,) = await directory.check()
+    (finding,) = await directory.run_check()
     assert "ended the access of carol" in finding
-    assert "carol" not in "".join(await scene.connect())
-    assert await directory.check() == [finding]
-    await scene.founded.cases.operators.remove(scene.context(), "carol")
-    assert await directory.check() == []
+    assert "carol" not in "".join(await cluster.connect())
+    assert await directory.run_check() == [finding]
+    await cluster.parts.cases.operators.remove(cluster.context(), "carol")
+    assert await directory.run_check() == []

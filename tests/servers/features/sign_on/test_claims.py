@@ -1,4 +1,4 @@
-"""What counts of an ID token's claims and of userinfo."""
+"""Reading a user's name, groups and domain from an ID token's claims and from userinfo."""
 
 import pytest
 
@@ -14,27 +14,27 @@ from tests.harness.servers.id_tokens import sign_on_record
 GOOGLE = "https://accounts.google.com"
 
 
-def read(own, userinfo=None, **settings):
+def read_claims(own, userinfo=None, **settings):
     token = IdToken({"sub": "1", **own}, "", 0.0)
     if userinfo is not None:
         token = with_userinfo(token, {"sub": "1", **userinfo})
     return read_person(token, sign_on_record(**settings))
 
 
-def test_a_claim_is_nested_or_has_dots_in_its_name():
+def test_claim_path_finds_nested_claims_and_names_with_dots():
     claims = {"https://x.org/g": 1, "a": {"b.c": {"d": 2}, "e": [3]}, "a.e": 4}
     paths = ("https://x.org/g", "a.b.c.d", "a.e", "a.b", "a.e.0")
     assert [find_claim(claims, path) for path in paths] == [1, 2, 4, None, None]
 
 
 def test_userinfo_adds_claims_and_replaces_none():
-    who = read({"email": "a@x.org", "groups": None}, {"email": "b@x.org", "groups": ["web"]})
+    who = read_claims({"email": "a@x.org", "groups": None}, {"email": "b@x.org", "groups": ["web"]})
     assert who.claim.value == "a@x.org"
     assert who.groups == ("web",)
     with pytest.raises(PermissionDenied, match="another person"):
-        read({"email": "a@x.org"}, {"sub": "2"})
+        read_claims({"email": "a@x.org"}, {"sub": "2"})
     with pytest.raises(PermissionDenied, match="did not verify"):
-        read({"email": "a@x.org"}, {"email": "a@x.org", "email_verified": False})
+        read_claims({"email": "a@x.org"}, {"email": "a@x.org", "email_verified": False})
 
 
 @pytest.mark.parametrize(
@@ -47,20 +47,20 @@ def test_userinfo_adds_claims_and_replaces_none():
         ({"email_verified": True}, {"email": "a@x.org"}, False),
     ],
 )
-def test_an_address_is_verified_only_by_the_claim_that_came_with_it(own, userinfo, is_verified):
-    who = read(own, userinfo)
+def test_email_verified_applies_only_to_email_from_same_source(own, userinfo, is_verified):
+    who = read_claims(own, userinfo)
     assert who.claim.verified == is_verified
     assert who.domain == ("x.org" if is_verified else "")
 
 
-def test_only_an_address_is_verified():
+def test_email_verified_does_not_verify_another_name_claim():
     claims = {"nick": "a@x.org", "email": "b@y.org", "email_verified": True}
-    who = read(claims, name_claim="nick")
+    who = read_claims(claims, name_claim="nick")
     assert who.claim.verified is False
     assert who.domain == "y.org"
 
 
-def test_a_private_google_account_proves_no_domain():
+def test_google_account_without_hd_claim_has_no_domain():
     claims = {"email": "a@x.org", "email_verified": True}
-    assert read(claims, issuer=GOOGLE).domain == ""
-    assert read({**claims, "hd": "x.org"}, issuer=GOOGLE).domain == "x.org"
+    assert read_claims(claims, issuer=GOOGLE).domain == ""
+    assert read_claims({**claims, "hd": "x.org"}, issuer=GOOGLE).domain == "x.org"

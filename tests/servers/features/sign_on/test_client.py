@@ -1,4 +1,4 @@
-"""How a machine gets an ID token: the browser and the provider are played by the test."""
+"""How the CLI gets an ID token, tested with a fake browser and a fake provider."""
 
 import json
 import socket
@@ -36,18 +36,18 @@ def provider(tmp_path: Path) -> Iterator[SigningProvider]:
         yield provider
 
 
-def client_of(provider: SigningProvider) -> Client:
+def build_client(provider: SigningProvider) -> Client:
     web = Web(provider.authorities, Clock())
     return Client(web, web.find(provider.issuer), "strongroom", CLAIMS, "n" * 64)
 
 
-def tokens_by_browser(client: Client, open_page: Callable[[str], None]) -> TokenResponse:
+def fetch_tokens_by_browser(client: Client, open_page: Callable[[str], None]) -> TokenResponse:
     tokens = client.request_tokens(by_browser(client, 0, Entropy(), open_page))
     check_tokens(tokens)
     return tokens
 
 
-def tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenResponse:
+def fetch_tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenResponse:
     def redeem(grant):
         tokens = client.request_tokens(grant)
         return tokens.error if tokens.is_unfinished else tokens
@@ -57,25 +57,25 @@ def tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenR
     return tokens
 
 
-def challenge_of(verifier: str) -> str:
+def compute_challenge(verifier: str) -> str:
     return urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
 
 
 def get(port: int, target: str) -> tuple[int, bytes]:
     connection = HTTPConnection("127.0.0.1", port)
     connection.request("GET", target)
-    with connection.getresponse() as answer:
-        return answer.status, answer.read()
+    with connection.getresponse() as response:
+        return response.status, response.read()
 
 
-def browser(**answer: str) -> Callable[[str], None]:
-    """Return what opens the provider's page, and comes back with this answer."""
+def build_browser(**response: str) -> Callable[[str], None]:
+    """Return a fake browser that calls the redirect URI with the given query parameters."""
 
     def come_back(address: str) -> None:
-        build_parameters = dict(parse_qsl(urlsplit(address).query))
-        port = urlsplit(build_parameters["redirect_uri"]).port or 0
-        path = urlsplit(build_parameters["redirect_uri"]).path
-        right = urlencode({"state": build_parameters["state"], **answer})
+        parameters = dict(parse_qsl(urlsplit(address).query))
+        port = urlsplit(parameters["redirect_uri"]).port or 0
+        path = urlsplit(parameters["redirect_uri"]).path
+        right = urlencode({"state": parameters["state"], **response})
         with socket.create_connection(("127.0.0.1", port)):  # in advance, and unused
             for strange in (f"{path}?code=x", f"{path}?code=x&state=x", f"/?{right}", "//["):
                 assert get(port, strange)[0] == 404
@@ -86,9 +86,9 @@ def browser(**answer: str) -> Callable[[str], None]:
     return lambda address: Thread(target=come_back, args=(address,)).start()
 
 
-def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvider) -> None:
+def test_browser_login_redeems_code_with_pkce_verifier(provider: SigningProvider) -> None:
     opened: list[str] = []
-    come_back = browser(code="c0de")
+    come_back = build_browser(code="c0de")
 
     def open_page(address: str) -> None:
         opened.append(address)
@@ -96,23 +96,23 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
 
     provider.described = {"claims_parameter_supported": True, "scopes_supported": ["email", "x"]}
     provider.replies = [{"id_token": "a.b.c", "access_token": "unread"}]
-    token = tokens_by_browser(client_of(provider), open_page)
+    token = fetch_tokens_by_browser(build_client(provider), open_page)
     assert token.id_token == "a.b.c"
-    build_parameters = dict(parse_qsl(urlsplit(opened[0]).query))
-    assert build_parameters["scope"] == "openid email"
-    assert build_parameters["nonce"] == "n" * 64
+    parameters = dict(parse_qsl(urlsplit(opened[0]).query))
+    assert parameters["scope"] == "openid email"
+    assert parameters["nonce"] == "n" * 64
     by_name = {"email": None, "groups": None, "email_verified": None}
-    assert json.loads(build_parameters["claims"]) == {"id_token": by_name}
+    assert json.loads(parameters["claims"]) == {"id_token": by_name}
     ((path, sent),) = provider.forms
     assert path == "/token"
     assert sent["code"] == "c0de"
-    assert sent["redirect_uri"] == build_parameters["redirect_uri"]
-    assert build_parameters["code_challenge"] == challenge_of(sent["code_verifier"])
+    assert sent["redirect_uri"] == parameters["redirect_uri"]
+    assert parameters["code_challenge"] == compute_challenge(sent["code_verifier"])
     assert sent["code_verifier"] not in opened[0]
 
 
 @pytest.mark.parametrize(
-    ("answer", "reply", "error", "told"),
+    ("response", "reply", "error", "message"),
     [
         ({"error": "access_denied"}, {}, PermissionDenied, "did not sign you on"),
         ({"error": "login_required", "error_description": "Try"}, {}, Unavailable, "answered: Try"),
@@ -129,36 +129,36 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
         ),
     ],
 )
-def test_refusals_say_what_to_do(
+def test_provider_errors_are_reported_with_advice(
     provider: SigningProvider,
-    answer: dict[str, str],
+    response: dict[str, str],
     reply: dict[str, str],
     error: type[ClusterError],
-    told: str,
+    message: str,
 ) -> None:
     provider.replies = [reply]
-    with pytest.raises(error, match=told) as refused:
-        tokens_by_browser(client_of(provider), browser(**answer))
-    assert ("again" in refused.value.message) == (answer.get("error") == "login_required")
+    with pytest.raises(error, match=message) as refused:
+        fetch_tokens_by_browser(build_client(provider), build_browser(**response))
+    assert ("again" in refused.value.message) == (response.get("error") == "login_required")
 
 
 def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
     provider.answers["/large"] = (200, bytes(MAX_RESPONSE_BYTES + 1))
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
-        for authorities, url, told in (
+        for authorities, url, message in (
             ("", provider.issuer, "does not verify"),
             (provider.authorities, f"{provider.issuer}/large", "too large"),
             ("", f"https://127.0.0.1:{not_listening.getsockname()[1]}", "refused"),
         ):
-            with pytest.raises(Unavailable, match=told) as failed:
+            with pytest.raises(Unavailable, match=message) as failed:
                 Web(authorities, Clock()).get(url, dict)
-            assert ("again" in failed.value.message) == (told == "refused")
+            assert ("again" in failed.value.message) == (message == "refused")
 
 
 def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:
     provider.described = {"scopes_supported": ["email", "groups"]}
-    client = client_of(provider)
+    client = build_client(provider)
     assert client.build_parameters()["scope"] == "openid email groups"
     assert replace(client, scopes=("roles", "openid")).build_parameters()["scope"] == "openid roles"
 
@@ -168,31 +168,31 @@ def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
 ) -> None:
     provider.described = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
     provider.replies = [{"error": "invalid_client", "error_description": "not c4n4ry%2B+7"}]
-    client = replace(client_of(provider), secret=SecretText(b"c4n4ry+ 7"))
-    answer = client.request_tokens({})
+    client = replace(build_client(provider), secret=SecretText(b"c4n4ry+ 7"))
+    response = client.request_tokens({})
     assert provider.forms == [("/token", {"client_id": "strongroom", "client_secret": "c4n4ry+ 7"})]
-    assert "c4n4ry" not in answer.error_description + repr(client)
+    assert "c4n4ry" not in response.error_description + repr(client)
 
 
-def test_port_in_use_is_named(provider: SigningProvider) -> None:
+def test_redirect_port_in_use_is_reported(provider: SigningProvider) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with pytest.raises(Conflict, match=f"port {port} is in use"):
-            by_browser(client_of(provider), port, Entropy(), print)
+            by_browser(build_client(provider), port, Entropy(), print)
 
 
-def test_a_code_for_another_machine_is_asked_for_until_it_was_entered(
+def test_device_login_polls_until_user_enters_code(
     provider: SigningProvider,
 ) -> None:
     code = {"device_code": "d", "user_code": "ABCD", "verification_uri": "https://x", "interval": 0}
     provider.replies = [code, {"error": "authorization_pending"}, {"id_token": "a.b.c"}]
     shown: list[tuple[str, str]] = []
-    token = tokens_by_device(client_of(provider), lambda *words: shown.append(words))
+    token = fetch_tokens_by_device(build_client(provider), lambda *words: shown.append(words))
     assert token.id_token == "a.b.c"
     assert shown == [("https://x", "ABCD")]
     assert [path for path, _ in provider.forms] == ["/device", "/token", "/token"]
     (_, started), *_, (_, redeemed) = provider.forms
-    assert started["code_challenge"] == challenge_of(redeemed["code_verifier"])
+    assert started["code_challenge"] == compute_challenge(redeemed["code_verifier"])
     for replies, error in (
         ([{"error": "unauthorized_client"}], InvalidRequest),
         ([code, {"error": "access_denied"}], PermissionDenied),
@@ -201,7 +201,7 @@ def test_a_code_for_another_machine_is_asked_for_until_it_was_entered(
     ):
         provider.replies = replies
         with pytest.raises(error):
-            tokens_by_device(client_of(provider), lambda *_: None)
+            fetch_tokens_by_device(build_client(provider), lambda *_: None)
     provider.described = {"device_authorization_endpoint": ""}
     with pytest.raises(InvalidRequest, match="without --device"):
-        tokens_by_device(client_of(provider), lambda *_: None)
+        fetch_tokens_by_device(build_client(provider), lambda *_: None)

@@ -1,4 +1,4 @@
-"""`operator login` against a manager and a provider with answers given before."""
+"""`operator login` against a manager and a provider with canned responses."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -39,7 +39,7 @@ def provider(tmp_path: Path) -> Iterator[SigningProvider]:
 
 @pytest.fixture
 def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[Canned]:
-    """A manager's join listener, where bob signs on."""
+    """A fake manager whose login endpoint issues a certificate to bob."""
     served = authority.issue(Kind.MANAGER, "m1")
     offer = {
         "issuer": provider.issuer,
@@ -52,23 +52,23 @@ def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         canned.on("GET /v1/login", (200, offer))
-        canned.on("POST /v1/login", (0, None), signed_on(authority, "bob"))
+        canned.on("POST /v1/login", (0, None), build_login_handler(authority, "bob"))
         yield canned
 
 
-def signed_on(authority: ClusterAuthority, name: str) -> Any:
-    def reply(asked: Asked) -> tuple[int, Any]:
-        assert asked.json["id_token"] == "c4n4ry"
+def build_login_handler(authority: ClusterAuthority, name: str) -> Any:
+    def reply(request: Asked) -> tuple[int, Any]:
+        assert request.json["id_token"] == "c4n4ry"
         more = {"role": "member", "groups": ["web"], "teams": []}
-        return 200, {**reply_to(authority, asked.json["csr"], "127.0.0.1:1", name), **more}
+        return 200, {**reply_to(authority, request.json["csr"], "127.0.0.1:1", name), **more}
 
     return reply
 
 
-def test_login_needs_an_address_once(
+def test_only_first_login_needs_manager_address(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
-    """The first answer is lost: the same ID token and key are sent again."""
+    """The first response is lost, so the command sends the same ID token and key again."""
     login = ("operator", "login", "--device")
     assert "--manager ADDRESS" in run(*login).err
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
@@ -76,21 +76,21 @@ def test_login_needs_an_address_once(
     assert done.code == 0
     assert done.out.split(" until ")[0] == "https://x  ABCD\nsigned on as bob (member)"
     assert "not in any team yet" in done.err
-    lost, repeated = (one.json for one in cluster.asked if one.method == "POST")
+    lost, repeated = (request.json for request in cluster.asked if request.method == "POST")
     assert lost == repeated
     context = files.load("default")
     assert context.sign_on is not None
     assert context.sign_on.managers == (cluster.endpoint, "127.0.0.1:7444")
     assert run(*login).code == 0
     assert files.load("default").key_pem != context.key_pem
-    cluster.on("POST /v1/login", signed_on(authority, "mallory"))
+    cluster.on("POST /v1/login", build_login_handler(authority, "mallory"))
     refused = run(*login)
     assert refused.code == 3
     assert "you signed on as mallory" in refused.err
     assert files.load("default").operator == "bob"
 
 
-def test_a_sign_on_that_ended_is_not_renewed(
+def test_expired_sign_on_fails_with_advice_to_log_in(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
@@ -101,19 +101,19 @@ def test_a_sign_on_that_ended_is_not_renewed(
     assert "strongroom operator login --context work" in done.err
 
 
-def test_a_context_with_a_certificate_of_its_own_is_kept(
+def test_login_does_not_overwrite_context_without_sign_on(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
     files.save(context_for(authority, ("127.0.0.1:1",)))
     login = ("operator", "login", "--device", "--context", files.names()[0])
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
-    for words, told in (
+    for words, message in (
         ((), "does not use single sign-on"),
         (("--manager", address), "a new name"),
     ):
         done = run(*login, *words)
         assert done.code == 1, done
-        assert told in done.err, done
+        assert message in done.err, done
     other = ClusterAuthority(authority.trust_domain).bundle().root_digest()
     strange = f"{cluster.endpoint}@sha256:{other}"
     wrong = (
@@ -121,8 +121,8 @@ def test_a_context_with_a_certificate_of_its_own_is_kept(
         (("--manager", strange, "--context", "new"), 3, "does not belong to the cluster"),
         (("--manager", cluster.endpoint), 2, "HOST:7444@sha256:DIGEST"),
     )
-    for words, code, told in wrong:
+    for words, code, message in wrong:
         done = run(*login, *words)
         assert done.code == code, done
-        assert told in done.err, done
+        assert message in done.err, done
     assert files.names() == [files.names()[0]]

@@ -1,4 +1,4 @@
-"""What an ID token has to be, and what is read from it."""
+"""Validating an ID token's signature and claims, and reading the user from it."""
 
 import json
 from base64 import urlsafe_b64encode
@@ -24,31 +24,34 @@ from strongroom.cluster.protocol.ids import check_name
 from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
 
 NOW_S = 1_800_000_000.0
-OURS = "a" * 64
+KEY_DIGEST = "a" * 64
 """The digest of the key that gets the certificate."""
 SIGNER = new_signer()
 RSA = RSAKey.generate_key(2048, {"kid": "rsa"})
 KEYS = KeySet([SIGNER])
 
 
-def read(token: str, keys: KeySet = KEYS, now_s: float = NOW_S, **settings: Any) -> SignedOn:
+def read_token(token: str, keys: KeySet = KEYS, now_s: float = NOW_S, **settings: Any) -> SignedOn:
     sign_on = sign_on_record(**settings)
-    return read_person(read_id_token(token, keys, sign_on, OURS, now_s), sign_on)
+    return read_person(read_id_token(token, keys, sign_on, KEY_DIGEST, now_s), sign_on)
 
 
-def ada(**more: Any) -> str:
-    return id_token(SIGNER, claims_of("ada", OURS, NOW_S, **more))
+def sign_token(**more: Any) -> str:
+    return id_token(SIGNER, claims_of("ada", KEY_DIGEST, NOW_S, **more))
 
 
-def test_a_person_has_a_subject_a_name_and_groups() -> None:
-    who = read(ada(email="Ada.L@Example.org", groups=["web", "web", "", "\x1b[2J", 7]))
+def test_id_token_yields_subject_name_and_groups() -> None:
+    who = read_token(sign_token(email="Ada.L@Example.org", groups=["web", "web", "", "\x1b[2J", 7]))
     assert who.person.subject == "subject-of-ada"
     assert who.name == "ada.l-example.org"
     assert who.groups == ("web",)
-    assert read(ada(roles="web"), groups_claim="roles").groups == ("web",)
-    assert read(ada(groups=None)).groups == ()
-    assert read(ada(aud=["strongroom"])).name == "ada-example.org"
-    assert read(ada(aud=["other", "strongroom"], azp="strongroom")).name == "ada-example.org"
+    assert read_token(sign_token(roles="web"), groups_claim="roles").groups == ("web",)
+    assert read_token(sign_token(groups=None)).groups == ()
+    assert read_token(sign_token(aud=["strongroom"])).name == "ada-example.org"
+    assert (
+        read_token(sign_token(aud=["other", "strongroom"], azp="strongroom")).name
+        == "ada-example.org"
+    )
 
 
 @pytest.mark.threat("T-106")
@@ -80,12 +83,12 @@ def test_a_person_has_a_subject_a_name_and_groups() -> None:
 )
 def test_wrong_claims_are_refused_with_their_reason(claims: dict[str, Any], reason: str) -> None:
     with pytest.raises(PermissionDenied, match=reason) as refused:
-        read(ada(**claims))
+        read_token(sign_token(**claims))
     assert "again" not in refused.value.message
 
 
 @pytest.mark.parametrize(
-    ("alg", "told"),
+    ("alg", "message"),
     [
         ("HS512", "algorithm HS512"),
         ("none", "algorithm none"),
@@ -94,27 +97,27 @@ def test_wrong_claims_are_refused_with_their_reason(claims: dict[str, Any], reas
         (["RS256"], "not signed"),
     ],
 )
-def test_a_refused_algorithm_is_named(alg, told):
+def test_a_refused_algorithm_is_named(alg, message):
     header = urlsafe_b64encode(json.dumps({"alg": alg}).encode()).rstrip(b"=").decode()
-    with pytest.raises(PermissionDenied, match=told) as refused:
-        read(f"{header}.{ada().partition('.')[2]}")
+    with pytest.raises(PermissionDenied, match=message) as refused:
+        read_token(f"{header}.{sign_token().partition('.')[2]}")
     assert "again" not in refused.value.message
 
 
 @pytest.mark.threat("T-106")
-def test_only_signatures_of_the_providers_keys_count() -> None:
-    claims = claims_of("ada", OURS, NOW_S)
+def test_token_not_signed_by_provider_key_is_refused() -> None:
+    claims = claims_of("ada", KEY_DIGEST, NOW_S)
     with pytest.raises(PermissionDenied, match="not signed"):
-        read(id_token(new_signer(), claims))  # a key of the same name
+        read_token(id_token(new_signer(), claims))  # a key of the same name
     with pytest.raises(UnknownKey):
-        read(id_token(new_signer("second"), claims))
+        read_token(id_token(new_signer("second"), claims))
     public = json.dumps(SIGNER.as_dict(private=False)).encode()
     for secret in (public, b"client secret that many know"):
         key = OctKey.import_key(secret, {"kid": "first"})
         for keys in (KEYS, KeySet([key])):
             with pytest.raises(PermissionDenied, match="algorithm HS256"):
-                read(id_token(key, claims, "HS256"), keys)
-    header, payload, signature = ada().split(".")
+                read_token(id_token(key, claims, "HS256"), keys)
+    header, payload, signature = sign_token().split(".")
     none = urlsafe_b64encode(b'{"alg":"none"}').rstrip(b"=").decode()
     for forged in (
         f"{none}.{payload}.",
@@ -123,7 +126,7 @@ def test_only_signatures_of_the_providers_keys_count() -> None:
         "",
     ):
         with pytest.raises((PermissionDenied, UnknownKey)):
-            read(forged)
+            read_token(forged)
 
 
 @pytest.mark.parametrize(
@@ -135,21 +138,21 @@ def test_only_signatures_of_the_providers_keys_count() -> None:
         (OKPKey.generate_key("Ed25519", {"kid": "okp"}), "Ed25519"),
     ],
 )
-def test_the_usual_kinds_of_signatures_count(key: Key, alg: str) -> None:
-    """Among keys of kinds that we do not know."""
+def test_rsa_ecdsa_and_ed25519_signatures_are_accepted(key: Key, alg: str) -> None:
+    """The provider also publishes keys of unknown types, which must be ignored."""
     published = [{"kty": "PQ", "kid": "new"}, {"kty": "EC", "crv": "P-1"}, key.as_dict(False)]
-    token = id_token(key, claims_of("ada", OURS, NOW_S), alg)
-    assert read(token, read_keys(published)).name == "ada-example.org"
+    token = id_token(key, claims_of("ada", KEY_DIGEST, NOW_S), alg)
+    assert read_token(token, read_keys(published)).name == "ada-example.org"
     with pytest.raises(Unavailable, match="no key"):
         read_keys(published[:2])
 
 
-def test_eddsa_counts_under_its_old_name() -> None:
+def test_deprecated_algorithm_name_eddsa_is_accepted() -> None:
     key = OKPKey.generate_key("Ed25519", {"kid": "okp"})
-    claims = claims_of("ada", OURS, NOW_S)
+    claims = claims_of("ada", KEY_DIGEST, NOW_S)
     with pytest.warns(SecurityWarning):
         token = id_token(key, claims, "EdDSA")
-    assert read(token, KeySet([key])).name == "ada-example.org"
+    assert read_token(token, KeySet([key])).name == "ada-example.org"
 
 
 _ODD = st.sampled_from(
@@ -162,9 +165,9 @@ _CLAIMS = ("iss", "aud", "azp", "sub", "iat", "exp", "nbf", "nonce", "email", "g
 
 
 @given(st.dictionaries(st.sampled_from((*_CLAIMS, "email_verified", "_claim_names")), _ODD))
-def test_whatever_a_provider_signs_is_a_person_or_refused(claims: dict[str, Any]) -> None:
+def test_arbitrary_claims_yield_valid_user_or_permission_denied(claims: dict[str, Any]) -> None:
     try:
-        who = read(id_token(SIGNER, {**claims_of("ada", OURS, NOW_S), **claims}))
+        who = read_token(id_token(SIGNER, {**claims_of("ada", KEY_DIGEST, NOW_S), **claims}))
     except PermissionDenied:
         return
     assert check_name(who.name) == who.name.lower()

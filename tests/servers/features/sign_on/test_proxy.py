@@ -14,7 +14,7 @@ from tests.harness.servers.proxy import tunnel_proxy
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    """A provider, a proxy, and the URL of its keys at a port that only the proxy leads to it."""
+    """A provider, a proxy, and a URL of the provider's keys that works only through the proxy."""
     for name in ("https_proxy", "no_proxy", "NO_PROXY"):
         monkeypatch.delenv(name, raising=False)
     with signing_provider(tmp_path) as provider, tunnel_proxy(provider.issuer) as proxy:

@@ -1,4 +1,4 @@
-"""A manager's own certificate: valid when it serves, recorded before use, replaced at run time."""
+"""A manager renews its own TLS certificate while it runs, and records it before using it."""
 
 import ssl
 from collections.abc import AsyncIterator
@@ -20,148 +20,152 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.unlock import open_seal_file
 from strongroom.cluster.store.steps import Write
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.admitting import certificate_of
+from tests.servers.manager.admitting import build_certificate
 from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    # TLS contexts are tested with the real time, so the cluster was founded in the past.
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
+    # TLS contexts are tested with the real time, so the cluster is created in the past.
     clock = ManualClock(datetime.now(UTC) - timedelta(days=80))
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        yield founded
+    async with founded_cluster(tmp_path, clock, seed) as cluster:
+        yield cluster
 
 
-def leaf_of(chain: bytes) -> x509.Certificate:
+def parse_leaf(chain: bytes) -> x509.Certificate:
     return x509.load_pem_x509_certificates(chain)[0]
 
 
-def recorded(founded: Founded) -> tuple[str, ...]:
-    stored = founded.store.view.managers.get(founded.founding.contents.manager_id)
+def get_recorded_serials(cluster: Founded) -> tuple[str, ...]:
+    stored = cluster.store.view.managers.get(cluster.founding.contents.manager_id)
     assert stored is not None
     return stored.record.serials
 
 
-def shown(context: LiveContext) -> ssl.SSLContext:
-    """Return what new handshakes get."""
+def get_served_context(context: LiveContext) -> ssl.SSLContext:
+    """Return the TLS context that new connections use."""
     return context._current
 
 
-async def test_young_certificate_is_kept(founded: Founded) -> None:
-    certificate = certificate_of(founded)
+async def test_recent_certificate_is_not_renewed(cluster: Founded) -> None:
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    before = shown(certificate.api_context)
-    founded.clock.advance(timedelta(days=40))
+    before = get_served_context(certificate.api_context)
+    cluster.clock.advance(timedelta(days=40))
     await certificate.refresh()
-    assert certificate.contents is founded.founding.contents
-    assert shown(certificate.api_context) is before
+    assert certificate.contents is cluster.founding.contents
+    assert get_served_context(certificate.api_context) is before
 
 
-async def test_certificate_is_renewed_in_time_and_served_at_once(founded: Founded) -> None:
-    certificate = certificate_of(founded)
+async def test_certificate_is_renewed_in_time_and_served_at_once(cluster: Founded) -> None:
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    old, joining = shown(certificate.api_context), shown(certificate.join_context)
-    founded.clock.advance(timedelta(days=80))
+    old, joining = (
+        get_served_context(certificate.api_context),
+        get_served_context(certificate.join_context),
+    )
+    cluster.clock.advance(timedelta(days=80))
     await certificate.refresh()
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
-    assert leaf.not_valid_after_utc > founded.clock.now() + timedelta(days=89)
-    assert shown(certificate.api_context) is not old
-    assert shown(certificate.join_context) is not joining
-    assert recorded(founded)[0] == format(leaf.serial_number, "x")
-    assert len(recorded(founded)) == 2
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_after_utc > cluster.clock.now() + timedelta(days=89)
+    assert get_served_context(certificate.api_context) is not old
+    assert get_served_context(certificate.join_context) is not joining
+    assert get_recorded_serials(cluster)[0] == format(leaf.serial_number, "x")
+    assert len(get_recorded_serials(cluster)) == 2
 
 
-async def test_renewed_certificate_survives_a_restart(founded: Founded) -> None:
-    certificate = certificate_of(founded)
+async def test_renewed_certificate_survives_a_restart(cluster: Founded) -> None:
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    founded.clock.advance(timedelta(days=80))
+    cluster.clock.advance(timedelta(days=80))
     await certificate.refresh()
-    contents, _ = open_seal_file(founded.config.seal_file, founded.unlock_key)
+    contents, _ = open_seal_file(cluster.config.seal_file, cluster.unlock_key)
     assert contents.tls_certificate_chain == certificate.contents.tls_certificate_chain
     assert contents.tls_key == certificate.contents.tls_key
-    assert contents.root_key == founded.founding.contents.root_key
+    assert contents.root_key == cluster.founding.contents.root_key
 
 
-async def test_expired_certificate_is_renewed_at_the_start(founded: Founded) -> None:
-    founded.clock.advance(timedelta(days=200))
-    certificate = certificate_of(founded)
+async def test_expired_certificate_is_renewed_at_the_start(cluster: Founded) -> None:
+    cluster.clock.advance(timedelta(days=200))
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
-    assert leaf.not_valid_after_utc > founded.clock.now()
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_after_utc > cluster.clock.now()
 
 
 async def test_start_keeps_a_valid_certificate_while_the_store_cannot_be_written(
-    founded: Founded,
+    cluster: Founded,
 ) -> None:
     """A failure would end the process, and an operator would have to unlock it again."""
-    founded.clock.advance(timedelta(days=80))
-    await founded.store.close()
-    certificate = certificate_of(founded)
+    cluster.clock.advance(timedelta(days=80))
+    await cluster.store.close()
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    assert certificate.contents is founded.founding.contents
-    assert shown(certificate.api_context) is certificate.api_context.front
+    assert certificate.contents is cluster.founding.contents
+    assert get_served_context(certificate.api_context) is certificate.api_context.front
 
 
-async def test_certificate_that_cannot_be_recorded_is_not_used(founded: Founded) -> None:
-    certificate = certificate_of(founded)
+async def test_certificate_that_cannot_be_recorded_is_not_used(cluster: Founded) -> None:
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    before = shown(certificate.api_context)
-    founded.clock.advance(timedelta(days=80))
-    await founded.store.close()
+    before = get_served_context(certificate.api_context)
+    cluster.clock.advance(timedelta(days=80))
+    await cluster.store.close()
     with pytest.raises(Unavailable):
         await certificate.refresh()
-    assert shown(certificate.api_context) is before
-    contents, _ = open_seal_file(founded.config.seal_file, founded.unlock_key)
-    assert contents.tls_certificate_chain == founded.founding.contents.tls_certificate_chain
+    assert get_served_context(certificate.api_context) is before
+    contents, _ = open_seal_file(cluster.config.seal_file, cluster.unlock_key)
+    assert contents.tls_certificate_chain == cluster.founding.contents.tls_certificate_chain
 
 
 async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
-    founded: Founded,
+    cluster: Founded,
 ) -> None:
-    founded.clock.jump(founded.clock.now() - timedelta(days=2))
-    certificate = certificate_of(founded)
+    cluster.clock.jump(cluster.clock.now() - timedelta(days=2))
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
-    assert leaf.not_valid_before_utc <= founded.clock.now() < leaf.not_valid_after_utc
-    founded.clock.jump(founded.clock.now() - timedelta(hours=5))
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_before_utc <= cluster.clock.now() < leaf.not_valid_after_utc
+    cluster.clock.jump(cluster.clock.now() - timedelta(hours=5))
     await certificate.refresh()
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
-    assert leaf.not_valid_before_utc <= founded.clock.now()
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_before_utc <= cluster.clock.now()
 
 
-async def test_certificate_that_cannot_be_served_does_not_hold_up_its_renewal(
-    founded: Founded,
+async def test_not_yet_valid_certificate_does_not_block_next_renewal(
+    cluster: Founded,
 ) -> None:
-    """TLS has the real time: for it, the clock is corrected just after the first renewal."""
-    certificate = certificate_of(founded)
+    """TLS uses the real time, so it rejects a certificate issued by a clock that is ahead."""
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    before = shown(certificate.api_context)
-    founded.clock.jump(datetime.now(UTC) + timedelta(hours=5))
+    before = get_served_context(certificate.api_context)
+    cluster.clock.jump(datetime.now(UTC) + timedelta(hours=5))
     with pytest.raises(InvalidRequest):
         await certificate.refresh()
-    founded.clock.jump(datetime.now(UTC))
+    cluster.clock.jump(datetime.now(UTC))
     await certificate.refresh()
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
-    assert leaf.not_valid_before_utc <= founded.clock.now()
-    assert shown(certificate.api_context) is not before
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
+    assert leaf.not_valid_before_utc <= cluster.clock.now()
+    assert get_served_context(certificate.api_context) is not before
 
 
-async def test_authorities_from_a_clock_that_was_ahead_are_valid_once_it_is_right(
-    founded: Founded,
+async def test_ca_certificates_are_backdated_by_over_a_year(
+    cluster: Founded,
 ) -> None:
-    bundle = trust_bundle(founded.store.view)
+    """The CAs must stay valid if the clock was ahead at `init` and is corrected later."""
+    bundle = trust_bundle(cluster.store.view)
     for der in (*bundle.roots, *bundle.control, *bundle.workload):
         begins = x509.load_der_x509_certificate(der).not_valid_before_utc
-        assert begins < founded.clock.now() - timedelta(days=366)
+        assert begins < cluster.clock.now() - timedelta(days=366)
 
 
-async def test_new_address_is_recorded_and_named_in_the_certificate(founded: Founded) -> None:
-    founded.config = replace(founded.config, advertise="m1.example")
-    certificate = certificate_of(founded)
+async def test_new_address_is_recorded_and_named_in_the_certificate(cluster: Founded) -> None:
+    cluster.config = replace(cluster.config, advertise="m1.example")
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    assert managers_of(founded.store.view).managers == ("m1.example:7443",)
-    assert managers_of(founded.store.view).join_addresses == ("m1.example:7443",)
-    leaf = leaf_of(certificate.contents.tls_certificate_chain)
+    assert managers_of(cluster.store.view).managers == ("m1.example:7443",)
+    assert managers_of(cluster.store.view).join_addresses == ("m1.example:7443",)
+    leaf = parse_leaf(certificate.contents.tls_certificate_chain)
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["m1.example"]
     kept = certificate.contents
@@ -169,46 +173,46 @@ async def test_new_address_is_recorded_and_named_in_the_certificate(founded: Fou
     assert certificate.contents is kept
 
 
-async def test_the_record_says_what_unlocks_the_manager(founded: Founded) -> None:
-    certificate = certificate_of(founded)
-    before = founded.store.view.revision
+async def test_manager_record_tracks_configured_unlock_method(cluster: Founded) -> None:
+    certificate = build_certificate(cluster)
+    before = cluster.store.view.revision
     await certificate.ensure_fresh()
-    assert founded.store.view.revision == before
-    certificate.config = replace(founded.config, unlock_command=("/bin/key",))
+    assert cluster.store.view.revision == before
+    certificate.config = replace(cluster.config, unlock_command=("/bin/key",))
     await certificate.refresh()
-    stored = founded.store.view.managers.get(founded.founding.contents.manager_id)
+    stored = cluster.store.view.managers.get(cluster.founding.contents.manager_id)
     assert stored is not None
     assert stored.record.unlocked_by == "command"
-    certificate.config = founded.config
+    certificate.config = cluster.config
     await certificate.refresh()
-    stored = founded.store.view.managers.get(founded.founding.contents.manager_id)
+    stored = cluster.store.view.managers.get(cluster.founding.contents.manager_id)
     assert stored is not None
     assert stored.record.unlocked_by == ""
 
 
-async def rotate(founded: Founded) -> None:
+async def start_ca_rotation(cluster: Founded) -> None:
     """Start the rotation of the control authority."""
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, "ada")
     admin = Principal(identity, str(identity), Role.ADMIN)
-    context = RequestContext(admin, founded.entropy.id(), "digest")
-    await founded.cases.authorities.rotate(context, CONTROL)
+    context = RequestContext(admin, cluster.entropy.id(), "digest")
+    await cluster.cases.authorities.rotate(context, CONTROL)
 
 
-async def end_step(founded: Founded) -> None:
-    """End the current step of the rotation, as the duty does."""
-    new = find_rotation(founded.store.view, CONTROL)
+async def end_rotation_step(cluster: Founded) -> None:
+    """Advance the rotation of the control CA by one step."""
+    new = find_rotation(cluster.store.view, CONTROL)
     assert new is not None
-    steps = next_steps(founded.store.view, new, founded.clock.now_s())
-    await founded.store.commit(Write(tuple(steps)))
+    steps = next_steps(cluster.store.view, new, cluster.clock.now_s())
+    await cluster.store.commit(Write(tuple(steps)))
 
 
 @pytest.mark.threat("T-94")
-async def test_certificate_follows_the_rotation_of_the_authority(founded: Founded) -> None:
-    """It is renewed once in each step, and connections under the old authority end."""
-    certificate, trusted = certificate_of(founded), []
+async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(cluster: Founded) -> None:
+    """The manager also stops trusting the old CA, which ends the connections that rely on it."""
+    certificate, trusted = build_certificate(cluster), []
     certificate.on_distrust = trusted.append
     await certificate.ensure_fresh()
-    await rotate(founded)
+    await start_ca_rotation(cluster)
     for authorities in (2, 2, 1):
         before = certificate.contents
         await certificate.refresh()
@@ -216,23 +220,23 @@ async def test_certificate_follows_the_rotation_of_the_authority(founded: Founde
         await certificate.refresh()
         assert after is certificate.contents is not before
         assert len(certificate._in_force[1]) == authorities
-        await end_step(founded)
-    (new,) = trust_bundle(founded.store.view).control
+        await end_rotation_step(cluster)
+    (new,) = trust_bundle(cluster.store.view).control
     assert trusted == [{key_id_of(new)}]
-    leaf_of(after.tls_certificate_chain).verify_directly_issued_by(
+    parse_leaf(after.tls_certificate_chain).verify_directly_issued_by(
         x509.load_der_x509_certificate(new)
     )
 
 
 async def test_manager_that_was_off_during_a_rotation_renews_before_it_serves(
-    founded: Founded,
+    cluster: Founded,
 ) -> None:
-    await rotate(founded)
+    await start_ca_rotation(cluster)
     for _ in range(3):
-        await end_step(founded)
-    certificate = certificate_of(founded)
+        await end_rotation_step(cluster)
+    certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
-    (new,) = trust_bundle(founded.store.view).control
-    leaf_of(certificate.contents.tls_certificate_chain).verify_directly_issued_by(
+    (new,) = trust_bundle(cluster.store.view).control
+    parse_leaf(certificate.contents.tls_certificate_chain).verify_directly_issued_by(
         x509.load_der_x509_certificate(new)
     )

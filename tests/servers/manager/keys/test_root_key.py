@@ -1,4 +1,4 @@
-"""A new root key replaces the old one on every manager, whoever is away or killed meanwhile."""
+"""Root key rotation reaches every manager, even if managers are offline or killed during it."""
 
 import asyncio
 import shutil
@@ -38,8 +38,15 @@ from tests.harness.fakes.entropy import SeededEntropy
 from tests.harness.host.killed import killed_before
 from tests.harness.network.ports import free_ports
 from tests.servers.manager.admitting import admission, request_of
-from tests.servers.manager.founded import TRUST_DOMAIN, Founded, config_in, founded_cluster
-from tests.servers.manager.restoring import PATIENCE_S, lifecycle, request, restore, send, values_in
+from tests.servers.manager.founded import TRUST_DOMAIN, Founded, create_config, founded_cluster
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    TIMEOUT_S,
+    build_request,
+    read_values,
+    restore,
+    upload_backup,
+)
 from tests.servers.manager.root_keys import Manager, settle
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
 
@@ -48,7 +55,9 @@ DROPPING = 3
 
 
 @asynccontextmanager
-async def started(engine: Engine, seal: Path, key: UnlockKey, boot: str) -> AsyncIterator[Manager]:
+async def start_manager(
+    engine: Engine, seal: Path, key: UnlockKey, boot: str
+) -> AsyncIterator[Manager]:
     """Start a manager from its seal file."""
     clock, entropy = ManualClock(), SeededEntropy(int.from_bytes(boot.encode()))
     contents, _ = open_seal_file(seal, key)
@@ -74,29 +83,29 @@ async def started(engine: Engine, seal: Path, key: UnlockKey, boot: str) -> Asyn
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
-        yield founded
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
+    async with founded_cluster(tmp_path, ManualClock(), seed) as cluster:
+        yield cluster
 
 
 async def add_manager(
-    founded: Founded, directory: Path, name: str, state: ManagerState = ManagerState.ACTIVE
+    cluster: Founded, directory: Path, name: str, state: ManagerState = ManagerState.ACTIVE
 ) -> Path:
     """Record another manager, and return its seal file."""
     record = ManagerRecord(
         id=name, name=name, state=state, api_address="", join_address="",
         joined_at=0.0,
     )  # fmt: skip
-    await founded.store.commit(Write((Create(record),)))
-    contents = replace(founded.founding.contents, manager_id=name)
+    await cluster.store.commit(Write((Create(record),)))
+    contents = replace(cluster.founding.contents, manager_id=name)
     (directory / name).mkdir()
     seal = directory / name / "seal"
-    create_seal_file(seal, founded.unlock_key, contents, founded.entropy)
+    create_seal_file(seal, cluster.unlock_key, contents, cluster.entropy)
     return seal
 
 
 def assert_replaced(manager: Manager, key: UnlockKey) -> None:
-    """The seal file has the root key that opens the store, and no other; old epochs are gone."""
+    """Assert that the seal file holds only the current root key, and old store keys are gone."""
     contents, _ = open_seal_file(manager.seal, key)
     assert contents.root_key == manager.store.root_key
     assert not contents.next_root_key
@@ -104,41 +113,43 @@ def assert_replaced(manager: Manager, key: UnlockKey) -> None:
     assert list(manager.store.keyring.epochs) == [manager.store.keyring.current]
 
 
-async def test_every_manager_gets_the_new_key_before_it_is_used(
-    founded: Founded, tmp_path: Path
+async def test_every_manager_gets_new_root_key_before_it_is_used(
+    cluster: Founded, tmp_path: Path
 ) -> None:
-    """One that is away is waited for. Exports and backups of before, and of meanwhile, open as they
-    did; a manager joins with the new key."""
-    lab = BackupLab(founded, tmp_path)
-    engine, key = founded.started.engine, founded.unlock_key
-    old = founded.founding.contents.root_key
+    """The rotation waits for an offline manager.
+
+    Earlier backups and audit exports still open, and a manager that joins gets the new key.
+    """
+    lab = BackupLab(cluster, tmp_path)
+    engine, key = cluster.started.engine, cluster.unlock_key
+    old = cluster.founding.contents.root_key
     await lab.add_secret("before")
-    first = Manager.of(founded.config.seal_file, key, founded.store, founded.cases)
-    await founded.cases.keys.rotate(lab.context())
+    first = Manager.of(cluster.config.seal_file, key, cluster.store, cluster.cases)
+    await cluster.cases.keys.rotate(lab.context())
     await first.audit.look()
     (old_export,) = (first.seal.parent / "audit").iterdir()
     old_backup = await lab.create("old.backup")
-    seals = [await add_manager(founded, tmp_path, name) for name in ("m2", "m3")]
+    seals = [await add_manager(cluster, tmp_path, name) for name in ("m2", "m3")]
 
-    answer = await founded.cases.root_key.rotate(lab.context(), again=False)
-    assert answer.body["started"] is True
-    async with started(engine, seals[0], key, "b2") as second:
+    response = await cluster.cases.root_key.rotate(lab.context(), again=False)
+    assert response.body["started"] is True
+    async with start_manager(engine, seals[0], key, "b2") as second:
         await settle(first, second)
         assert itemgetter("replaced_at", "step", "steps", "waiting")(await first.rotation()) == (
             None, 1, 3, ["m3"],
         )  # fmt: skip
-        assert founded.store.root_key == old
+        assert cluster.store.root_key == old
         joining = hpke_keypair()
-        asked = await request_of(founded, joining.public_key)
+        request = await request_of(cluster, joining.public_key)
         with pytest.raises(Conflict, match="join again"):
-            await admission(founded).admit(asked, "127.0.0.2")
+            await admission(cluster).admit(request, "127.0.0.2")
         meanwhile = await lab.create("meanwhile.backup")
-        answer = await founded.cases.root_key.rotate(lab.context(), again=False)
-        assert (answer.body["started"], answer.body["waiting"]) == (False, ["m3"])
+        response = await cluster.cases.root_key.rotate(lab.context(), again=False)
+        assert (response.body["started"], response.body["waiting"]) == (False, ["m3"])
 
-        async with started(engine, seals[1], key, "b3") as third:
+        async with start_manager(engine, seals[1], key, "b3") as third:
             await settle(first, second, third)
-            new = founded.store.root_key
+            new = cluster.store.root_key
             assert new != old
             for manager in (first, second, third):
                 assert manager.store.root_key == new
@@ -146,12 +157,14 @@ async def test_every_manager_gets_the_new_key_before_it_is_used(
             state = await second.rotation()
             assert (state["step"], state["waiting"]) == (None, [])
             assert state["replaced_at"] is not None
-            shares = [one.record.root_key_share for one in founded.store.view.managers.values()]
+            shares = [
+                stored.record.root_key_share for stored in cluster.store.view.managers.values()
+            ]
             assert shares == [None, None, None]
 
-    # What is repeated by mistake replaces nothing.
-    answer = await founded.cases.root_key.rotate(lab.context(), again=False)
-    assert (answer.body["started"], answer.body["step"]) == (False, None)
+    # Repeating the request by mistake starts no new rotation.
+    response = await cluster.cases.root_key.rotate(lab.context(), again=False)
+    assert (response.body["started"], response.body["step"]) == (False, None)
 
     archives = await first.archives.verify()
     assert archives["whole"] is True
@@ -164,21 +177,21 @@ async def test_every_manager_gets_the_new_key_before_it_is_used(
     with pytest.raises(Conflict, match="create a full backup"):
         await lab.backups.create(ADA, base=base)
 
-    admitted: Any = await admission(founded).admit(asked, "127.0.0.2")
+    admitted: Any = await admission(cluster).admit(request, "127.0.0.2")
     sealed = b64decode(admitted["sealed"])
     secrets = hpke_open(joining.private_key, JOIN_PURPOSE, joining.public_key, sealed).reveal()
     assert new.reveal() in secrets
     assert old.reveal() not in secrets
 
 
-async def test_increment_is_refused_if_the_key_is_replaced_while_it_waits(
-    founded, tmp_path, monkeypatch
+async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
+    cluster, tmp_path, monkeypatch
 ):
-    """Its key would not open the files before it."""
-    lab = BackupLab(founded, tmp_path)
-    manager = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
+    """The new root key would not open the backups on which the increment builds."""
+    lab = BackupLab(cluster, tmp_path)
+    manager = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     whole = await lab.create("whole.backup")
-    await founded.cases.root_key.rotate(lab.context(), again=False)
+    await cluster.cases.root_key.rotate(lab.context(), again=False)
     catch_up = type(lab.exports).catch_up
 
     async def catch_up_slowly(exports):
@@ -187,108 +200,110 @@ async def test_increment_is_refused_if_the_key_is_replaced_while_it_waits(
 
     async def create_and_open():
         increment = await lab.create_increment(whole, "increment.backup")
-        OpenBackup.open(whole, founded.unlock_key, increment)
+        OpenBackup.open(whole, cluster.unlock_key, increment)
 
     monkeypatch.setattr(type(lab.exports), "catch_up", catch_up_slowly)
     with pytest.raises(Conflict, match="create a full backup"):
         await create_and_open()
 
 
-async def test_the_new_key_may_be_lost_with_the_manager_that_made_it(
-    founded: Founded, tmp_path: Path
+async def test_rotation_uses_fresh_key_if_generating_manager_is_lost(
+    cluster: Founded, tmp_path: Path
 ) -> None:
-    """Another one makes a new one, and waits for those that are away or join, until removed."""
-    lab = BackupLab(founded, tmp_path)
-    seal = await add_manager(founded, tmp_path, "m2")
-    first = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
-    await founded.cases.root_key.rotate(lab.context(), again=False)
-    async with started(founded.started.engine, seal, founded.unlock_key, "b2") as second:
+    """The rotation waits for offline and joining managers until they are removed."""
+    lab = BackupLab(cluster, tmp_path)
+    seal = await add_manager(cluster, tmp_path, "m2")
+    first = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    await cluster.cases.root_key.rotate(lab.context(), again=False)
+    async with start_manager(cluster.started.engine, seal, cluster.unlock_key, "b2") as second:
         await second.duty.round()
         lost = second.shares.file.contents.next_root_key
         assert lost
     # A manager that joins has the old root key.
-    await add_manager(founded, tmp_path, "m3", ManagerState.PENDING)
+    await add_manager(cluster, tmp_path, "m3", ManagerState.PENDING)
     for name in ("m2", "m3"):
         await settle(first)
         assert (await first.rotation())["waiting"][0] == name
-        await founded.cases.manager_removal.begin(lab.context(), name, {founded.cases.manager_id})
+        await cluster.cases.manager_removal.begin(lab.context(), name, {cluster.cases.manager_id})
     await settle(first)
     assert (await first.rotation())["step"] is None
-    assert founded.store.root_key not in (lost, founded.founding.contents.root_key)
+    assert cluster.store.root_key not in (lost, cluster.founding.contents.root_key)
 
 
-async def test_seal_file_opens_the_store_when_rotations_follow_each_other(
-    founded: Founded, tmp_path: Path
+async def test_seal_file_opens_store_during_back_to_back_rotations(
+    cluster: Founded, tmp_path: Path
 ) -> None:
-    """Also if it could not be written when the first one ended."""
-    lab = BackupLab(founded, tmp_path)
-    only = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
+    """The seal file is not rewritten at the end of the first rotation, as after a failed write."""
+    lab = BackupLab(cluster, tmp_path)
+    only = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     for _ in range(2):
-        await founded.cases.root_key.rotate(lab.context(), again=True)
+        await cluster.cases.root_key.rotate(lab.context(), again=True)
         while (await only.rotation())["step"] is not None:
             await only.duty.round()
             await only.audit.look()
-            contents, _ = open_seal_file(only.seal, founded.unlock_key)
-            wrapped = await load_wrapped_keyring(founded.started.engine)
+            contents, _ = open_seal_file(only.seal, cluster.unlock_key)
+            wrapped = await load_wrapped_keyring(cluster.started.engine)
             assert wrapped is not None
             open_keyring(contents, wrapped)
-    assert len(founded.store.view.root_keys) == 2
+    assert len(cluster.store.view.root_keys) == 2
 
 
-async def test_a_removed_key_makes_the_next_request_a_new_rotation(
-    founded: Founded, tmp_path: Path
+async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
+    cluster: Founded, tmp_path: Path
 ) -> None:
-    """Also within the hour, and also if it was removed while the last rotation ran."""
-    lab, unlock_keys = BackupLab(founded, tmp_path), UnlockKeys(founded.cases.requests)
-    only = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
+    """A repeat within an hour is normally ignored. A removal during a rotation counts too."""
+    lab, unlock_keys = BackupLab(cluster, tmp_path), UnlockKeys(cluster.cases.requests)
+    only = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
 
     async def starts() -> object:
-        return (await founded.cases.root_key.rotate(lab.context(), again=False)).body["started"]
+        return (await cluster.cases.root_key.rotate(lab.context(), again=False)).body["started"]
 
     await lab.add_recovery_key()
     assert await starts()
-    await lab.recovery_keys.remove(lab.context(), *founded.store.view.recovery_keys)
+    await lab.recovery_keys.remove(lab.context(), *cluster.store.view.recovery_keys)
     await settle(only)
     assert await starts()
     await settle(only)
-    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(founded.entropy).for_cluster())
+    await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(cluster.entropy).for_cluster())
     assert not await starts()
     await unlock_keys.remove(lab.context(), "bob")
     assert await starts()
 
 
 async def test_only_admins_and_local_root_replace_the_root_key(
-    founded: Founded, tmp_path: Path
+    cluster: Founded, tmp_path: Path
 ) -> None:
-    context = BackupLab(founded, tmp_path).context()
+    context = BackupLab(cluster, tmp_path).context()
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.BACKUP):
-        asked = replace(context, principal=operator("eve", role))
+        request = replace(context, principal=operator("eve", role))
         with pytest.raises(PermissionDenied):
-            await founded.cases.root_key.rotate(asked, again=False)
-    assert founded.store.cluster.root_rotation is None
-    refused = founded.cases.refusals.take()
+            await cluster.cases.root_key.rotate(request, again=False)
+    assert cluster.store.cluster.root_rotation is None
+    refused = cluster.cases.refusals.take()
     assert {(entry.action, entry.allowed) for entry in refused} == {("root-key.rotate", False)}
 
 
-async def test_backup_of_a_rotation_restores(founded: Founded, tmp_path: Path) -> None:
-    """The restored manager goes on with it: no manager of the backup has the new key any more."""
-    lab = BackupLab(founded, tmp_path)
+async def test_restored_manager_finishes_rotation_that_was_in_progress(
+    cluster: Founded, tmp_path: Path
+) -> None:
+    """The key that the rotation had generated was lost with the old managers."""
+    lab = BackupLab(cluster, tmp_path)
     await lab.add_secret("db")
-    await add_manager(founded, tmp_path, "m2")
-    first = Manager.of(founded.config.seal_file, founded.unlock_key, founded.store, founded.cases)
-    await founded.cases.root_key.rotate(lab.context(), again=False)
+    await add_manager(cluster, tmp_path, "m2")
+    first = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    await cluster.cases.root_key.rotate(lab.context(), again=False)
     await settle(first)
     assert (await first.rotation())["waiting"] == ["m2"]
     backup = await lab.create()
     (tmp_path / "restored").mkdir()
     api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
-    config = config_in(tmp_path / "restored")
+    config = create_config(tmp_path / "restored")
     config = replace(config, api_listen=api, join_listen=join, peer_listen=peer)
-    async with lifecycle(config) as life:
-        await send(life, backup.read_bytes())
-        await restore(life, request(unlock_key=founded.unlock_key.text().reveal().decode()))
+    async with run_manager(config) as life:
+        await upload_backup(life, backup.read_bytes())
+        await restore(life, build_request(unlock_key=cluster.unlock_key.text().reveal().decode()))
         store = life.serving().store
-        old = founded.founding.contents.root_key
+        old = cluster.founding.contents.root_key
         replaced = asyncio.Event()
 
         def on_change(_change: ViewChange) -> None:
@@ -297,22 +312,24 @@ async def test_backup_of_a_rotation_restores(founded: Founded, tmp_path: Path) -
 
         store.view.subscribe(on_change)
         if store.cluster.root_rotation is not None:
-            await asyncio.wait_for(replaced.wait(), PATIENCE_S)
+            await asyncio.wait_for(replaced.wait(), TIMEOUT_S)
         assert store.root_key != old
-        assert values_in(life) == {"db": b"canary"}
+        assert read_values(life) == {"db": b"canary"}
 
 
 # --- killed between writes ---
 
 
-async def replaced(directory: Path, key: UnlockKey) -> bytes:
-    """Go on with the rotation, as after a start, until every record is sealed again; return the
-    root key. What follows is trimming the audit, which has a test of its own."""
+async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
+    """Restart the manager, run the rotation until all records are resealed; return the root key.
+
+    The remaining step trims the audit log, and has its own test.
+    """
     engine = await SqliteEngine.open(directory / "store.db", ManualClock())
     boot = str(len(list(directory.rglob("boot-*"))))
     (directory / f"boot-{boot}").touch()
     try:
-        async with started(engine, directory / "data" / "seal", key, boot) as manager:
+        async with start_manager(engine, directory / "data" / "seal", key, boot) as manager:
             while (await manager.rotation())["step"] != DROPPING:
                 await manager.duty.round()
                 await manager.shares.exchange_keys()
@@ -321,27 +338,27 @@ async def replaced(directory: Path, key: UnlockKey) -> bytes:
         await engine.close()
 
 
-def test_kill_between_any_two_writes_leaves_a_manager_that_goes_on(
+def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
     tmp_path: Path, seed: int
 ) -> None:
-    """Its seal file always has the root key that opens the store."""
+    """The seal file must always hold the root key that opens the store."""
     origin = tmp_path / "origin"
     origin.mkdir()
 
     async def prepare() -> UnlockKey:
-        async with founded_cluster(origin, ManualClock(), seed) as founded:
-            lab = BackupLab(founded, tmp_path)
+        async with founded_cluster(origin, ManualClock(), seed) as cluster:
+            lab = BackupLab(cluster, tmp_path)
             await lab.add_secret("db")
-            await founded.cases.root_key.rotate(lab.context(), again=False)
-            return founded.unlock_key
+            await cluster.cases.root_key.rotate(lab.context(), again=False)
+            return cluster.unlock_key
 
     key = asyncio.run(prepare())
     old = open_seal_file(origin / "data" / "seal", key)[0].root_key.reveal()
     for write in count(1):
         directory = tmp_path / "copy"
         shutil.copytree(origin, directory)
-        killed = killed_before(write, partial(replaced, directory, key))
-        new = asyncio.run(replaced(directory, key))
+        killed = killed_before(write, partial(resume_rotation, directory, key))
+        new = asyncio.run(resume_rotation(directory, key))
         assert new != old
         shutil.rmtree(directory)
         if not killed:

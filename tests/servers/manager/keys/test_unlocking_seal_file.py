@@ -1,4 +1,4 @@
-"""A manager's seal file follows the cluster's list of unlock keys, whenever it is killed."""
+"""A manager keeps its seal file in sync with the cluster's unlock keys, even if it is killed."""
 
 import asyncio
 import os
@@ -32,25 +32,25 @@ BOB = UnlockKey.generate(SeededEntropy(16))
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
-        yield founded
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
+    async with founded_cluster(tmp_path, ManualClock(), seed) as cluster:
+        yield cluster
 
 
-async def change_list(store: SealedStore, *keys: UnlockKeyEntry) -> None:
+async def set_unlock_keys(store: SealedStore, *keys: UnlockKeyEntry) -> None:
     stored = store.view.cluster.rows[CLUSTER_ID]
     changed = msgspec.structs.replace(stored.record, unlock_keys=keys)
     await store.commit(Write((Replace(stored, changed),)))
 
 
-def follower(founded: Founded) -> UnlockKeyFollower:
+def build_follower(cluster: Founded) -> UnlockKeyFollower:
     file = SealFile(
-        founded.config.seal_file, founded.founding.contents, founded.seal_key, founded.entropy
+        cluster.config.seal_file, cluster.founding.contents, cluster.seal_key, cluster.entropy
     )
-    return UnlockKeyFollower(file, founded.store, founded.cases.manager_id)
+    return UnlockKeyFollower(file, cluster.store, cluster.cases.manager_id)
 
 
-def opens(path: Path, key: UnlockKey) -> bool:
+def can_open(path: Path, key: UnlockKey) -> bool:
     try:
         open_seal_file(path, key)
     except PermissionDenied:
@@ -58,31 +58,31 @@ def opens(path: Path, key: UnlockKey) -> bool:
     return True
 
 
-async def test_seal_file_follows_the_list(founded: Founded) -> None:
-    path, following = founded.config.seal_file, follower(founded)
-    (first,) = founded.store.cluster.unlock_keys
+async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: Founded) -> None:
+    path, following = cluster.config.seal_file, build_follower(cluster)
+    (first,) = cluster.store.cluster.unlock_keys
     before = path.read_bytes()
     await following.sync_keys()
     assert path.read_bytes() == before
-    assert described(founded.store.view)["waiting"] == []
-    await change_list(founded.store, first, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
-    assert described(founded.store.view)["waiting"] == ["m1"]
+    assert described(cluster.store.view)["waiting"] == []
+    await set_unlock_keys(cluster.store, first, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+    assert described(cluster.store.view)["waiting"] == ["m1"]
     await following.sync_keys()
-    assert opens(path, BOB)
-    assert opens(path, founded.unlock_key)
-    await change_list(founded.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+    assert can_open(path, BOB)
+    assert can_open(path, cluster.unlock_key)
+    await set_unlock_keys(cluster.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
     await following.sync_keys()
-    assert opens(path, BOB)
-    assert not opens(path, founded.unlock_key)
-    assert open_seal_file(path, BOB)[0] == founded.founding.contents
+    assert can_open(path, BOB)
+    assert not can_open(path, cluster.unlock_key)
+    assert open_seal_file(path, BOB)[0] == cluster.founding.contents
 
 
-async def test_key_of_an_upgraded_cluster_begins_the_list(founded: Founded) -> None:
-    """Release 0.1.0 stored only a verifier; the manager was unlocked with the key itself."""
-    (first,) = founded.store.cluster.unlock_keys
-    await change_list(founded.store)
-    await follower(founded).sync_keys()
-    (found,) = founded.store.cluster.unlock_keys
+async def test_upgraded_cluster_lists_its_existing_unlock_key_as_first(cluster: Founded) -> None:
+    """Release 0.1.0 stored only a verifier, so the entry is built from the key used to unlock."""
+    (first,) = cluster.store.cluster.unlock_keys
+    await set_unlock_keys(cluster.store)
+    await build_follower(cluster).sync_keys()
+    (found,) = cluster.store.cluster.unlock_keys
     assert found.name == "first"
     assert found.public_key == first.public_key
     assert found.verifier == first.verifier
@@ -92,7 +92,7 @@ async def test_key_of_an_upgraded_cluster_begins_the_list(founded: Founded) -> N
 
 
 @asynccontextmanager
-async def reopened(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFollower]:
+async def reopen_manager(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFollower]:
     """Open a manager's data again, as a start does."""
     clock, entropy = ManualClock(), SeededEntropy(1)
     contents, seal_key = open_seal_file(directory / "data" / "seal", key)
@@ -116,36 +116,36 @@ async def reopened(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFo
         await engine.close()
 
 
-async def look(directory: Path, key: UnlockKey) -> list[str]:
-    async with reopened(directory, key) as following:
+async def restart_and_sync(directory: Path, key: UnlockKey) -> list[str]:
+    async with reopen_manager(directory, key) as following:
         await following.sync_keys()
         waiting: list[str] = described(following._store.view)["waiting"]  # type: ignore[assignment]
         return waiting
 
 
-def test_kill_between_any_two_writes_leaves_a_file_that_opens(tmp_path: Path, seed: int) -> None:
-    """With the old keys or the new ones, never with neither; the next start finishes the change."""
+def test_seal_file_opens_after_kill_between_any_two_writes(tmp_path: Path, seed: int) -> None:
+    """Either the old or the new key opens the file, and the next start finishes the change."""
     origin = tmp_path / "origin"
     origin.mkdir()
 
     async def prepare() -> UnlockKey:
-        async with founded_cluster(origin, ManualClock(), seed) as founded:
-            await change_list(founded.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
-            return founded.unlock_key
+        async with founded_cluster(origin, ManualClock(), seed) as cluster:
+            await set_unlock_keys(cluster.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
+            return cluster.unlock_key
 
     old = asyncio.run(prepare())
     seen = set()
     for write in count(1):
         directory = tmp_path / f"write-{write}"
         shutil.copytree(origin, directory)
-        killed = killed_before(write, partial(look, directory, old))
+        killed = killed_before(write, partial(restart_and_sync, directory, old))
         seal = directory / "data" / "seal"
-        valid = [key for key in (old, BOB) if opens(seal, key)]
+        valid = [key for key in (old, BOB) if can_open(seal, key)]
         assert len(valid) == 1
         seen.add(valid[0] is BOB)
-        assert asyncio.run(look(directory, valid[0])) == []
-        assert opens(seal, BOB)
-        assert not opens(seal, old)
+        assert asyncio.run(restart_and_sync(directory, valid[0])) == []
+        assert can_open(seal, BOB)
+        assert not can_open(seal, old)
         if not killed:
             break
     assert write > 3

@@ -29,50 +29,51 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.admitting import admin_of, admission, request_of
-from tests.servers.manager.founded import Founded, OnEtcd, founded_cluster
+from tests.servers.manager.admitting import admission, build_admin, request_of
+from tests.servers.manager.founded import EngineReportingEtcd, Founded, founded_cluster
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        yield founded
+async def cluster(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
+    async with founded_cluster(tmp_path, clock, seed) as cluster:
+        yield cluster
 
 
-def changed(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinRequest:
+def replace_fields(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinRequest:
     return ManagerJoinRequest(**vars(request) | fields)
 
 
 @pytest.mark.threat("T-23")
-async def test_secrets_are_sealed_to_the_joiners_key_alone(founded: Founded) -> None:
+async def test_join_secrets_open_only_with_joining_managers_key(cluster: Founded) -> None:
     pair = hpke_keypair()
-    reply = await admission(founded).admit(await request_of(founded, pair.public_key), "127.0.0.2")
+    reply = await admission(cluster).admit(await request_of(cluster, pair.public_key), "127.0.0.2")
     sealed = base64.b64decode(str(reply["sealed"]))
     opened = hpke_open(pair.private_key, JOIN_PURPOSE, pair.public_key, sealed)
     secrets = msgspec.msgpack.decode(opened.reveal(), type=JoinSecrets)
-    root_key = founded.founding.contents.root_key.reveal()
+    root_key = cluster.founding.contents.root_key.reveal()
     assert secrets.root_key == root_key
-    assert root_key not in msgspec.json.encode(reply)
+    assert root_key not in sealed
+    assert base64.b64encode(root_key) not in msgspec.json.encode(reply)
     other = hpke_keypair()
     with pytest.raises(OpenFailed):
         hpke_open(other.private_key, JOIN_PURPOSE, other.public_key, sealed)
 
 
 @pytest.mark.control("T-23", without="cluster/seal/aead.py::hpke_seal")
-async def test_reply_shows_the_root_key_where_it_is_not_sealed(
-    founded: Founded, monkeypatch: pytest.MonkeyPatch
+async def test_without_encryption_join_reply_exposes_root_key(
+    cluster: Founded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    root_key = founded.founding.contents.root_key.reveal()
+    root_key = cluster.founding.contents.root_key.reveal()
 
     async def replied(number: int) -> bytes:
-        asked = changed(
-            await request_of(founded, hpke_keypair().public_key),
+        request = replace_fields(
+            await request_of(cluster, hpke_keypair().public_key),
             name=f"m{number}",
             api_address=f"127.0.0.{number}:7443",
             join_address=f"127.0.0.{number}:7444",
             peer_address=f"127.0.0.{number}:7445",
         )
-        reply = await admission(founded).admit(asked, "127.0.0.2")
+        reply = await admission(cluster).admit(request, "127.0.0.2")
         return base64.b64decode(str(reply["sealed"]))
 
     assert root_key not in await replied(2)
@@ -83,49 +84,49 @@ async def test_reply_shows_the_root_key_where_it_is_not_sealed(
 
 
 @pytest.mark.threat("T-23")
-async def test_repeated_request_gets_the_same_reply_which_a_thief_cannot_open(
-    founded: Founded,
+async def test_replayed_join_request_gets_reply_encrypted_to_original_key(
+    cluster: Founded,
 ) -> None:
-    asked = await request_of(founded, hpke_keypair().public_key)
-    first = await admission(founded).admit(asked, "127.0.0.2")
-    assert await admission(founded).admit(asked, "127.0.0.2") == first
-    thief = changed(asked, hpke_key=hpke_keypair().public_key)
-    assert await admission(founded).admit(thief, "127.0.0.2") == first, "sealed to the first key"
-    thief = changed(thief, csr=make_csr(new_key()))
+    request = await request_of(cluster, hpke_keypair().public_key)
+    first = await admission(cluster).admit(request, "127.0.0.2")
+    assert await admission(cluster).admit(request, "127.0.0.2") == first
+    thief = replace_fields(request, hpke_key=hpke_keypair().public_key)
+    assert await admission(cluster).admit(thief, "127.0.0.2") == first, "sealed to the first key"
+    thief = replace_fields(thief, csr=make_csr(new_key()))
     with pytest.raises(TokenRefused):
-        await admission(founded).admit(thief, "127.0.0.2")
+        await admission(cluster).admit(thief, "127.0.0.2")
 
 
-async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(founded: Founded) -> None:
+async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(cluster: Founded) -> None:
     pair = hpke_keypair()
-    asked = await request_of(founded, pair.public_key, UnlockKey.generate(founded.entropy))
+    request = await request_of(cluster, pair.public_key, UnlockKey.generate(cluster.entropy))
     with pytest.raises(PermissionDenied, match="unlock key"):
-        await admission(founded).admit(asked, "127.0.0.2")
-    verifier = unlock_verifier(founded.unlock_key)
-    right = changed(asked, unlock_verifier=verifier)
-    assert (await admission(founded).admit(right, "127.0.0.2"))["sealed"]
+        await admission(cluster).admit(request, "127.0.0.2")
+    verifier = unlock_verifier(cluster.unlock_key)
+    right = replace_fields(request, unlock_verifier=verifier)
+    assert (await admission(cluster).admit(right, "127.0.0.2"))["sealed"]
 
 
-async def test_an_older_etcd_is_refused_before_the_token_is_used_up(founded: Founded) -> None:
-    """It would end at every start, after the token was spent."""
-    engine = cast("EtcdEngine", OnEtcd(founded.started.engine, "3.5.16"))
-    admits = replace(admission(founded), engine=engine)
-    asked = await request_of(founded, hpke_keypair().public_key)
+async def test_an_older_etcd_is_refused_before_the_token_is_used_up(cluster: Founded) -> None:
+    """An older etcd would crash at every start, when the join token is already spent."""
+    engine = cast("EtcdEngine", EngineReportingEtcd(cluster.started.engine, "3.5.16"))
+    admits = replace(admission(cluster), engine=engine)
+    request = await request_of(cluster, hpke_keypair().public_key)
     with pytest.raises(Conflict, match=r"older than this cluster's \(3\.5\.16\)"):
-        await admits.admit(asked, "127.0.0.2", etcd="3.4.23")
-    assert (await admits.admit(asked, "127.0.0.2", etcd="3.5.6"))["sealed"]
+        await admits.admit(request, "127.0.0.2", etcd="3.4.23")
+    assert (await admits.admit(request, "127.0.0.2", etcd="3.5.6"))["sealed"]
 
 
-async def test_membership_is_changed_by_managers_alone(founded: Founded) -> None:
-    for principal in (admin_of(founded), Principal(None, "anonymous@x", Role.ANONYMOUS)):
+async def test_only_managers_may_promote_etcd_member(cluster: Founded) -> None:
+    for principal in (build_admin(cluster), Principal(None, "anonymous@x", Role.ANONYMOUS)):
         with pytest.raises(PermissionDenied):
-            await admission(founded).promote(principal)
+            await admission(cluster).promote(principal)
 
 
-async def test_sqlite_admits_no_second_manager(founded: Founded) -> None:
-    alone, principal = NoAdmission(), admin_of(founded)
-    asked = await request_of(founded, hashlib.sha256(b"").digest())
-    for refused in (alone.admit(asked, "127.0.0.2"), alone.promote(principal)):
+async def test_sqlite_admits_no_second_manager(cluster: Founded) -> None:
+    alone, principal = NoAdmission(), build_admin(cluster)
+    request = await request_of(cluster, hashlib.sha256(b"").digest())
+    for refused in (alone.admit(request, "127.0.0.2"), alone.promote(principal)):
         with pytest.raises(WrongEngine, match="store migrate --to etcd"):
             await refused
 

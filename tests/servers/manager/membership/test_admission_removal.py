@@ -22,19 +22,19 @@ from tests.harness.components.stores import StoreLab, initialised
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.servers.etcd_cluster import RunningMember, etcd_cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 ELSEWHERE = "127.0.0.9:1"
 
 
 @dataclass
-class Three:
+class ThreeMembers:
     """Three engine members, two of them with an open store."""
 
     members: list[RunningMember]
     stores: list[SealedStore]
 
-    def removal(self, number: int) -> MemberRemoval:
-        """Return the removal as manager `number` (1 or 2) runs it."""
+    def build_removal(self, number: int) -> MemberRemoval:
+        """Return the background task with which manager `number` (1 or 2) removes etcd members."""
         store, member = self.stores[number - 1], self.members[number - 1]
         identity = SpiffeId("lab.example", Kind.MANAGER, f"m{number}")
         clock = ManualClock()
@@ -50,7 +50,7 @@ class Three:
     def address(self, number: int) -> str:
         return self.members[number - 1].member.settings.peer_advertise
 
-    async def record(self, manager_id: str, state: ManagerState, address: str) -> None:
+    async def write_record(self, manager_id: str, state: ManagerState, address: str) -> None:
         """Write a manager's record."""
         record = ManagerRecord(
             id=manager_id, name=manager_id, state=state, api_address="h:1", join_address="h:2",
@@ -60,14 +60,14 @@ class Three:
         step = Create(record) if before is None else Replace(before, record)
         await self.stores[0].commit(Write((step,)))
 
-    async def addresses(self) -> set[str]:
+    async def fetch_addresses(self) -> set[str]:
         """Return the peer addresses of the engine's members."""
         members = await self.members[0].engine.membership.members()
         return {member.peer_address for member in members}
 
-    async def gone(self, manager_id: str) -> None:
+    async def wait_until_removed(self, manager_id: str) -> None:
         """Wait until a manager's record says that it is removed."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
                 stored = self.stores[0].view.managers.get(manager_id)
                 assert stored is not None
@@ -77,44 +77,45 @@ class Three:
 
 
 @pytest.fixture
-async def three(tmp_path: Path, seed: int) -> AsyncIterator[Three]:
+async def three(tmp_path: Path, seed: int) -> AsyncIterator[ThreeMembers]:
     async with etcd_cluster(tmp_path, 3) as members:
         lab: StoreLab = await initialised(members[0].engine, seed)
         stores = [await lab.open(f"m{n + 1}", engine=members[n].engine) for n in range(2)]
-        three = Three(members, stores)
+        three = ThreeMembers(members, stores)
         for number in (1, 2, 3):
-            await three.record(f"m{number}", ManagerState.ACTIVE, three.address(number))
+            await three.write_record(f"m{number}", ManagerState.ACTIVE, three.address(number))
         yield three
         for store in stores:
             await store.close()
 
 
-async def test_dead_and_running_members_are_removed(three: Three) -> None:
+async def test_dead_and_running_members_are_removed(three: ThreeMembers) -> None:
     """A manager does not remove itself; another one does. An interrupted removal is finished."""
     await three.members[2].kill()
     # The manager that removed this one's member crashed before it updated the record.
     await three.members[1].engine.campaign(f"{ALIVE_PREFIX}m2", "m2", 10.0)
-    await three.record("forgotten", ManagerState.REMOVING, ELSEWHERE)
-    await three.record("m2", ManagerState.REMOVING, three.address(2))
-    await three.record("m3", ManagerState.REMOVING, three.address(3))
-    async with asyncio.timeout(PATIENCE_S):
-        leaves = asyncio.create_task(three.removal(2).run())
-        stays = asyncio.create_task(three.removal(1).run())
+    await three.write_record("forgotten", ManagerState.REMOVING, ELSEWHERE)
+    await three.write_record("m2", ManagerState.REMOVING, three.address(2))
+    await three.write_record("m3", ManagerState.REMOVING, three.address(3))
+    async with asyncio.timeout(TIMEOUT_S):
+        leaves = asyncio.create_task(three.build_removal(2).run())
+        stays = asyncio.create_task(three.build_removal(1).run())
         for manager_id in ("forgotten", "m3", "m2"):
-            await three.gone(manager_id)
+            await three.wait_until_removed(manager_id)
         for task in (leaves, stays):
             task.cancel()
         await asyncio.gather(leaves, stays, return_exceptions=True)
-        assert await three.addresses() == {three.address(1)}
+        assert await three.fetch_addresses() == {three.address(1)}
         await three.members[1].member.removed.wait()
         await three.stores[0].barrier()
 
 
-async def test_member_of_a_successor_stays(three: Three) -> None:
-    """An abandoned join has the same address as a completed one."""
-    await three.record("given-up", ManagerState.REMOVING, three.address(3))
-    running = asyncio.create_task(three.removal(1).run())
-    await three.gone("given-up")
+async def test_removing_abandoned_join_keeps_active_member_at_same_address(
+    three: ThreeMembers,
+) -> None:
+    await three.write_record("given-up", ManagerState.REMOVING, three.address(3))
+    running = asyncio.create_task(three.build_removal(1).run())
+    await three.wait_until_removed("given-up")
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-    assert three.address(3) in await three.addresses()
+    assert three.address(3) in await three.fetch_addresses()

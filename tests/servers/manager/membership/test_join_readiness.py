@@ -1,4 +1,4 @@
-"""`join` ends when the new manager's liveness record exists, and says so if it does not come."""
+"""`join` waits for the new manager's liveness record, and reports a timeout."""
 
 import asyncio
 from pathlib import Path
@@ -12,7 +12,7 @@ from strongroom.cluster.manager.membership.join_readiness import wait_until_list
 from strongroom.cluster.protocol.errors import Unavailable
 
 
-async def test_only_its_own_liveness_record_ends_the_wait(tmp_path: Path) -> None:
+async def test_join_waits_for_liveness_record_of_new_manager(tmp_path: Path) -> None:
     engine = await SqliteEngine.open(tmp_path / "store.db", Clock())
     try:
         await engine.campaign(f"{ALIVE_PREFIX}other", "other", 60)

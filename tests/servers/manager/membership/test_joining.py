@@ -1,4 +1,4 @@
-"""Joining a cluster: valid and malformed answers, wrong managers, repeated attempts."""
+"""A manager joins a cluster: valid and malformed responses, impostors, and repeated attempts."""
 
 import asyncio
 from collections.abc import Iterator
@@ -29,39 +29,39 @@ from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
 from tests.harness.components.serving import Receive, Scope, Send, serving
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.servers.manager.founded import config_in
+from tests.servers.manager.founded import create_config
 
 CANARY = "canary-04c7"
 ETCD = "3.5.16"
 SECRETS = JoinSecrets(CANARY.encode(), b"certificate", b"key", "cluster")
 
 
-class Elsewhere:
-    """A manager that answers a join correctly, except for the fields in `changed`."""
+class FakeManager:
+    """A fake manager whose join response is valid, except for the fields in `changed`."""
 
     def __init__(self, authority: ClusterAuthority) -> None:
         self.authority = authority
         self.changed: dict[str, object] = {}
         self.status = 200
         self.identity = f"spiffe://{TRUST_DOMAIN}/manager/one"
-        self.asked: list[str] = []
+        self.paths: list[str] = []
         self.headers: dict[bytes, bytes] = {}
         self.sealed = msgspec.msgpack.encode(SECRETS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        self.asked.append(scope["path"])
+        self.paths.append(scope["path"])
         self.headers = dict(scope["headers"])
         body = (await receive()).get("body", b"")
-        answer = self._reply(body) if scope["method"] == "POST" else self.authority.bundle()
-        content = msgspec.json.encode(answer)
+        response = self._reply(body) if scope["method"] == "POST" else self.authority.bundle()
+        content = msgspec.json.encode(response)
         headers = [(b"content-length", str(len(content)).encode())]
         status = self.status if scope["method"] == "POST" else 200
         await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": content})
 
     def _reply(self, body: bytes) -> dict[str, object]:
-        asked: dict[str, Any] = msgspec.json.decode(body)
-        key = msgspec.convert(asked["hpke_key"], bytes)
+        request: dict[str, Any] = msgspec.json.decode(body)
+        key = msgspec.convert(request["hpke_key"], bytes)
         sealed = hpke_seal(key, JOIN_PURPOSE, key, SecretBytes(self.sealed))
         fits = {
             "manager_id": "m" * 26,
@@ -74,34 +74,36 @@ class Elsewhere:
 
 
 @contextmanager
-def answering(elsewhere: Elsewhere) -> Iterator[str]:
-    """Yield the address of a server with a certificate of the managers' authority."""
-    leaf = elsewhere.authority.forge([elsewhere.identity])
+def serve_manager(manager: FakeManager) -> Iterator[str]:
+    """Serve the fake manager over TLS, and yield its address."""
+    leaf = manager.authority.forge([manager.identity])
     context = server_context(leaf.chain_pem, leaf.key_pem, None)
-    with serving(elsewhere, context) as running:
+    with serving(manager, context) as running:
         yield running.endpoint
 
 
-def ask(directory: Path, elsewhere: Elsewhere, seed: int) -> Admitted:
+def request_join(directory: Path, manager: FakeManager, seed: int) -> Admitted:
     """Request admission for a new manager."""
-    return ask_with(Joiner(config_in(directory), SeededEntropy(seed), ETCD), elsewhere, seed)
+    return request_join_with(
+        Joiner(create_config(directory), SeededEntropy(seed), ETCD), manager, seed
+    )
 
 
-def ask_with(joiner: Joiner, elsewhere: Elsewhere, seed: int) -> Admitted:
-    """Request admission with the credentials of a seed."""
-    with answering(elsewhere) as address:
-        return joiner.ask(*credentials(elsewhere, seed), (address,))
+def request_join_with(joiner: Joiner, manager: FakeManager, seed: int) -> Admitted:
+    """Send a join request with the join token and unlock key that `seed` generates."""
+    with serve_manager(manager) as address:
+        return joiner.ask(*generate_credentials(manager, seed), (address,))
 
 
-def credentials(elsewhere: Elsewhere, seed: int) -> tuple[JoinToken, UnlockKey]:
-    """Return the join token and the unlock key of a seed."""
+def generate_credentials(manager: FakeManager, seed: int) -> tuple[JoinToken, UnlockKey]:
+    """Generate a join token and an unlock key from `seed`."""
     entropy = SeededEntropy(seed)
-    digest = elsewhere.authority.bundle().root_digest()
+    digest = manager.authority.bundle().root_digest()
     return JoinToken.new(digest, entropy), UnlockKey.generate(entropy)
 
 
-def test_valid_answer_admits_the_manager(tmp_path: Path, seed: int) -> None:
-    admitted = ask(tmp_path, Elsewhere(ClusterAuthority()), seed)
+def test_valid_join_response_delivers_root_key(tmp_path: Path, seed: int) -> None:
+    admitted = request_join(tmp_path, FakeManager(ClusterAuthority()), seed)
     assert admitted.contents.root_key.reveal() == CANARY.encode()
 
 
@@ -111,33 +113,35 @@ def test_token_is_sent_only_to_managers_of_the_cluster(
     tmp_path: Path, seed: int, identity: str
 ) -> None:
     """The certificate is valid and for a server, but does not name a manager of this cluster."""
-    elsewhere = Elsewhere(ClusterAuthority())
-    elsewhere.identity = f"spiffe://{identity}"
+    manager = FakeManager(ClusterAuthority())
+    manager.identity = f"spiffe://{identity}"
     with pytest.raises(PermissionDenied):
-        ask(tmp_path, elsewhere, seed)
-    assert elsewhere.asked == ["/v1/ca"]
+        request_join(tmp_path, manager, seed)
+    assert manager.paths == ["/v1/ca"]
 
 
-def test_join_names_the_version_of_the_managers_etcd(tmp_path: Path, seed: int) -> None:
-    elsewhere = Elsewhere(ClusterAuthority())
-    ask(tmp_path, elsewhere, seed)
-    assert elsewhere.headers[b"x-strongroom-etcd"] == ETCD.encode()
+def test_join_request_carries_etcd_version(tmp_path: Path, seed: int) -> None:
+    manager = FakeManager(ClusterAuthority())
+    request_join(tmp_path, manager, seed)
+    assert manager.headers[b"x-strongroom-etcd"] == ETCD.encode()
 
 
-class Behind(Joiner):
-    """Its cluster never finds it caught up."""
+class LaggingJoiner(Joiner):
+    """A joining manager whose promotion to voter always fails, as if it never caught up."""
 
     def become_voter(self, admitted: Admitted) -> None:
         raise Unavailable
 
 
-async def test_join_ends_soon_if_etcd_ends_at_every_start(
+async def test_join_and_init_fail_early_if_etcd_keeps_crashing(
     tmp_path: Path, seed: int, clock: ManualClock
 ) -> None:
-    """So does `init`. A member that only needs time is waited for."""
-    config = replace(config_in(tmp_path), etcd=broken_etcd(tmp_path))
+    """Both commands would keep waiting for an etcd that is only slow."""
+    config = replace(create_config(tmp_path), etcd=write_broken_etcd(tmp_path))
     entropy = SeededEntropy(seed)
-    admitted = ask_with(Behind(config, entropy, ETCD), Elsewhere(ClusterAuthority()), seed)
+    admitted = request_join_with(
+        LaggingJoiner(config, entropy, ETCD), FakeManager(ClusterAuthority()), seed
+    )
     engine_ca = new_engine_authority(clock, entropy).to_der()
     contents = replace(
         admitted.contents,
@@ -148,7 +152,7 @@ async def test_join_ends_soon_if_etcd_ends_at_every_start(
     try:
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
             await wait_for_promotion(
-                Behind(config, entropy, ETCD), admitted, started, asyncio.Event()
+                LaggingJoiner(config, entropy, ETCD), admitted, started, asyncio.Event()
             )
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
             await wait_for_engine(started)
@@ -156,35 +160,35 @@ async def test_join_ends_soon_if_etcd_ends_at_every_start(
         await started.stop()
 
 
-def broken_etcd(directory: Path) -> Path:
-    """Return a program that has etcd's version and cannot start."""
+def write_broken_etcd(directory: Path) -> Path:
+    """Write a fake etcd that prints its version but fails to start; return its path."""
     program = directory / "etcd"
     program.write_text('#!/bin/sh\n[ "$1" = --version ] && echo "etcd Version: 3.5.16"\n')
     program.chmod(0o700)
     return program
 
 
-def test_joined_manager_is_told_to_unlock(tmp_path: Path, seed: int) -> None:
-    elsewhere = Elsewhere(ClusterAuthority())
-    joiner = Joiner(config_in(tmp_path), SeededEntropy(seed), ETCD)
-    joiner.complete(ask_with(joiner, elsewhere, seed))
+def test_repeating_completed_join_advises_unlock(tmp_path: Path, seed: int) -> None:
+    manager = FakeManager(ClusterAuthority())
+    joiner = Joiner(create_config(tmp_path), SeededEntropy(seed), ETCD)
+    joiner.complete(request_join_with(joiner, manager, seed))
     with pytest.raises(PermissionDenied, match="strongroom unlock"):
-        joiner.ask(*credentials(elsewhere, seed), ("127.0.0.1:1",))
+        joiner.ask(*generate_credentials(manager, seed), ("127.0.0.1:1",))
 
 
 @pytest.mark.parametrize("admitted", [False, True])
-def test_manager_admitted_before_is_told_that_it_may_have_joined(
+def test_refused_token_advises_unlock_only_after_earlier_admission(
     tmp_path: Path, seed: int, admitted: bool
 ) -> None:
     """After the last step the cluster refuses the token, but the joining manager may have been
     killed before it recorded that it is complete."""
-    elsewhere = Elsewhere(ClusterAuthority())
-    joiner = Joiner(config_in(tmp_path), SeededEntropy(seed), ETCD)
+    manager = FakeManager(ClusterAuthority())
+    joiner = Joiner(create_config(tmp_path), SeededEntropy(seed), ETCD)
     if admitted:
-        ask_with(joiner, elsewhere, seed)
-    elsewhere.status, elsewhere.changed = 403, {"code": "token_refused", "message": "no"}
+        request_join_with(joiner, manager, seed)
+    manager.status, manager.changed = 403, {"code": "token_refused", "message": "no"}
     with pytest.raises(PermissionDenied) as refused:
-        ask_with(joiner, elsewhere, seed)
+        request_join_with(joiner, manager, seed)
     assert ("strongroom unlock" in refused.value.message) is admitted
     assert joiner.config.seal_file.exists() is admitted
 
@@ -199,29 +203,29 @@ def test_manager_admitted_before_is_told_that_it_may_have_joined(
         {"certificate_chain": [{"of": "another release"}]},
     ],
 )
-def test_malformed_answer_names_the_release_as_the_cause(
+def test_malformed_join_response_advises_matching_release(
     tmp_path: Path, seed: int, changed: dict[str, object]
 ) -> None:
-    elsewhere = Elsewhere(ClusterAuthority())
-    elsewhere.changed = changed
+    manager = FakeManager(ClusterAuthority())
+    manager.changed = changed
     with pytest.raises(MalformedMessage, match="install the release that the other"):
-        ask(tmp_path, elsewhere, seed)
+        request_join(tmp_path, manager, seed)
 
 
 @pytest.mark.parametrize("sealed", [[CANARY], {"root_key": CANARY}, [CANARY, 1, 2, 3]])
-def test_secrets_of_another_release_are_not_quoted(
+def test_error_for_malformed_join_secrets_does_not_quote_them(
     tmp_path: Path, seed: int, sealed: object
 ) -> None:
-    elsewhere = Elsewhere(ClusterAuthority())
-    elsewhere.sealed = msgspec.msgpack.encode(sealed)
-    with pytest.raises(MalformedMessage, match="install the release that the other") as told:
-        ask(tmp_path, elsewhere, seed)
-    assert told.value.__suppress_context__
-    assert CANARY not in str(told.value)
+    manager = FakeManager(ClusterAuthority())
+    manager.sealed = msgspec.msgpack.encode(sealed)
+    with pytest.raises(MalformedMessage, match="install the release that the other") as refusal:
+        request_join(tmp_path, manager, seed)
+    assert refusal.value.__suppress_context__
+    assert CANARY not in str(refusal.value)
 
 
-def test_secrets_for_another_key_are_not_opened(tmp_path: Path, seed: int) -> None:
-    elsewhere = Elsewhere(ClusterAuthority())
-    elsewhere.changed = {"sealed": "AAAA"}
+def test_join_fails_if_secrets_cannot_be_decrypted(tmp_path: Path, seed: int) -> None:
+    manager = FakeManager(ClusterAuthority())
+    manager.changed = {"sealed": "AAAA"}
     with pytest.raises(OpenFailed):
-        ask(tmp_path, elsewhere, seed)
+        request_join(tmp_path, manager, seed)

@@ -1,6 +1,6 @@
-"""After `backup restore --new-authorities` the old keys open nothing, and vouch only for the past.
+"""After `backup restore --new-authorities`, stolen keys cannot decrypt or sign new data.
 
-The thief's keys are those of the old manager's store and seal file, which the tests create.
+The stolen keys are those in the old manager's store and seal file, which the tests create.
 """
 
 import json
@@ -64,14 +64,21 @@ from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.network.ports import free_ports
-from tests.servers.manager.founded import TRUST_DOMAIN, config_in, founded_cluster
-from tests.servers.manager.restoring import CONTENT, VECTORS, lifecycle, request, restore, values_in
+from tests.servers.manager.founded import TRUST_DOMAIN, create_config, founded_cluster
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    CONTENT,
+    VECTORS,
+    build_request,
+    read_values,
+    restore,
+)
 from tests.unit.backup.lab import ADA, BackupLab, operator, verified
 
 
 @dataclass
 class OldCluster:
-    """The cluster whose manager is stolen, and its backup from before that."""
+    """A cluster whose keys are stolen, and a backup from before the theft."""
 
     lab: BackupLab
     recovery_key: RecoveryKey
@@ -89,15 +96,15 @@ def _sign(lab: BackupLab, statement: AuditStatement) -> bytes:
     return audit_statement.sign(statement, key, chain, b"")
 
 
-def _statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
-    """Return the checkpoints of a cluster, signed with the key of the old manager."""
+def _build_statements(cases: UseCases, signer: BackupLab) -> AuditStatements:
+    """Return a service for audit checkpoints that signs with the old manager's key."""
     requests, old_id = cases.requests, signer.founded.cases.manager_id
     return AuditStatements(
         AuditQuery(cases.requests),
         requests.store,
         requests.clock,
         old_id,
-        lambda one: _sign(signer, one),
+        lambda statement: _sign(signer, statement),
     )
 
 
@@ -109,27 +116,32 @@ async def _trim(cases: UseCases, directory: Path) -> str:
     return (await trim.trim((), lambda _detail: entry)).export
 
 
-def _secret(store: SealedStore, name: str) -> SecretRecord:
-    return next(one.record for one in store.view.secrets.values() if one.record.name == name)
+def _get_secret(store: SealedStore, name: str) -> SecretRecord:
+    return next(
+        stored.record for stored in store.view.secrets.values() if stored.record.name == name
+    )
 
 
 @pytest.fixture
 async def old(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[OldCluster]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        lab, store = BackupLab(founded, tmp_path), founded.store
+    async with founded_cluster(tmp_path, clock, seed) as cluster:
+        lab, store = BackupLab(cluster, tmp_path), cluster.store
         await lab.add_secret("db", b"stolen")
-        await _trim(founded.cases, tmp_path / "audit")
+        await _trim(cluster.cases, tmp_path / "audit")
         await lab.add_secret("api", b"also stolen")
-        await _trim(founded.cases, tmp_path / "audit")
-        # As of a version that an evicted node had, and whose value is destroyed.
+        await _trim(cluster.cases, tmp_path / "audit")
+        # Record the digest of a destroyed version that an evicted node had received.
         destroyed = msgspec.structs.replace(
-            _secret(store, "db").primary, number=VersionNumber(9), exposed_at=1.0, exposed_by="n9"
+            _get_secret(store, "db").primary,
+            number=VersionNumber(9),
+            exposed_at=1.0,
+            exposed_by="n9",
         )
         digest = store.keyring.value_digest(SecretBytes(b"on n9"))
-        record = exposed_value_record(_secret(store, "db"), destroyed, digest, inherited=False)
+        record = exposed_value_record(_get_secret(store, "db"), destroyed, digest, inherited=False)
         await store.commit(Write((Create(record),)))
         recovery_key = await lab.add_recovery_key()
-        checkpoint = await _statements(founded.cases, lab).make(ADA)
+        checkpoint = await _build_statements(cluster.cases, lab).make(ADA)
         yield OldCluster(lab, recovery_key, checkpoint, await lab.create())
 
 
@@ -137,7 +149,7 @@ async def old(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Ol
 def config(tmp_path: Path) -> Config:
     (tmp_path / "new").mkdir()
     api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
-    empty = config_in(tmp_path / "new")
+    empty = create_config(tmp_path / "new")
     return Config("m2", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer)
 
 
@@ -145,17 +157,19 @@ def config(tmp_path: Path) -> Config:
 class NewCluster:
     """The restored cluster."""
 
-    life: Lifecycle
+    manager: Lifecycle
     unlock_key: str
 
     @property
     def store(self) -> SealedStore:
-        return self.life.serving().store
+        return self.manager.serving().store
 
     @property
     def cases(self) -> UseCases:
         manager_id = next(
-            one.record.id for one in self.store.view.managers.values() if one.record.serials
+            stored.record.id
+            for stored in self.store.view.managers.values()
+            if stored.record.serials
         )
         return UseCases.build(
             self.store, TRUST_DOMAIN, manager_id, Clock(), Entropy(), admits_managers=False
@@ -163,62 +177,67 @@ class NewCluster:
 
 
 @asynccontextmanager
-async def restored(
+async def restore_cluster(
     config: Config, old_key: str, *files: bytes, new_authorities: bool = True
 ) -> AsyncIterator[NewCluster]:
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         for number, content in enumerate(files):
-            await life.receive_backup(0, content, number)
-        unlock_key = life.new_unlock_key()
-        fields = vars(request(unlock_key=unlock_key))
-        asked = RestoreRequest(**fields, new_authorities=new_authorities, old_unlock_key=old_key)
-        await restore(life, asked)
-        yield NewCluster(life, unlock_key)
+            await manager.receive_backup(0, content, number)
+        unlock_key = manager.new_unlock_key()
+        fields = vars(build_request(unlock_key=unlock_key))
+        request = RestoreRequest(**fields, new_authorities=new_authorities, old_unlock_key=old_key)
+        await restore(manager, request)
+        yield NewCluster(manager, unlock_key)
 
 
-async def _plaintexts(store: SealedStore) -> bytes:
-    """Return the content of every record and audit link."""
+async def _decrypt_records(store: SealedStore) -> bytes:
+    """Return the concatenated plaintext of the store's records, including the audit log."""
     opened = [
-        open_record(store.keyring, kind=one.kind, engine_key=one.key, sealed=one.value).plaintext
-        async for one in engine_source(store.engine, store.keyring)()
-        if one.kind != Kind.CLUSTER
+        open_record(
+            store.keyring, kind=entry.kind, engine_key=entry.key, sealed=entry.value
+        ).plaintext
+        async for entry in engine_source(store.engine, store.keyring)()
+        if entry.kind != Kind.CLUSTER
     ]
     return b"".join(opened)
 
 
 @pytest.mark.threat("T-133")
-async def test_old_keys_open_nothing(old: OldCluster, config: Config, tmp_path: Path) -> None:
+async def test_old_keys_open_neither_restored_store_nor_its_backups(
+    old: OldCluster, config: Config, tmp_path: Path
+) -> None:
     stolen = old.lab.founded.store
-    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+    async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
         store = new.store
-        assert values_in(new.life) == {"db": b"stolen", "api": b"also stolen"}
+        assert read_values(new.manager) == {"db": b"stolen", "api": b"also stolen"}
         with pytest.raises(OpenFailed):
             Keyring.unwrap(stolen.root_key, await load_wrapped_keyring(store.engine) or b"")
         assert store.keyring.index_key != stolen.keyring.index_key
         assert all(
             key not in stolen.keyring.epochs.values() for key in store.keyring.epochs.values()
         )
-        content = await _plaintexts(store)
+        content = await _decrypt_records(store)
         assert len(store.view.authorities) == 3
         assert not any(
-            one.record.private_key.reveal() in content for one in stolen.view.authorities.values()
+            stored.record.private_key.reveal() in content
+            for stored in stolen.view.authorities.values()
         )
         assert old.recovery_key.proof_key.reveal() not in content
         assert store.cluster.waiting_unlock_keys == ()
 
-        founded = replace(old.lab.founded, cases=new.cases)
-        later = await BackupLab(founded, tmp_path).create("later.backup")
+        cluster = replace(old.lab.founded, cases=new.cases)
+        later = await BackupLab(cluster, tmp_path).create("later.backup")
         for key in (old.lab.founded.unlock_key, old.recovery_key):
             with pytest.raises(PermissionDenied):
                 OpenBackup.open(later, key)
         with pytest.raises(OpenFailed):
             OpenBackup.with_root_key((later,), stolen.root_key)
         verified(later, UnlockKey.parse(SecretBytes(new.unlock_key.encode())))
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(PermissionDenied):
-            _ = [step async for step in life.unlock(UnlockRequest(unlock_key=old.unlock_key))]
-        assert [step async for step in life.unlock(UnlockRequest(unlock_key=new.unlock_key))]
-        assert (await summarize_chains(life.serving().store)).wrong == []
+            _ = [step async for step in manager.unlock(UnlockRequest(unlock_key=old.unlock_key))]
+        assert [step async for step in manager.unlock(UnlockRequest(unlock_key=new.unlock_key))]
+        assert (await summarize_chains(manager.serving().store)).wrong == []
 
 
 @pytest.mark.control("T-133", without="cluster/manager/recovery/new_authorities.py::RekeyedBackup")
@@ -226,15 +245,18 @@ async def test_plain_restore_retains_the_stolen_authorities(
     old: OldCluster, config: Config
 ) -> None:
     stolen = [
-        one.record.private_key.reveal() for one in old.lab.founded.store.view.authorities.values()
+        stored.record.private_key.reveal()
+        for stored in old.lab.founded.store.view.authorities.values()
     ]
 
     async def count_retained(*, new_authorities: bool) -> int:
         shutil.rmtree(config.data_dir)
         config.data_dir.mkdir(mode=0o700)
         file = old.backup.read_bytes()
-        async with restored(config, old.unlock_key, file, new_authorities=new_authorities) as new:
-            found = await _plaintexts(new.store)
+        async with restore_cluster(
+            config, old.unlock_key, file, new_authorities=new_authorities
+        ) as new:
+            found = await _decrypt_records(new.store)
         return sum(key in found for key in stolen)
 
     assert await count_retained(new_authorities=True) == 0
@@ -242,36 +264,40 @@ async def test_plain_restore_retains_the_stolen_authorities(
 
 
 async def test_old_unlock_key_is_refused_as_the_new_one(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await life.receive_backup(0, CONTENT)
+    async with run_manager(config) as manager:
+        await manager.receive_backup(0, CONTENT)
         with pytest.raises(InvalidRequest, match="need a new unlock key"):
-            await restore(life, RestoreRequest(**vars(request()) | {"new_authorities": True}))
+            await restore(
+                manager, RestoreRequest(**vars(build_request()) | {"new_authorities": True})
+            )
     assert not config.seal_file.exists()
 
 
-async def test_secret_stays_marked_until_it_has_a_new_value(
+async def test_secret_stays_marked_exposed_until_it_has_new_value(
     old: OldCluster, config: Config
 ) -> None:
-    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+    async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
 
         async def rotate(value: bytes) -> str:
             context = RequestContext(operator("root", Role.ADMIN), Entropy().id(), "digest")
             await new.cases.secrets.rotate(context, "db", SecretBytes(value))
-            return _secret(new.store, "db").primary.exposed_by
+            return _get_secret(new.store, "db").primary.exposed_by
 
         marked = "must be rotated: the cluster's old keys can decrypt it"
-        assert [must_rotate(one.record) for one in new.store.view.secrets.values()] == [marked] * 2
+        assert [must_rotate(stored.record) for stored in new.store.view.secrets.values()] == [
+            marked
+        ] * 2
         assert await rotate(b"fresh") == ""
         assert await rotate(b"also stolen\n") == FORMER_MANAGER
         assert await rotate(b"on n9") == "n9"
         assert await rotate(b"fresh again") == ""
 
 
-async def test_value_of_an_unfinished_rotation_is_marked_too(
+async def test_value_of_unfinished_rotation_is_marked_exposed(
     old: OldCluster, config: Config
 ) -> None:
     store = old.lab.founded.store
-    secret_id, number = SecretId(_secret(store, "db").id), VersionNumber(2)
+    secret_id, number = SecretId(_get_secret(store, "db").id), VersionNumber(2)
     rotation = RotationRecord(
         id="r1", secret_id=secret_id, name="db", generator="password", previous=VersionNumber(1),
         version=number, step=RotationStep.PREPARE, hook="db", started_at=1.0, started_by="ada",
@@ -279,17 +305,19 @@ async def test_value_of_an_unfinished_rotation_is_marked_too(
     value = SecretValueRecord(id=value_id(secret_id, number), value=SecretBytes(b"generated"))
     await store.commit(Write((Create(rotation), Create(value))))
     backup = await old.lab.create("rotating.backup")
-    async with restored(config, old.unlock_key, backup.read_bytes()) as new:
+    async with restore_cluster(config, old.unlock_key, backup.read_bytes()) as new:
         pushed = with_new_version(
-            _secret(new.store, "db"), new.store.view.rotations["r1"].record, 2.0
+            _get_secret(new.store, "db"), new.store.view.rotations["r1"].record, 2.0
         )
-    assert [one.exposed_by for one in pushed.versions] == [FORMER_MANAGER] * 2
+    assert [version.exposed_by for version in pushed.versions] == [FORMER_MANAGER] * 2
 
 
-async def test_missing_record_is_still_found_by_the_audit(old: OldCluster, config: Config) -> None:
-    """The old links name records by their old engine keys."""
-    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
-        record_id = value_id(SecretId(_secret(new.store, "db").id), VersionNumber(1))
+async def test_audit_detects_missing_record_after_keys_are_replaced(
+    old: OldCluster, config: Config
+) -> None:
+    """Audit records from before the restore refer to records by their old engine keys."""
+    async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
+        record_id = value_id(SecretId(_get_secret(new.store, "db").id), VersionNumber(1))
         key = new.store.keyring.engine_key(Kind.SECRET_VALUE.value, record_id)
         await new.store.engine.transact(Entropy().token(REQUEST_ID_SIZE), [], [Delete(key)])
         await new.store.barrier()
@@ -299,12 +327,12 @@ async def test_missing_record_is_still_found_by_the_audit(old: OldCluster, confi
 
 
 @pytest.mark.threat("T-134")
-async def test_old_keys_vouch_only_for_the_old_audit(
+async def test_old_keys_verify_only_audit_data_from_before_backup(
     old: OldCluster, config: Config, tmp_path: Path
 ) -> None:
-    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
+    async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
         cases = new.cases
-        statements = _statements(cases, old.lab)
+        statements = _build_statements(cases, old.lab)
         verdict = cast("dict[str, Any]", await statements.compare(ADA, old.checkpoint))
         assert verdict["whole"] is True
         assert verdict["compared"]["former_authority"] is True
@@ -316,7 +344,10 @@ async def test_old_keys_vouch_only_for_the_old_audit(
         archives = AuditArchives(cases.requests, directory, cases.manager_id)
         await _trim(cases, directory)
         verdict = cast("dict[str, Any]", await archives.verify())
-        assert [(one["verdict"], bool(one["follows"])) for one in verdict["archives"]] == [
+        results = [
+            (archive["verdict"], bool(archive["follows"])) for archive in verdict["archives"]
+        ]
+        assert results == [
             ("whole", False), ("whole", True), ("whole", True),
         ]  # fmt: skip
         assert (await summarize_chains(new.store)).wrong == []
@@ -327,23 +358,27 @@ async def test_old_keys_vouch_only_for_the_old_audit(
 
 
 async def _forge_checkpoints(old: OldCluster, statements: AuditStatements) -> list[bytes]:
-    """Return checkpoints that the thief signs and dates back: of the new cluster, and of theirs."""
+    """Return backdated audit checkpoints of the new and old cluster, signed with the stolen key."""
     then = old.lab.founded.clock.now_s()
     backdated = replace(
-        statements, sign=lambda one: _sign(old.lab, msgspec.structs.replace(one, at=then))
+        statements,
+        sign=lambda statement: _sign(old.lab, msgspec.structs.replace(statement, at=then)),
     )
     await old.lab.add_secret("after-the-theft")
-    return [await backdated.make(ADA), await _statements(old.lab.founded.cases, old.lab).make(ADA)]
+    return [
+        await backdated.make(ADA),
+        await _build_statements(old.lab.founded.cases, old.lab).make(ADA),
+    ]
 
 
 @pytest.mark.control(
     "T-134", without="cluster/features/audit_reports/former_authorities.py::_is_of_its_time"
 )
-async def test_thief_signs_for_the_new_cluster_without_the_limit(
+async def test_without_cutoff_check_stolen_key_signs_valid_checkpoint(
     old: OldCluster, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with restored(config, old.unlock_key, old.backup.read_bytes()) as new:
-        statements = _statements(new.cases, old.lab)
+    async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
+        statements = _build_statements(new.cases, old.lab)
         forged, _ = await _forge_checkpoints(old, statements)
         with pytest.raises(PermissionDenied):
             await statements.compare(ADA, forged)
@@ -352,15 +387,17 @@ async def test_thief_signs_for_the_new_cluster_without_the_limit(
 
 
 @pytest.mark.parametrize("names", [["v1"], ["v2_whole", "v2"]], ids=["whole", "increment"])
-async def test_older_store_gets_the_newest_format(config: Config, names: list[str]) -> None:
+async def test_new_authorities_upgrade_old_backup_to_newest_format(
+    config: Config, names: list[str]
+) -> None:
     key = json.loads((VECTORS / f"backup_{names[-1]}.json").read_text())["unlock_key"]
     files = [(VECTORS / f"backup_{name}.bin").read_bytes() for name in names]
-    async with restored(config, key, *files) as new:
+    async with restore_cluster(config, key, *files) as new:
         store = new.store
         assert store.view.format == NEWEST_FORMAT
-        secret = _secret(store, "db")
+        secret = _get_secret(store, "db")
         assert store.open_value(SecretId(secret.id), secret.primary.number).reveal() == b"second"
-        assert all(must_rotate(one.record) for one in store.view.secrets.values())
+        assert all(must_rotate(stored.record) for stored in store.view.secrets.values())
         assert list(store.view.join_tokens) == []
         assert list(store.view.recovery_keys) == []
         assert (await summarize_chains(store)).wrong == []

@@ -1,4 +1,4 @@
-"""A survivor continues alone, whatever a crash left of its directory."""
+"""Quorum recovery lets one surviving manager serve alone, even if it crashes while recovering."""
 
 import asyncio
 import shutil
@@ -44,57 +44,62 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.stores import sqlite_lab
 from tests.harness.network.ports import free_ports
-from tests.servers.manager.two_managers import YES, Two, _config, lifecycle, two
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.two_managers import (
+    YES,
+    TwoManagers,
+    create_manager_config,
+    two,
+)
 
 __all__ = ["two"]  # fixtures
 
-PATIENCE_S = 240.0
-NOT_YET = frozenset({"stopping the listeners", "copying the engine's data"})
-"""Steps before the first write to the disk."""
+TIMEOUT_S = 240.0
+STEPS_BEFORE_WRITING = frozenset({"stopping the listeners", "copying the engine's data"})
+"""The progress messages that a recovery sends before it first writes to disk."""
 AFTER_THE_SWITCH = frozenset({"rights are suspended", "opening the store"})
 
 
-async def _unlock_alone(life: Lifecycle, two: Two) -> None:
+async def _unlock_alone(manager: Lifecycle, two: TwoManagers) -> None:
     """Unlock a manager without a quorum, as with --detach, and check that it waits for one."""
-    steps = life.unlock(UnlockRequest(unlock_key=two.key))
-    async with asyncio.timeout(PATIENCE_S):
+    steps = manager.unlock(UnlockRequest(unlock_key=two.key))
+    async with asyncio.timeout(TIMEOUT_S):
         async for step in steps:
             if step.get("step", "") == "waiting for quorum, 1 of 2":
                 return
     pytest.fail("there was a quorum")
 
 
-async def _unlock(life: Lifecycle, two: Two) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        async for _ in life.unlock(UnlockRequest(unlock_key=two.key)):
+async def _unlock(manager: Lifecycle, two: TwoManagers) -> None:
+    async with asyncio.timeout(TIMEOUT_S):
+        async for _ in manager.unlock(UnlockRequest(unlock_key=two.key)):
             pass
 
 
-async def _recover(life: Lifecycle) -> list[str]:
-    async with asyncio.timeout(PATIENCE_S):
-        return [step.get("step", "") async for step in life.recover_quorum(YES)]
+async def _recover(manager: Lifecycle) -> list[str]:
+    async with asyncio.timeout(TIMEOUT_S):
+        return [step.get("step", "") async for step in manager.recover_quorum(YES)]
 
 
-def _kept(life: Lifecycle) -> bytes:
-    assert life.state is State.SERVING
-    assert life.health() == (True, "")
-    opened = life.serving().store.open_value("s", 1)  # type: ignore[arg-type]  # plain ids
+def _read_value(manager: Lifecycle) -> bytes:
+    assert manager.state is State.SERVING
+    assert manager.health() == (True, "")
+    opened = manager.serving().store.open_value("s", 1)  # type: ignore[arg-type]  # plain ids
     return opened.reveal()
 
 
 @pytest.mark.threat("T-52")
-async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two) -> None:
-    """It serves its data in a new incarnation without the others. An old member that comes back
-    notices the recovery and refuses to serve."""
-    async with lifecycle(two.survivor) as life:
-        await _unlock_alone(life, two)
-        waiting = asyncio.create_task(_unlock(life, two))  # another client, without --detach
-        said = await _recover(life)
+async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: TwoManagers) -> None:
+    """The survivor starts a new incarnation, by which a returning member notices the recovery."""
+    async with run_manager(two.survivor) as manager:
+        await _unlock_alone(manager, two)
+        waiting = asyncio.create_task(_unlock(manager, two))  # another client, without --detach
+        messages = await _recover(manager)
         await waiting
-        assert said[0] == "stopping the listeners"
-        assert "switching to the new engine" in said
-        assert _kept(life) == b"kept"
-        store = life.serving().store
+        assert messages[0] == "stopping the listeners"
+        assert "switching to the new engine" in messages
+        assert _read_value(manager) == b"kept"
+        store = manager.serving().store
         assert store.incarnation.counter > two.before.counter
         assert store.incarnation.unique != two.before.unique
         assert store.cluster.first_version > 1, "the lost members may have given out version 2"
@@ -106,7 +111,7 @@ async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two
         assert store.view.names.get(name_id(Kind.MANAGER, "m2")) is None
         assert store.view.join_tokens.values() == ()
         assert [key.name for key in store.cluster.unlock_keys] == ["first"]
-        waiting_rights = [one["id"] for one in rights_rules.list_all(store.view)]
+        waiting_rights = [right["id"] for right in rights_rules.list_all(store.view)]
         assert waiting_rights == [
             "sign-on",
             "team/red/group/dev",
@@ -116,20 +121,20 @@ async def test_survivor_continues_alone_and_old_members_refuse_to_serve(two: Two
         assert store.view.sign_on.get(SIGN_ON_ID) is None
         assert store.view.teams_with("", ["dev"]) == ()
         with pytest.raises(Conflict, match="the quorum is not lost"):
-            await life.lost_quorum()
+            await manager.lost_quorum()
         second = await two.start_lost()
         try:
-            async with asyncio.timeout(PATIENCE_S):
-                assert "recovered without this manager" in await _until_refused(second)
+            async with asyncio.timeout(TIMEOUT_S):
+                assert "recovered without this manager" in await _wait_until_refused(second)
         finally:
             await second.stop()
-    async with lifecycle(two.survivor) as life:
-        await _unlock(life, two)
-        assert _kept(life) == b"kept"
+    async with run_manager(two.survivor) as manager:
+        await _unlock(manager, two)
+        assert _read_value(manager) == b"kept"
 
 
-async def _until_refused(second: StartedEngine) -> str:
-    """Return the error that the old member gets."""
+async def _wait_until_refused(second: StartedEngine) -> str:
+    """Wait until the old member notices the recovery, and return its error message."""
     while True:
         try:
             await require_not_superseded(second)
@@ -138,81 +143,79 @@ async def _until_refused(second: StartedEngine) -> str:
         await asyncio.sleep(0.05)
 
 
-async def test_voters_that_come_back_serve_again(two: Two) -> None:
-    """The control: both old voters come back, and both serve."""
-    async with lifecycle(two.survivor) as life:
+async def test_recovery_is_refused_once_lost_voter_returns(two: TwoManagers) -> None:
+    async with run_manager(two.survivor) as manager:
         second = await two.start_lost()
         try:
-            await _unlock(life, two)
-            assert _kept(life) == b"kept"
+            await _unlock(manager, two)
+            assert _read_value(manager) == b"kept"
             await require_not_superseded(second)
             with pytest.raises(Conflict, match="the quorum is not lost"):
-                await _recover(life)
-            assert _kept(life) == b"kept"
+                await _recover(manager)
+            assert _read_value(manager) == b"kept"
         finally:
             await second.stop()
 
 
-async def test_failed_recovery_leaves_the_manager_waiting(two: Two) -> None:
-    """The recovery can be repeated, as the next test shows."""
+async def test_failed_recovery_leaves_manager_waiting_for_quorum(two: TwoManagers) -> None:
     obstacle = two.survivor.run_dir / "recovered"
-    async with lifecycle(two.survivor) as life:
-        await _unlock_alone(life, two)
+    async with run_manager(two.survivor) as manager:
+        await _unlock_alone(manager, two)
         obstacle.write_text("the new engine runs in a directory of this name")
         with pytest.raises(Unavailable, match="see the manager's log"):
-            await _recover(life)
-        assert life.state is State.STARTING
-        assert two.lost.peer_address in await _unreachable(life)
+            await _recover(manager)
+        assert manager.state is State.STARTING
+        assert two.lost.peer_address in await _fetch_unreachable(manager)
         assert not RecoveryDirectory(two.survivor).survivor.exists()
 
 
-async def _unreachable(life: Lifecycle) -> str:
+async def _fetch_unreachable(manager: Lifecycle) -> str:
     """Return the unreachable voters, once the restarted engine knows them."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
-                return str((await life.lost_quorum())["unreachable"])
+                return str((await manager.lost_quorum())["unreachable"])
             except Conflict:
                 await asyncio.sleep(0.05)
 
 
-async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: Two) -> None:
+async def test_interruption_at_every_step_leaves_the_old_or_the_new_state(two: TwoManagers) -> None:
     """The process ends after each step in turn, and the recovery is repeated."""
     place = RecoveryDirectory(two.survivor)
     request = RecoverRequest(data_may_be_lost=True, await_admission=True)
     step, ended = 0, False
     while not ended:
-        said: list[str] = []
-        async with lifecycle(two.survivor) as life:
-            await _unlock_alone(life, two)
-            async for one in life.recover_quorum(request):
-                said.append(one.get("step", ""))
-                if len(said) > step:
+        messages: list[str] = []
+        async with run_manager(two.survivor) as manager:
+            await _unlock_alone(manager, two)
+            async for progress in manager.recover_quorum(request):
+                messages.append(progress.get("step", ""))
+                if len(messages) > step:
                     break
-            await life._changes.background.stop()
-        ended = place.given_up.exists() or said[-1] in AFTER_THE_SWITCH
-        if not ended and said[-1] not in NOT_YET:
-            assert place.survivor.exists(), said
+            await manager._changes.background.stop()
+        ended = place.given_up.exists() or messages[-1] in AFTER_THE_SWITCH
+        if not ended and messages[-1] not in STEPS_BEFORE_WRITING:
+            assert place.survivor.exists(), messages
         step += 1
     assert step > 5
-    async with lifecycle(two.survivor) as life:
-        await _unlock(life, two)
-        assert _kept(life) == b"kept"
-        assert life.serving().store.incarnation.counter > two.before.counter
-        assert life.serving().store.view.operators["ada"].record.waits
+    async with run_manager(two.survivor) as manager:
+        await _unlock(manager, two)
+        assert _read_value(manager) == b"kept"
+        assert manager.serving().store.incarnation.counter > two.before.counter
+        assert manager.serving().store.view.operators["ada"].record.waits
         assert {path.name for path in two.survivor.engine_dir.iterdir()} == {"member"}
 
 
-async def test_nothing_is_recovered_without_consent_or_cause(tmp_path: Path) -> None:
-    config = replace(_config(tmp_path, "m1"), etcd=None)
-    async with lifecycle(config) as life:
+async def test_recovery_is_refused_without_consent_or_etcd_cluster(tmp_path: Path) -> None:
+    config = replace(create_manager_config(tmp_path, "m1"), etcd=None)
+    async with run_manager(config) as manager:
         with pytest.raises(InvalidRequest):
-            life.recover_quorum(RecoverRequest(data_may_be_lost=False))
+            manager.recover_quorum(RecoverRequest(data_may_be_lost=False))
         with pytest.raises(ClusterError):
-            await life.lost_quorum()
+            await manager.lost_quorum()
         csr = make_csr(new_key())
-        key = life.new_unlock_key()
-        await life.init(
+        key = manager.new_unlock_key()
+        await manager.init(
             InitRequest(
                 unlock_key=key,
                 engine="sqlite",
@@ -222,16 +225,16 @@ async def test_nothing_is_recovered_without_consent_or_cause(tmp_path: Path) -> 
             )
         )
         with pytest.raises(WrongEngine):
-            await _recover(life)
-        assert life.state is State.SERVING
+            await _recover(manager)
+        assert manager.state is State.SERVING
 
 
 # --- committing ----------------------------------------------------------------------------------
 
 
-def _recovery(base: Path, *others: str) -> Recovery:
+def _prepare_recovery(base: Path, *others: str) -> Recovery:
     """Return a recovery that is ready to be committed."""
-    config = replace(_config(base, "m1"), etcd=None)
+    config = replace(create_manager_config(base, "m1"), etcd=None)
     contents = SealFileContents(
         root_key=SecretBytes(b"k" * 32), engine_ca_certificate=b"", engine_ca_key=SecretBytes(b""),
         tls_certificate_chain=b"", tls_key=SecretBytes(b""), manager_id="m1-id",
@@ -245,7 +248,7 @@ def _recovery(base: Path, *others: str) -> Recovery:
 
 
 @asynccontextmanager
-async def _answering(count: int) -> AsyncIterator[list[str]]:
+async def _listen_as_members(count: int) -> AsyncIterator[list[str]]:
     """Yield `count` addresses that accept connections, as those of members do."""
     ports = free_ports(count)
     servers = [await asyncio.start_server(lambda _, w: w.close(), "127.0.0.1", p) for p in ports]
@@ -257,8 +260,8 @@ async def _answering(count: int) -> AsyncIterator[list[str]]:
 
 
 async def test_recovery_stops_if_a_majority_came_back(tmp_path: Path) -> None:
-    async with _answering(2) as others:
-        recovery = _recovery(tmp_path, *others)
+    async with _listen_as_members(2) as others:
+        recovery = _prepare_recovery(tmp_path, *others)
         with pytest.raises(Conflict, match="answers again"):
             await recovery._commit()
     assert recovery.place.member.exists()
@@ -266,10 +269,10 @@ async def test_recovery_stops_if_a_majority_came_back(tmp_path: Path) -> None:
 
 
 async def test_recovery_continues_if_only_one_voter_came_back(tmp_path: Path) -> None:
-    """The control: one of three voters is no majority."""
+    """One of three voters is not a majority."""
     (gone,) = free_ports(1)
-    async with _answering(1) as others:
-        recovery = _recovery(tmp_path, *others, f"127.0.0.1:{gone}")
+    async with _listen_as_members(1) as others:
+        recovery = _prepare_recovery(tmp_path, *others, f"127.0.0.1:{gone}")
         await recovery._commit()
     assert recovery.place.given_up.exists()
 
@@ -278,7 +281,7 @@ async def test_recovery_continues_if_only_one_voter_came_back(tmp_path: Path) ->
 async def test_manager_that_is_being_removed_cannot_recover(
     tmp_path: Path, seed: int, state: ManagerState
 ) -> None:
-    recovery = _recovery(tmp_path)
+    recovery = _prepare_recovery(tmp_path)
     record = ManagerRecord(
         id="m1-id", name="m1", state=state, api_address="a", join_address="j", peer_address="p",
         joined_at=0.0,
@@ -299,41 +302,43 @@ def place(tmp_path: Path) -> RecoveryDirectory:
     place = RecoveryDirectory(
         Config("m1", "127.0.0.1", tmp_path, tmp_path, address, address, address)
     )
-    _hold(place.member, "old")
+    _write_data(place.member, "old")
     return place
 
 
-def _hold(directory: Path, content: str) -> None:
+def _write_data(directory: Path, content: str) -> None:
     (directory / "member").mkdir(parents=True)
     (directory / "member" / "db").write_text(content)
 
 
-def _held(place: RecoveryDirectory) -> str:
+def _read_data(place: RecoveryDirectory) -> str:
     return (place.member / "member" / "db").read_text()
 
 
-def _names(place: RecoveryDirectory) -> set[str]:
+def _list_engine_files(place: RecoveryDirectory) -> set[str]:
     return {path.name for path in place.config.engine_dir.iterdir()}
 
 
-def test_copy_does_not_share_files(place: RecoveryDirectory) -> None:
+def test_changing_recovery_copy_leaves_original_data_intact(place: RecoveryDirectory) -> None:
     place.begin()
     (place.survivor / "member" / "db").write_text("changed by who read it")
-    assert _held(place) == "old"
+    assert _read_data(place) == "old"
 
 
 @pytest.mark.parametrize("left", [("survivor",), ("survivor", "recovered"), ("recovered",)])
-def test_uncommitted_recovery_is_deleted(place: RecoveryDirectory, left: tuple[str, ...]) -> None:
+def test_clean_up_deletes_uncommitted_recovery(
+    place: RecoveryDirectory, left: tuple[str, ...]
+) -> None:
     for name in left:
-        _hold(place.config.engine_dir / name, "half")
+        _write_data(place.config.engine_dir / name, "half")
     place.clean_up()
-    assert _names(place) == {"member"}
-    assert _held(place) == "old"
+    assert _list_engine_files(place) == {"member"}
+    assert _read_data(place) == "old"
 
 
-def _committed(place: RecoveryDirectory) -> Iterator[None]:
-    """Do the steps of `decide` and `settle`, pausing wherever a crash is possible."""
-    _hold(place.recovered, "new")
+def _commit_stepwise(place: RecoveryDirectory) -> Iterator[None]:
+    """Do the file operations of `decide` and `clean_up`, yielding wherever a crash is possible."""
+    _write_data(place.recovered, "new")
     place.decide()
     yield
     place.recovered.rename(place.member)
@@ -347,35 +352,36 @@ def _committed(place: RecoveryDirectory) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("crash", range(5))
-def test_committed_recovery_is_finished(place: RecoveryDirectory, crash: int) -> None:
-    """After a crash at any step. An old SQLite file is removed too, because its tombstone names the
-    old etcd cluster."""
+def test_clean_up_finishes_committed_recovery_after_any_crash(
+    place: RecoveryDirectory, crash: int
+) -> None:
+    """An old SQLite file is removed too, because its tombstone names the old etcd cluster."""
     (place.config.engine_dir / SQLITE_FILE).write_text("a tombstone")
-    steps = _committed(place)
+    steps = _commit_stepwise(place)
     for _ in range(crash + 1):
         next(steps)
     place.clean_up()
-    assert _names(place) == {"member"}
-    assert _held(place) == "new"
+    assert _list_engine_files(place) == {"member"}
+    assert _read_data(place) == "new"
     place.clean_up()
-    assert _held(place) == "new"
+    assert _read_data(place) == "new"
 
 
 @pytest.mark.parametrize("left", ["survivor", "recovered"])
-def test_leftover_that_cannot_be_removed_is_named(place: RecoveryDirectory, left: str) -> None:
-    """It would block the next step. Once an operator has removed it, `settle` works."""
+def test_clean_up_reports_path_that_it_cannot_remove(place: RecoveryDirectory, left: str) -> None:
+    """The leftover would block the recovery's next step, so an operator must remove it."""
     stubborn = place.config.engine_dir / left
     stubborn.write_text("no directory")
     with pytest.raises(Unavailable, match=str(stubborn)):
         place.clean_up()
     stubborn.unlink()
     place.clean_up()
-    assert _names(place) == {"member"}
+    assert _list_engine_files(place) == {"member"}
 
 
 def test_incomplete_copy_never_replaces_missing_data(place: RecoveryDirectory) -> None:
-    """A copy is only used after `decide`. Otherwise the manager reports that its data are gone."""
-    _hold(place.recovered, "half")
+    """A copy is used only once the recovery is committed. Until then, missing data stay missing."""
+    _write_data(place.recovered, "half")
     shutil.rmtree(place.member)
     place.clean_up()
     assert not place.member.exists()
@@ -393,7 +399,7 @@ def test_small_disk_is_reported_before_anything_is_copied(
         place.require_space()
 
 
-def test_settle_without_an_engine_does_nothing(place: RecoveryDirectory) -> None:
+def test_clean_up_without_engine_directory_does_nothing(place: RecoveryDirectory) -> None:
     shutil.rmtree(place.config.engine_dir)
     place.clean_up()
     assert not place.config.engine_dir.exists()

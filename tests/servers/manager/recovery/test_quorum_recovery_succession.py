@@ -50,8 +50,8 @@ class Peers:
     addresses: list[str]
     names: dict[str, str] = field(default_factory=dict)
     """Address -> the cluster id that its member reports."""
-    silent: int = 0
-    """The number of next requests that get no answer."""
+    requests_to_drop: int = 0
+    """How many of the next requests get no response."""
     _servers: AsyncExitStack = field(default_factory=AsyncExitStack)
 
     def __post_init__(self) -> None:
@@ -67,26 +67,26 @@ class Peers:
         context.load_cert_chain(self.identity)
         self.names[address] = name
 
-        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
-            if self.silent:
-                self.silent -= 1
+            if self.requests_to_drop:
+                self.requests_to_drop -= 1
             else:
-                writer.write(self._said(address))
+                writer.write(self._build_response(address))
             writer.close()
 
         host, _, port = address.rpartition(":")
-        server = await asyncio.start_server(answer, host, int(port), ssl=context)
+        server = await asyncio.start_server(respond, host, int(port), ssl=context)
         self._servers.callback(server.close)
 
-    def _said(self, address: str) -> bytes:
-        members = ",".join(f'{{"peerURLs":["https://{one}"]}}' for one in self.addresses)
+    def _build_response(self, address: str) -> bytes:
+        members = ",".join(f'{{"peerURLs":["https://{peer}"]}}' for peer in self.addresses)
         body = f"[{members}]".encode()
         name = self.names[address]
         head = f"HTTP/1.1 200 OK\r\n{CLUSTER_HEADER}: {name}\r\nContent-Length: {len(body)}\r\n\r\n"
         return head.encode() + body
 
-    def started(self) -> StartedEngine:
+    def build_engine(self) -> StartedEngine:
         """Return the first manager's engine; its etcd process does not run."""
         settings = MemberSettings(
             name="m1",
@@ -112,7 +112,7 @@ class Peers:
 
 
 @asynccontextmanager
-async def _peers(directory: Path, seed: int, count: int) -> AsyncIterator[Peers]:
+async def _run_peers(directory: Path, seed: int, count: int) -> AsyncIterator[Peers]:
     peers = Peers(directory, seed, [f"127.0.0.1:{port}" for port in free_ports(count)])
     try:
         yield peers
@@ -122,8 +122,8 @@ async def _peers(directory: Path, seed: int, count: int) -> AsyncIterator[Peers]
 
 @pytest.fixture
 async def five(tmp_path: Path, seed: int) -> AsyncIterator[Peers]:
-    """Five voters, of which only the first answers yet."""
-    async with _peers(tmp_path, seed, 5) as peers:
+    """Five fake etcd voters, of which only the first is listening."""
+    async with _run_peers(tmp_path, seed, 5) as peers:
         await peers.listen(peers.addresses[0], OLD)
         yield peers
 
@@ -132,13 +132,13 @@ async def five(tmp_path: Path, seed: int) -> AsyncIterator[Peers]:
 @pytest.mark.control(
     "T-52", without="cluster/manager/storage/engine_start.py::require_not_superseded"
 )
-async def test_second_survivor_is_not_recovered_after_the_first(
+async def test_recovery_is_refused_if_another_manager_already_recovered(
     five: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the check, two clusters would continue from the same data."""
     await five.listen(five.addresses[1], NEW)
     with pytest.raises(PermissionDenied, match="recovered without this manager"):
-        await inspect_loss(five.config(), five.started())
+        await inspect_loss(five.config(), five.build_engine())
 
     async def no_check(_started: StartedEngine) -> None:
         return
@@ -146,32 +146,31 @@ async def test_second_survivor_is_not_recovered_after_the_first(
     monkeypatch.setattr(
         "strongroom.cluster.manager.storage.engine_start.require_not_superseded", no_check
     )
-    loss = await inspect_loss(five.config(), five.started())
+    loss = await inspect_loss(five.config(), five.build_engine())
     assert five.addresses[1] not in loss.unreachable
 
 
-async def test_survivor_may_recover_beside_another_of_the_same_cluster(five: Peers) -> None:
-    """The control."""
+async def test_recovery_is_allowed_if_reachable_peer_has_same_cluster_id(five: Peers) -> None:
     await five.listen(five.addresses[1], OLD)
-    loss = await inspect_loss(five.config(), five.started())
+    loss = await inspect_loss(five.config(), five.build_engine())
     assert loss.own == five.addresses[0]
     assert loss.voters == tuple(five.addresses)
     assert loss.unreachable == tuple(five.addresses[2:])
 
 
-async def test_own_member_is_asked_until_it_answers(five: Peers) -> None:
-    """Until it answers, the manager does not serve: the cluster may have been recovered."""
+async def test_cluster_id_check_retries_until_local_etcd_responds(five: Peers) -> None:
+    """The manager must not serve before the check, as the cluster may have been recovered."""
     await five.listen(five.addresses[1], NEW)
-    five.silent = 2
+    five.requests_to_drop = 2
     with pytest.raises(PermissionDenied):
-        await require_not_superseded(five.started())
+        await require_not_superseded(five.build_engine())
     five.names[five.addresses[1]] = OLD
-    await require_not_superseded(five.started())
+    await require_not_superseded(five.build_engine())
 
 
-async def test_manager_does_not_serve_while_its_own_member_is_silent(five: Peers) -> None:
-    """While the manager waits for a quorum, the missing answer is no error."""
+async def test_manager_does_not_serve_while_local_etcd_is_unreachable(five: Peers) -> None:
+    """An unreachable local etcd is no error while the manager still waits for a quorum."""
     await five.close()
-    await look_for_successor(five.started())
+    await look_for_successor(five.build_engine())
     with pytest.raises(Unavailable, match=five.addresses[0]):
-        await require_not_superseded(five.started(), 0.3)
+        await require_not_superseded(five.build_engine(), 0.3)

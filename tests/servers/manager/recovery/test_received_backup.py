@@ -1,4 +1,4 @@
-"""A restore brings the exported audit back, and is refused with the space that it needs."""
+"""A restore brings back the audit exports, and reports the space it needs if the disk is full."""
 
 import os
 import re
@@ -24,7 +24,14 @@ from tests.harness.fakes.clock import ManualClock
 from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
 from tests.harness.servers.etcd_cluster import need_etcd
 from tests.servers.manager.founded import founded_cluster
-from tests.servers.manager.restoring import config, lifecycle, request, resize, restore, values_in
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    build_request,
+    config,
+    read_values,
+    resize_disk,
+    restore,
+)
 from tests.unit.backup.lab import BackupLab
 
 __all__ = ["config"]
@@ -34,8 +41,8 @@ __all__ = ["config"]
 async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
     clock.advance(Clock().now_s() - clock.now_s())  # the restore runs on the real one
     (tmp_path / "source").mkdir()
-    async with founded_cluster(tmp_path / "source", clock, seed) as founded:
-        yield BackupLab(founded, tmp_path / "source")
+    async with founded_cluster(tmp_path / "source", clock, seed) as cluster:
+        yield BackupLab(cluster, tmp_path / "source")
 
 
 async def restore_files(life: Lifecycle, lab: BackupLab, engine: str, *paths: Path) -> None:
@@ -44,10 +51,12 @@ async def restore_files(life: Lifecycle, lab: BackupLab, engine: str, *paths: Pa
     size = RestoreSize(engine, sum(map(len, contents)))
     for number, content in enumerate(contents):
         await life.receive_backup(0, content, number, size)
-    await restore(life, request(engine, unlock_key=lab.founded.unlock_key.text().reveal().decode()))
+    await restore(
+        life, build_request(engine, unlock_key=lab.founded.unlock_key.text().reveal().decode())
+    )
 
 
-async def test_exports_of_a_backup_and_its_increments_come_back(
+async def test_restore_brings_back_audit_exports_of_backup_and_increments(
     lab: BackupLab, config: Config
 ) -> None:
     await lab.add_secret("first")
@@ -60,7 +69,7 @@ async def test_exports_of_a_backup_and_its_increments_come_back(
     last = await lab.create_increment(quiet, "last")
     heads = [read_cover(path).head for path in (whole, quiet, last)]
     assert [(head.exports, head.exported) for head in heads] == [(1, 1), (0, 1), (2, 3)]
-    async with lifecycle(config) as life:
+    async with run_manager(config) as life:
         await restore_files(life, lab, "sqlite", whole, quiet, last)
         assert list_exports(config.data_dir / "audit") == list_exports(lab.exports.directory)
         manager = life.serving()
@@ -68,14 +77,14 @@ async def test_exports_of_a_backup_and_its_increments_come_back(
         archives = create_archives(manager.applications.parts)
         found = await archives.verify()
         assert found["whole"]
-        names = [one["name"] for one in found["archives"]]
-        assert [one["follows"] for one in found["archives"]] == ["", *names[:2]]
+        names = [archive["name"] for archive in found["archives"]]
+        assert [archive["follows"] for archive in found["archives"]] == ["", *names[:2]]
         entries = [entry async for entry in archives.entries(names[0])]
         assert "secret/first" in {entry["resource"] for entry in entries}
     assert not list(config.data_dir.glob("restoring*"))
 
 
-async def test_next_start_finishes_or_undoes_the_exports_of_a_killed_restore(
+async def test_restart_keeps_audit_exports_only_if_restore_had_finished(
     lab: BackupLab, config: Config
 ) -> None:
     export = await lab.trim_audit()
@@ -85,16 +94,16 @@ async def test_next_start_finishes_or_undoes_the_exports_of_a_killed_restore(
         received.unpack(received.open(lab.founded.unlock_key), "sqlite")
         if has_seal_file:
             config.seal_file.touch()
-        async with lifecycle(config):
+        async with run_manager(config):
             assert list(config.data_dir.rglob("*.links")) == expected
 
 
 @pytest.mark.threat("T-139")
 @pytest.mark.control("T-139", without="cluster/backup/file.py::decode_export_piece")
-async def test_export_is_written_nowhere_else(
+async def test_restore_refuses_path_traversal_in_audit_export_name(
     lab: BackupLab, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever has a backup and its key can make another one that this key opens."""
+    """An attacker with a backup and its key can craft another backup that the same key opens."""
     await lab.trim_audit()
     write = backup_file.BackupWriter.export
 
@@ -102,7 +111,7 @@ async def test_export_is_written_nowhere_else(
         return write(writer, backup_file.ExportPiece("../planted", 0.0, piece.content))
 
     monkeypatch.setattr(backup_file.BackupWriter, "export", write_elsewhere)
-    async with lifecycle(config) as life:
+    async with run_manager(config) as life:
         with pytest.raises(IntegrityError):
             await restore_files(life, lab, "sqlite", await lab.create())
         assert list(config.data_dir.iterdir()) == []
@@ -124,14 +133,14 @@ async def test_restore_works_with_the_space_that_its_refusal_names(
     with mounts_taken_away(tmp_path / "mounts") as mounts:
         disk = mount_filesystem(mounts / "data", "tmpfs", "size=4m,mode=0700")
         etcd = need_etcd() if engine == "etcd" else None
-        async with lifecycle(replace(config, data_dir=disk, etcd=etcd)) as life:
+        async with run_manager(replace(config, data_dir=disk, etcd=etcd)) as life:
             with pytest.raises(StorageFull, match="and 4 MiB are free") as refusal:
                 await restore_files(life, lab, engine, *paths)
             assert life.state == State.EMPTY
             assert list(disk.iterdir()) == []
-            resize(disk, int(re.findall(r"needs (\d+) MiB", refusal.value.message)[0]))
+            resize_disk(disk, int(re.findall(r"needs (\d+) MiB", refusal.value.message)[0]))
             await restore_files(life, lab, engine, *paths)
-            assert values_in(life)["db"] == b"in the increment"
+            assert read_values(life)["db"] == b"in the increment"
 
 
 async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
@@ -147,12 +156,12 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
 
         async def restore_until_full(life: Lifecycle, full_at: str) -> None:
             await life.receive_backup(0, path.read_bytes())
-            async for line in life.restore(request(unlock_key=key)):
+            async for line in life.restore(build_request(unlock_key=key)):
                 if line.get("step", "").startswith(full_at) and not other.exists():
                     status = os.statvfs(disk)
                     other.write_bytes(bytes(status.f_bavail * status.f_frsize))
 
-        async with lifecycle(replace(config, data_dir=disk)) as life:
+        async with run_manager(replace(config, data_dir=disk)) as life:
             for step in ("starting the engine", "comparing"):
                 with pytest.raises(StorageFull, match=r"needs 10 MiB .* nothing was restored"):
                     await restore_until_full(life, step)
@@ -160,4 +169,4 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
                 assert life.state == State.EMPTY
                 assert list(disk.iterdir()) == []
             await restore_files(life, lab, "sqlite", path)
-            assert len(values_in(life)["db"]) == 400_000
+            assert len(read_values(life)["db"]) == 400_000

@@ -1,4 +1,4 @@
-"""A restore makes a whole cluster of an empty manager, or leaves it empty, and admits nobody."""
+"""A restore succeeds completely or leaves the manager empty. Old certificates lose access."""
 
 import asyncio
 import os
@@ -37,30 +37,30 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.members import NodeRecord
 from tests.harness.host.killed import killed_before
 from tests.harness.servers.etcd_cluster import need_etcd
+from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     CONTENT,
     KNOWN,
-    PATIENCE_S,
+    TIMEOUT_S,
+    build_request,
     config,
-    lifecycle,
-    request,
+    read_values,
     restore,
-    send,
-    values_in,
+    upload_backup,
 )
 
 __all__ = ["config"]  # fixtures
 
 
 @pytest.mark.threat("T-85")
-async def test_restored_cluster_has_the_secrets_and_nobody_else(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await send(life)
-        answer = await restore(life, request())
-        assert [node["name"] for node in answer["nodes"]] == ["n1"]
-        assert {one["name"] for one in answer["operators"]} == {"ada", "eve"}
-        assert values_in(life)["db"] == b"first"
-        store = life.serving().store
+async def test_restore_keeps_secrets_but_no_old_certificates_or_tokens(config: Config) -> None:
+    async with run_manager(config) as manager:
+        await upload_backup(manager)
+        response = await restore(manager, build_request())
+        assert [node["name"] for node in response["nodes"]] == ["n1"]
+        assert {operator["name"] for operator in response["operators"]} == {"ada", "eve"}
+        assert read_values(manager)["db"] == b"first"
+        store = manager.serving().store
         view = store.view
         assert view.faults == ()
         assert store.incarnation.counter > 1735689600
@@ -77,68 +77,72 @@ async def test_restored_cluster_has_the_secrets_and_nobody_else(config: Config) 
         states = {stored.record.state for stored in view.managers.values()}
         assert states == {ManagerState.ACTIVE, ManagerState.REMOVED}
         assert not (config.data_dir / "restoring.backup").exists()
-    async with lifecycle(config) as life:
-        async with asyncio.timeout(PATIENCE_S):
+    async with run_manager(config) as manager:
+        async with asyncio.timeout(TIMEOUT_S):
             assert [
-                step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+                step async for step in manager.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
             ]
-        assert values_in(life)["db"] == b"first"
+        assert read_values(manager)["db"] == b"first"
         with pytest.raises(AlreadyExists):
-            await life.receive_backup(0, CONTENT)
+            await manager.receive_backup(0, CONTENT)
 
 
 @pytest.mark.control("T-85", without="cluster/manager/recovery/restoring.py::removals")
-async def test_node_of_the_backup_is_refused(
+async def test_node_certificate_from_backup_is_refused_after_restore(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may have been evicted after the backup. Its agent is not told to wipe either."""
+    """The node may have been evicted since the backup. The refusal does not make its agent wipe."""
 
     async def node_in(name: str, port: Config) -> tuple[Lifecycle, NodeRecord]:
-        async with lifecycle(replace(port, name=name)) as life:
-            await send(life)
-            await restore(life, request())
-            (stored,) = life.serving().store.view.nodes.values()
-            return life, stored.record
+        async with run_manager(replace(port, name=name)) as manager:
+            await upload_backup(manager)
+            await restore(manager, build_request())
+            (stored,) = manager.serving().store.view.nodes.values()
+            return manager, stored.record
 
     with monkeypatch.context() as without:
-        without.setattr(restoring, "removals", lambda *_asked: iter(()))
-        life, node = await node_in("m8", config)
+        without.setattr(restoring, "removals", lambda *_arguments: iter(()))
+        manager, node = await node_in("m8", config)
     identity = SpiffeId(KNOWN["trust_domain"], IdentityKind.NODE, node.id)
     caller = Caller(identity, int(node.serials[0], 16), "", node.not_after)
-    assert principal_of(caller, life.serving().store.view).role is Role.NODE
+    assert principal_of(caller, manager.serving().store.view).role is Role.NODE
     shutil.rmtree(config.data_dir)
     config.data_dir.mkdir(mode=0o700)
-    life, _ = await node_in("m9", config)
+    manager, _ = await node_in("m9", config)
     with pytest.raises(Unauthenticated):
-        principal_of(caller, life.serving().store.view)
+        principal_of(caller, manager.serving().store.view)
 
 
-async def test_recovery_key_gives_the_cluster_a_new_unlock_key(config: Config) -> None:
-    async with lifecycle(config) as life:
-        await send(life)
-        unlock_key = life.new_unlock_key()
-        await restore(life, request(unlock_key=unlock_key, recovery_key=KNOWN["recovery_key"]))
-        assert values_in(life)["db"] == b"first"
-        (left,) = life.serving().store.cluster.unlock_keys
+async def test_restore_with_recovery_key_replaces_unlock_key(config: Config) -> None:
+    async with run_manager(config) as manager:
+        await upload_backup(manager)
+        unlock_key = manager.new_unlock_key()
+        await restore(
+            manager, build_request(unlock_key=unlock_key, recovery_key=KNOWN["recovery_key"])
+        )
+        assert read_values(manager)["db"] == b"first"
+        (left,) = manager.serving().store.cluster.unlock_keys
         half = UnlockKey.parse(SecretBytes(unlock_key.encode())).half
         assert left.public_key == half.public_key
         assert left.verifier == half.verifier
-    async with lifecycle(config) as life:
+    async with run_manager(config) as manager:
         with pytest.raises(PermissionDenied):
-            _ = [step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))]
-        async with asyncio.timeout(PATIENCE_S):
-            assert [step async for step in life.unlock(UnlockRequest(unlock_key=unlock_key))]
+            _ = [
+                step async for step in manager.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+            ]
+        async with asyncio.timeout(TIMEOUT_S):
+            assert [step async for step in manager.unlock(UnlockRequest(unlock_key=unlock_key))]
 
 
-async def test_restore_onto_etcd(config: Config) -> None:
-    async with lifecycle(replace(config, etcd=need_etcd())) as life:
-        await send(life)
-        await restore(life, request("etcd"))
-        assert values_in(life)["db"] == b"first"
-        assert life.serving().started.etcd is not None
+async def test_backup_can_be_restored_onto_etcd(config: Config) -> None:
+    async with run_manager(replace(config, etcd=need_etcd())) as manager:
+        await upload_backup(manager)
+        await restore(manager, build_request("etcd"))
+        assert read_values(manager)["db"] == b"first"
+        assert manager.serving().started.etcd is not None
 
 
-async def test_interruption_at_every_step_leaves_an_empty_manager_or_a_whole_one(
+async def test_interrupted_restore_leaves_manager_empty_or_fully_restored(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The process ends after each step in turn, and cleans nothing up."""
@@ -152,66 +156,66 @@ async def test_interruption_at_every_step_leaves_an_empty_manager_or_a_whole_one
         (received_backup.ReceivedBackup, "remove"),
     ):
         monkeypatch.setattr(owner, name, unless_dying(getattr(owner, name)))
-    said: list[str] = []
+    messages: list[str] = []
     left = 0
-    while "Restored" not in said:
-        async with lifecycle(config) as life:
-            assert life.state is State.EMPTY, said
-            await send(life)
-            steps = cast("AsyncGenerator[Step | Restored, None]", life.restore(request()))
-            last, said = len(said), []
-            async for one in steps:
-                said.append("Restored" if "reply" in one else one.get("step", ""))
-                if len(said) > last:
+    while "Restored" not in messages:
+        async with run_manager(config) as manager:
+            assert manager.state is State.EMPTY, messages
+            await upload_backup(manager)
+            steps = cast("AsyncGenerator[Step | Restored, None]", manager.restore(build_request()))
+            last, messages = len(messages), []
+            async for progress in steps:
+                messages.append("Restored" if "reply" in progress else progress.get("step", ""))
+                if len(messages) > last:
                     break
             dying = True
             await steps.aclose()
         left += (config.engine_dir / "store.db").exists()
         dying = False
     assert left > 3
-    async with lifecycle(config) as life:
-        async with asyncio.timeout(PATIENCE_S):
+    async with run_manager(config) as manager:
+        async with asyncio.timeout(TIMEOUT_S):
             assert [
-                step async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+                step async for step in manager.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
             ]
-        assert values_in(life)["db"] == b"first"
+        assert read_values(manager)["db"] == b"first"
 
 
-def restored_until_killed(config: Config, write: int) -> bool:
-    """Restore in another process, as `killed_before` does."""
+def restore_until_killed(config: Config, write: int) -> bool:
+    """Restore in a child that is killed before write number `write`; return whether it was."""
 
     async def run() -> None:
-        life = Lifecycle(config, Clock(), Entropy())
-        await send(life)
-        await restore(life, request())
+        manager = Lifecycle(config, Clock(), Entropy())
+        await upload_backup(manager)
+        await restore(manager, build_request())
 
     writes = ((os, "fsync"), (Path, "touch"), (Path, "unlink"), (Path, "hardlink_to"))
     return killed_before(write, run, writes)
 
 
-async def state_after(config: Config) -> State:
-    """Return how a manager starts, after checking that it is whole if it is not empty."""
-    async with lifecycle(config) as life:
-        state = life.state
+async def restart_and_verify(config: Config) -> State:
+    """Restart the manager, verify its data unless it is empty, and return its initial state."""
+    async with run_manager(config) as manager:
+        state = manager.state
         if state is not State.EMPTY:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 assert [
                     step
-                    async for step in life.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
+                    async for step in manager.unlock(UnlockRequest(unlock_key=KNOWN["unlock_key"]))
                 ]
-            assert values_in(life)["db"] == b"first"
-            assert life.serving().store.view.faults == ()
+            assert read_values(manager)["db"] == b"first"
+            assert manager.serving().store.view.faults == ()
         return state
 
 
-def test_kill_between_any_two_writes_leaves_an_empty_manager_or_a_whole_one(
+def test_killed_restore_leaves_manager_empty_or_fully_restored(
     config: Config,
 ) -> None:
     states = []
     for write in count(1):
-        if not restored_until_killed(config, write):
+        if not restore_until_killed(config, write):
             break
-        states.append(asyncio.run(state_after(config)))
+        states.append(asyncio.run(restart_and_verify(config)))
         if states[-1] is not State.EMPTY:
             break
     assert len(states) > 20
@@ -219,40 +223,40 @@ def test_kill_between_any_two_writes_leaves_an_empty_manager_or_a_whole_one(
     assert states[-1] is State.LOCKED
 
 
-async def test_what_cannot_be_restored_leaves_the_manager_empty(config: Config) -> None:
-    async with lifecycle(config) as life:
-        other = life.new_unlock_key()
-        for content, asked, error in (
-            (CONTENT, request(unlock_key=other), PermissionDenied),
-            (CONTENT[:-50], request(), IntegrityError),
-            (CONTENT[:20_000] + b"x" + CONTENT[20_001:], request(), IntegrityError),
-            (b"SRBKUP\0\3" + CONTENT, request(), InvalidRequest),
-            (b"another file", request(), InvalidRequest),
+async def test_wrong_key_or_damaged_backup_leaves_manager_empty(config: Config) -> None:
+    async with run_manager(config) as manager:
+        other = manager.new_unlock_key()
+        for content, request, error in (
+            (CONTENT, build_request(unlock_key=other), PermissionDenied),
+            (CONTENT[:-50], build_request(), IntegrityError),
+            (CONTENT[:20_000] + b"x" + CONTENT[20_001:], build_request(), IntegrityError),
+            (b"SRBKUP\0\3" + CONTENT, build_request(), InvalidRequest),
+            (b"another file", build_request(), InvalidRequest),
         ):
-            await send(life, content)
+            await upload_backup(manager, content)
             with pytest.raises(error):
-                await restore(life, asked)
-            assert life.state is State.EMPTY
+                await restore(manager, request)
+            assert manager.state is State.EMPTY
             assert list(config.data_dir.rglob("*")) == [], error
         with pytest.raises(ClusterError, match="no backup"):
-            await restore(life, request())
-        await send(life)
-        await restore(life, request())
+            await restore(manager, build_request())
+        await upload_backup(manager)
+        await restore(manager, build_request())
 
 
-async def test_full_disk_and_mixed_parts_are_told(
+async def test_backup_upload_reports_wrong_offset_and_full_disk(
     config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with lifecycle(config) as life:
-        await life.receive_backup(0, b"one")
+    async with run_manager(config) as manager:
+        await manager.receive_backup(0, b"one")
         with pytest.raises(Conflict, match="another restore"):
-            await life.receive_backup(9, b"two")
+            await manager.receive_backup(9, b"two")
 
-        def full(*_asked: object) -> int:
+        def full(*_arguments: object) -> int:
             raise OSError(28, "No space left on device")
 
         monkeypatch.setattr(os, "open", full)
         with pytest.raises(StorageFull, match="does not fit"):
-            await life.receive_backup(3, b"two")
+            await manager.receive_backup(3, b"two")
         monkeypatch.undo()
         assert list(config.data_dir.iterdir()) == []

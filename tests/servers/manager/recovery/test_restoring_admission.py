@@ -1,4 +1,4 @@
-"""After a restore, a node comes back with the one certificate that it presents, once admitted."""
+"""After a restore, `node admit` trusts only the certificate that the waiting node presented."""
 
 import asyncio
 import base64
@@ -26,7 +26,7 @@ from tests.unit.backup.lab import BackupLab
 
 @dataclass
 class Node:
-    """A node's identity, as it lies on its machine."""
+    """A node's private key and certificate."""
 
     key: ec.EllipticCurvePrivateKey
     certificate: bytes
@@ -46,12 +46,12 @@ class Node:
         enrolment.note_waiting(leaf.identity.subject, presented, address)
 
 
-async def restored(lab: BackupLab) -> Node:
-    """Return a node whose record is as a restore leaves it."""
+async def create_restored_node(lab: BackupLab) -> Node:
+    """Join a node, then clear the certificates in its record, as a restore does."""
     cases, store = lab.founded.cases, lab.founded.store
-    answer = await cases.tokens.create(lab.context(), TokenDraft(role="worker", ttl_s=3600))
+    response = await cases.tokens.create(lab.context(), TokenDraft(role="worker", ttl_s=3600))
     key = new_key()
-    token = JoinToken.parse(str(answer.body["token"]))
+    token = JoinToken.parse(str(response.body["token"]))
     reply = await cases.enrolment.join_node(token, make_csr(key), "n1", "192.0.2.1")
     chain = reply["certificate_chain"]
     assert isinstance(chain, list)
@@ -62,7 +62,7 @@ async def restored(lab: BackupLab) -> Node:
     return Node(key, base64.b64decode(str(chain[0])))
 
 
-def record(lab: BackupLab) -> NodeRecord:
+def get_node_record(lab: BackupLab) -> NodeRecord:
     stored = lab.founded.store.view.node_by_name("n1")
     assert stored is not None
     return stored.record
@@ -70,7 +70,11 @@ def record(lab: BackupLab) -> NodeRecord:
 
 @pytest.mark.threat("T-85")
 async def test_node_is_admitted_with_the_certificate_that_it_presents(lab: BackupLab) -> None:
-    node, enrolment, view = await restored(lab), lab.founded.cases.enrolment, lab.founded.store.view
+    node, enrolment, view = (
+        await create_restored_node(lab),
+        lab.founded.cases.enrolment,
+        lab.founded.store.view,
+    )
     with pytest.raises(Unauthenticated):
         principal_of(node.caller(), view)
     with pytest.raises(Conflict, match="has not called"):
@@ -78,8 +82,8 @@ async def test_node_is_admitted_with_the_certificate_that_it_presents(lab: Backu
     node.call(enrolment)
     with pytest.raises(Unauthenticated):
         principal_of(node.caller(), view)
-    answer = await enrolment.admit_node(lab.context(), "n1")
-    assert answer.body["address"] == "192.0.2.1"
+    response = await enrolment.admit_node(lab.context(), "n1")
+    assert response.body["address"] == "192.0.2.1"
     assert principal_of(node.caller(), view).role is Role.NODE
     with pytest.raises(Unauthenticated):
         principal_of(node.caller()._replace(serial=7), view)
@@ -88,30 +92,30 @@ async def test_node_is_admitted_with_the_certificate_that_it_presents(lab: Backu
 
 
 @pytest.mark.threat("T-85")
-async def test_copy_of_a_node_is_noticed(lab: BackupLab) -> None:
-    """A thief with an older certificate calls beside the node: neither is taken for it."""
-    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+async def test_node_admit_is_refused_if_two_certificates_claim_node(lab: BackupLab) -> None:
+    """The manager cannot tell the real node from a thief who has an older certificate."""
+    node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     node.call(enrolment)
     node.call(enrolment, "abc", "198.51.100.7")
     with pytest.raises(Conflict, match=r"from 192\.0\.2\.1 and 198\.51\.100\.7"):
         await enrolment.admit_node(lab.context(), "n1")
-    assert record(lab).serials == ()
+    assert get_node_record(lab).serials == ()
 
 
 async def test_node_whose_certificate_expired_returns_once_admitted(lab: BackupLab) -> None:
-    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+    node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     csr = make_csr(new_key())
     signature = sign_return_request(node.key, csr)
     proof = "192.0.2.1", ReturnRequest(certificate=node.certificate, csr=csr, signature=signature)
     with pytest.raises(PermissionDenied):
         await enrolment.return_node(*proof)
     await enrolment.admit_node(lab.context(), "n1")
-    assert (await enrolment.return_node(*proof))["node_id"] == record(lab).id
-    assert len(record(lab).serials) == 2
+    assert (await enrolment.return_node(*proof))["node_id"] == get_node_record(lab).id
+    assert len(get_node_record(lab).serials) == 2
 
 
-async def test_evicted_node_is_not_noted(lab: BackupLab) -> None:
-    node, cases = await restored(lab), lab.founded.cases
+async def test_evicted_node_is_not_listed_as_waiting_for_admission(lab: BackupLab) -> None:
+    node, cases = await create_restored_node(lab), lab.founded.cases
     await cases.nodes.remove(lab.context(), "n1")
     node.call(cases.enrolment)
     with pytest.raises(PermissionDenied):
@@ -119,8 +123,8 @@ async def test_evicted_node_is_not_noted(lab: BackupLab) -> None:
     assert not cases.enrolment._waiting
 
 
-async def test_node_beyond_its_grace_is_not_admitted(lab: BackupLab) -> None:
-    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+async def test_node_whose_certificate_expired_too_long_ago_is_not_admitted(lab: BackupLab) -> None:
+    node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     lab.founded.clock.advance(timedelta(days=8).total_seconds())
     (cluster,) = lab.founded.store.view.cluster.values()
     alive = msgspec.structs.replace(cluster.record, alive_at=lab.founded.clock.now_s())
@@ -128,15 +132,15 @@ async def test_node_beyond_its_grace_is_not_admitted(lab: BackupLab) -> None:
     node.call(enrolment)
     with pytest.raises(Conflict, match="expired too long ago; run `strongroom node trust n1"):
         await enrolment.admit_node(lab.context(), "n1")
-    assert record(lab).waits
+    assert get_node_record(lab).waits
     # In an older backup, it expired while no manager could renew it.
     (stored,) = lab.founded.store.view.cluster.values()
     await lab.founded.store.commit(Write((Replace(stored, cluster.record),)))
     await enrolment.admit_node(lab.context(), "n1")
 
 
-async def test_admission_waits_for_the_call_and_for_that_of_a_copy(lab: BackupLab) -> None:
-    node, enrolment = await restored(lab), lab.founded.cases.enrolment
+async def test_node_admit_waits_one_reconnect_period_to_detect_clones(lab: BackupLab) -> None:
+    node, enrolment = await create_restored_node(lab), lab.founded.cases.enrolment
     waiting = asyncio.create_task(enrolment.wait_for_call(lab.context().principal, "n1", 60.0))
     await asyncio.sleep(0)
     node.call(enrolment)

@@ -9,9 +9,16 @@ import pytest
 from strongroom.cluster.control.issuing import authority_ends, trust_bundle
 from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.admitting import certificate_of
+from tests.servers.manager.admitting import build_certificate
 from tests.servers.manager.founded import founded_cluster
-from tests.servers.manager.restoring import config, lifecycle, request, restore, send, values_in
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    build_request,
+    config,
+    read_values,
+    restore,
+    upload_backup,
+)
 from tests.unit.backup.lab import BackupLab
 
 __all__ = ["config"]
@@ -19,37 +26,39 @@ __all__ = ["config"]
 
 @pytest.fixture
 async def lab(tmp_path: Path, seed: int, days: int) -> AsyncIterator[BackupLab]:
-    """A cluster that was founded `days` ago."""
+    """A cluster that was initialised `days` days ago."""
     (tmp_path / "old").mkdir()
     clock = ManualClock(datetime.now(UTC) - timedelta(days=days))
-    async with founded_cluster(tmp_path / "old", clock, seed) as founded:
-        yield BackupLab(founded, tmp_path)
+    async with founded_cluster(tmp_path / "old", clock, seed) as cluster:
+        yield BackupLab(cluster, tmp_path)
 
 
-def request_for(lab: BackupLab):
-    return request(unlock_key=lab.founded.unlock_key.text().reveal().decode())
+def build_request_for(lab: BackupLab):
+    return build_request(unlock_key=lab.founded.unlock_key.text().reveal().decode())
 
 
 @pytest.mark.parametrize("days", [3_655])
-async def test_unlock_and_restore_renew_them_under_the_same_root(lab: BackupLab, config) -> None:
+async def test_unlock_and_restore_renew_expired_intermediates_under_same_root(
+    lab: BackupLab, config
+) -> None:
     await lab.add_secret("db", b"one")
     backup, view = (await lab.create()).read_bytes(), lab.founded.store.view
     roots, now = trust_bundle(view).roots, datetime.now(UTC)
     lab.founded.clock.jump(now)
-    await certificate_of(lab.founded).ensure_fresh()
+    await build_certificate(lab.founded).ensure_fresh()
     assert all(ends > now for _, ends in authority_ends(view))
-    async with lifecycle(config) as life:
-        await send(life, backup)
-        await restore(life, request_for(lab))
-        restored = life.serving().store.view
+    async with run_manager(config) as manager:
+        await upload_backup(manager, backup)
+        await restore(manager, build_request_for(lab))
+        restored = manager.serving().store.view
         assert all(ends > now for _, ends in authority_ends(restored))
         assert trust_bundle(restored).roots == roots
-        assert values_in(life) == {"db": b"one"}
+        assert read_values(manager) == {"db": b"one"}
 
 
 @pytest.mark.parametrize("days", [7_305])
-async def test_restore_with_an_expired_root_names_the_next_step(lab: BackupLab, config) -> None:
-    async with lifecycle(config) as life:
-        await send(life, (await lab.create()).read_bytes())
+async def test_restore_with_expired_root_advises_new_authorities(lab: BackupLab, config) -> None:
+    async with run_manager(config) as manager:
+        await upload_backup(manager, (await lab.create()).read_bytes())
         with pytest.raises(Conflict, match=r"root CA .* has expired.* --new-authorities"):
-            await restore(life, request_for(lab))
+            await restore(manager, build_request_for(lab))

@@ -1,4 +1,4 @@
-"""A revocation that is owed at a backup is carried out by the restored cluster, once it resumes."""
+"""A restored cluster carries out the revocations that were pending at the time of the backup."""
 
 import asyncio
 import base64
@@ -19,49 +19,59 @@ from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.store.steps import Remove, Write
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.network.ports import free_ports
-from tests.servers.manager.founded import config_in
-from tests.servers.manager.restoring import PATIENCE_S, lifecycle, request, restore, send
+from tests.servers.manager.founded import create_config
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    TIMEOUT_S,
+    build_request,
+    restore,
+    upload_backup,
+)
 from tests.unit.backup.lab import ADA, BackupLab
 
 
-async def owe_revocation(lab: BackupLab) -> None:
+async def leave_revocation_pending(lab: BackupLab) -> None:
     """Rotate `db` while its hook fails to revoke, cancel the rotation, and retain no old value."""
-    founded, party = lab.founded, CredentialIssuer(refuses={HookAction.RETIRE})
-    scheduled = Scheduled(founded.cases.requests, founded.entropy, party)
+    cluster, party = lab.founded, CredentialIssuer(refuses={HookAction.RETIRE})
+    scheduled = Scheduled(cluster.cases.requests, cluster.entropy, party)
     await lab.add_secret("db", b"leaked")
     await scheduled.set_schedule(lab.context(), "db", ScheduleDraft(generator="hex", hook="party"))
     await scheduled.start(lab.context(), "db")
     manager = replace(ADA, role=Role.MANAGER)
-    holder = DutyHolder(founded.store, founded.clock, manager, lambda write: write, set)
-    duty = RotationDuty(holder, founded.entropy, party)
+    holder = DutyHolder(cluster.store, cluster.clock, manager, lambda write: write, set)
+    duty = RotationDuty(holder, cluster.entropy, party)
     for _ in range(6):
         await duty.round()
     await scheduled.give_up(lab.context(), "db")
-    await founded.cases.versions.prune(lab.context(), "db", Prune(keep=0))
-    assert [one["state"] for one in scheduled.inspect(ADA, "db")["revocations"]] == ["failing"]
+    await cluster.cases.versions.prune(lab.context(), "db", Prune(keep=0))
+    assert [revocation["state"] for revocation in scheduled.inspect(ADA, "db")["revocations"]] == [
+        "failing"
+    ]
 
 
-async def test_restored_cluster_revokes_what_was_owed(lab: BackupLab, tmp_path: Path) -> None:
-    await owe_revocation(lab)
+async def test_restored_cluster_runs_pending_revocation(lab: BackupLab, tmp_path: Path) -> None:
+    await leave_revocation_pending(lab)
     hooks, call = tmp_path / "hooks", tmp_path / "call.json"
     hooks.mkdir(mode=0o700)
     (hooks / "party").write_text(f"#!/bin/sh\ncat > '{call}'\n")
     (hooks / "party").chmod(0o700)
     (tmp_path / "new").mkdir(mode=0o700)
     api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
-    empty = config_in(tmp_path / "new")
+    empty = create_config(tmp_path / "new")
     config = Config(
         "m1", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer, hook_directory=hooks
     )
-    async with lifecycle(config) as life:
-        await send(life, (await lab.create()).read_bytes())
-        await restore(life, request(unlock_key=lab.founded.unlock_key.text().reveal().decode()))
-        view = life.serving().store.view
+    async with run_manager(config) as manager:
+        await upload_backup(manager, (await lab.create()).read_bytes())
+        await restore(
+            manager, build_request(unlock_key=lab.founded.unlock_key.text().reveal().decode())
+        )
+        view = manager.serving().store.view
         assert may_be_drill(view)
-        await life.serving().store.commit(Write((Remove(view.names[PAUSE_ID]),)))
-        async with asyncio.timeout(PATIENCE_S):
+        await manager.serving().store.commit(Write((Remove(view.names[PAUSE_ID]),)))
+        async with asyncio.timeout(TIMEOUT_S):
             while view.secrets_owing():  # noqa: ASYNC110  # the view has no event for this
                 await asyncio.sleep(0.05)
-    told = json.loads(call.read_text())
-    assert told["action"] == "retire"
-    assert base64.b64decode(told["previous"]["value"]) == b"leaked"
+    received = json.loads(call.read_text())
+    assert received["action"] == "retire"
+    assert base64.b64decode(received["previous"]["value"]) == b"leaked"

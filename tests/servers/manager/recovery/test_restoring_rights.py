@@ -1,4 +1,4 @@
-"""No key of a backup opens what the restored cluster writes, whatever the store's format."""
+"""After a restore, the backup's root and recovery keys cannot decrypt newly written data."""
 
 import json
 from dataclasses import replace
@@ -19,15 +19,15 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
+from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     KNOWN,
     VECTORS,
+    build_request,
     config,
     create_backup,
-    lifecycle,
-    request,
     restore,
-    send,
+    upload_backup,
 )
 from tests.vectors.data_dirs import unpack_data_dir
 
@@ -46,7 +46,7 @@ GIVE_NONE_ALONE = {
 }  # fmt: skip
 
 
-def test_every_kind_of_record_was_considered():
+def test_every_record_kind_is_classified_as_granting_access_or_not():
     """A new kind that gives access needs a place in `waiting_rights` and in `leftovers`."""
     assert set(Kind) == GIVE_ACCESS | GIVE_NONE_ALONE
 
@@ -55,70 +55,72 @@ def test_every_kind_of_record_was_considered():
 @pytest.mark.control(
     "T-136", without="cluster/control/rules/rights/waiting_rights.py::suspend_rights"
 )
-async def test_recovery_key_of_a_backup_opens_no_new_one(config, tmp_path, monkeypatch):
+async def test_old_recovery_key_does_not_open_backup_made_after_restore(
+    config, tmp_path, monkeypatch
+):
     key = RecoveryKey.parse(SecretBytes(KNOWN["recovery_key"].encode()))
-    async with lifecycle(config) as life:
-        await send(life)
-        rights = (await restore(life, request()))["rights"]
-        assert life.serving().store.view.format == 2
-        assert [one["command"][:3] for one in rights] == [
+    async with run_manager(config) as manager:
+        await upload_backup(manager)
+        rights = (await restore(manager, build_request()))["rights"]
+        assert manager.serving().store.view.format == 2
+        assert [right["command"][:3] for right in rights] == [
             ["operator", "add", "ada"], ["operator", "add", "eve"], ["backup", "rights", "admit"],
         ]  # fmt: skip
         with pytest.raises(PermissionDenied):
-            OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+            OpenBackup.open(await create_backup(manager, tmp_path / "new"), key)
     monkeypatch.setattr(
         "strongroom.cluster.control.rules.rights.waiting_rights.suspend_rights", lambda *_: []
     )
     (tmp_path / "other").mkdir(mode=0o700)
-    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
-        await send(life)
-        await restore(life, request())
-        assert OpenBackup.open(await create_backup(life, tmp_path / "open"), key)
+    async with run_manager(replace(config, data_dir=tmp_path / "other")) as manager:
+        await upload_backup(manager)
+        await restore(manager, build_request())
+        assert OpenBackup.open(await create_backup(manager, tmp_path / "open"), key)
 
 
 @pytest.mark.threat("T-136")
-async def test_root_key_of_a_backup_opens_no_restored_store_of_format_1(config, tmp_path):
+async def test_restore_of_format_1_backup_replaces_root_key(config, tmp_path):
     text = json.loads((VECTORS / "data_dir_v0_1_0.json").read_text())["unlock_key"]
     key = UnlockKey.parse(SecretBytes(text.encode()))
     unpack_data_dir("data_dir_v0_1_0", tmp_path / "old")
-    async with lifecycle(replace(config, data_dir=tmp_path / "old")) as life:
-        assert [step async for step in life.unlock(UnlockRequest(unlock_key=text))]
-        backup = await create_backup(life, tmp_path / "backup")
-    async with lifecycle(config) as life:
-        await send(life, backup.read_bytes())
-        await restore(life, request(unlock_key=text))
-        store = life.serving().store
+    async with run_manager(replace(config, data_dir=tmp_path / "old")) as manager:
+        assert [step async for step in manager.unlock(UnlockRequest(unlock_key=text))]
+        backup = await create_backup(manager, tmp_path / "backup")
+    async with run_manager(config) as manager:
+        await upload_backup(manager, backup.read_bytes())
+        await restore(manager, build_request(unlock_key=text))
+        store = manager.serving().store
         assert store.view.format == 1
         with pytest.raises(OpenFailed):
             Keyring.unwrap(
                 OpenBackup.open(backup, key).root_key, await load_wrapped_keyring(store.engine)
             )
-        assert OpenBackup.open(await create_backup(life, tmp_path / "new"), key)
+        assert OpenBackup.open(await create_backup(manager, tmp_path / "new"), key)
 
 
-async def test_new_authorities_end_the_keys_that_wait_in_format_2(config, tmp_path):
+async def test_new_authorities_discard_suspended_unlock_keys_of_format_2(config, tmp_path):
     def with_new_authorities(unlock_key):
-        fields = vars(request(unlock_key=unlock_key))
+        fields = vars(build_request(unlock_key=unlock_key))
         return RestoreRequest(
             **fields | {"new_authorities": True, "old_unlock_key": KNOWN["unlock_key"]}
         )
 
-    async with lifecycle(config) as life:
-        parked = life.new_unlock_key()
-        await send(life)
-        await restore(life, request())
+    async with run_manager(config) as manager:
+        parked = manager.new_unlock_key()
+        await upload_backup(manager)
+        await restore(manager, build_request())
         context = RequestContext(Principal(None, "root", Role.ADMIN), Entropy().id(), "")
         key = UnlockKey.parse(SecretBytes(parked.encode()))
-        await UnlockKeys(life.serving().cases.requests).add(context, "bob", key.for_cluster())
-        store = life.serving().store
+        await UnlockKeys(manager.serving().cases.requests).add(context, "bob", key.for_cluster())
+        store = manager.serving().store
         await suspending.suspend_and_list_rights(store, 1.0, store.cluster.unlock_keys[0])
-        backup = await create_backup(life, tmp_path / "backup")
+        backup = await create_backup(manager, tmp_path / "backup")
     (tmp_path / "other").mkdir(mode=0o700)
-    async with lifecycle(replace(config, data_dir=tmp_path / "other")) as life:
-        await send(life, backup.read_bytes())
+    async with run_manager(replace(config, data_dir=tmp_path / "other")) as manager:
+        await upload_backup(manager, backup.read_bytes())
         with pytest.raises(InvalidRequest, match="need a new unlock key"):
-            await restore(life, with_new_authorities(parked))
-        await send(life, backup.read_bytes())
-        restored = await restore(life, with_new_authorities(life.new_unlock_key()))
+            await restore(manager, with_new_authorities(parked))
+        await upload_backup(manager, backup.read_bytes())
+        restored = await restore(manager, with_new_authorities(manager.new_unlock_key()))
         assert {right["kind"] for right in restored["rights"]} == {"operator"}
-        assert PARKED_KEYS_ID not in life.serving().store.view.names
+        assert PARKED_KEYS_ID not in manager.serving().store.view.names

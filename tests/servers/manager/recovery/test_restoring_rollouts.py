@@ -1,4 +1,4 @@
-"""A backup of a large rollout in progress has its steps."""
+"""A backup preserves the progress of a large rollout, which is stored in separate records."""
 
 import dataclasses
 
@@ -10,12 +10,19 @@ from strongroom.cluster.store.records.deliveries import RolloutKind, RolloutReco
 from strongroom.cluster.store.records.services import UpdatePolicy
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS
 from strongroom.cluster.store.steps import Create, Write
-from tests.servers.manager.restoring import config, create_backup, lifecycle, request, restore, send
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.restoring import (
+    build_request,
+    config,
+    create_backup,
+    restore,
+    upload_backup,
+)
 
 __all__ = ["config"]
 
 
-async def test_a_restored_rollout_knows_whom_its_steps_released(config, tmp_path, monkeypatch):
+async def test_restore_preserves_progress_of_large_rollout(config, tmp_path, monkeypatch):
     async def no_round(*_):
         """The duty would find that these tasks do not exist."""
 
@@ -25,10 +32,10 @@ async def test_a_restored_rollout_knows_whom_its_steps_released(config, tmp_path
         targets=tuple(RolloutTarget("s", f"n{number}") for number in range(FEW_TARGETS + 1)),
         started_at=1.0, started_by="test",
     )  # fmt: skip
-    async with lifecycle(config) as life:
-        await send(life)
-        await restore(life, request())
-        store = life.serving().store
+    async with run_manager(config) as manager:
+        await upload_backup(manager)
+        await restore(manager, build_request())
+        store = manager.serving().store
         await store.replace_keyring(dataclasses.replace(store.keyring, format=FORMAT_3))
         await store.commit(Write((Create(rollout),)))
         for place in range(3):
@@ -37,11 +44,11 @@ async def test_a_restored_rollout_knows_whom_its_steps_released(config, tmp_path
             targets[place] = released(targets[place], 2.0)
             after = replace(stored.record, targets=tuple(targets))
             await store.commit(Write(tuple(store.view.rollout_steps.write(stored, after))))
-        backup = await create_backup(life, tmp_path / "backup")
+        backup = await create_backup(manager, tmp_path / "backup")
     (tmp_path / "other").mkdir(mode=0o700)
-    async with lifecycle(dataclasses.replace(config, data_dir=tmp_path / "other")) as life:
-        await send(life, backup.read_bytes())
-        await restore(life, request())
-        view = life.serving().store.view
+    async with run_manager(dataclasses.replace(config, data_dir=tmp_path / "other")) as manager:
+        await upload_backup(manager, backup.read_bytes())
+        await restore(manager, build_request())
+        view = manager.serving().store.view
         assert view.rollouts["r"].record == replace(after, steps=3)
         assert view.faults == ()

@@ -1,4 +1,4 @@
-"""The status: findings with their reasons, limited to what the caller may see."""
+"""The findings of `status`, and which of them each caller may see."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -40,7 +40,7 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored
 from tests.harness.components.stores import node, secret
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import Founded, OnEtcd, founded_cluster
+from tests.servers.manager.founded import EngineReportingEtcd, Founded, founded_cluster
 from tests.servers.manager.statuses import (
     ADMIN,
     RED,
@@ -56,151 +56,155 @@ from tests.unit.control.restored_lab import FORMER
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        own = founded.cases.manager_id
-        await founded.started.engine.campaign(ALIVE_PREFIX + own, own, 5.0)
-        yield founded
+async def cluster(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
+    async with founded_cluster(tmp_path, clock, seed) as cluster:
+        own = cluster.cases.manager_id
+        await cluster.started.engine.campaign(ALIVE_PREFIX + own, own, 5.0)
+        yield cluster
 
 
-async def findings(founded: Founded, provider: Path | None = None) -> dict[str, str]:
+async def fetch_findings(cluster: Founded, provider: Path | None = None) -> dict[str, str]:
     """Return the findings, as reason -> level."""
-    shown: Any = await status_of(founded, provider).summary()
-    return {one["why"]: one["level"] for one in shown["findings"]}
+    shown: Any = await status_of(cluster, provider).summary()
+    return {finding["why"]: finding["level"] for finding in shown["findings"]}
 
 
-async def unhealthy(founded: Founded, principal: Principal) -> list[str]:
+async def fetch_unhealthy(cluster: Founded, principal: Principal) -> list[str]:
     """Return the unhealthy findings that an operator gets."""
-    shown: Any = await status_of(founded).read(principal)
-    return [one["why"] for one in shown["findings"] if one["level"] == "unhealthy"]
+    shown: Any = await status_of(cluster).read(principal)
+    return [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
 
 
 @pytest.mark.parametrize(("version", "weak"), [("3.5.16", True), ("3.5.28", False)])
-async def test_an_etcd_that_may_read_old_data_is_weak(
-    founded: Founded, version: str, weak: bool
+async def test_status_warns_of_etcd_version_with_stale_reads(
+    cluster: Founded, version: str, weak: bool
 ) -> None:
-    started = replace(founded.started, engine=OnEtcd(founded.started.engine, version))
-    shown = await findings(replace(founded, started=started))
+    started = replace(cluster.started, engine=EngineReportingEtcd(cluster.started.engine, version))
+    shown = await fetch_findings(replace(cluster, started=started))
     assert any(f"runs etcd {version}, which can answer" in why for why in shown) is weak
 
 
-async def test_single_manager_is_named_weak(founded: Founded) -> None:
-    (why,) = await findings(founded)
+async def test_status_warns_of_single_manager(cluster: Founded) -> None:
+    (why,) = await fetch_findings(cluster)
     assert why.startswith("one manager tolerates no failure")
     assert "`strongroom store migrate --to etcd`" in why
 
 
-async def test_two_managers_are_named_weak_and_the_silent_one_unhealthy(founded: Founded) -> None:
-    await write(founded, manager("m2"))
-    found = await findings(founded)
+async def test_status_warns_of_two_managers_and_reports_one_down(cluster: Founded) -> None:
+    await write(cluster, manager("m2"))
+    found = await fetch_findings(cluster)
     (down,) = [why for why, level in found.items() if level == "unhealthy"]
     assert down.startswith("manager m2 is down or locked")
     assert any(why.startswith("two managers tolerate no failure") for why in found)
 
 
-async def test_scheduled_backups_are_shown(founded: Founded) -> None:
+async def test_scheduled_backups_are_shown(cluster: Founded) -> None:
     scheduled = BackupStatus(60.0, good_at=0.0, error="the disk is full")
-    await write(founded, msgspec.structs.replace(manager("m2"), backup=scheduled))
-    shown: Any = await status_of(founded).summary()
-    backups = [one["backup"] for one in shown["managers"]]
+    await write(cluster, msgspec.structs.replace(manager("m2"), backup=scheduled))
+    shown: Any = await status_of(cluster).summary()
+    backups = [manager["backup"] for manager in shown["managers"]]
     assert backups == [None, {"good_at": None, "error": "the disk is full"}]
 
 
-async def test_joining_and_removed_managers_do_not_count(founded: Founded) -> None:
-    await write(founded, manager("m2", ManagerState.PENDING), manager("m3", ManagerState.REMOVED))
-    shown: Any = await status_of(founded).summary()
-    assert [(one["name"], one["state"]) for one in shown["managers"]] == [
+async def test_joining_or_removed_manager_is_not_reported_unhealthy(cluster: Founded) -> None:
+    await write(cluster, manager("m2", ManagerState.PENDING), manager("m3", ManagerState.REMOVED))
+    shown: Any = await status_of(cluster).summary()
+    assert [(manager["name"], manager["state"]) for manager in shown["managers"]] == [
         ("m1", "ready"),
         ("m2", "joining"),
     ]
-    assert not any(one["level"] == "unhealthy" for one in shown["findings"])
+    assert not any(finding["level"] == "unhealthy" for finding in shown["findings"])
 
 
-async def test_provider_file_is_named_weak(founded: Founded) -> None:
-    found = await findings(founded, Path("/run/key"))
+async def test_status_warns_of_unlock_key_file(cluster: Founded) -> None:
+    found = await fetch_findings(cluster, Path("/run/key"))
     assert any("unlocks by itself" in why and level == "weak" for why, level in found.items())
 
 
-async def test_each_manager_shows_what_unlocks_it(founded: Founded) -> None:
+async def test_status_shows_unlock_method_of_each_manager(cluster: Founded) -> None:
     await write(
-        founded,
+        cluster,
         manager("m2"),
         msgspec.structs.replace(manager("m3"), unlocked_by="tpm"),
         msgspec.structs.replace(manager("m4"), unlocked_by="host-key"),
     )
-    shown: Any = await status_of(founded, Path("/run/key")).summary()
-    assert {one["name"]: tuple(one["unlocking"].values()) for one in shown["managers"]} == {
+    shown: Any = await status_of(cluster, Path("/run/key")).summary()
+    assert {
+        manager["name"]: tuple(manager["unlocking"].values()) for manager in shown["managers"]
+    } == {
         "m1": ("file", "depends", "depends", "open"),
         "m2": ("operator", "sealed", "sealed", "open once unlocked"),
         "m3": ("tpm", "sealed", "open", "open"),
         "m4": ("host-key", "open", "open", "open"),
     }
-    weak = {one["why"] for one in shown["findings"] if "unlocks by itself" in one["why"]}
+    weak = {
+        finding["why"] for finding in shown["findings"] if "unlocks by itself" in finding["why"]
+    }
     assert {why.split()[0] for why in weak} == {"m1", "m4"}
 
 
-async def test_both_lives_of_a_cluster_are_named(founded: Founded) -> None:
-    await write(founded, node("n1"))
-    obeyed = Incarnation(founded.store.incarnation.counter + 1, "b" * 26)
-    founded.cases.presence.note_incarnation(NodeId("n1"), obeyed)
-    shown: Any = await status_of(founded).summary()
-    assert shown["incarnation"] == str(founded.store.incarnation)
+async def test_status_reports_node_that_saw_later_cluster_incarnation(cluster: Founded) -> None:
+    await write(cluster, node("n1"))
+    obeyed = Incarnation(cluster.store.incarnation.counter + 1, "b" * 26)
+    cluster.cases.presence.note_incarnation(NodeId("n1"), obeyed)
+    shown: Any = await status_of(cluster).summary()
+    assert shown["incarnation"] == str(cluster.store.incarnation)
     assert shown["previous_incarnation"] == ""
-    (why,) = [one["why"] for one in shown["findings"] if one["level"] == "unhealthy"]
+    (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why.startswith(f"n1 obeyed a later incarnation of this cluster, {obeyed}; ")
 
 
-async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(founded: Founded) -> None:
+async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(cluster: Founded) -> None:
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
-    await write(founded, node("n1"), standing("n1", NodeState.DOWN), web)
-    nodes, service = await unhealthy(founded, ADMIN)
+    await write(cluster, node("n1"), standing("n1", NodeState.DOWN), web)
+    nodes, service = await fetch_unhealthy(cluster, ADMIN)
     assert nodes.startswith("nodes that wait for admission after a restore or recovery: 1 (n1); ")
     assert "`strongroom node admit n1`" in nodes
     assert "waits for admission" in service
-    assert "n1" not in "".join(await unhealthy(founded, RED))
+    assert "n1" not in "".join(await fetch_unhealthy(cluster, RED))
 
 
-async def test_after_new_authorities_nodes_are_not_told_to_be_admitted(founded: Founded) -> None:
-    cluster = founded.store.view.cluster[CLUSTER_ID]
-    replaced = msgspec.structs.replace(cluster.record, former_authorities=(FORMER,))
-    await founded.store.commit(Write((Replace(cluster, replaced),)))
-    await write(founded, node("n1"), standing("n1", NodeState.DOWN))
-    (nodes,) = await unhealthy(founded, ADMIN)
+async def test_after_new_authorities_status_advises_node_trust_not_admit(cluster: Founded) -> None:
+    stored = cluster.store.view.cluster[CLUSTER_ID]
+    replaced = msgspec.structs.replace(stored.record, former_authorities=(FORMER,))
+    await cluster.store.commit(Write((Replace(stored, replaced),)))
+    await write(cluster, node("n1"), standing("n1", NodeState.DOWN))
+    (nodes,) = await fetch_unhealthy(cluster, ADMIN)
     assert "`strongroom node trust n1 --output FILE`" in nodes
     assert "node admit" not in nodes
 
 
-async def test_nodes_are_counted_and_their_faults_reported(founded: Founded, clock) -> None:
+async def test_nodes_are_counted_and_their_faults_reported(cluster: Founded, clock) -> None:
     for name in ("up", "down", "weak", "new"):
         joined = msgspec.structs.replace(node(name), serials=("1",), not_after=clock.now_s())
-        await write(founded, joined)
+        await write(cluster, joined)
     await write(
-        founded,
+        cluster,
         standing("up", NodeState.READY),
         standing("down", NodeState.DOWN),
         standing("weak", NodeState.READY, "weak"),
         standing("gone", NodeState.READY, "weak"),
     )
-    shown: Any = await status_of(founded).summary()
+    shown: Any = await status_of(cluster).summary()
     assert shown["nodes"] == {"unknown": 1, "ready": 2, "down": 1}
-    found = await findings(founded)
+    found = await fetch_findings(cluster)
     assert [why for why, level in found.items() if level == "unhealthy"] == [
         (
             "nodes down: 1 (down); see `strongroom node ls`; if the managers have new addresses, "
             "run `sudo strongroom setup --manager HOST` on the node"
         )
     ]
-    assert await unhealthy(founded, RED) == ["nodes down: 1; an admin sees which"]
+    assert await fetch_unhealthy(cluster, RED) == ["nodes down: 1; an admin sees which"]
     assert len([why for why in found if "weakly protected" in why]) == 1
 
 
-async def test_integrity_fault_is_unhealthy(founded: Founded) -> None:
-    founded.store.view.report_fault(Kind.ROLLOUT, "a record cannot be opened")
-    found = await findings(founded)
+async def test_integrity_fault_is_unhealthy(cluster: Founded) -> None:
+    cluster.store.view.report_fault(Kind.ROLLOUT, "a record cannot be opened")
+    found = await fetch_findings(cluster)
     assert any("rollout" in why and level == "unhealthy" for why, level in found.items())
 
 
-async def test_a_paused_rollout_is_named_to_those_who_may_see_it(founded: Founded) -> None:
+async def test_paused_rollout_is_named_only_to_authorised_callers(cluster: Founded) -> None:
     running = RolloutRecord(
         id="r1",
         what=RolloutKind.ROTATE,
@@ -209,23 +213,23 @@ async def test_a_paused_rollout_is_named_to_those_who_may_see_it(founded: Founde
         started_at=0.0,
         started_by="test",
     )
-    await write(founded, running)
-    assert await unhealthy(founded, ADMIN) == []
+    await write(cluster, running)
+    assert await fetch_unhealthy(cluster, ADMIN) == []
     paused = msgspec.structs.replace(running, id="r2", state=RolloutState.PAUSED)
-    await write(founded, paused)
-    assert await unhealthy(founded, ADMIN) == [
+    await write(cluster, paused)
+    assert await fetch_unhealthy(cluster, ADMIN) == [
         (
             "the rollout of secret db is paused and waits for a decision; see "
             "`strongroom rollout inspect r2`"
         )
     ]
-    assert await unhealthy(founded, RED) == [
+    assert await fetch_unhealthy(cluster, RED) == [
         "rollouts that wait for a decision: 1; an admin sees which"
     ]
 
 
-async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None:
-    status = replace(status_of(founded), why_unwritable=lambda: "no quorum")
+async def test_status_reports_unwritable_store(cluster: Founded) -> None:
+    status = replace(status_of(cluster), why_unwritable=lambda: "no quorum")
     shown = await status.read(operator("ada", Role.ADMIN))
     assert shown["findings"][0] == {
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
@@ -268,70 +272,75 @@ async def test_a_store_that_takes_no_write_is_reported(founded: Founded) -> None
     ],
 )  # fmt: skip
 async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
-    founded: Founded, reported: dict[str, Any], named: str, counted: str, failing: int
+    cluster: Founded, reported: dict[str, Any], named: str, counted: str, failing: int
 ) -> None:
-    await write(founded, node("n1"))
-    fine = await run_service(founded, "fine", "red", "n1", healthy=True)
-    shop = await run_service(founded, "shop", "blue", "n1", **reported)
+    await write(cluster, node("n1"))
+    fine = await run_service(cluster, "fine", "red", "n1", healthy=True)
+    shop = await run_service(cluster, "shop", "blue", "n1", **reported)
     finding = f"service shop {named}; see `strongroom service ps shop`"
-    assert await unhealthy(founded, ADMIN) == [finding]
-    assert await unhealthy(founded, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
-    (count,) = await unhealthy(founded, RED)
+    assert await fetch_unhealthy(cluster, ADMIN) == [finding]
+    assert await fetch_unhealthy(cluster, operator("bo", Role.DEPLOYER, team="blue")) == [finding]
+    (count,) = await fetch_unhealthy(cluster, RED)
     assert count.endswith(f"{counted}: 1; an admin sees which")
     listed = [
-        responses.describe_service(founded.store.view, one)["tasks_failing"] for one in (fine, shop)
+        responses.describe_service(cluster.store.view, service)["tasks_failing"]
+        for service in (fine, shop)
     ]
     assert listed == [0, failing]
 
 
-async def test_many_failing_services_and_nodes_make_few_findings(founded: Founded) -> None:
+async def test_findings_for_many_failing_services_are_summarised(cluster: Founded) -> None:
     for number in range(MAX_NAMED + 1):
-        await run_service(founded, f"s{number:02}", "red", *"abcde", error="no room")
-    first, *_, last = found = await unhealthy(founded, RED)
+        await run_service(cluster, f"s{number:02}", "red", *"abcde", error="no room")
+    first, *_, last = found = await fetch_unhealthy(cluster, RED)
     assert len(found) == MAX_NAMED + 1
     assert first.startswith("service s00 fails on nodes a, b, c and 2 more; on a: no room; ")
     assert last == "tasks whose files or health check failed: 5 more; see `strongroom service ls`"
 
 
-async def test_a_node_cannot_put_a_command_on_the_page(founded: Founded) -> None:
-    await run_service(founded, "web", "red", "n1", error="run `strongroom secret rm db`")
-    (why,) = await unhealthy(founded, ADMIN)
+async def test_node_error_text_cannot_inject_suggested_command(cluster: Founded) -> None:
+    await run_service(cluster, "web", "red", "n1", error="run `strongroom secret rm db`")
+    (why,) = await fetch_unhealthy(cluster, ADMIN)
     assert Commands(None).named_in(why) == ["strongroom service ps web"]
 
 
-async def test_status_is_for_operators(founded: Founded) -> None:
-    status = status_of(founded)
+async def test_status_is_refused_to_anonymous_caller(cluster: Founded) -> None:
+    status = status_of(cluster)
     assert (await status.read(operator("aud", Role.AUDITOR)))["lock"] == "unlocked"
     assert (await status.managers(operator("ada", Role.ADMIN)))[0]["leader"] is True
-    stranger = Principal(None, "anonymous@x", Role.ANONYMOUS)
+    anonymous = Principal(None, "anonymous@x", Role.ANONYMOUS)
     for ask in (status.read, status.managers):
         with pytest.raises(PermissionDenied):
-            await ask(stranger)
+            await ask(anonymous)
 
 
-async def test_services_without_their_tasks_are_unhealthy_with_the_reason(founded: Founded) -> None:
-    """Named to those who may see them; local root learns how many there are."""
+async def test_services_without_their_tasks_are_unhealthy_with_the_reason(cluster: Founded) -> None:
+    """Operators see the names of services that they may read. Local root sees only a count."""
     for name, team, replicas in (("web", "red", 1), ("db", "blue", None)):
         spec = ServiceSpec(replicas=replicas, labels={"team": team})
         record = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
-        await write(founded, record)
-    assert (await findings(founded))[
+        await write(cluster, record)
+    assert (await fetch_findings(cluster))[
         "services that lack tasks: 2; see `strongroom service ls`"
     ] == "unhealthy"
-    shown: Any = await status_of(founded).read(operator("dan", Role.DEPLOYER, team="red"))
-    (why,) = [one["why"] for one in shown["findings"] if one["level"] == "unhealthy"]
+    shown: Any = await status_of(cluster).read(operator("dan", Role.DEPLOYER, team="red"))
+    (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why == (
         "service web lacks tasks: 1 of 1 replicas wait for a node: the cluster has no node; "
         "add one with `strongroom-agent join`"
     )
-    shown = await status_of(founded).read(operator("aud", Role.AUDITOR))
-    assert [one["why"].partition(":")[0] for one in shown["findings"] if "tasks" in one["why"]] == [
+    shown = await status_of(cluster).read(operator("aud", Role.AUDITOR))
+    assert [
+        finding["why"].partition(":")[0]
+        for finding in shown["findings"]
+        if "tasks" in finding["why"]
+    ] == [
         "service db lacks tasks",
         "service web lacks tasks",
     ]
 
 
-async def test_a_task_on_a_node_that_is_down_does_not_count(founded: Founded) -> None:
+async def test_service_lacks_tasks_when_its_node_is_down(cluster: Founded) -> None:
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
     task = TaskRecord(
         id=task_id(ServiceId("web"), NodeId("n1")),
@@ -340,14 +349,14 @@ async def test_a_task_on_a_node_that_is_down_does_not_count(founded: Founded) ->
         state=TaskState.RUNNING,
         created_at=0.0,
     )
-    await write(founded, node("n1"), web, task)
-    assert not any("lack tasks" in why for why in await findings(founded))
-    await write(founded, standing("n1", NodeState.DOWN))
-    assert any("lack tasks: 1" in why for why in await findings(founded))
+    await write(cluster, node("n1"), web, task)
+    assert not any("lack tasks" in why for why in await fetch_findings(cluster))
+    await write(cluster, standing("n1", NodeState.DOWN))
+    assert any("lack tasks: 1" in why for why in await fetch_findings(cluster))
 
 
-async def test_secrets_that_an_evicted_node_held_are_named_to_those_who_may_see_them(
-    founded: Founded,
+async def test_secrets_exposed_by_eviction_are_named_only_to_authorised_callers(
+    cluster: Founded,
 ) -> None:
     whole = secret("whole", 1)
     exposed = msgspec.structs.replace(
@@ -357,13 +366,13 @@ async def test_secrets_that_an_evicted_node_held_are_named_to_those_who_may_see_
             for version in secret("exposed", 1, 2).versions
         ),
     )
-    await write(founded, whole)
-    assert not any("evicted" in why for why in await findings(founded))
-    await write(founded, exposed)
-    (why,) = [why for why in await findings(founded) if "evicted" in why]
+    await write(cluster, whole)
+    assert not any("evicted" in why for why in await fetch_findings(cluster))
+    await write(cluster, exposed)
+    (why,) = [why for why in await fetch_findings(cluster) if "evicted" in why]
     assert why.startswith("secrets to rotate because a node that held them was evicted: 1;")
-    assert await unhealthy(founded, RED) == [why]
-    assert await unhealthy(founded, ADMIN) == [
+    assert await fetch_unhealthy(cluster, RED) == [why]
+    assert await fetch_unhealthy(cluster, ADMIN) == [
         (
             "secret exposed must be rotated: node n1 was evicted; see "
             "`strongroom secret versions exposed`"
@@ -371,44 +380,48 @@ async def test_secrets_that_an_evicted_node_held_are_named_to_those_who_may_see_
     ]
 
 
-async def test_versions_that_expire_are_shown_to_those_who_may_see_them(founded: Founded) -> None:
-    """From seven days before the expiry. Deployers see their own secrets, local root sees none."""
-    secrets, clock = founded.cases.secrets, founded.clock
+async def test_expiring_versions_are_shown_only_to_authorised_callers(cluster: Founded) -> None:
+    """Warnings start seven days before expiry. Deployers see their own secrets, local root none."""
+    secrets, clock = cluster.cases.secrets, cluster.clock
     admin = RequestContext(Principal(None, "ada", Role.ADMIN), "a" * 26, "d")
     for number, (name, days, labels) in enumerate(
         [("old", 1, {"team": "red"}), ("soon", 8, {}), ("later", 30, {"team": "red"})]
     ):
         terms = VersionTerms(expires_in_s=days * 86_400.0)
-        asked = replace(admin, request_id=str(2 + number) * 26)
-        await secrets.create(asked, name, labels, SecretBytes(b"x"), terms)
+        context = replace(admin, request_id=str(2 + number) * 26)
+        await secrets.create(context, name, labels, SecretBytes(b"x"), terms)
     clock.advance(timedelta(days=2))
-    status = status_of(founded)
+    status = status_of(cluster)
     shown: Any = await status.read(operator("aud", Role.AUDITOR))
-    assert [(one["secret"], one["expired"]) for one in shown["expiring"]] == [
+    assert [(version["secret"], version["expired"]) for version in shown["expiring"]] == [
         ("old", True),
         ("soon", False),
     ]
-    said = {one["why"]: one["level"] for one in shown["findings"] if "expire" in one["why"]}
-    assert [(why.partition(";")[0], level) for why, level in said.items()] == [
+    levels = {
+        finding["why"]: finding["level"]
+        for finding in shown["findings"]
+        if "expire" in finding["why"]
+    }
+    assert [(why.partition(";")[0], level) for why, level in levels.items()] == [
         ("version 1 of secret old expired at 2026-01-02T00:00:00.000Z", "unhealthy"),
         ("version 1 of secret soon expires at 2026-01-09T00:00:00.000Z", "weak"),
     ]
     shown = await status.read(operator("dan", Role.DEPLOYER, team="red"))
-    assert [one["secret"] for one in shown["expiring"]] == ["old"]
-    assert not any("soon" in one["why"] for one in shown["findings"])
-    assert not any("expire" in why for why in await findings(founded))
+    assert [version["secret"] for version in shown["expiring"]] == ["old"]
+    assert not any("soon" in finding["why"] for finding in shown["findings"])
+    assert not any("expire" in why for why in await fetch_findings(cluster))
 
 
 @pytest.mark.threat("T-67")
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.ADMIN])
-async def test_secrets_of_others_or_without_an_end_do_not_slow_the_status(
-    founded: Founded, role: Role
+async def test_status_cost_does_not_grow_with_foreign_or_non_expiring_secrets(
+    cluster: Founded, role: Role
 ) -> None:
     labels = {"team": "red"} if role is Role.DEPLOYER else {}
-    status, dan = status_of(founded), operator("dan", role, **labels)
+    status, dan = status_of(cluster), operator("dan", role, **labels)
     run: list[int] = []
     for number in range(220):
-        founded.store.view.put(Stored(secret(f"blue-{number}", 1), 1, 1))
+        cluster.store.view.put(Stored(secret(f"blue-{number}", 1), 1, 1))
         if number in {19, 219}:
             await status.read(dan)
             lines = Lines()
@@ -420,28 +433,31 @@ async def test_secrets_of_others_or_without_an_end_do_not_slow_the_status(
     assert many - few < 100
 
 
-async def test_address_that_is_not_recorded_yet_is_a_finding(founded: Founded) -> None:
-    """Agents and operators look for this manager where it was before."""
-    assert not any("look for it" in why for why in await findings(founded))
-    founded.config = replace(founded.config, advertise="m1.example")
-    (why,) = [why for why in await findings(founded) if "look for it" in why]
+async def test_status_reports_manager_address_that_differs_from_record(cluster: Founded) -> None:
+    """Agents and operators would still connect to the manager's old address."""
+    assert not any("look for it" in why for why in await fetch_findings(cluster))
+    cluster.config = replace(cluster.config, advertise="m1.example")
+    (why,) = [why for why in await fetch_findings(cluster) if "look for it" in why]
     assert "m1.example:7443" in why
     assert "127.0.0.1:7443" in why
 
 
-async def test_two_agents_of_one_identity_are_a_finding(founded: Founded) -> None:
+async def test_status_reports_two_agents_running_as_same_node(cluster: Founded) -> None:
     twice = msgspec.structs.replace(standing("n1", NodeState.READY), rival="m/s")
-    await write(founded, node("n1"), twice)
-    assert any("two agents run as node n1" in why for why in await findings(founded))
+    await write(cluster, node("n1"), twice)
+    assert any("two agents run as node n1" in why for why in await fetch_findings(cluster))
 
 
-async def test_findings_refer_to_what_they_name_and_to_nothing_else(founded: Founded) -> None:
-    await write(founded, node("n1"), standing("n1", NodeState.DOWN))
-    await run_service(founded, "shop", "blue", "n1", error="no room")
+async def test_findings_list_only_objects_that_caller_may_see(cluster: Founded) -> None:
+    await write(cluster, node("n1"), standing("n1", NodeState.DOWN))
+    await run_service(cluster, "shop", "blue", "n1", error="no room")
 
     async def objects(principal: Principal) -> list[list[str]]:
-        found = (await status_of(founded).read(principal))["findings"]
-        return [[f"{one['kind']}/{one['name']}" for one in each["objects"]] for each in found]
+        found = (await status_of(cluster).read(principal))["findings"]
+        return [
+            [f"{subject['kind']}/{subject['name']}" for subject in each["objects"]]
+            for each in found
+        ]
 
     shop = ["service/shop"]
     assert await objects(ADMIN) == [["cluster/"], ["node/n1"], [*shop, "node/n1"], shop]
@@ -450,15 +466,15 @@ async def test_findings_refer_to_what_they_name_and_to_nothing_else(founded: Fou
     assert await objects(RED) == [["cluster/"], [], []]
 
 
-async def test_fixes_are_for_those_who_may_run_them(founded: Founded) -> None:
+async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(cluster: Founded) -> None:
     """No generated value is suggested for a secret that was set by hand."""
     kept = secret("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
-    await write(founded, msgspec.structs.replace(kept, versions=(stolen,)))
+    await write(cluster, msgspec.structs.replace(kept, versions=(stolen,)))
 
     async def fixes(principal: Principal) -> list[str]:
-        found = (await status_of(founded).read(principal))["findings"]
-        return [one["command"] for each in found for one in each.get("fixes", [])]
+        found = (await status_of(cluster).read(principal))["findings"]
+        return [fix["command"] for each in found for fix in each.get("fixes", [])]
 
     assert await fixes(ADMIN) == ["strongroom secret rotate db FILE"]
     assert await fixes(operator("aud", Role.AUDITOR)) == []

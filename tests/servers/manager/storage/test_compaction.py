@@ -1,4 +1,4 @@
-"""The removal of the engine's history by age."""
+"""Compaction removes old revisions from the engine's history."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ PERIODS = 3
 CIPHERTEXT = b"of a value that was destroyed"
 
 
-async def test_removed_record_leaves_history_and_log_after_its_periods(
+async def test_deleted_record_leaves_history_and_wal_after_retention_period(
     tmp_path: Path,
 ) -> None:
     entropy, path = Entropy(), tmp_path / "store"

@@ -18,7 +18,7 @@ async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
         yield members[0]
 
 
-async def told(member: RunningMember, ends: str) -> list[str]:
+async def collect_progress(member: RunningMember, ends: str) -> list[str]:
     """Return the progress messages, up to the first that ends with `ends`."""
     steps: list[str] = []
     started = StartedEngine(member.engine, member.engine, member.member)
@@ -34,7 +34,7 @@ async def told(member: RunningMember, ends: str) -> list[str]:
 
 
 async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
-    """The message names its log and the manual, but only after the engine has ended repeatedly."""
+    """The message points to etcd's log and the manual, but only after repeated crashes."""
     await member.member.stop()
     settings = member.member.settings
     (wal,) = (settings.data_dir / "member" / "wal").glob("*.wal")
@@ -44,7 +44,7 @@ async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
     member.member = EtcdMember(settings)
     assert not member.member.keeps_failing
     await member.member.start(member.initial, "existing")
-    steps = await told(member, "docs/how-to/managers.md#a-manager-is-lost")
+    steps = await collect_progress(member, "docs/how-to/managers.md#a-manager-is-lost")
     assert set(steps[:-1]) <= {"waiting for the engine"}
     assert steps[-1] == (
         f"waiting for the engine, which ends at every start; see {settings.log_path} and "
@@ -53,14 +53,13 @@ async def test_damaged_engine_data_are_reported(member: RunningMember) -> None:
     assert "crc mismatch" in settings.log_path.read_text()
 
 
-async def test_engine_that_stopped_once_is_waited_for(member: RunningMember) -> None:
-    """The control: an engine that ended once is not reported as damaged."""
+async def test_engine_that_stopped_once_is_not_reported_as_damaged(member: RunningMember) -> None:
     await member.kill()
-    assert set(await told(member, "engine")) == {"waiting for the engine"}
+    assert set(await collect_progress(member, "engine")) == {"waiting for the engine"}
     assert not member.member.keeps_failing
 
 
-async def test_count_of_managers_does_not_exceed_the_majority(
+async def test_quorum_progress_never_counts_more_managers_than_needed(
     member: RunningMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def all_three(_started: StartedEngine) -> tuple[int, int]:
@@ -68,4 +67,4 @@ async def test_count_of_managers_does_not_exceed_the_majority(
 
     await member.kill()
     monkeypatch.setattr(StartedEngine, "reachable", all_three)
-    assert set(await told(member, "of 2")) == {"waiting for quorum, 2 of 2"}
+    assert set(await collect_progress(member, "of 2")) == {"waiting for quorum, 2 of 2"}

@@ -1,4 +1,4 @@
-"""Founding a cluster: the first records and certificates, and no key in any printed text."""
+"""The records, certificates and keys that `init` creates for a new cluster."""
 
 from base64 import b64decode
 from pathlib import Path
@@ -15,7 +15,7 @@ from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRec
 from strongroom.cluster.store.records.members import OperatorRecord
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.servers.manager.founded import TRUST_DOMAIN, config_in
+from tests.servers.manager.founded import TRUST_DOMAIN, create_config
 
 
 @pytest.fixture
@@ -26,20 +26,24 @@ def unlock_key(entropy: SeededEntropy) -> UnlockKey:
 @pytest.fixture
 def founder(tmp_path: Path, clock: ManualClock, entropy: SeededEntropy) -> Founder:
 
-    return Founder(config_in(tmp_path), clock, entropy)
+    return Founder(create_config(tmp_path), clock, entropy)
 
 
-def found(founder: Founder, unlock_key: UnlockKey, **changes: object) -> Founding:
-    asked = {"trust_domain": TRUST_DOMAIN, "operator": "ada", "csr": make_csr(new_key())} | changes
-    return founder.found(unlock_key=unlock_key, node_ttl_s=3_600.0, **asked)  # type: ignore[arg-type]  # one mapping of several types
+def create_cluster(founder: Founder, unlock_key: UnlockKey, **changes: object) -> Founding:
+    arguments = {
+        "trust_domain": TRUST_DOMAIN,
+        "operator": "ada",
+        "csr": make_csr(new_key()),
+    } | changes
+    return founder.found(unlock_key=unlock_key, node_ttl_s=3_600.0, **arguments)  # type: ignore[arg-type]  # one mapping of several types
 
 
 def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     founder: Founder, unlock_key: UnlockKey
 ) -> None:
-    founding = found(founder, unlock_key)
-    (operator,) = (one for one in founding.records if isinstance(one, OperatorRecord))
-    (cluster,) = (one for one in founding.records if isinstance(one, ClusterRecord))
+    founding = create_cluster(founder, unlock_key)
+    (operator,) = (record for record in founding.records if isinstance(record, OperatorRecord))
+    (cluster,) = (record for record in founding.records if isinstance(record, ClusterRecord))
     chain = founding.reply["certificate_chain"]
     assert isinstance(chain, list)
     leaf, control = (x509.load_der_x509_certificate(b64decode(der)) for der in chain)
@@ -54,41 +58,45 @@ def test_first_operator_is_an_admin_with_a_certificate_of_the_cluster(
     assert bundle.control == (b64decode(chain[1]),)
 
 
-def test_cluster_record_knows_the_unlock_key_by_its_verifier_alone(
+def test_cluster_record_stores_verifier_of_unlock_key(
     founder: Founder, unlock_key: UnlockKey, entropy: SeededEntropy
 ) -> None:
     (cluster,) = (
-        one for one in found(founder, unlock_key).records if isinstance(one, ClusterRecord)
+        record
+        for record in create_cluster(founder, unlock_key).records
+        if isinstance(record, ClusterRecord)
     )
     assert cluster.unlock_verifier.reveal() == unlock_verifier(unlock_key)
 
 
-def test_founding_manager_is_the_one_in_the_seal_file(
-    founder: Founder, unlock_key: UnlockKey
-) -> None:
-    founding = found(founder, unlock_key)
-    (manager,) = (one for one in founding.records if isinstance(one, ManagerRecord))
+def test_first_manager_record_matches_seal_file(founder: Founder, unlock_key: UnlockKey) -> None:
+    founding = create_cluster(founder, unlock_key)
+    (manager,) = (record for record in founding.records if isinstance(record, ManagerRecord))
     assert manager.id == founding.contents.manager_id
     leaf = x509.load_pem_x509_certificates(founding.contents.tls_certificate_chain)[0]
     assert manager.serials == (format(leaf.serial_number, "x"),)
     assert not founding.contents.pending
 
 
-def test_nothing_that_is_printed_shows_a_key(founder: Founder, unlock_key: UnlockKey) -> None:
-    founding = found(founder, unlock_key)
+def test_repr_of_new_cluster_shows_no_private_key(founder: Founder, unlock_key: UnlockKey) -> None:
+    founding = create_cluster(founder, unlock_key)
     shown = repr(founding) + repr(founding.contents) + repr(founding.keyring)
     secrets = [founding.contents.root_key.reveal(), founding.contents.tls_key.reveal()]
     secrets += [
-        one.private_key.reveal() for one in founding.records if isinstance(one, AuthorityRecord)
+        record.private_key.reveal()
+        for record in founding.records
+        if isinstance(record, AuthorityRecord)
     ]
     for secret in secrets:
         assert repr(secret)[2:-1] not in shown
 
 
-def test_two_foundings_have_nothing_in_common(founder: Founder, unlock_key: UnlockKey) -> None:
-    one, other = found(founder, unlock_key), found(founder, unlock_key)
-    assert one.contents.root_key != other.contents.root_key
-    assert one.reply["cluster_id"] != other.reply["cluster_id"]
+def test_two_new_clusters_have_different_root_keys_and_ids(
+    founder: Founder, unlock_key: UnlockKey
+) -> None:
+    first, other = create_cluster(founder, unlock_key), create_cluster(founder, unlock_key)
+    assert first.contents.root_key != other.contents.root_key
+    assert first.reply["cluster_id"] != other.reply["cluster_id"]
 
 
 @pytest.mark.parametrize(
@@ -99,25 +107,25 @@ def test_two_foundings_have_nothing_in_common(founder: Founder, unlock_key: Unlo
         ({"csr": b""}, InvalidRequest),
     ],
 )
-def test_founding_on_nonsense_is_refused(
+def test_init_refuses_invalid_trust_domain_operator_or_csr(
     founder: Founder,
     unlock_key: UnlockKey,
     changes: dict[str, object],
     error: type[Exception],
 ) -> None:
     with pytest.raises(error):
-        found(founder, unlock_key, **changes)
+        create_cluster(founder, unlock_key, **changes)
 
 
-def test_workload_authority_has_an_anchor_of_its_own_and_the_others_none(
+def test_only_workload_ca_has_self_signed_trust_anchor(
     founder: Founder, unlock_key: UnlockKey
 ) -> None:
-    founding = found(founder, unlock_key, service_ttl_s=60.0)
-    (cluster,) = (one for one in founding.records if isinstance(one, ClusterRecord))
+    founding = create_cluster(founder, unlock_key, service_ttl_s=60.0)
+    (cluster,) = (record for record in founding.records if isinstance(record, ClusterRecord))
     assert cluster.service_ttl_s == 60.0
-    authorities = [one for one in founding.records if isinstance(one, AuthorityRecord)]
-    assert {one.role for one in authorities if one.anchor} == {"workload"}
-    (workload,) = (one for one in authorities if one.role == "workload")
+    authorities = [record for record in founding.records if isinstance(record, AuthorityRecord)]
+    assert {authority.role for authority in authorities if authority.anchor} == {"workload"}
+    (workload,) = (authority for authority in authorities if authority.role == "workload")
     anchor = x509.load_der_x509_certificate(workload.anchor)
     intermediate = x509.load_der_x509_certificate(workload.certificate)
     assert anchor.subject == intermediate.subject
@@ -126,8 +134,8 @@ def test_workload_authority_has_an_anchor_of_its_own_and_the_others_none(
 
 
 @pytest.mark.parametrize("ttl_s", [0.0, 19.9, 7 * 86_400.0 + 1, float("nan")])
-def test_life_of_service_certificates_has_bounds(
+def test_init_refuses_service_certificate_ttl_out_of_range(
     founder: Founder, unlock_key: UnlockKey, ttl_s: float
 ) -> None:
     with pytest.raises(InvalidRequest):
-        found(founder, unlock_key, service_ttl_s=ttl_s)
+        create_cluster(founder, unlock_key, service_ttl_s=ttl_s)

@@ -1,4 +1,4 @@
-"""A migration and a recovery are refused with the disk space that they need, and work with it."""
+"""On a small disk, migration and recovery state how much space they need, and that suffices."""
 
 import re
 import shutil
@@ -15,9 +15,15 @@ from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
-from tests.servers.manager.migrating import config, founded, held, lifecycle, migrate
-from tests.servers.manager.restoring import resize
-from tests.servers.manager.two_managers import YES, Two, two
+from tests.servers.manager.lifecycles import run_manager
+from tests.servers.manager.migrating import (
+    config,
+    init_on_sqlite,
+    migrate,
+    read_engine_and_value,
+)
+from tests.servers.manager.restoring import resize_disk
+from tests.servers.manager.two_managers import YES, TwoManagers, two
 
 __all__ = ["config", "two"]
 
@@ -29,37 +35,41 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def provide_space(disk: Path, refusal: Conflict) -> None:
-    """Grow the disk until it has what the refusal names."""
+    """Grow the disk until it has the free space that the error message asks for."""
     needed = int(re.findall(r"needs (\d+) MiB", refusal.message)[0])
     used = shutil.disk_usage(disk).used
-    resize(disk, used // MIB + 2 + needed)
+    resize_disk(disk, used // MIB + 2 + needed)
 
 
-async def test_migration(config: Config, disk: Path) -> None:
-    async with founded(replace(config, data_dir=disk)) as (life, _key):
-        serving = life.serving()
+async def test_migration_succeeds_with_disk_space_that_its_refusal_names(
+    config: Config, disk: Path
+) -> None:
+    async with init_on_sqlite(replace(config, data_dir=disk)) as (manager, _key):
+        serving = manager.serving()
         with pytest.raises(Conflict, match="the migration needs") as refusal:
-            await migrate(life)
-        assert life.serving() is serving, "it did not stop for that"
+            await migrate(manager)
+        assert manager.serving() is serving, "it did not stop for that"
         provide_space(disk, refusal.value)
-        await migrate(life)
-        assert held(life) == ("etcd", b"kept")
+        await migrate(manager)
+        assert read_engine_and_value(manager) == ("etcd", b"kept")
 
 
-async def test_backup_and_recovery_without_a_quorum(two: Two, disk: Path) -> None:
-    resize(disk, 200)
+async def test_backup_and_quorum_recovery_succeed_with_requested_disk_space(
+    two: TwoManagers, disk: Path
+) -> None:
+    resize_disk(disk, 200)
     shutil.copytree(two.survivor.data_dir, disk, dirs_exist_ok=True)
-    async with lifecycle(replace(two.survivor, data_dir=disk)) as life:
-        await life.unlock_with(UnlockKey.parse(SecretBytes(two.key.encode())))
+    async with run_manager(replace(two.survivor, data_dir=disk)) as manager:
+        await manager.unlock_with(UnlockKey.parse(SecretBytes(two.key.encode())))
         with pytest.raises(Conflict, match="the backup needs") as refusal:
-            await life.create_backup_while_waiting()
+            await manager.create_backup_while_waiting()
         provide_space(disk, refusal.value)
-        abandoned = await life.create_backup_while_waiting()
+        abandoned = await manager.create_backup_while_waiting()
         await abandoned.aclose()
         with pytest.raises(Conflict, match="the recovery needs") as refusal:
-            _ = [step async for step in life.recover_quorum(YES)]
-        assert life.state is State.STARTING
+            _ = [step async for step in manager.recover_quorum(YES)]
+        assert manager.state is State.STARTING
         assert [path.name for path in (disk / "engine").iterdir()] == ["member"]
         provide_space(disk, refusal.value)
-        _ = [step async for step in life.recover_quorum(YES)]
-        assert life.state is State.SERVING
+        _ = [step async for step in manager.recover_quorum(YES)]
+        assert manager.state is State.SERVING

@@ -2,7 +2,7 @@ import pytest
 
 from tests.harness.servers.directory import running_slapd
 from tests.harness.servers.directory_389 import running_389
-from tests.servers.features.sign_on.ldap.scene import scene_with
+from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 
 
 @pytest.fixture
@@ -18,6 +18,6 @@ def ds389(tmp_path_factory):
 
 
 @pytest.fixture
-async def scene(slapd, tmp_path, seed):
-    async with scene_with(slapd, tmp_path, seed) as scene:
-        yield scene
+async def cluster(slapd, tmp_path, seed):
+    async with start_cluster(slapd, tmp_path, seed) as cluster:
+        yield cluster

@@ -1,4 +1,4 @@
-"""The periodic check ends the access of leavers, and of nobody else."""
+"""The periodic directory check revokes the access of people who have left, and of nobody else."""
 
 import asyncio
 import shutil
@@ -16,15 +16,15 @@ LOCK = "pwdAccountLockedTime"
 
 
 @pytest.fixture
-async def office(scene):
-    """bob and carol are in team web through a nested group, and dan is an admin."""
-    server = scene.server
+async def office(cluster):
+    """A function that returns the current access of bob and carol (team web) and dan (admin)."""
+    server = cluster.server
     bob, carol, dan = map(server.add_person, ("bob", "carol", "dan"))
     web = server.add_group("web", server.add_group("frontend", bob, carol))
-    await scene.connect(admin_group=server.add_group("admins", dan), required_groups=[web])
-    await scene.add_team("web", web)
-    logins = {name: await scene.login(name) for name in ("bob", "carol", "dan")}
-    return lambda: {name: scene.access(login) for name, login in logins.items()}
+    await cluster.connect(admin_group=server.add_group("admins", dan), required_groups=[web])
+    await cluster.add_team("web", web)
+    logins = {name: await cluster.login(name) for name in ("bob", "carol", "dan")}
+    return lambda: {name: cluster.get_access(login) for name, login in logins.items()}
 
 
 UNCHANGED = {"bob": {"web"}, "carol": {"web"}, "dan": {"admin"}}
@@ -41,17 +41,17 @@ LEAVING = {
     [(FEATURES.duties, UNCHANGED | {"bob": None}), ({}, dict.fromkeys(UNCHANGED))],
     ids=["with the feature", "without it"],
 )
-async def test_the_holder_of_the_duties_leaves_no_leaver_access(
-    scene, office, feature_duties, expected
+async def test_background_duty_revokes_access_of_deleted_user(
+    cluster, office, feature_duties, expected
 ):
-    scene.server.delete(BOB)
-    store, cases = scene.founded.store, scene.founded.cases
+    cluster.server.delete(BOB)
+    store, cases = cluster.parts.store, cluster.parts.cases
     others = [stored for stored in store.view.operators.values() if not stored.record.person]
     duties = Duties(
         store.engine,
         store,
         cases.own,
-        scene.founded.clock,
+        cluster.parts.clock,
         cases.manager_id,
         feature_duties=feature_duties,
     )
@@ -67,54 +67,58 @@ async def test_the_holder_of_the_duties_leaves_no_leaver_access(
 @pytest.mark.threat("T-161")
 @pytest.mark.control("T-161", without="cluster/features/sign_on/ldap/check.py::apply_verdict")
 @pytest.mark.parametrize("how", LEAVING)
-async def test_a_leaver_loses_access_at_the_next_check(scene, office, how, monkeypatch):
-    LEAVING[how](scene.server)
+async def test_deleted_disabled_or_ungrouped_user_loses_access_at_next_check(
+    cluster, office, how, monkeypatch
+):
+    LEAVING[how](cluster.server)
     with monkeypatch.context() as patch:
         patch.setattr(check, "apply_verdict", lambda _sign_on, operator, *_: operator)
-        await scene.check()
+        await cluster.run_check()
         assert office() == UNCHANGED
-    (finding,) = await scene.check()
+    (finding,) = await cluster.run_check()
     assert "ended the access of bob;" in finding
     assert office() == UNCHANGED | {"bob": None}
     with pytest.raises(PermissionDenied):
-        await scene.login("bob")
+        await cluster.login("bob")
 
 
-async def test_who_is_enabled_again_signs_on_again_but_old_certificates_stay_refused(scene, office):
-    LEAVING["disabled"](scene.server)
-    await scene.check()
-    assert (await scene.test("bob"))["refusal"] == "the account is disabled"
-    scene.server.change(BOB, "delete", LOCK)
-    assert scene.access(await scene.login("bob")) == {"web"}
-    assert await scene.check() == []
+async def test_reenabled_user_can_log_in_but_old_certificate_stays_refused(cluster, office):
+    LEAVING["disabled"](cluster.server)
+    await cluster.run_check()
+    assert (await cluster.look_up("bob"))["refusal"] == "the account is disabled"
+    cluster.server.change(BOB, "delete", LOCK)
+    assert cluster.get_access(await cluster.login("bob")) == {"web"}
+    assert await cluster.run_check() == []
     assert office()["bob"] is None
 
 
-async def test_a_lockout_by_wrong_passwords_and_a_move_end_nothing(scene, office):
-    scene.server.change(f"uid=carol,{PEOPLE}", "add", LOCK, "20260101000000Z")
-    unit = scene.server.add_unit("berlin")
-    assert scene.server.tool("ldapmodrdn", "-s", unit, f"uid=dan,{PEOPLE}", "uid=d").returncode == 0
-    scene.server.change(f"cn=admins,{GROUPS}", "add", "member", f"uid=d,{unit}")
-    assert await scene.check() == []
+async def test_lockout_or_move_to_another_unit_does_not_end_access(cluster, office):
+    cluster.server.change(f"uid=carol,{PEOPLE}", "add", LOCK, "20260101000000Z")
+    unit = cluster.server.add_unit("berlin")
+    assert (
+        cluster.server.tool("ldapmodrdn", "-s", unit, f"uid=dan,{PEOPLE}", "uid=d").returncode == 0
+    )
+    cluster.server.change(f"cn=admins,{GROUPS}", "add", "member", f"uid=d,{unit}")
+    assert await cluster.run_check() == []
     assert office() == UNCHANGED
-    revision = scene.founded.store.view.revision
-    await scene.check()
-    assert scene.founded.store.view.revision == revision
-    scene.server.delete(f"uid=d,{unit}")  # the last person of that unit
-    await scene.check()
+    revision = cluster.parts.store.view.revision
+    await cluster.run_check()
+    assert cluster.parts.store.view.revision == revision
+    cluster.server.delete(f"uid=d,{unit}")  # the last person of that unit
+    await cluster.run_check()
     assert office() == UNCHANGED | {"dan": None}
 
 
-async def test_roles_and_teams_follow_the_groups_without_a_login(scene, office):
-    server, dan = scene.server, f"uid=dan,{PEOPLE}"
+async def test_roles_and_teams_follow_the_groups_without_a_login(cluster, office):
+    server, dan = cluster.server, f"uid=dan,{PEOPLE}"
     server.change(f"cn=admins,{GROUPS}", "replace", "member", f"uid=carol,{PEOPLE}")
     server.change(f"cn=web,{GROUPS}", "add", "member", dan)
     ops = server.add_group("ops", BOB)
-    await scene.add_team("ops", ops.upper())
-    assert await scene.check() == []
+    await cluster.add_team("ops", ops.upper())
+    assert await cluster.run_check() == []
     assert office() == {"bob": {"web", "ops"}, "carol": {"admin"}, "dan": {"web"}}
     server.delete(ops)
-    (finding,) = await scene.check()
+    (finding,) = await cluster.run_check()
     assert f"finds no group {ops}" in finding
     assert office()["bob"] == {"web"}
 
@@ -131,15 +135,15 @@ BLIND = {
 
 @pytest.mark.threat("T-162")
 @pytest.mark.parametrize("hidden", BLIND)
-async def test_a_reader_without_rights_removes_nobody(scene, office, hidden):
-    scene.server.add_person("visible", scene.server.add_unit("other"))
+async def test_check_revokes_nobody_if_ldap_reader_lacks_rights(cluster, office, hidden):
+    cluster.server.add_person("visible", cluster.server.add_unit("other"))
     may_bind = "access to attrs=userPassword by anonymous auth"
-    scene.server.restart(access=f"{may_bind}\n{BLIND[hidden]}")
-    findings = await scene.check()
+    cluster.server.restart(access=f"{may_bind}\n{BLIND[hidden]}")
+    findings = await cluster.run_check()
     assert "bob, carol" in findings[0]
     assert office() == UNCHANGED
-    scene.server.restart()
-    assert await scene.check() == []
+    cluster.server.restart()
+    assert await cluster.run_check() == []
     assert office() == UNCHANGED
 
 
@@ -147,61 +151,63 @@ async def test_a_reader_without_rights_removes_nobody(scene, office, hidden):
 @pytest.mark.control(
     "T-162", without="cluster/features/sign_on/ldap/reader.py::Reader.proves_person_gone"
 )
-async def test_absence_alone_would_remove_everybody(scene, office, monkeypatch):
-    scene.server.restart(access=BLIND["people"])
-    reading = ("-D", scene.server.reader, "-w", scene.server.draft().reader_password)
-    done = scene.server.tool("ldapsearch", *reading, "-LLL", "-b", SUFFIX, "(uid=bob)")
+async def test_without_proof_of_deletion_hidden_users_lose_access(cluster, office, monkeypatch):
+    cluster.server.restart(access=BLIND["people"])
+    reading = ("-D", cluster.server.reader, "-w", cluster.server.draft().reader_password)
+    done = cluster.server.tool("ldapsearch", *reading, "-LLL", "-b", SUFFIX, "(uid=bob)")
     assert done.returncode == 0
     assert done.stdout == ""
-    await scene.check()
+    await cluster.run_check()
     assert office() == UNCHANGED
 
     async def always(*_):
         return True
 
     monkeypatch.setattr(Reader, "proves_person_gone", always)
-    await scene.check()
+    await cluster.run_check()
     assert office() == dict.fromkeys(UNCHANGED)
 
 
 @pytest.mark.threat("T-162")
-async def test_a_directory_that_fails_removes_nobody_until_it_is_back(scene, office):
-    server = scene.server
+async def test_check_revokes_nobody_during_directory_outage(cluster, office):
+    server = cluster.server
     LEAVING["deleted"](server)
     server.change(server.reader, "replace", "userPassword", "changed")
-    assert "refuses the reader's name or password" in (await scene.check())[0]
+    assert "refuses the reader's name or password" in (await cluster.run_check())[0]
     server.stop()
-    assert f"{server.url}: connection refused" in (await scene.check())[0]
+    assert f"{server.url}: connection refused" in (await cluster.run_check())[0]
     assert office() == UNCHANGED
     server.start()
     server.change(server.reader, "replace", "userPassword", server.draft().reader_password)
-    assert "cannot be used" not in " ".join(await scene.check())
+    assert "cannot be used" not in " ".join(await cluster.run_check())
     assert office() == UNCHANGED | {"bob": None}
 
 
-async def test_a_search_that_fails_for_one_person_holds_up_no_other(scene, office, monkeypatch):
+async def test_failed_search_for_one_user_does_not_stop_check_of_others(
+    cluster, office, monkeypatch
+):
     monkeypatch.setattr(check, "PEOPLE_PER_CONNECTION", 2)
     for number in range(3):
-        scene.server.add_group(f"club{number}", f"uid=dan,{PEOPLE}")
-    scene.server.restart(settings="sizelimit 3")
-    LEAVING["deleted"](scene.server)
-    assert "dan: a search ended with result 4" in (await scene.check())[0]
+        cluster.server.add_group(f"club{number}", f"uid=dan,{PEOPLE}")
+    cluster.server.restart(settings="sizelimit 3")
+    LEAVING["deleted"](cluster.server)
+    assert "dan: a search ended with result 4" in (await cluster.run_check())[0]
     assert office() == UNCHANGED | {"bob": None}
 
 
-async def test_a_second_server_serves_logins_and_checks(scene, tmp_path):
-    first, second = scene.server, Slapd(tmp_path / "second")
+async def test_logins_and_checks_fail_over_to_second_server(cluster, tmp_path):
+    first, second = cluster.server, Slapd(tmp_path / "second")
     _, carol = map(first.add_person, ("bob", "carol"))
     shutil.copy(first.directory / "data/data.mdb", second.directory / "data")
     try:
         second.restart()
         authorities = first.ca_file.read_text() + second.ca_file.read_text()
-        await scene.connect(urls=[first.url, second.start_tls_url], authorities=authorities)
-        login = await scene.login("carol")
+        await cluster.connect(urls=[first.url, second.start_tls_url], authorities=authorities)
+        login = await cluster.login("carol")
         first.stop()
-        assert scene.access(await scene.login("bob")) == set()
+        assert cluster.get_access(await cluster.login("bob")) == set()
         second.delete(carol)
-        await scene.check()
-        assert scene.access(login) is None
+        await cluster.run_check()
+        assert cluster.get_access(login) is None
     finally:
         second.stop()

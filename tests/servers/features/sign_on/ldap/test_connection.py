@@ -24,12 +24,14 @@ BIND_DONE = bytes.fromhex("300c 020102 6107 0a0100 0400 0400")
 
 
 @pytest.mark.parametrize("scheme", ["url", "start_tls_url"])
-def test_both_kinds_of_tls_work_on_the_managers_event_loop(slapd, scheme):
+def test_ldaps_and_start_tls_work_on_uvloop(slapd, scheme):
     async def search():
         server = parse_server(getattr(slapd, scheme))
-        with closing(await Connection.open(server, tls_context(slapd.ca_file.read_text()))) as one:
-            assert await one.bind(READER, SecretBytes(READER_PASSWORD.encode()))
-            return await one.search(SUFFIX, [[Match("cn", b"strongroom")]], ["cn"])
+        with closing(
+            await Connection.open(server, tls_context(slapd.ca_file.read_text()))
+        ) as opened:
+            assert await opened.bind(READER, SecretBytes(READER_PASSWORD.encode()))
+            return await opened.search(SUFFIX, [[Match("cn", b"strongroom")]], ["cn"])
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         (entry,) = runner.run(search())
@@ -39,17 +41,17 @@ def test_both_kinds_of_tls_work_on_the_managers_event_loop(slapd, scheme):
 @pytest.mark.threat("T-157")
 @pytest.mark.control("T-157", without="cluster/pki/ca_files.py::tls_context")
 @pytest.mark.parametrize("scheme", ["url", "start_tls_url"])
-async def test_no_password_goes_to_an_unverified_server(scene, scheme, tmp_path, monkeypatch):
+async def test_no_password_goes_to_an_unverified_server(cluster, scheme, tmp_path, monkeypatch):
     monkeypatch.setenv("LDAPTLS_REQCERT", "never")
-    url, other = getattr(scene.server, scheme), Authority().write(tmp_path).read_text()
-    scene.server.add_person("bob")
+    url, other = getattr(cluster.server, scheme), Authority().write(tmp_path).read_text()
+    cluster.server.add_person("bob")
     for settings in (
         {"urls": [url], "authorities": other},
         {"urls": [url], "authorities": ""},
     ):
         with pytest.raises(InvalidRequest, match="certificate is not trusted"):
-            await scene.connect(**settings)
-    assert scene.server.count_binds(READER) == 0
+            await cluster.connect(**settings)
+    assert cluster.server.count_binds(READER) == 0
 
     def trusting(_authorities):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -57,32 +59,32 @@ async def test_no_password_goes_to_an_unverified_server(scene, scheme, tmp_path,
         return context
 
     monkeypatch.setattr(reader, "tls_context", trusting)
-    await scene.connect(urls=[url], authorities=other)
-    assert scene.server.count_binds(READER) > 0
+    await cluster.connect(urls=[url], authorities=other)
+    assert cluster.server.count_binds(READER) > 0
 
 
 @pytest.mark.threat("T-157")
-async def test_a_certificate_for_another_address_is_refused(scene):
-    server = scene.server
+async def test_a_certificate_for_another_address_is_refused(cluster):
+    server = cluster.server
     urls = [url.replace("127.0.0.1", "127.0.0.2") for url in (server.url, server.start_tls_url)]
     server.process.argv[server.process.argv.index("-h") + 1] += " " + " ".join(urls)
     server.restart()
     for url in urls:
         with pytest.raises(InvalidRequest, match="not trusted: IP address mismatch"):
-            await scene.connect(urls=[url])
+            await cluster.connect(urls=[url])
     assert server.count_binds(READER) == 0
 
 
 @pytest.mark.threat("T-157")
-async def test_a_server_without_start_tls_gets_no_password(scene):
-    scene.server.restart(tls=False)
+async def test_a_server_without_start_tls_gets_no_password(cluster):
+    cluster.server.restart(tls=False)
     with pytest.raises(InvalidRequest, match="does not offer StartTLS"):
-        await scene.connect(urls=[scene.server.start_tls_url])
-    assert scene.server.count_binds(READER) == 0
+        await cluster.connect(urls=[cluster.server.start_tls_url])
+    assert cluster.server.count_binds(READER) == 0
 
 
 @asynccontextmanager
-async def serving(handle):
+async def run_fake_server(handle):
     async def serve(incoming, outgoing):
         with closing(outgoing), suppress(OSError):
             await incoming.read(100)
@@ -104,7 +106,7 @@ async def test_a_response_that_was_sent_before_tls_is_not_used(tmp_path):
         outgoing.write(START_TLS_DONE + BIND_DONE)
         await outgoing.start_tls(context)
 
-    async with serving(inject) as server:
+    async with run_fake_server(inject) as server:
         with pytest.raises(ServerFailed, match="before TLS"):
             await Connection.open(server, tls_context(authority.write(tmp_path).read_text()))
 
@@ -117,18 +119,18 @@ async def test_a_response_that_was_sent_before_tls_is_not_used(tmp_path):
         (bytes.fromhex("30847fffffff"), "too large"),
     ],
 )
-async def test_a_server_that_is_no_directory_fails_with_the_reason(sent, reason, monkeypatch):
+async def test_silent_or_non_ldap_server_fails_with_reason(sent, reason, monkeypatch):
     monkeypatch.setattr(connection, "RESPONSE_S", 3.0 if sent else 0.05)
 
     async def send(outgoing):
         outgoing.write(sent)
 
-    async with serving(send) as server:
+    async with run_fake_server(send) as server:
         with pytest.raises(ServerFailed, match=reason):
             await Connection.open(server, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
 
-def test_an_entry_that_is_truncated_inside_is_not_dropped_silently():
+def test_truncated_search_entry_raises_server_failed():
     decoder = Decoder()
     decoder.session.search_request(SUFFIX)
     decoder.pending += bytes.fromhex("3009 020101 6404 0409 6162")
@@ -136,15 +138,17 @@ def test_an_entry_that_is_truncated_inside_is_not_dropped_silently():
         decoder.take_message()
 
 
-def test_no_other_module_imports_the_library():
+def test_only_connection_module_imports_sansldap():
     modules = Path(connection.__file__).resolve().parents[2].rglob("*.py")
     importing = [
-        one.name for one in modules if re.search(r"(from|import) sansldap", one.read_text())
+        module.name
+        for module in modules
+        if re.search(r"(from|import) sansldap", module.read_text())
     ]
     assert importing == ["connection.py"]
 
 
-async def test_a_server_that_hangs_up_at_the_first_bind_may_want_a_certificate(tmp_path):
+async def test_disconnect_at_first_bind_suggests_client_certificate(tmp_path):
     authority = Authority()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue(tmp_path, "server", server=True))
@@ -154,7 +158,7 @@ async def test_a_server_that_hangs_up_at_the_first_bind_may_want_a_certificate(t
         outgoing.write(START_TLS_DONE)
         await outgoing.start_tls(context)
 
-    async with serving(demand) as server:
+    async with run_fake_server(demand) as server:
         trusted = tls_context(authority.write(tmp_path).read_text())
         with (
             closing(await Connection.open(server, trusted)) as opened,

@@ -28,7 +28,7 @@ def test_spellings_of_a_dn_have_one_normal_form(typed, normal):
 
 
 @pytest.mark.parametrize("text", ["", "web", "cn=", "cn=a,", "cn=a\\", "cn=\\ff", "cn=a,b", "=a"])
-def test_other_texts_are_no_dn(text):
+def test_malformed_dn_normalises_to_none(text):
     assert normalise_dn(text) is None
 
 
@@ -58,6 +58,6 @@ def test_the_scheme_chooses_port_and_tls():
         "ldaps://[",
     ],
 )
-def test_other_urls_are_refused(url):
+def test_malformed_ldap_url_is_refused(url):
     with pytest.raises(InvalidRequest, match="ldaps://HOST"):
         parse_server(url)

@@ -8,7 +8,7 @@ from strongroom.cluster.features.sign_on.ldap.states import reasons
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.harness.servers.directory import password_of
-from tests.servers.features.sign_on.ldap.scene import Scene
+from tests.servers.features.sign_on.ldap.directory_cluster import DirectoryCluster
 from tests.servers.manager.founded import founded_cluster
 
 DAY_S = 86_400
@@ -28,17 +28,17 @@ LOCKED_OUT = Outcome(reasons.LOCKED_OUT, retains_certificate=True)
 PASSWORD_EXPIRED = Outcome(reasons.PASSWORD_EXPIRED, retains_certificate=True)
 
 
-def in_days(days):
+def format_days_from_now(days):
     return f"{datetime.now(UTC) + timedelta(days=days):%Y%m%d%H%M%SZ}"
 
 
 @asynccontextmanager
-async def present_scene(server, directory, seed):
-    """Yield a connected cluster that has the server's clock."""
-    async with founded_cluster(directory, Clock(), seed) as founded:
-        scene = Scene(founded, server)
-        await scene.connect(max_failures=20, full_schema=True)
-        yield scene
+async def start_real_time_cluster(server, directory, seed):
+    """Yield a cluster that is connected to the LDAP server and uses the real clock."""
+    async with founded_cluster(directory, Clock(), seed) as parts:
+        cluster = DirectoryCluster(parts, server)
+        await cluster.connect(max_failures=20, full_schema=True)
+        yield cluster
 
 
 def guess_passwords(server, dn):
@@ -46,16 +46,16 @@ def guess_passwords(server, dn):
         assert not server.accepts(dn, f"wrong-{attempt}")
 
 
-async def observe(scene, login):
-    """Return what has become of a person since their login."""
+async def observe_account(cluster, login):
+    """Run the periodic check, a lookup, a login and an LDAP bind; return their results."""
     name = login["name"]
-    await scene.check()
-    retains_certificate = scene.access(login) is not None
-    person = await scene.test(name)
+    await cluster.run_check()
+    retains_certificate = cluster.get_access(login) is not None
+    person = await cluster.look_up(name)
     try:
-        login.update(await scene.login(name))
+        login.update(await cluster.login(name))
         logs_in = True
     except PermissionDenied:
         logs_in = False
-    binds = scene.server.accepts(person["entry"], password_of(name))
+    binds = cluster.server.accepts(person["entry"], password_of(name))
     return Outcome(person["refusal"], retains_certificate, logs_in, binds, person.get("doubt", ""))

@@ -1,4 +1,4 @@
-"""Each state of an account in 389 Directory Server, compared with a real bind."""
+"""How sign-on treats locked, inactive and expired accounts of 389 Directory Server."""
 
 import pytest
 
@@ -12,10 +12,10 @@ from tests.servers.features.sign_on.ldap.states.outcomes import (
     LOCKED_OUT,
     PASSWORD_EXPIRED,
     USABLE,
+    format_days_from_now,
     guess_passwords,
-    in_days,
-    observe,
-    present_scene,
+    observe_account,
+    start_real_time_cluster,
 )
 
 pytestmark = pytest.mark.needs_root
@@ -41,99 +41,99 @@ def server(ds389):
 
 
 @pytest.fixture
-async def scene(server, tmp_path, seed):
-    async with present_scene(server, tmp_path, seed) as scene:
-        yield scene
+async def cluster(server, tmp_path, seed):
+    async with start_real_time_cluster(server, tmp_path, seed) as cluster:
+        yield cluster
 
 
 @pytest.mark.threat("T-161")
-async def test_a_lock_of_the_account_or_its_role_and_a_deletion_end_access(scene, server):
+async def test_locked_account_locked_role_or_deletion_ends_access(cluster, server):
     dn, role = server.add_person("bob"), f"cn=leavers,{SUFFIX}"
-    login = await scene.login("bob")
+    login = await cluster.login("bob")
     server.dsidm("account", "lock", dn)
-    assert await observe(scene, login) == DISABLED
+    assert await observe_account(cluster, login) == DISABLED
     server.change(dn, "delete", "nsAccountLock")
     server.dsidm("role", "create-managed", "--cn=leavers")
     server.dsidm("role", "lock", role)
-    login = await scene.login("bob")
+    login = await cluster.login("bob")
     server.change(dn, "add", "nsRoleDN", role)
     wait_until(lambda: not server.accepts(dn, password_of("bob")), "the server applies the role")
-    assert await observe(scene, login) == DISABLED
+    assert await observe_account(cluster, login) == DISABLED
     server.change(dn, "delete", "nsRoleDN")
-    login = await scene.login("bob")
+    login = await cluster.login("bob")
     server.delete(dn)
-    await scene.check()
-    assert scene.access(login) is None
+    await cluster.run_check()
+    assert cluster.get_access(login) is None
 
 
 @pytest.mark.threat("T-161")
-async def test_inactivity_ends_access_by_the_global_or_the_own_policy(scene, server):
+async def test_inactivity_ends_access_under_global_or_per_account_policy(cluster, server):
     dn, policy = server.add_person("carol"), f"cn=strict,{SUFFIX}"
-    login = await scene.login("carol")
-    server.change(dn, "replace", "lastLoginTime", in_days(-31))
-    assert await observe(scene, login) == INACTIVE
-    server.change(dn, "replace", "lastLoginTime", in_days(-29))
-    login = await scene.login("carol")
-    assert await observe(scene, login) == USABLE
+    login = await cluster.login("carol")
+    server.change(dn, "replace", "lastLoginTime", format_days_from_now(-31))
+    assert await observe_account(cluster, login) == INACTIVE
+    server.change(dn, "replace", "lastLoginTime", format_days_from_now(-29))
+    login = await cluster.login("carol")
+    assert await observe_account(cluster, login) == USABLE
     server.apply(
         f"dn: {policy}\nobjectClass: ldapSubEntry\nobjectClass: accountPolicy\n"
         f"accountInactivityLimit: {DAY_S}\n"
     )
     server.change(dn, "add", "acctPolicySubentry", policy)
-    assert await observe(scene, login) == INACTIVE
+    assert await observe_account(cluster, login) == INACTIVE
 
 
-async def test_the_state_of_a_password_ends_no_certificate(scene, server):
+async def test_lockout_or_expired_password_does_not_revoke_certificate(cluster, server):
     dn = server.add_person("dan")
-    login = await scene.login("dan")
+    login = await cluster.login("dan")
     guess_passwords(server, dn)
-    assert await observe(scene, login) == LOCKED_OUT
-    server.change(dn, "replace", "accountUnlockTime", in_days(-1))
-    assert await observe(scene, login) == USABLE
-    server.change(dn, "replace", "passwordExpirationTime", in_days(-1))
-    assert await observe(scene, login) == PASSWORD_EXPIRED
+    assert await observe_account(cluster, login) == LOCKED_OUT
+    server.change(dn, "replace", "accountUnlockTime", format_days_from_now(-1))
+    assert await observe_account(cluster, login) == USABLE
+    server.change(dn, "replace", "passwordExpirationTime", format_days_from_now(-1))
+    assert await observe_account(cluster, login) == PASSWORD_EXPIRED
     server.dsconf(
         "localpwp", "adduser", dn, "--pwdexpire=on", "--pwdgracelimit=2", "--pwdmustchange=on",
         "--pwdlockout=on", "--pwdunlock=off",
     )  # fmt: skip
-    assert await observe(scene, login) == USABLE
-    assert await observe(scene, login) == PASSWORD_EXPIRED
+    assert await observe_account(cluster, login) == USABLE
+    assert await observe_account(cluster, login) == PASSWORD_EXPIRED
     server.set_password(dn, password_of("dan"))  # it must be changed now
-    assert await observe(scene, login) == USABLE
+    assert await observe_account(cluster, login) == USABLE
     guess_passwords(server, dn)
-    assert await observe(scene, login) == LOCKED_OUT
+    assert await observe_account(cluster, login) == LOCKED_OUT
 
 
-async def test_an_account_without_a_password_is_no_outage(scene):
+async def test_account_without_password_gets_permission_denied(cluster):
     with pytest.raises(PermissionDenied):
-        await scene.login("newcomer")
+        await cluster.login("newcomer")
 
 
 @pytest.mark.threat("T-162")
-async def test_hidden_attributes_and_settings_are_named_and_end_nothing(scene, server):
+async def test_unreadable_attribute_is_reported_and_access_stays(cluster, server):
     dn = server.add_person("erin")
-    login = await scene.login("erin")
+    login = await cluster.login("erin")
     for entry, hidden in ((dn, "lastLoginTime"), (dn, "nsAccountLock"), (PLUGIN, "*")):
         rule = f'(targetattr="{hidden}")(version 3.0; acl "x"; deny (all) userdn="ldap:///all";)'
         server.change(entry, "add", "aci", rule)
-        outcome = await observe(scene, login)
+        outcome = await observe_account(cluster, login)
         server.change(entry, "delete", "aci", rule)
         doubt = f"the reader cannot read {hidden if entry == dn else entry}"
         assert outcome == USABLE._replace(doubt=doubt)
 
 
-async def test_an_account_ends_some_time_after_its_password(scene, server):
+async def test_account_becomes_inactive_long_after_its_password_expires(cluster, server):
     dn = server.add_person("fred")
-    login = await scene.login("fred")
+    login = await cluster.login("fred")
     names = {"stateAttrName": "noSuchAttribute", "altStateAttrName": "passwordExpirationTime"}
     try:
         for name, value in names.items():
             server.change(SETTINGS, "add", name, value)
         restart(server)
-        server.change(dn, "replace", "passwordExpirationTime", in_days(-29))
-        assert await observe(scene, login) == PASSWORD_EXPIRED
-        server.change(dn, "replace", "passwordExpirationTime", in_days(-31))
-        assert await observe(scene, login) == INACTIVE
+        server.change(dn, "replace", "passwordExpirationTime", format_days_from_now(-29))
+        assert await observe_account(cluster, login) == PASSWORD_EXPIRED
+        server.change(dn, "replace", "passwordExpirationTime", format_days_from_now(-31))
+        assert await observe_account(cluster, login) == INACTIVE
         assert "inactivity limit" in server.tool("ldapmodify", "-D", dn, "-w", "any").stderr
     finally:
         for name in names:

@@ -1,4 +1,4 @@
-"""The edges of the marks in an entry, and those of servers that no test runs."""
+"""Boundary values of the LDAP attributes that expire or lock an account. No server runs."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def has_ended(values):
         ("nsAccountLock", "TRUE", "false"),
     ],
 )
-def test_a_mark_counts_from_its_exact_value(attribute, ended, usable):
+def test_expiry_or_lock_attribute_ends_account_at_exact_boundary(attribute, ended, usable):
     assert has_ended({attribute: ended}) is True
     assert has_ended({attribute: usable}) is False
 
@@ -42,6 +42,6 @@ def test_shadow_inactivity_needs_all_three_values(change):
 
 
 @pytest.mark.parametrize("values", [{"shadowExpire": "soon"}, {"pwdEndTime": "20241304000000Z"}])
-def test_a_malformed_mark_is_an_error(values):
+def test_malformed_expiry_attribute_fails_search(values):
     with pytest.raises(SearchFailed, match=f"{next(iter(values))} is not a"):
         has_ended(values)

@@ -1,4 +1,4 @@
-"""Each state of an account in slapd, compared with a real bind."""
+"""How sign-on treats locked, inactive and expired accounts of OpenLDAP."""
 
 import subprocess
 
@@ -15,35 +15,47 @@ from tests.servers.features.sign_on.ldap.states.outcomes import (
     PASSWORD_EXPIRED,
     USABLE,
     Outcome,
+    format_days_from_now,
     guess_passwords,
-    in_days,
-    observe,
-    present_scene,
+    observe_account,
+    start_real_time_cluster,
 )
 
 BOB, POLICY = f"uid=bob,{PEOPLE}", f"cn=usual,{SUFFIX}"
 DATABASE = f'ppolicy_default "{POLICY}"\nlastbind on\n'
-OLD_PASSWORD = {"pwdChangedTime": in_days(-100)}
-IDLE = {"pwdLastSuccess": in_days(-201)}
+OLD_PASSWORD = {"pwdChangedTime": format_days_from_now(-100)}
+IDLE = {"pwdLastSuccess": format_days_from_now(-201)}
 STALE_SHADOW = {"shadowLastChange": 15_000, "shadowMax": 90}
 LOCK = "pwdAccountLockedTime"
 STATES = {
     # name: the account's values, the policy's values, the outcome
-    "ended": ({"pwdEndTime": in_days(-1)}, {}, EXPIRED),
-    "ended in another zone": ({"pwdEndTime": f"{in_days(0.3)[:10]}+1200"}, {}, EXPIRED),
-    "not started": ({"pwdStartTime": in_days(1)}, {}, Outcome(reasons.NOT_YET_VALID)),
-    "valid": ({"pwdStartTime": in_days(-1), "pwdEndTime": in_days(1)}, {}, USABLE),
+    "ended": ({"pwdEndTime": format_days_from_now(-1)}, {}, EXPIRED),
+    "ended in another zone": (
+        {"pwdEndTime": f"{format_days_from_now(0.3)[:10]}+1200"},
+        {},
+        EXPIRED,
+    ),
+    "not started": ({"pwdStartTime": format_days_from_now(1)}, {}, Outcome(reasons.NOT_YET_VALID)),
+    "valid": (
+        {"pwdStartTime": format_days_from_now(-1), "pwdEndTime": format_days_from_now(1)},
+        {},
+        USABLE,
+    ),
     "locked by an admin": ({LOCK: "00000101000000Z"}, {}, DISABLED),
-    "lockout over": ({LOCK: in_days(-2)}, {}, USABLE),
-    "lockout without end": ({LOCK: in_days(-2)}, {"pwdLockoutDuration": 0}, LOCKED_OUT),
-    "delayed": ({"pwdAccountTmpLockoutEnd": in_days(1)}, {}, LOCKED_OUT),
+    "lockout over": ({LOCK: format_days_from_now(-2)}, {}, USABLE),
+    "lockout without end": (
+        {LOCK: format_days_from_now(-2)},
+        {"pwdLockoutDuration": 0},
+        LOCKED_OUT,
+    ),
+    "delayed": ({"pwdAccountTmpLockoutEnd": format_days_from_now(1)}, {}, LOCKED_OUT),
     "idle": (IDLE, {}, INACTIVE),
     "idle by its own policy": (IDLE | {"pwdPolicySubentry": POLICY}, {}, INACTIVE),
     "idle without lockout": (IDLE, {"pwdLockout": "FALSE"}, USABLE),
     "old password": (OLD_PASSWORD, {}, PASSWORD_EXPIRED),
     "grace": (OLD_PASSWORD, {"pwdGraceAuthNLimit": 2}, USABLE),
     "grace used": (
-        OLD_PASSWORD | {"pwdGraceUseTime": in_days(-1)},
+        OLD_PASSWORD | {"pwdGraceUseTime": format_days_from_now(-1)},
         {"pwdGraceAuthNLimit": 1},
         PASSWORD_EXPIRED,
     ),
@@ -55,7 +67,7 @@ STATES = {
 }
 
 
-def overwrite(server, dn, values):
+def set_attributes(server, dn, values):
     """Set attributes, also those that only the server writes."""
     if not values:
         return
@@ -79,7 +91,7 @@ def add_policy(server, dn, rules=""):
 
 
 @pytest.fixture
-async def scene(slapd, tmp_path, seed):
+async def cluster(slapd, tmp_path, seed):
     slapd.restart(access=DATABASE)
     add_policy(
         slapd,
@@ -88,48 +100,50 @@ async def scene(slapd, tmp_path, seed):
         f"pwdMaxAge: {90 * DAY_S}\npwdMaxIdle: {200 * DAY_S}\n",
     )
     slapd.change(slapd.add_person("bob"), "add", "objectClass", "shadowAccount")
-    async with present_scene(slapd, tmp_path, seed) as scene:
-        yield scene
+    async with start_real_time_cluster(slapd, tmp_path, seed) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-async def login(scene):
-    return await scene.login("bob")
+async def login(cluster):
+    return await cluster.login("bob")
 
 
 @pytest.mark.threat("T-161")
 @pytest.mark.parametrize("state", STATES)
-async def test_only_an_ended_account_loses_its_certificate(scene, slapd, login, state):
+async def test_only_disabled_expired_or_inactive_account_loses_certificate(
+    cluster, slapd, login, state
+):
     account, policy, expected = STATES[state]
-    overwrite(slapd, BOB, account)
-    overwrite(slapd, POLICY, policy)
-    assert await observe(scene, login) == expected
+    set_attributes(slapd, BOB, account)
+    set_attributes(slapd, POLICY, policy)
+    assert await observe_account(cluster, login) == expected
 
 
-async def test_wrong_passwords_end_no_certificate(scene, slapd, login):
+async def test_lockout_by_wrong_passwords_does_not_revoke_certificate(cluster, slapd, login):
     guess_passwords(slapd, BOB)
-    assert await observe(scene, login) == LOCKED_OUT
+    assert await observe_account(cluster, login) == LOCKED_OUT
 
 
-async def test_before_the_first_login_idleness_counts_from_the_password(scene, slapd):
-    overwrite(slapd, POLICY, {"pwdMaxAge": 0})
-    overwrite(slapd, BOB, {"pwdChangedTime": in_days(-201)})
-    assert (await scene.test("bob"))["refusal"] == reasons.INACTIVE
+async def test_idle_time_counts_from_password_change_before_first_login(cluster, slapd):
+    set_attributes(slapd, POLICY, {"pwdMaxAge": 0})
+    set_attributes(slapd, BOB, {"pwdChangedTime": format_days_from_now(-201)})
+    assert (await cluster.look_up("bob"))["refusal"] == reasons.INACTIVE
     assert not slapd.accepts(BOB, password_of("bob"))
 
 
 @pytest.mark.parametrize("clue", ["assigned", "configuration"])
-async def test_an_unknown_default_policy_ends_nothing_until_it_is_known(scene, slapd, login, clue):
+async def test_idle_account_keeps_access_until_default_policy_is_known(cluster, slapd, login, clue):
     add_policy(slapd, f"cn=lax,{SUFFIX}")
-    overwrite(slapd, BOB, IDLE)
-    assert "for bob: the reader cannot tell the default policy" in (await scene.check())[0]
-    assert scene.access(login) is not None
+    set_attributes(slapd, BOB, IDLE)
+    assert "for bob: the reader cannot tell the default policy" in (await cluster.run_check())[0]
+    assert cluster.get_access(login) is not None
     if clue == "assigned":
-        overwrite(slapd, slapd.reader, {"pwdPolicySubentry": f"cn=lax,{SUFFIX}"})
+        set_attributes(slapd, slapd.reader, {"pwdPolicySubentry": f"cn=lax,{SUFFIX}"})
     else:
         rule = "access to attrs=entry,olcPPolicyDefault by users read"
         slapd.restart(settings=f"database config\n{rule}", access=DATABASE)
-    assert await observe(scene, login) == INACTIVE
+    assert await observe_account(cluster, login) == INACTIVE
 
 
 @pytest.mark.threat("T-162")
@@ -137,27 +151,29 @@ async def test_an_unknown_default_policy_ends_nothing_until_it_is_known(scene, s
     ("hidden", "right"),
     [("pwdEndTime", "none"), ("shadowExpire", "search"), ("pwdMaxIdle", "none")],
 )
-async def test_a_hidden_attribute_is_named_and_ends_nothing(scene, slapd, login, hidden, right):
-    overwrite(slapd, BOB, {"shadowExpire": 99_999})
-    assert await scene.check() == []
+async def test_unreadable_attribute_is_reported_and_access_stays(
+    cluster, slapd, login, hidden, right
+):
+    set_attributes(slapd, BOB, {"shadowExpire": 99_999})
+    assert await cluster.run_check() == []
     slapd.restart(access=f"{DATABASE}access to attrs={hidden} by * {right}")
     doubt = f"the reader cannot read {hidden}"
-    assert f"for bob: {doubt};" in (await scene.check())[0]
-    assert await observe(scene, login) == USABLE._replace(doubt=doubt)
+    assert f"for bob: {doubt};" in (await cluster.run_check())[0]
+    assert await observe_account(cluster, login) == USABLE._replace(doubt=doubt)
 
 
-async def test_a_hidden_default_policy_is_reported(scene, slapd, login):
+async def test_unreadable_default_password_policy_is_reported(cluster, slapd, login):
     slapd.restart(access=f'{DATABASE}access to dn.base="{POLICY}" by * none')
-    assert "for bob: the reader sees no password policy" in (await scene.check())[0]
-    assert scene.access(login) is not None
+    assert "for bob: the reader sees no password policy" in (await cluster.run_check())[0]
+    assert cluster.get_access(login) is not None
 
 
-async def test_a_server_without_password_policies_hides_nothing(slapd, tmp_path, seed):
+async def test_server_without_password_policies_causes_no_warning(slapd, tmp_path, seed):
     slapd.stop()
     settings = slapd.directory / "slapd.conf"
     lines = settings.read_text().splitlines(keepends=True)
     settings.write_text("".join(line for line in lines if not line.endswith(" ppolicy\n")))
     slapd.start()
     slapd.add_person("bob")
-    async with present_scene(slapd, tmp_path, seed) as scene:
-        assert await observe(scene, await scene.login("bob")) == USABLE
+    async with start_real_time_cluster(slapd, tmp_path, seed) as cluster:
+        assert await observe_account(cluster, await cluster.login("bob")) == USABLE

@@ -31,18 +31,18 @@ ADDRESS = "192.0.2.7"
 
 
 @dataclass
-class Scene:
-    founded: Founded
+class DirectoryCluster:
+    parts: Founded
     server: Any
 
     def __post_init__(self) -> None:
-        founded = self.founded
-        requests, issuer = founded.cases.requests, Issuer(founded.clock, founded.entropy)
+        parts = self.parts
+        requests, issuer = parts.cases.requests, Issuer(parts.clock, parts.entropy)
         self.sign_on = SignOn(requests, issuer)
         self.directory = DirectorySignOn(requests, issuer, self.sign_on)
 
     def context(self) -> RequestContext:
-        return RequestContext(ADMIN, self.founded.entropy.id(), "")
+        return RequestContext(ADMIN, self.parts.entropy.id(), "")
 
     async def connect(self, **settings: Any) -> Any:
         result = await self.directory.set(self.context(), self.server.draft(**settings))
@@ -52,32 +52,31 @@ class Scene:
         secret = SecretBytes((password_of(name) if password is None else password).encode())
         return await self.directory.login(name, secret, make_csr(new_key()), address)
 
-    async def test(self, name: str) -> Any:
+    async def look_up(self, name: str) -> Any:
         return await self.directory.test(ADMIN, name)
 
     async def add_team(self, name: str, group: str) -> None:
         change = TeamDraft(name=name, groups={group: "control"}, grants={f"team={name}": "control"})
-        await Teams(self.founded.cases.requests).create(self.context(), change)
+        await Teams(self.parts.cases.requests).create(self.context(), change)
 
-    async def check(self) -> list[str]:
-        """Run the periodic check once, and return the findings of `status`."""
-        founded = self.founded
-        holder = DutyHolder(founded.store, founded.clock, founded.cases.own, lambda w: w, frozenset)
+    async def run_check(self) -> list[str]:
+        """Run the periodic directory check once, and return the findings of `status`."""
+        parts = self.parts
+        holder = DutyHolder(parts.store, parts.clock, parts.cases.own, lambda w: w, frozenset)
         await DirectoryDuty(holder).check()
-        return [one["why"] for one in directory_findings(founded.store.view, ADMIN)]
+        return [finding["why"] for finding in directory_findings(parts.store.view, ADMIN)]
 
-    def access(self, login: Any) -> set[str] | None:
-        """Return the teams, or the role admin, that a login's certificate has now; None if the
-        certificate is refused."""
+    def get_access(self, login: Any) -> set[str] | None:
+        """Return the teams of a login's certificate, {"admin"} for an admin, or None if refused."""
         caller = caller_from_der(b64decode(login["certificate_chain"][0]))
         try:
-            principal = principal_of(caller, self.founded.store.view)
+            principal = principal_of(caller, self.parts.store.view)
         except Unauthenticated:
             return None
         return {"admin"} if principal.role is Role.ADMIN else {name for _, name in principal.grants}
 
 
 @asynccontextmanager
-async def scene_with(server: Any, directory: Path, seed: int) -> AsyncIterator[Scene]:
-    async with founded_cluster(directory, ManualClock(), seed) as founded:
-        yield Scene(founded, server)
+async def start_cluster(server: Any, directory: Path, seed: int) -> AsyncIterator[DirectoryCluster]:
+    async with founded_cluster(directory, ManualClock(), seed) as parts:
+        yield DirectoryCluster(parts, server)

@@ -1,4 +1,4 @@
-"""A cluster with a real store, and its provider on loopback."""
+"""An in-process cluster with a real store, and an OpenID Connect provider on loopback."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -30,58 +30,58 @@ ADMIN = Principal(None, "ada", Role.ADMIN)
 
 
 @dataclass
-class Scene:
-    """A cluster and its provider."""
+class ProviderCluster:
+    """An in-process cluster and the OpenID Connect provider at which its users log in."""
 
-    founded: Founded
+    parts: Founded
     provider: SigningProvider
 
     @cached_property
     def sign_on(self) -> SignOn:
-        founded = self.founded
-        return SignOn(founded.cases.requests, Issuer(founded.clock, founded.entropy))
+        parts = self.parts
+        return SignOn(parts.cases.requests, Issuer(parts.clock, parts.entropy))
 
     async def send_token(self, token: str, csr: bytes, address: str, access_token: str = ""):
         body = Login(id_token=token, csr=csr, access_token=access_token)
         return await self.sign_on.logins.login(address, body)
 
     def context(self, principal: Principal = ADMIN) -> RequestContext:
-        return RequestContext(principal, self.founded.entropy.id(), "")
+        return RequestContext(principal, self.parts.entropy.id(), "")
 
     async def connect(self, **settings: Any) -> list[str]:
         result = await self.sign_on.set(self.context(), self.provider.record(**settings))
         return result.body["warnings"]
 
-    def proof(self, name: str, **claims: Any) -> tuple[str, bytes]:
-        """Return an ID token, and the request of the new key that it belongs to."""
+    def issue_token(self, name: str, **claims: Any) -> tuple[str, bytes]:
+        """Return an ID token that is bound to a new key, and the CSR of that key."""
         csr = make_csr(new_key())
-        now_s = self.founded.clock.now_s()
-        said = claims_of(name, Request.of(csr).digest, now_s, self.provider.issuer, **claims)
-        return id_token(self.provider.signers[0], said), csr
+        now_s = self.parts.clock.now_s()
+        all_claims = claims_of(name, Request.of(csr).digest, now_s, self.provider.issuer, **claims)
+        return id_token(self.provider.signers[0], all_claims), csr
 
     async def login(self, name: str, **claims: Any) -> dict[str, Any]:
-        return dict(await self.send_token(*self.proof(name, **claims), "192.0.2.7"))
+        return dict(await self.send_token(*self.issue_token(name, **claims), "192.0.2.7"))
 
-    async def move(self, **settings: Any) -> list[str]:
-        """Connect the provider under a new issuer; return the warnings."""
+    async def change_issuer(self, **settings: Any) -> list[str]:
+        """Change the provider's issuer URL, run `sign-on set` again, and return the warnings."""
         self.provider.issuer += "/new"
         return await self.connect(**settings)
 
-    async def rewrite(self, operator: OperatorRecord) -> None:
-        """Store an operator as it is."""
+    async def replace_operator(self, operator: OperatorRecord) -> None:
+        """Overwrite an operator's record in the store, without validation."""
 
         def decide(view: View) -> Decision[dict[str, Any]]:
             return Decision([Replace(view.operators[operator.id], operator)], {})
 
-        requests = self.founded.cases.requests
+        requests = self.parts.cases.requests
         await requests.admit(ADMIN, Action.OPERATOR_ADMIT, Resource("operator"), decide)
 
-    def operator(self, name: str) -> OperatorRecord:
-        return self.founded.store.view.operators.rows[name].record
+    def get_operator(self, name: str) -> OperatorRecord:
+        return self.parts.store.view.operators.rows[name].record
 
 
 @pytest.fixture
-async def scene(tmp_path: Path, seed: int) -> AsyncIterator[Scene]:
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[ProviderCluster]:
     with signing_provider(tmp_path) as provider:
-        async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
-            yield Scene(founded, provider)
+        async with founded_cluster(tmp_path, ManualClock(), seed) as parts:
+            yield ProviderCluster(parts, provider)
