@@ -180,7 +180,7 @@ test-package: ## Check the wheel, the fuzzer's view of the code, and a client ge
 ON_NEWEST_PYTHON := tests/main_job/test_chain.py tests/unit/cli/test_main*.py tests/unit/agent/cli/test_main.py
 ON_NEWEST_PYTHON += tests/rules/test_private_names.py tests/unit/api/test_listener_bounded_requests.py
 ON_NEWEST_PYTHON += tests/unit/cli/shared/test_help_pages.py tests/unit/lab/test_tasks_decoding.py
-ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids.py
+ON_NEWEST_PYTHON += tests/unit/pki/test_ca_files.py tests/unit/protocol/test_ids.py tests/simulated/test_transcripts.py
 
 .PHONY: test-newest-python
 test-newest-python: ## In a minimal root with Python 3.15: the lab, the chain, the parsers, the installed package
@@ -236,6 +236,7 @@ lint-workflows: ## Check the hosted CI's workflow with actionlint (needs actionl
 type: venv ## Check types
 	@$(PY) -m mypy
 	@$(PY) -m mypy --exclude tools/site tools docs/examples/five_ideas.py packaging/small-cluster/stand_in.py
+	@$(PY) -m mypy --follow-imports=silent bench
 
 .PHONY: format
 format: venv ## Format the code
