@@ -24,14 +24,14 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     SECRET,
-    begin,
-    container,
-    end,
-    enter,
+    find_container,
     ok,
+    remove_example,
+    run_on_host,
+    start_example,
     wait_until,
 )  # fmt: skip
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 ROUNDS: Final = 9
 FILES: Final = """
@@ -59,7 +59,7 @@ def main() -> int:
     neighbours.show_table()
     if sys.argv[1:] == ["neighbours"]:
         return 0
-    begin()
+    start_example()
     (LAB / EXAMPLE / "files.yml").write_text(FILES)
     (LAB / EXAMPLE / "db-password").write_text("not-generated")
     ok("docker compose down --volumes --timeout 2\n")
@@ -74,7 +74,7 @@ def main() -> int:
     show_times("`secret rotate` to the file in the running container", rotations)
     ok("docker compose down --volumes --timeout 2\n")
     boots = measure_agent_in_container()
-    end()
+    remove_example()
     local = boot.measure_boots(boot.VOLUMES)
     show_boots("no other container", boot.measure_boots(0), local)
     show_boots(f"{boot.VOLUMES} local volumes", local, local)
@@ -95,7 +95,7 @@ def measure_agent_in_container() -> dict[str, boot.BootTimes]:
 
 def measure_agent_on_host() -> dict[str, boot.BootTimes]:
     """Time boots of a machine whose manager and socket-activated agent run on the host."""
-    machine = Machine()
+    machine = DockerHost()
     machine.install()
     machine.ok("strongroom secret create db-password --generate password")
     machine.ok("strongroom service create db --secret db-password")
@@ -124,7 +124,9 @@ def time_compose_up(compose: str) -> float:
 
 def read_ready_time() -> float | None:
     """Return the Unix time at which PostgreSQL logged that it is ready, or None if it has not."""
-    lines = enter(f"docker logs --timestamps {container('db')} 2>&1\n").stdout.splitlines()
+    lines = run_on_host(
+        f"docker logs --timestamps {find_container('db')} 2>&1\n"
+    ).stdout.splitlines()
     moments = [line.split()[0][:26] for line in lines if READY in line]
     return datetime.fromisoformat(f"{moments[0]}+00:00").timestamp() if moments else None
 
@@ -132,9 +134,9 @@ def read_ready_time() -> float | None:
 def time_rotation() -> float:
     """Return the seconds from `secret rotate` until the running container reads the new value."""
     seen, began = ok(
-        f"docker exec {container('db')} bash -c '{WATCH}' >seen &\n"
+        f"docker exec {find_container('db')} bash -c '{WATCH}' >seen &\n"
         "sleep 1\n"
-        f"docker exec {container('operator', CLUSTER)} sh -c '{ROTATE}' >began\n"
+        f"docker exec {find_container('operator', CLUSTER)} sh -c '{ROTATE}' >began\n"
         "wait\n"
         "cat seen; head -n 1 began\n"
     ).split()

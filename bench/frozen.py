@@ -9,10 +9,10 @@ from typing import Final
 from bench import targets
 from bench.rows import Row
 from bench.testbed import Testbed
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import RunningCluster
 from tests.harness.host.frozen import freeze_process
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 RECOVERY_S: Final = 4.0
 
@@ -28,11 +28,11 @@ def measure_frozen_etcd(testbed: Testbed) -> Iterator[Row]:
 
 def _time_write(cluster: RunningCluster, *, is_leader: bool) -> float:
     """Freeze one manager's etcd, and return the seconds of `secret create`; then resume etcd."""
-    shell, leader = admin_shell(cluster), cluster.leader()
+    shell, leader = open_admin_shell(cluster), cluster.leader()
     manager = next(manager for manager in cluster.managers if (manager is leader) == is_leader)
     (context,) = shell.ok("context", "ls", "-q").split()
     shell.ok("context", "use", context, "--manager", manager.api)
-    (etcd,) = children_of(manager.pid)
+    (etcd,) = list_children(manager.pid)
     freeze_process(etcd)
     try:
         started = time.perf_counter()

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from strongroom.cluster.control.duties.placement import HEARTBEAT_PERIOD
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 PERIOD_S: Final = HEARTBEAT_PERIOD.total_seconds()
 """The cluster's heartbeat period. Measure for a multiple of it, to count heartbeats fairly."""
@@ -57,6 +57,6 @@ def _read_written_bytes(pid: int) -> int:
     Unlike `wchar`, this counts whole pages and no sockets. Source: proc_pid_io(5).
     """
     counters = "".join(
-        Path(f"/proc/{process}/io").read_text() for process in (pid, *children_of(pid))
+        Path(f"/proc/{process}/io").read_text() for process in (pid, *list_children(pid))
     )
     return sum(map(int, re.findall(r"^write_bytes: (\d+)", counters, re.MULTILINE)))

@@ -11,7 +11,7 @@ from bench.rows import Row
 from bench.testbed import Testbed
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, empty_cluster
-from tests.harness.release.releases import NEW, V2, Site
+from tests.harness.release.releases import NEW, V2, ReleaseCluster
 
 VALUES: Final = 1_000
 CHANGED: Final = 10
@@ -50,7 +50,7 @@ def _measure_on_format_2() -> Row:
     if not V2.scripts.exists():
         return Row.missing(FORMAT_2, "release 0.2.0 is needed; run `tools/setup_release.sh`")
     with empty_cluster("etcd") as cluster:
-        site = Site.found(cluster, V2, NEW)
+        site = ReleaseCluster.initialise(cluster, V2, NEW)
         cluster.managers[0].stop()
         site.start(cluster.managers[0], NEW)
         for _ in range(2):

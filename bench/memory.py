@@ -7,7 +7,7 @@ from bench import targets
 from bench.commands import fill_with_secrets
 from bench.rows import Row
 from bench.testbed import Testbed, read_status_kib
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 SECRETS: Final = 1_000
 RESIDENT: Final = "VmRSS"
@@ -28,7 +28,7 @@ def measure_memory(testbed: Testbed) -> list[Row]:
 
 def read_managers_mb(pids: Sequence[int]) -> tuple[list[float], list[float]]:
     """Return the megabytes of each manager in `pids`, and those of each manager's etcd."""
-    engines = [child for pid in pids for child in children_of(pid)]
+    engines = [child for pid in pids for child in list_children(pid)]
     return [read_memory_mb(pid) for pid in pids], [read_memory_mb(pid) for pid in engines]
 
 

@@ -12,8 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from tests.harness.containers import guest, neighbour
-from tests.harness.containers.example import end, prepare, typed
-from tests.harness.containers.guest import START, maintain
+from tests.harness.containers.example import prepare_user, read_section_commands, remove_example
+from tests.harness.containers.guest import START, run_in_cluster_dir
 
 ROUNDS: Final = 5
 RESTARTS: Final = 3
@@ -40,14 +40,14 @@ def measure_state(
 
 def measure_restore() -> Medians:
     """Time Docker commands during `small-cluster restore`, and Docker's start afterwards."""
-    maintain("./small-cluster compose down --volumes")
+    run_in_cluster_dir("./small-cluster compose down --volumes")
     uses = []
     with ThreadPoolExecutor() as pool:
-        restore = pool.submit(maintain, typed("small-cluster#restore")[0])
+        restore = pool.submit(run_in_cluster_dir, read_section_commands("small-cluster#restore")[0])
         while not restore.done():
             uses.append(neighbour.use_docker())
         restore.result()
-    maintain("docker volume create --driver strongroom app")
+    run_in_cluster_dir("docker volume create --driver strongroom app")
     return measure_state(guest.wait_until_locked, uses)
 
 
@@ -63,21 +63,25 @@ def show_row(state: str, medians: Medians, reference: Medians) -> None:
 
 def show_table() -> None:
     """Print Docker's times for each state of the cluster. This needs an unused Docker engine."""
-    prepare()
+    prepare_user()
     # Docker starts this container in every state, as it would a user's other projects.
-    maintain(f"docker run -d --restart always --init {os.environ['BASE_IMAGE']} sleep infinity")
+    run_in_cluster_dir(
+        f"docker run -d --restart always --init {os.environ['BASE_IMAGE']} sleep infinity"
+    )
     sys.stdout.write("| small cluster | `volume ls` | first `compose up` | Docker's start |\n")
     reference = measure_state()
     show_row("never installed", reference, reference)
     guest.install_cluster()
-    maintain("docker rm --force app", "strongroom backup create /mnt/backups")
-    show_row("running", measure_state(lambda: maintain(START)), reference)
+    run_in_cluster_dir("docker rm --force app", "strongroom backup create /mnt/backups")
+    show_row("running", measure_state(lambda: run_in_cluster_dir(START)), reference)
     neighbour.restart_docker()
     guest.wait_until_locked()
     show_row("locked", measure_state(guest.wait_until_locked), reference)
-    maintain("./small-cluster stop")
-    show_row("stopped", measure_state(lambda: maintain("./small-cluster stop")), reference)
+    run_in_cluster_dir("./small-cluster stop")
+    show_row(
+        "stopped", measure_state(lambda: run_in_cluster_dir("./small-cluster stop")), reference
+    )
     show_row("restoring", measure_restore(), reference)
-    maintain("./small-cluster uninstall --yes")
+    run_in_cluster_dir("./small-cluster uninstall --yes")
     show_row("uninstalled", measure_state(), reference)
-    end()
+    remove_example()

@@ -14,7 +14,7 @@ from typing import Final
 from bench.rows import MEDIAN, Row, percentile, print_progress
 from bench.testbed import UID, VALUE_BYTES, Size, Testbed, read_processor_s
 from strongroom.cluster.protocol.errors import OutcomeUnknown
-from tests.harness.browser.web_page import served_page
+from tests.harness.browser.web_page import serve_web_ui
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.search.scale.filling import fill_store, format_secret_name
 from tests.search.scale.fleet import SimulatedFleet
@@ -69,7 +69,7 @@ def _measure_large_cluster(size: Size) -> Iterator[Row]:
                 "every node has the rotated secret",
                 TIMEOUT_S,
             )
-            with served_page(cluster) as (command, address):
+            with serve_web_ui(cluster) as (command, address):
                 views = _list_views(secrets, agents.names, rollout)
                 yield from _measure_views(Testbed(cluster, size), command.pid, address, views)
 

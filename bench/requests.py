@@ -16,7 +16,7 @@ from bench.testbed import SECRET, SERVICE, VALUE_BYTES, Testbed, build_create_re
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import STATUS, TXN, EtcdChannel, Method
 from tests.harness.clusters.issuing import IssueCaller
-from tests.harness.clusters.running import Credential, ManagerProcess, node_id_of
+from tests.harness.clusters.running import Credential, ManagerProcess, parse_node_id
 
 PUT: Final = Method("KV/Put", pb.PutRequest, pb.PutResponse)
 UNUSED_PREFIX: Final = b"z"
@@ -158,8 +158,8 @@ def measure_issues(testbed: Testbed) -> Row:
 
     The first request commits a receipt. Every further request needs a quorum read.
     """
-    node = Credential.of_node(testbed.agent.data_dir)
-    body = json.dumps(IssueCaller(node_id_of(node)).body(SERVICE, SECRET)).encode()
+    node = Credential.load_from_node(testbed.agent.data_dir)
+    body = json.dumps(IssueCaller(parse_node_id(node)).build_request(SERVICE, SECRET)).encode()
     target = Target.with_credential([testbed.cluster.leader().api], node)
     with start_generator(target, Request("POST", "/v1/issue", body), 32) as generator:
         generator.run_round(200)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from bench.rows import MEDIAN, Row, percentile
 from bench.testbed import Size, read_processor_s, start_testbed
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 from tests.search.scale.filling import fill_store
 
 
@@ -28,7 +28,7 @@ def measure_starts(size: Size) -> Iterator[Row]:
             wait_until(lambda: manager.state() == "serving", "the manager serves")
             taken.append(time.perf_counter() - started)
             used.append(read_processor_s(manager.pid))
-            engine_used.append(sum(map(read_processor_s, children_of(manager.pid))))
+            engine_used.append(sum(map(read_processor_s, list_children(manager.pid))))
     note = (
         f"processor time: {percentile(used, MEDIAN):.3g} s of the manager, "
         f"{percentile(engine_used, MEDIAN):.3g} s of its engine"

@@ -17,7 +17,7 @@ from tests.harness.clusters.running import (
     RunningCluster,
     empty_cluster,
 )
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 UID: Final = 20_001
 SERVICE: Final = "bench"
@@ -88,7 +88,7 @@ class Testbed:
     def read_processor_s(self) -> float:
         """Return the processor time that the managers and their etcd have used so far."""
         managers = [manager.pid for manager in self.cluster.managers]
-        engines = [child for pid in managers for child in children_of(pid)]
+        engines = [child for pid in managers for child in list_children(pid)]
         return sum(map(read_processor_s, [*managers, *engines]))
 
 
@@ -106,7 +106,7 @@ def start_testbed(
     """
     with empty_cluster(engine) as cluster:
         cluster.scripts, cluster.manager_flags = scripts, manager_flags
-        cluster.found(managers).add_agent()
+        cluster.initialise(managers).add_agent()
         cluster.create_secret(SECRET, os.urandom(VALUE_BYTES))
         cluster.create_service(SERVICE, UID, SECRET)
         yield Testbed(cluster, size)
@@ -142,7 +142,7 @@ def read_tree_processor_s(pid: int) -> float:
     """Return the processor time of a process and all its descendants, running or reaped."""
     try:
         own = read_processor_s(pid) + read_processor_s(pid, of_children=True)
-        return own + sum(map(read_tree_processor_s, children_of(pid)))
+        return own + sum(map(read_tree_processor_s, list_children(pid)))
     except (FileNotFoundError, ProcessLookupError):
         if Path(f"/proc/{pid}").exists():  # only one of its threads has ended
             return read_tree_processor_s(pid)

@@ -19,9 +19,9 @@ from itertools import groupby, pairwise
 from pathlib import Path
 from typing import Final
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import SCRIPTS, RunningCluster, running_cluster
-from tests.harness.documentation.animation import COLUMNS, Transcript, draw
+from tests.harness.documentation.animation import COLUMNS, Transcript, draw_animation
 
 ROOT: Final = Path(__file__).parents[1]
 PICTURE: Final = ROOT / "docs" / "images" / "recording.svg"
@@ -106,7 +106,7 @@ def prepare_demo(cluster: RunningCluster) -> tuple[Path, dict[str, str]]:
     directory.chmod(0o755)
     (directory / "app.sh").write_text(program)
     (directory / "app.sh").chmod(0o644)
-    home = str(admin_shell(cluster).home)
+    home = str(open_admin_shell(cluster).home)
     return directory, {
         "PATH": f"{SCRIPTS}:{os.defpath}",
         "HOME": home,
@@ -182,7 +182,7 @@ def main() -> None:
     transcripts = list(recorder.transcripts.values())
     paths = [text for transcript in transcripts for _, text in transcript.received if "/" in text]
     assert not paths, f"the terminals showed a path: {paths}"
-    PICTURE.write_text(draw(TITLE, transcripts, duration_s))
+    PICTURE.write_text(draw_animation(TITLE, transcripts, duration_s))
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from tests.harness.browser.opened_page import opened_page
+from tests.harness.browser.opened_page import open_web_ui
 from tests.harness.clusters.running import RunningCluster, running_cluster
 
 PICTURES: Final = Path(__file__).parents[1] / "docs" / "images"
@@ -35,12 +35,12 @@ def main() -> None:
         running_cluster(managers=3, engine="etcd", agents=3) as cluster,
     ):
         populate_cluster(cluster)
-        with opened_page(cluster, Path(directory)) as (tab, origin):
+        with open_web_ui(cluster, Path(directory)) as (tab, origin):
             for name, path, end in PAGES:
                 tab.open(f"{origin}{path}")
                 tab.wait_for(f"location.href === {origin + path!r}")
                 tab.wait_for("document.getElementById('live')?.textContent === 'live'")
-                (PICTURES / f"ui-{name}.png").write_bytes(tab.picture(WIDTH, end, HEIGHT))
+                (PICTURES / f"ui-{name}.png").write_bytes(tab.take_screenshot(WIDTH, end, HEIGHT))
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.debrief import load_debrief
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.task import Task
-from tests.harness.documentation.pages import anchor
+from tests.harness.documentation.pages import make_anchor
 from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises
 from tools.site.sources import SOLUTION
 
@@ -75,7 +75,7 @@ def _link(name: str) -> str:
 
 def _describe_idea(task: Task) -> str:
     if isinstance(task.idea, Idea):
-        return f"[{task.idea}](../explanation/architecture.md#{anchor(task.idea)})"
+        return f"[{task.idea}](../explanation/architecture.md#{make_anchor(task.idea)})"
     return task.idea
 
 

@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.harness.security.controls import controls
-from tests.harness.security.threat_rows import marks
+from tests.harness.security.controls import find_controls
+from tests.harness.security.threat_rows import find_threat_marks
 from tools import docs_completion, docs_man, docs_workbook
 from tools.docs_api import api_page, openapi_file
 from tools.docs_commands import commands_page
@@ -45,13 +45,13 @@ def _tests_of_threats() -> dict[str, set[str]]:
     tests = ROOT / "tests"
     found: dict[str, set[str]] = defaultdict(set)
     controlled = set()
-    for control in controls(tests):
+    for control in find_controls(tests):
         removed = control.without.symbol or control.without.path
         found[control.threat_id].add(
             f"`{control.test.path}::{control.test.symbol}` without `{removed}`"
         )
         controlled.add((control.threat_id, control.test.path))
-    for threat_id, paths in marks(tests).items():
+    for threat_id, paths in find_threat_marks(tests).items():
         found[threat_id] |= {f"`{path}`" for path in paths if (threat_id, path) not in controlled}
     return found
 

@@ -19,9 +19,9 @@ from bench.peers.swarm import start_swarm
 from bench.rows import Row
 from bench.testbed import QUICK, start_testbed
 from strongroom.cluster.engine.etcd_member import environment
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 from tests.harness.release.releases import NEW
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 PEERS: Final[dict[str, Callable[[], contextlib.AbstractContextManager[Side]]]] = {
     "openbao": partial(start_openbao, DEFAULT_RENDER_S),
@@ -40,7 +40,11 @@ def start_small_clusters() -> Iterator[tuple[Side, Side]]:
     """Yield two clusters tuned for a small machine: three managers on etcd, and one on SQLite."""
     scripts = prepare_scripts(NEW)
     variables = environment(os.uname().machine, SMALL_MACHINE_BYTES)
-    command = ["env", *(f"{name}={value}" for name, value in variables.items()), str(need_etcd())]
+    command = [
+        "env",
+        *(f"{name}={value}" for name, value in variables.items()),
+        str(require_etcd()),
+    ]
     with tempfile.TemporaryDirectory(prefix="sr-etcd-") as place:
         etcd = Path(place, "etcd")
         etcd.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
@@ -79,7 +83,7 @@ def _measure_memory(ours: Side, on_sqlite: Side, peers: Sequence[Side]) -> Itera
 
 def _read_largest_mb(pids: Sequence[int], kind: str) -> float:
     return max(
-        sum(read_memory_mb(process, kind) for process in (pid, *children_of(pid))) for pid in pids
+        sum(read_memory_mb(process, kind) for process in (pid, *list_children(pid))) for pid in pids
     )
 
 

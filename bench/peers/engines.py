@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from bench.peers.sides import CannotRun
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 ROOT_TAR: Final = Path(__file__).parents[2] / "build" / "cache" / "peers-bookworm.tar"
 PROGRAMS: Final = ("nsenter", "unshare", "setpriv", "ip", "chroot")
@@ -73,7 +73,7 @@ class Engine:
     def pid(self) -> int:
         """The Docker daemon's process id in the host's PID namespace."""
         assert self._child is not None
-        (child,) = children_of(self._child.pid)
+        (child,) = list_children(self._child.pid)
         return child
 
     def start(self) -> None:

@@ -77,7 +77,7 @@ def compare_local_reads(*, full: bool) -> list[Row]:
     outcomes: dict[str, list[Outcome]] = defaultdict(list)
     with _start_agent(value) as (default, persistent), _start_openbao(PROGRAM, value) as peer:
         for server in (default, persistent, peer):
-            sample(server, 16, WARM_UP_S, keep_alive=True)
+            measure_reads(server, 16, WARM_UP_S, keep_alive=True)
         for ours, suffix, keep_alive in (
             (default, "", True),
             (persistent, ", --keep-alive", True),
@@ -85,7 +85,9 @@ def compare_local_reads(*, full: bool) -> list[Row]:
         ):
             for callers in CALLERS:
                 work = f"read 1 KB on the local socket, {callers} callers{suffix}"
-                measure = partial(sample, callers=callers, seconds=seconds, keep_alive=keep_alive)
+                measure = partial(
+                    measure_reads, callers=callers, seconds=seconds, keep_alive=keep_alive
+                )
                 samples = _take_turns(ours, peer, measure, rounds)
                 found += _compare(work, samples)
                 for server, taken in samples.items():
@@ -93,7 +95,7 @@ def compare_local_reads(*, full: bool) -> list[Row]:
     return found + [_count_failures(name, taken) for name, taken in outcomes.items()]
 
 
-def sample(server: Server, callers: int, seconds: float, *, keep_alive: bool) -> Sample:
+def measure_reads(server: Server, callers: int, seconds: float, *, keep_alive: bool) -> Sample:
     """Read from `server` for `seconds` over `callers` connections, and return the results.
 
     Without `keep_alive`, each request has the header `Connection: close`.

@@ -33,7 +33,7 @@ from bench.peers.sides import (
 )
 from bench.testbed import VALUE_BYTES
 from tests.harness.clusters.running import Process, wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.etcd_cluster import PeerCa
 
 PROGRAM: Final = next(
@@ -61,7 +61,7 @@ class Server(Process):
         self._timing = timing
         self.base = base / name
         self.base.mkdir()
-        self.port, self.cluster_port = free_ports(2)
+        self.port, self.cluster_port = find_free_ports(2)
         self.pem = base / f"{name}.pem"
         config = self.base / "server.hcl"
         config.write_text(self._build_config(name, base / "ca.pem", [*join, self.port]))

@@ -30,7 +30,7 @@ from bench.testbed import SECRET, SERVICE, UID, VALUE_BYTES
 from strongroom.agent.cli import zipapp
 from strongroom.agent.programs.restart import PROBATION_S
 from tests.harness.clusters.running import running_cluster
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 PROGRAMS: Final = 30
 STARTS_BESIDE_PEER: Final = 5
@@ -237,7 +237,7 @@ def _run_many(command: Command) -> Iterator[list[int]]:
 def _list_supervisors(pid: int) -> Iterator[int]:
     if Path(f"/proc/{pid}/comm").read_text().strip() not in {"sh", "sleep"}:
         yield pid
-        for child in children_of(pid):
+        for child in list_children(pid):
             yield from _list_supervisors(child)
 
 

@@ -14,7 +14,7 @@ from bench.load import Request, Target, start_generator
 from bench.peers.sides import FILE_WRITER, OURS, SERVER, Amount, Work
 from bench.testbed import SECRET, SERVICE, Size, Testbed, build_create_request, start_testbed
 from tests.harness.clusters.issuing import IssueCaller
-from tests.harness.clusters.running import Credential, node_id_of
+from tests.harness.clusters.running import Credential, parse_node_id
 
 
 class StrongroomSide:
@@ -78,8 +78,8 @@ class StrongroomSide:
             return generator.run_round(count).rate
 
     def _measure_issue_rate(self, count: int) -> float:
-        node = Credential.of_node(self._testbed.agent.data_dir)
-        body = json.dumps(IssueCaller(node_id_of(node)).body(SERVICE, SECRET)).encode()
+        node = Credential.load_from_node(self._testbed.agent.data_dir)
+        body = json.dumps(IssueCaller(parse_node_id(node)).build_request(SERVICE, SECRET)).encode()
         target = Target.with_credential(self._testbed.endpoints, node)
         return self._measure_rate(target, Request("POST", "/v1/issue", body), 32, count)
 

@@ -104,7 +104,7 @@ def _prepare_reader(testbed: Testbed) -> Sample:
     server = local_reads.Server(SERVICE, "", testbed.agent.pid, socket, UID, "none", value)
 
     def read_ms() -> float:
-        found = local_reads.sample(server, READERS, READ_S, keep_alive=True)
+        found = local_reads.measure_reads(server, READERS, READ_S, keep_alive=True)
         assert not found.outcome.failures, found.outcome.failures
         return 1_000 / found.rate
 

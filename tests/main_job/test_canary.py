@@ -23,7 +23,7 @@ import pytest
 
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.issuing import request_secret
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     Credential,
@@ -32,9 +32,9 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.host.tracing import is_open_to_its_user, locked_kb
+from tests.harness.host.tracing import is_traceable_by_same_user, read_locked_kb
 from tests.harness.security.attacker import RawSession, join_node
-from tests.harness.security.leaks import collect_keys, forms, forms_of_keys
+from tests.harness.security.leaks import collect_keys, list_encodings, list_key_encodings
 
 NAME = "canary-name-b7"
 SERVICE = "canary-service-b7"
@@ -101,7 +101,9 @@ def canaries(request: pytest.FixtureRequest) -> Iterator[Canaries]:
             canaries = Canaries(cluster, values)
             send_canaries(canaries)
             canaries.keys = collect_keys(cluster)
-            canaries.needles = forms_of_keys(canaries.keys.values()).union(*map(forms, values))
+            canaries.needles = list_key_encodings(canaries.keys.values()).union(
+                *map(list_encodings, values)
+            )
             yield canaries
     finally:
         resource.setrlimit(resource.RLIMIT_CORE, hard)
@@ -115,8 +117,8 @@ def send_canaries(canaries: Canaries) -> None:
     cluster.create_service(SERVICE, 20_003, NAME)
     cluster.rotate(NAME, second)
     assert agent.read(SERVICE, NAME) == second
-    node = Credential.of_node(agent.data_dir)
-    assert issue(cluster, SERVICE, NAME, node).body["value"] == second
+    node = Credential.load_from_node(agent.data_dir)
+    assert request_secret(cluster, SERVICE, NAME, node).body["value"] == second
     unassigned_node, _ = join_node(cluster, "stranger")
     for path, body, credential in (
         (f"/v1/secrets?name={NAME}", third, None),
@@ -213,7 +215,7 @@ def find_temporary_files_with_canary(canaries: Canaries, places: tuple[Path, ...
     Mounts below the places are not searched: reading from another root's /proc may never end. Only
     the values are searched for, because other programs may have written gigabytes there.
     """
-    needles = set().union(*map(forms, canaries.values))
+    needles = set().union(*map(list_encodings, canaries.values))
     return [
         path
         for place in places
@@ -326,9 +328,9 @@ def test_admin_get_requests_return_no_secret_value_or_key(canaries: Canaries) ->
 def test_daemons_lock_their_memory_and_mounts_use_noswap(canaries: Canaries) -> None:
     """Test machines have no swap to search, so the test checks the protections instead."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as control:
-        assert locked_kb(control.pid) == 0, "the control: a plain process locks nothing"
+        assert read_locked_kb(control.pid) == 0, "the control: a plain process locks nothing"
         for process in canaries.list_processes():
-            assert locked_kb(process.pid) > 0
+            assert read_locked_kb(process.pid) > 0
             status = Path(f"/proc/{process.pid}/status").read_text()
             swapped = next(line for line in status.splitlines() if line.startswith("VmSwap"))
             assert swapped.split()[1] == "0"
@@ -367,7 +369,7 @@ def test_crash_leaves_no_core_dump(canaries: Canaries, tmp_path: Path) -> None:
     dumped = crash_unhardened_process(tmp_path)
     for process in canaries.list_processes():
         assert read_core_limit(process.pid) == 0
-        assert not is_open_to_its_user(process.pid)
+        assert not is_traceable_by_same_user(process.pid)
         cwd = Path(f"/proc/{process.pid}/cwd").resolve()
         before = set(cwd.iterdir()) | set(dumped)
         os.kill(process.pid, signal.SIGABRT)
@@ -398,10 +400,10 @@ def crash_unhardened_process(directory: Path) -> list[Path]:
     command = [sys.executable, "-c", script]
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE) as crashed:
         assert read_core_limit(crashed.pid) != 0
-        assert is_open_to_its_user(crashed.pid)
+        assert is_traceable_by_same_user(crashed.pid)
     assert crashed.returncode == -signal.SIGABRT
     if pattern.startswith("|"):
         return []  # a helper takes it; the processes' own limits are what is checked then
     place = Path(pattern).parent if pattern.startswith("/") else directory
-    wait_until(lambda: any(place.glob("core*")), "a core file", patience_s=30)
+    wait_until(lambda: any(place.glob("core*")), "a core file", timeout_s=30)
     return sorted(place.glob("core*"))

@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness.documentation import call_trace
 from tests.harness.host.mounts import can_mount
-from tests.harness.servers.etcd_cluster import etcd_binaries
+from tests.harness.servers.etcd_cluster import find_etcd_binaries
 
 PROGRAM = "docs/examples/five_ideas.py"
 IDEAS = {
@@ -45,10 +45,13 @@ WITHOUT_ROOT = "  NOT SHOWN: the service's own tmpfs, and another uid; try `sudo
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
     """Run five_ideas.py; return its output and the names of the functions that it called."""
-    if not etcd_binaries():
+    if not find_etcd_binaries():
         pytest.skip("no etcd; run `make tools`")
     trace = tmp_path_factory.mktemp("five-ideas") / "trace"
-    argv = [*call_trace.command(trace, call_trace.ROOT / PROGRAM), etcd_binaries()[0]]
+    argv = [
+        *call_trace.build_traced_command(trace, call_trace.ROOT / PROGRAM),
+        find_etcd_binaries()[0],
+    ]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stdout
     assert done.stderr == "", done.stdout

@@ -21,13 +21,13 @@ from strongroom.cluster.protocol.errors import ClusterError, SessionExpired
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import Keyring
-from tests.harness.components.stores import StoreLab, initialised
+from tests.harness.components.stores import StoreFixture, initialise_store
 from tests.harness.fakes.clock import ManualClock
-from tests.unit.dispatcher.lab import DispatchLab, FakeLink, hello_of
+from tests.unit.dispatcher.lab import DispatchLab, FakeAgentConnection, build_hello
 
 NODES = ("n1", "n2")
 SECRETS = ("db", "key")
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 Delivery = tuple[str, str, int]
 """A value that was sent to a node: (node id, secret id, version)."""
 
@@ -53,7 +53,7 @@ class Fuse:
         self.steps.append(name)
 
 
-class MortalEngine:
+class CrashingEngine:
     """Wraps a real storage engine, and makes each call a possible crash point."""
 
     def __init__(self, engine: Engine, fuse: Fuse) -> None:
@@ -85,7 +85,7 @@ class MortalEngine:
             yield batch
 
 
-class World:
+class CrashableCluster:
     """A SQLite store, its current manager, and all values that any of its managers has sent."""
 
     def __init__(self, path: Path, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
@@ -95,28 +95,28 @@ class World:
         self.fuse = Fuse()
         self._keys = keyring, root_key
         self._seed = seed
-        self._stores: StoreLab | None = None
+        self._stores: StoreFixture | None = None
         self._lab: DispatchLab | None = None
 
     @classmethod
-    async def found(cls, path: Path, seed: int) -> Self:
+    async def create(cls, path: Path, seed: int) -> Self:
         """Create a cluster with two nodes, and a global service that uses two secrets."""
-        stores = await initialised(await SqliteEngine.open(path, ManualClock()), seed)
+        stores = await initialise_store(await SqliteEngine.open(path, ManualClock()), seed)
         lab = DispatchLab(stores, await stores.open("m1", "founder"))
         await lab.initialise()
         for name in NODES:
             await lab.join(name)
         for name in SECRETS:
-            await lab.secret(name, name.encode())
-        await lab.service("red", *SECRETS, is_global=True)
-        await lab.settle(lab.duty())
+            await lab.create_secret(name, name.encode())
+        await lab.create_service("red", *SECRETS, is_global=True)
+        await lab.run_rounds(lab.duty())
         await stores.close()
         return cls(path, stores.keyring, stores.root_key, seed)
 
-    def copied(self, path: Path) -> "World":
+    def copy_to(self, path: Path) -> "CrashableCluster":
         """Return a cluster on a copy of the store. The manager must be stopped."""
         shutil.copy(self.path, path)
-        return World(path, *self._keys, self._seed)
+        return CrashableCluster(path, *self._keys, self._seed)
 
     @property
     def lab(self) -> DispatchLab:
@@ -124,23 +124,23 @@ class World:
         assert self._lab is not None
         return self._lab
 
-    async def live(self, fuse: Fuse | None = None) -> None:
+    async def start_manager(self, fuse: Fuse | None = None) -> None:
         """Start a new manager. The steps of `fuse` are counted from the end of the startup."""
-        await self.die()
+        await self.kill_manager()
         self.lives += 1
         self.fuse = Fuse()
         engine = await SqliteEngine.open(self.path, ManualClock())
         keyring, root_key = self._keys
         # A new seed avoids repeating the request ids of an earlier manager.
-        self._stores = StoreLab(engine, keyring, root_key, self._seed + 1 + self.lives)
-        mortal = cast("Engine", MortalEngine(engine, self.fuse))
+        self._stores = StoreFixture(engine, keyring, root_key, self._seed + 1 + self.lives)
+        mortal = cast("Engine", CrashingEngine(engine, self.fuse))
         store = await self._stores.open("m1", f"life-{self.lives}", engine=mortal)
         self._lab = DispatchLab(self._stores, store)
         if fuse is not None:
             self.fuse.steps.clear()
             self.fuse.blow_at = fuse.blow_at
 
-    async def die(self) -> None:
+    async def kill_manager(self) -> None:
         """Stop the running manager at once, as a crash would."""
         if self._stores is not None:
             self.fuse.gone.set()
@@ -152,7 +152,7 @@ class World:
         acting = asyncio.ensure_future(act)
         dying = asyncio.create_task(self.fuse.gone.wait())
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 await asyncio.wait((acting, dying), return_when=asyncio.FIRST_COMPLETED)
         finally:
             for task in (acting, dying):
@@ -176,17 +176,17 @@ class World:
         """Open a session as the named node, and acknowledge the first snapshot."""
         node_id = self.node_id(name)
         keys = NodeKeys.generate(node_id)
-        connection = FakeLink(lambda message: self._record_sent(node_id, message), keys)
+        connection = FakeAgentConnection(lambda message: self._record_sent(node_id, message), keys)
         session = AgentSession(self.lab.parts, node_id, connection, "127.0.0.1")
-        connection.say(hello_of(envelope_keys=keys.public_keys()))
+        connection.send_as_agent(build_hello(envelope_keys=keys.public_keys()))
         running = asyncio.create_task(session.run())
         try:
             manifest = asyncio.create_task(connection.next(wire.Snapshot))
             await asyncio.wait((running, manifest), return_when=asyncio.FIRST_COMPLETED)
             manifest.cancel()
             if manifest.done() and not manifest.cancelled():
-                connection.say(_build_ack(manifest.result()))
-            connection.say(SessionExpired())
+                connection.send_as_agent(_build_ack(manifest.result()))
+            connection.send_as_agent(SessionExpired())
             await asyncio.wait([running])
         finally:
             running.cancel()

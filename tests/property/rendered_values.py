@@ -18,7 +18,7 @@ def render(text: str, value: bytes) -> bytes:
     return rendered(SecretBytes(text.encode()), {"pw": SecretBytes(value)}).reveal()
 
 
-def written(text: str, value: bytes) -> bytes | None:
+def try_render(text: str, value: bytes) -> bytes | None:
     """Return the rendered text, or None if it was refused."""
     try:
         return render(text, value)

@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import View
-from tests.harness.components.stores import view_of
+from tests.harness.components.stores import build_store_view
 
 SECRETS, SERVICES, NODES = ("s1", "s2", "s3"), ("a", "b", "c"), ("n1", "n2")
 HERE = NodeId("n1")
@@ -34,7 +34,7 @@ class ClusterState:
 
     @property
     def view(self) -> View:
-        return view_of(*self.tasks, *self.services.values(), *self.secrets.values())
+        return build_store_view(*self.tasks, *self.services.values(), *self.secrets.values())
 
 
 @st.composite

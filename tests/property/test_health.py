@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from strongroom.agent.programs.monitoring.health import MIN_INTERVAL_S, Basis, Finding, HealthWatch
 from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 
 NAMES = ["red", "blue"]
 RETRIES = 2
@@ -18,7 +18,7 @@ names = st.sampled_from(NAMES)
 
 
 def build_checked_service(name: str, version: int) -> ServiceAssignment:
-    return msgspec.structs.replace(service(name, ("a", version)), health=CHECK)
+    return msgspec.structs.replace(build_service_assignment(name, ("a", version)), health=CHECK)
 
 
 class Node(RuleBasedStateMachine):

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from strongroom.cluster.protocol.errors import MountRefused
 from strongroom.cluster.protocol.templates import Escape
-from tests.property.rendered_values import AWKWARD, NASTY, render, written
+from tests.property.rendered_values import AWKWARD, NASTY, render, try_render
 
 TEXT = st.text(st.sampled_from(NASTY) | st.characters(exclude_categories=["Cs"]), min_size=1)
 BYTES = st.binary(min_size=1) | TEXT.map(str.encode)
@@ -27,7 +27,7 @@ BYTES = st.binary(min_size=1) | TEXT.map(str.encode)
 @pytest.mark.threat("T-82")
 @given(value=BYTES)
 def test_json_filter_round_trips_any_utf8_value(value: bytes) -> None:
-    found = written('{"a": {{ secret "pw" | json }}, "b": 1}', value)
+    found = try_render('{"a": {{ secret "pw" | json }}, "b": 1}', value)
     if found is None:
         with pytest.raises(UnicodeDecodeError):
             value.decode()
@@ -69,7 +69,7 @@ def test_shell_filter_round_trips_through_shlex(value: str) -> None:
 @given(value=BYTES)
 def test_shell_filter_round_trips_through_real_shell(value: bytes) -> None:
     """The shell sources the rendered text with `.`, as a service would source its dotenv file."""
-    found = written('A=x{{ secret "pw" | shell }}y\nexport A\n', value)
+    found = try_render('A=x{{ secret "pw" | shell }}y\nexport A\n', value)
     if found is None:
         assert b"\0" in value
         return
@@ -81,7 +81,7 @@ def test_shell_filter_round_trips_through_real_shell(value: bytes) -> None:
 
 @given(value=BYTES)
 def test_ini_filter_round_trips_value_or_refuses_it(value: bytes) -> None:
-    found = written('[a]\npw = {{ secret "pw" | ini }}\nb = 1\n', value)
+    found = try_render('[a]\npw = {{ secret "pw" | ini }}\nb = 1\n', value)
     if found is not None:
         parser = configparser.ConfigParser(inline_comment_prefixes=("#", ";"))
         parser.read_string(found.decode())
@@ -90,13 +90,13 @@ def test_ini_filter_round_trips_value_or_refuses_it(value: bytes) -> None:
 
 @pytest.mark.parametrize("value", [b"a\nb", b" a", b"a\xc2\xa0", b"a;b", b"50%", b'"a"', b"\xff"])
 def test_ini_filter_refuses_values_that_parsers_disagree_on(value: bytes) -> None:
-    assert written('pw = {{ secret "pw" | ini }}', value) is None
-    assert written('pw = {{ secret "pw" | ini }}', b"p\xc3\xa4ss-w0rd_=:/+") is not None
+    assert try_render('pw = {{ secret "pw" | ini }}', value) is None
+    assert try_render('pw = {{ secret "pw" | ini }}', b"p\xc3\xa4ss-w0rd_=:/+") is not None
 
 
 @given(value=BYTES)
 def test_pgpass_filter_round_trips_value_or_refuses_it(value: bytes) -> None:
-    found = written('db:5432:*:app:{{ secret "pw" | pgpass }}\n', value)
+    found = try_render('db:5432:*:app:{{ secret "pw" | pgpass }}\n', value)
     if found is None:
         assert not {0, 10, 13}.isdisjoint(value)
     else:
@@ -150,7 +150,7 @@ def test_an_ordinary_password_is_not_split_into_user_and_password(value: str) ->
 
 def read_by_python_dotenv(value: str) -> list[str | None] | None:
     text = 'export A={{ secret "pw" | dotenv }} # it\'s\nB="1"\n'
-    found = written(text, value.encode())
+    found = try_render(text, value.encode())
     if found is None:
         return None
     # As from a file: with its translation of line ends.
@@ -161,7 +161,7 @@ def read_by_python_dotenv(value: str) -> list[str | None] | None:
 
 def read_by_expat(value: str) -> list[str | None] | None:
     text = """<?xml version="1.0" encoding="ISO-8859-1"?><a b="@" c='@'>@<d>]]@</d></a>"""
-    found = written(text.replace("@", '{{ secret "pw" | xml }}'), value.encode())
+    found = try_render(text.replace("@", '{{ secret "pw" | xml }}'), value.encode())
     if found is None:
         return None
     root = ET.fromstring(found)  # noqa: S314  # our own text
@@ -215,7 +215,7 @@ JSON = st.recursive(
 @given(field=JSON, other=JSON, is_ascii=st.booleans(), indent=st.sampled_from([None, 2]))
 def test_field_filter_agrees_with_json_parser(field, other, is_ascii, indent):
     value = json.dumps({"b": {"a": other}, "a": field}, ensure_ascii=is_ascii, indent=indent)
-    found = written('{{ secret "pw" | field "a" }}', value.encode())
+    found = try_render('{{ secret "pw" | field "a" }}', value.encode())
     if field is None:
         assert found is None
     else:
@@ -234,5 +234,5 @@ def test_base64_filters_encode_unwrapped_and_decode_all_variants(value):
 def test_escaping_is_the_same_after_other_filters(value, escape):
     text = ("a: " if escape == "yaml" else "a=") + '{{ secret "pw" | %s }}'
     packed = b'{"a": "%b"}' % base64.b64encode(value)
-    found = written(text % f'field "a" | base64-decode | {escape}', packed)
-    assert found == written(text % escape, value)
+    found = try_render(text % f'field "a" | base64-decode | {escape}', packed)
+    assert found == try_render(text % escape, value)

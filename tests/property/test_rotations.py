@@ -12,7 +12,7 @@ import pytest
 from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rotation_lab import RotationLab
 
@@ -72,7 +72,7 @@ class CrashingManager:
 
 @pytest.fixture
 async def rotating(tmp_path: Path, seed: int) -> AsyncIterator[RotationLab]:
-    async with sqlite_lab(tmp_path, seed) as stores:
+    async with open_sqlite_store(tmp_path, seed) as stores:
         control = ControlLab(stores, await stores.open("m1"))
         await control.initialise()
         rotating = RotationLab(control)
@@ -91,8 +91,8 @@ async def test_rotation_finishes_despite_manager_crash(
     assert rotating.rotation.step is RotationStep.DONE
     assert rotating.secret.primary.number == 2
     assert rotating.party.accepted == {rotating.value()}
-    assert {call.operation for call in rotating.party.told} == {operation}
-    assert {call.version for call in rotating.party.told} == {2}
+    assert {call.operation for call in rotating.party.calls} == {operation}
+    assert {call.version for call in rotating.party.calls} == {2}
     _check_order(rotating, [PREPARE, CONFIRM, RETIRE])
 
 

@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment
-from tests.harness.fakes.scripted_peer import ScriptedPeer, service
-from tests.harness.fakes.session_driver import SessionDriver, expected
+from tests.harness.fakes.scripted_peer import ScriptedPeer, build_service_assignment
+from tests.harness.fakes.session_driver import SessionDriver, build_expected_mounts
 
 SECRETS = ["a", "b", "c"]
 
@@ -31,7 +31,7 @@ def scripts(size: int, *, leased: bool = True) -> st.SearchStrategy[list[Step]]:
 def build_assignments(state: State) -> list[ServiceAssignment]:
     """Build an assignment for each service. Its files expire unless its leases are None."""
     return [
-        service(name, *files.items(), wipe=leases is not None, leases=leases)
+        build_service_assignment(name, *files.items(), wipe=leases is not None, leases=leases)
         for name, (files, leases) in state.items()
     ]
 
@@ -50,10 +50,10 @@ def build_manager(counter: int, unique: str, *services: ServiceAssignment) -> Sc
 def heal(driver: SessionDriver) -> None:
     """Send one more change from every manager, so that the agent detects any lost message."""
     first = driver.managers[0]
-    first.assign(*first.services.values(), service("last", ("last", 1), uid=2000))
+    first.assign(*first.services.values(), build_service_assignment("last", ("last", 1), uid=2000))
     for peer in driver.managers:
         catch_up(peer, first)
-    driver.settle(200)
+    driver.run_without_faults(200)
 
 
 def play(driver: SessionDriver, script: list[Step]) -> None:
@@ -81,7 +81,7 @@ def play(driver: SessionDriver, script: list[Step]) -> None:
                 driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
             case "tick", float(seconds):
                 driver.tick(seconds)
-                assert not driver.overdue()
+                assert not driver.list_expired_files()
             case _:
                 pass  # there is no message or connection for this step
 
@@ -94,7 +94,7 @@ def test_agent_converges_and_never_applies_older_revision(script: list[Step]) ->
 
     heal(driver)
 
-    assert driver.mounts == expected(driver.managers[0])
+    assert driver.mounts == build_expected_mounts(driver.managers[0])
     numbers = [revision.number for revision in driver.applied]
     assert numbers == sorted(numbers)
     assert driver.session.is_synced
@@ -107,12 +107,12 @@ def test_leased_files_are_wiped_when_lease_expires(script: list[Step]) -> None:
     driver.start()
     play(driver, script)
 
-    driver.settle(seconds=3.0)
+    driver.run_without_faults(seconds=3.0)
     manager.grants_leases = False
     for seconds in (35.0, 35.0, 35.0, 600.0):
         driver.tick(seconds)
-        assert not driver.overdue()
-        driver.settle(seconds=2.0)
+        assert not driver.list_expired_files()
+        driver.run_without_faults(seconds=2.0)
 
     leased = {
         (i, f.target) for i, s in manager.services.items() for f in s.files if f.wipe_on_lease_loss
@@ -130,10 +130,12 @@ def test_agent_refuses_older_or_diverged_store(script: list[Step]) -> None:
     held = {i: dict(files) for i, files in driver.mounts.items()}
 
     for counter, unique in ((4, "first"), (5, "second")):
-        driver.managers[0] = build_manager(counter, unique, service("red", ("c", 9)))
+        driver.managers[0] = build_manager(
+            counter, unique, build_service_assignment("red", ("c", 9))
+        )
         for link in list(driver.wires):
             driver.cut(link)
-        driver.settle(seconds=30.0)
+        driver.run_without_faults(seconds=30.0)
         assert driver.mounts == held
         assert "store_rolled_back" in driver.reports
         driver.reports.clear()
@@ -144,11 +146,13 @@ def test_agent_accepts_store_restored_from_backup(script: list[Step]) -> None:
     driver = SessionDriver(ScriptedPeer())
     driver.start()
     play(driver, script)
-    driver.settle()
+    driver.run_without_faults()
 
-    restored = driver.managers[0] = build_manager(2, "restored", service("red", ("a", 1)))
+    restored = driver.managers[0] = build_manager(
+        2, "restored", build_service_assignment("red", ("a", 1))
+    )
     for link in list(driver.wires):
         driver.cut(link)
-    driver.settle()
+    driver.run_without_faults()
 
-    assert driver.mounts == expected(restored)
+    assert driver.mounts == build_expected_mounts(restored)

@@ -20,7 +20,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored
 from tests.harness.components.audit_chains import verify_chain
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 
 IDS = ("secret/a", "secret/b", "secret/c")
 
@@ -106,7 +106,7 @@ class Runner:
 
 async def play(acts: list[PlannedWrite], seed: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        async with sqlite_lab(Path(directory), seed) as lab:
+        async with open_sqlite_store(Path(directory), seed) as lab:
             runner = Runner([await lab.open("m1"), await lab.open("m2")])
             for act in acts:
                 await runner.play(act)
@@ -125,7 +125,7 @@ def test_writes_from_two_managers_match_naive_model(acts: list[PlannedWrite], se
 async def count_up(rounds: list[int], seed: int) -> None:
     """Increment a counter from two managers, with `rounds[i]` concurrent writes in round i."""
     with tempfile.TemporaryDirectory() as directory:
-        async with sqlite_lab(Path(directory), seed) as lab:
+        async with open_sqlite_store(Path(directory), seed) as lab:
             stores = [await lab.open("m1"), await lab.open("m2")]
             await stores[0].commit(Write((Create(NameRecord(id="secret/n", owner="0")),)))
             await stores[1].barrier()

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.scenarios import TOUR
-from tests.harness.documentation.pages import anchor, section
-from tests.harness.security.controls import controls
+from tests.harness.documentation.pages import make_anchor, read_section
+from tests.harness.security.controls import find_controls
 from tests.harness.security.threat_rows import list_places
 from tests.systems.features.deletion import list_features, load_needs
 
@@ -17,7 +17,7 @@ HOW_IT_WORKS = "docs/explanation/architecture.md"
 
 
 def test_documented_layers_match_import_linter_contracts(root: Path) -> None:
-    text = section(root, f"{PAGE}#layers")
+    text = read_section(root, f"{PAGE}#layers")
     blocks = re.findall(r"^```text\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     drawn = [[line.partition("  ")[0] for line in block.splitlines()] for block in blocks]
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]
@@ -56,7 +56,7 @@ def test_files_and_tests_of_the_trusted_base_exist(root: Path) -> None:
 def test_trusted_base_page_cites_a_relevant_test_for_each_file(root: Path) -> None:
     """A test that disables a protection in one file proves nothing about another file."""
     taken_away = defaultdict(set)
-    for control in controls(root / "tests"):
+    for control in find_controls(root / "tests"):
         taken_away[control.test].add(control.without.path)
     text = (root / "docs/design/trusted-base.md").read_text()
     unshown = []
@@ -69,10 +69,10 @@ def test_trusted_base_page_cites_a_relevant_test_for_each_file(root: Path) -> No
 
 
 def test_architecture_page_cites_correct_tour_steps_for_each_idea(root: Path) -> None:
-    ideas = re.findall(r"(?m)^### (.*)", section(root, f"{HOW_IT_WORKS}#the-five-ideas"))
+    ideas = re.findall(r"(?m)^### (.*)", read_section(root, f"{HOW_IT_WORKS}#the-five-ideas"))
     assert ideas == [idea[0].upper() + idea[1:] for idea in Idea]
     for idea in Idea:
-        text = section(root, f"{HOW_IT_WORKS}#{anchor(idea)}")
+        text = read_section(root, f"{HOW_IT_WORKS}#{make_anchor(idea)}")
         assert re.findall(r'step (\d+),\s+"([^"]+)"', text) == [
             (str(number), step.title)
             for number, step in enumerate(TOUR.steps, start=1)

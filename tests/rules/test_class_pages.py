@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.lab.runtime.stage import SERVICES, Idea
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 from tests.harness.training.lessons import (
     FIVE_IDEAS,
     HANDOUT,
@@ -57,7 +57,7 @@ def test_handout_lists_same_ten_commands_as_help(capsys, monkeypatch) -> None:
 
 def test_teaching_guide_has_solution_for_each_handout_question() -> None:
     questions = HANDOUT.read_text().partition('class="questions"')[2].count("<li>")
-    solutions = section(HOW_TO, "teach-a-class#answers-to-the-handout")
+    solutions = read_section(HOW_TO, "teach-a-class#answers-to-the-handout")
     assert len(re.findall(r"(?m)^\d+\. ", solutions)) == questions
 
 

@@ -5,18 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.security.controls import Control, controls, controls_in
-from tests.harness.security.threat_rows import Place, Row, rows
+from tests.harness.security.controls import Control, find_controls, find_controls_in
+from tests.harness.security.threat_rows import Place, Row, parse_threat_rows
 
 
 @pytest.fixture(scope="module")
 def threats(root: Path) -> dict[str, Row]:
-    return {row.threat_id: row for row in rows((root / "docs/design/threats.md").read_text())}
+    return {
+        row.threat_id: row
+        for row in parse_threat_rows((root / "docs/design/threats.md").read_text())
+    }
 
 
 @pytest.fixture(scope="module")
 def marked(root: Path) -> list[Control]:
-    return controls(root / "tests")
+    return find_controls(root / "tests")
 
 
 def test_every_threat_has_a_control_test(threats: dict[str, Row], marked: list[Control]) -> None:
@@ -55,7 +58,7 @@ def test_control_marks_on_helper_functions_are_ignored() -> None:
         "def test_a():\n    assert x\n    with pytest.raises(E): y\n"
         "@pytest.mark.control('T-02', without='a/b.py')\ndef helper(): ...\n"
     )
-    (found,) = controls_in(module, "tests/x.py")
+    (found,) = find_controls_in(module, "tests/x.py")
     assert found == Control("T-01", Place("a/b.py", "c"), Place("tests/x.py", "test_a"), 2)
 
 
@@ -64,4 +67,4 @@ def test_control_marks_on_helper_functions_are_ignored() -> None:
 )
 def test_control_mark_without_threat_or_mechanism_is_refused(mark: str) -> None:
     with pytest.raises(ValueError, match="a control reads"):
-        controls_in(ast.parse(f"@pytest.mark.{mark}\ndef test_a(): ...\n"), "tests/x.py")
+        find_controls_in(ast.parse(f"@pytest.mark.{mark}\ndef test_a(): ...\n"), "tests/x.py")

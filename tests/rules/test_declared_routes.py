@@ -6,7 +6,7 @@ from fastapi import FastAPI
 
 from strongroom.cluster.api.openapi import declared_operations
 from strongroom.cluster.api.router import operation_of
-from tests.harness.components.applications import unconnected_applications
+from tests.harness.components.applications import build_mocked_applications
 
 UNDECLARED = {
     # path: why it has no declaration
@@ -30,11 +30,11 @@ def find_undeclared_paths(*applications: FastAPI) -> set[str]:
 
 
 def test_every_route_is_declared() -> None:
-    assert find_undeclared_paths(*unconnected_applications().values()) == set(UNDECLARED)
+    assert find_undeclared_paths(*build_mocked_applications().values()) == set(UNDECLARED)
 
 
 def test_undeclared_route_is_found() -> None:
-    application = unconnected_applications()["join"]
+    application = build_mocked_applications()["join"]
     application.add_api_route("/v1/planted", lambda: None)
     assert "/v1/planted" in find_undeclared_paths(application)
 
@@ -42,7 +42,7 @@ def test_undeclared_route_is_found() -> None:
 def test_every_operation_is_served_by_its_listener() -> None:
     served = {
         (listener, operation_of(route))
-        for listener, application in unconnected_applications().items()
+        for listener, application in build_mocked_applications().items()
         for route in application.routes
     }
     assert [

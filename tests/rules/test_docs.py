@@ -7,8 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.documentation.page_references import named_places, place_exists, shipped_files
-from tests.harness.documentation.pages import headings, section
+from tests.harness.documentation.page_references import (
+    find_page_references,
+    list_shipped_files,
+    reference_exists,
+)
+from tests.harness.documentation.pages import list_headings, read_section
 from tools.docs_commands import commands
 
 _LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
@@ -33,7 +37,7 @@ def list_pages(root: Path) -> list[Path]:
 
 def list_anchors(text: str) -> set[str]:
     """Return the link anchors of a Markdown page's headings."""
-    return {title for _, title, _ in headings(text)}
+    return {title for _, title, _ in list_headings(text)}
 
 
 def find_broken_links(page: Path) -> Iterator[str]:
@@ -103,11 +107,11 @@ def test_docs_check_detects_unknown_command() -> None:
 
 
 def test_pages_sections_and_decisions_named_in_the_code_exist(root: Path) -> None:
-    places = {place for file in shipped_files(root) for place in named_places(file)}
+    places = {place for file in list_shipped_files(root) for place in find_page_references(file)}
     decisions = {
         number for file in list_sources(root) for number in _DECISION.findall(file.read_text())
     }
-    missing = {place for place in places if not place_exists(root, place)}
+    missing = {place for place in places if not reference_exists(root, place)}
     missing |= decisions - {page.name[:4] for page in (root / "docs/design/adr").iterdir()}
     assert missing == set()
 
@@ -126,10 +130,12 @@ def test_reference_to_missing_section_is_detected_in_shipped_files(
     for path, content in ((name, text), ("docs/how-to/a.md", "# A\n")):
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(content)
-    (place,) = (place for file in shipped_files(tmp_path) for place in named_places(file))
-    assert not place_exists(tmp_path, place)
+    (place,) = (
+        place for file in list_shipped_files(tmp_path) for place in find_page_references(file)
+    )
+    assert not reference_exists(tmp_path, place)
     (tmp_path / "docs/how-to/a.md").write_text("# A\n## B c\n")
-    assert place_exists(tmp_path, place)
+    assert reference_exists(tmp_path, place)
 
 
 def load_manual(root: Path) -> dict[str, str]:
@@ -146,7 +152,7 @@ def test_index_lists_every_page(root: Path) -> None:
 
 def test_each_page_of_the_guide_leads_to_the_next(root: Path) -> None:
     docs = root / "docs"
-    guide = [docs / link for link in _LINK.findall(section(docs, "README#the-guide"))]
+    guide = [docs / link for link in _LINK.findall(read_section(docs, "README#the-guide"))]
     assert len(guide) > 1
     for page, following in pairwise(guide):
         last_link = _LINK.findall(page.read_text())[-1]

@@ -16,7 +16,7 @@ from strongroom.cluster.features.doctor.manager.members import AUTHORITY_SOON_S,
 from strongroom.cluster.features.metrics import counters as metrics
 from strongroom.cluster.features.metrics import gauges
 from strongroom.cluster.protocol.admin import State
-from tests.harness.documentation.pages import headings, section
+from tests.harness.documentation.pages import list_headings, read_section
 from tests.rules.alert_rules import DocumentedMetric, expand_series, find_faults, parse_reference
 
 _NAME = re.compile(r"\bstrongroom_[a-z_]+")
@@ -78,7 +78,7 @@ def _load_rules(root: Path) -> dict[str, str]:
 @pytest.fixture(scope="module")
 def page(root: Path) -> str:
     """The text of the manual's section on metrics."""
-    return section(root / "docs/how-to", "alerts/README#metrics")
+    return read_section(root / "docs/how-to", "alerts/README#metrics")
 
 
 def test_reference_has_every_metric_with_its_type_and_labels(page: str) -> None:
@@ -164,7 +164,7 @@ def test_each_alert_links_to_its_runbook_section(root: Path) -> None:
     rules = _load_rules(root)
     for name, rule in rules.items():
         assert re.findall(r"runbook: (\S+)$", rule, re.MULTILINE) == [f"{page}#{name.lower()}"]
-    titles = {title for _, title, _ in headings((root / page).read_text())}
+    titles = {title for _, title, _ in list_headings((root / page).read_text())}
     assert {name.lower() for name in rules} <= titles
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.security.planted import plant_tree, stale_replacements
+from tests.harness.security.planted import find_stale_replacements, plant_tree
 from tests.search.faults.mutant_runs import load
 from tests.search.faults.mutants import MUTANTS, ROOT, Mutant, plant
 from tests.search.faults.nemesis import FAULTS
@@ -14,7 +14,7 @@ from tests.search.faults.nemesis import FAULTS
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_planted_bug_still_applies_to_source(mutant: Mutant) -> None:
     """If this fails, update the bug's edits, and run `make faults-mutants ARGS=NAME`."""
-    assert stale_replacements(mutant.edits) == []
+    assert find_stale_replacements(mutant.edits) == []
     for file in {file for file, _, _ in mutant.edits}:
         text = (ROOT / file).read_text()
         for _, old, new in (edit for edit in mutant.edits if edit[0] == file):

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.harness.security.planted import ROOT, plant_tree, stale_replacements
+from tests.harness.security.planted import ROOT, find_stale_replacements, plant_tree
 from tests.search.node_model.planted import BUGS as NODE_BUGS
 from tests.search.simulation.planted import BUGS as SIMULATED_BUGS
 from tests.search.stories.planted import BUGS
@@ -18,7 +18,7 @@ PRINT_SOURCE = (
 @pytest.mark.parametrize("name", BUGS | SIMULATED_BUGS | NODE_BUGS)
 def test_planted_bug_still_applies_to_source(name):
     """If this fails, update the bug's edits, and run its search again with ARGS=NAME."""
-    assert stale_replacements((BUGS | SIMULATED_BUGS | NODE_BUGS)[name].edits) == []
+    assert find_stale_replacements((BUGS | SIMULATED_BUGS | NODE_BUGS)[name].edits) == []
 
 
 def test_python_of_planted_tree_imports_the_edited_modules(tmp_path):

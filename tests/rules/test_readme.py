@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.harness.documentation.animation import Transcript, draw
+from tests.harness.documentation.animation import Transcript, draw_animation
 from tests.recording import check_program
 
 RECORDING = "docs/images/recording.svg"
@@ -82,7 +82,7 @@ def test_recording_shows_no_path(svg):
 
 def test_progress_lines_are_animated_but_absent_from_still_image():
     received = [(0, "$ go\r\n"), (1, "\r\x1b[Jone\r\ntwo\x1b[1A\r"), (2, "\r\x1b[Jdone <1>\r\n")]
-    svg = draw("title", [Transcript("heading", received)], 4)
+    svg = draw_animation("title", [Transcript("heading", received)], 4)
     assert list_last_screen(svg) == [("$ go", 0), ("done <1>", 2)]
     assert svg.count("25.000% { visibility: visible; } 50.000% { visibility: hidden; }") == 2
 

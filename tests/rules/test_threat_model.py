@@ -5,13 +5,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.security.threat_rows import Place, Row, marks, marks_in, rows
+from tests.harness.security.threat_rows import (
+    Place,
+    Row,
+    find_threat_marks,
+    find_threat_marks_in,
+    parse_threat_rows,
+)
 
 
 @pytest.fixture(scope="module")
 def threats(root: Path) -> list[Row]:
     """Return the rows of the threat model."""
-    return rows((root / "docs/design/threats.md").read_text())
+    return parse_threat_rows((root / "docs/design/threats.md").read_text())
 
 
 def test_each_threat_has_its_own_number(threats: list[Row]) -> None:
@@ -22,7 +28,7 @@ def test_each_threat_has_its_own_number(threats: list[Row]) -> None:
 
 def test_threats_are_in_order_of_number_within_each_section(root: Path) -> None:
     for section in (root / "docs/design/threats.md").read_text().split("\n## "):
-        numbers = [int(row.threat_id.removeprefix("T-")) for row in rows(section)]
+        numbers = [int(row.threat_id.removeprefix("T-")) for row in parse_threat_rows(section)]
         assert numbers == sorted(numbers)
 
 
@@ -39,7 +45,7 @@ def test_every_threat_names_an_existing_mechanism(root: Path, threats: list[Row]
 
 
 def test_documented_threats_match_threat_marks_of_tests(root: Path, threats: list[Row]) -> None:
-    marked = marks(root / "tests")
+    marked = find_threat_marks(root / "tests")
     ids = {row.threat_id for row in threats}
     assert ids - set(marked) == set(), "rows that no test is marked with"
     assert set(marked) - ids == set(), "tests marked with a row that does not exist"
@@ -47,7 +53,9 @@ def test_documented_threats_match_threat_marks_of_tests(root: Path, threats: lis
 
 def test_threat_row_is_parsed_into_id_and_mechanisms() -> None:
     mechanism = "`cluster/pki/tls.py::server_context`, `agent/main.py`"
-    (row,) = rows(f"| id | claim |\n|---|---|\n| T-07 | claim | {mechanism} | `tests/x/y.py` |\n")
+    (row,) = parse_threat_rows(
+        f"| id | claim |\n|---|---|\n| T-07 | claim | {mechanism} | `tests/x/y.py` |\n"
+    )
     assert row.threat_id == "T-07"
     assert row.mechanisms == (
         Place("cluster/pki/tls.py", "server_context"),
@@ -67,4 +75,4 @@ def test_marks_are_found_on_tests_modules_and_parameters() -> None:
         "@pytest.mark.threat('T-02')\ndef test_a(): ...\n"
         "cases = [pytest.param(1, marks=pytest.mark.threat('T-03'))]\n"
     )
-    assert marks_in(module) == {"T-01", "T-02", "T-03"}
+    assert find_threat_marks_in(module) == {"T-01", "T-02", "T-03"}

@@ -10,7 +10,7 @@ from tests.servers.engine.conformance import EngineConformance
 
 
 class TestSharedEngine(EngineConformance):
-    test_reached_quota_is_told_and_recovered = None  # type: ignore[assignment]  # it has no quota
+    test_full_store_accepts_writes_again_after_recover_space = None  # type: ignore[assignment]  # it has no quota
 
     @pytest.fixture
     async def engine(self) -> AsyncIterator[Engine]:

@@ -9,7 +9,7 @@ from urllib.parse import unquote
 import pytest
 
 from strongroom.lab.tasks.registry import TASKS
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 from tests.harness.training.spoilers import extract_words, list_spoilers
 
 
@@ -75,7 +75,7 @@ def read_all_words(site):
 
 
 def test_only_the_trainers_copy_has_solutions_debriefs_and_answers(root, sites):
-    answers = section(root / "docs/how-to", "teach-a-class#answers-to-the-handout")
+    answers = read_section(root / "docs/how-to", "teach-a-class#answers-to-the-handout")
     spoilers = [extract_words(answer) for answer in re.findall(r"(?m)^\d+\. (.*)", answers)]
     spoilers += [text for task in TASKS for text in list_spoilers(task)]
     trainers, students = (read_all_words(sites / copy) for copy in ("site", "site-students"))

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 
 from strongroom.cluster.protocol.errors import InvalidRequest, MalformedMessage
 from tests.search.fuzz.every_target import TARGETS
-from tests.search.fuzz.mutations import inputs
+from tests.search.fuzz.mutations import build_input_strategy
 from tests.search.fuzz.target import CANARY, EchoedError, Target
 
 pytestmark = [
@@ -31,7 +31,7 @@ def test_decoder_raises_only_declared_errors_on_random_input(name: str) -> None:
     target = TARGETS[name]
 
     @settings(max_examples=EXAMPLES, database=None, suppress_health_check=list(HealthCheck))
-    @given(data=inputs(target))
+    @given(data=build_input_strategy(target))
     def holds(data: bytes) -> None:
         target.check(data)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.cli import zipapp
-from tests.harness.clusters.running import PATIENCE_S
+from tests.harness.clusters.running import TIMEOUT_S
 from tests.unit.cli.fixtures import authority, context, files, home, manager
 
 __all__ = ["authority", "context", "files", "home", "manager"]
@@ -57,7 +57,7 @@ def start_script(script, stdout=subprocess.PIPE):
 
 
 def wait_for_exit(process):
-    out, err = process.communicate(timeout=PATIENCE_S)
+    out, err = process.communicate(timeout=TIMEOUT_S)
     return process.returncode, out, err
 
 
@@ -68,7 +68,7 @@ def interrupt(manager):
 
     def hold(_request):
         waits.set()
-        has_ended.wait(PATIENCE_S)
+        has_ended.wait(TIMEOUT_S)
         return 500, None
 
     def serve_as_agent():
@@ -77,7 +77,7 @@ def interrupt(manager):
 
     def run(script, number):
         with start_script(script) as process:
-            assert waits.wait(PATIENCE_S), wait_for_exit(process)
+            assert waits.wait(TIMEOUT_S), wait_for_exit(process)
             os.killpg(process.pid, number)
             return wait_for_exit(process)
 
@@ -233,4 +233,4 @@ def test_secret_create_still_starts_its_hook_when_stdout_is_full(manager):
     create = "strongroom secret create db --generate password --hook party --detach"
     with start_script(f"{create} >/dev/full") as process:
         assert wait_for_exit(process)[0] == 1
-    assert manager.asked[-1].path == "/v1/secrets/db/rotation"
+    assert manager.requests[-1].path == "/v1/secrets/db/rotation"

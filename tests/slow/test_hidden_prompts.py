@@ -22,7 +22,7 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import MalformedJoinToken
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.clusters.running import PATIENCE_S
+from tests.harness.clusters.running import TIMEOUT_S
 from tests.unit.cli.fixtures import admin, authority, context, files, home, manager
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager"]
@@ -79,13 +79,13 @@ class Shell:
                 continue
             unsent = part.encode()
             while unsent:
-                assert select.select([], [self.terminal], [], PATIENCE_S)[1], self.screen
+                assert select.select([], [self.terminal], [], TIMEOUT_S)[1], self.screen
                 unsent = unsent[os.write(self.terminal, unsent) :]
 
     def expect(self, text: str) -> str:
         """Wait until `text` appears on the screen, and return the new output before it."""
         while (at := self.screen.find(text, self._seen)) < 0:
-            assert select.select([self.terminal], [], [], PATIENCE_S)[0], self.screen
+            assert select.select([self.terminal], [], [], TIMEOUT_S)[0], self.screen
             self.screen += os.read(self.terminal, 65536).decode(errors="replace")
         before, self._seen = self.screen[self._seen : at], at + len(text)
         return before
@@ -141,7 +141,7 @@ PASTES = {
 def test_line_entered_at_the_prompt_is_stored_intact_without_echo(shell, manager, name):
     parts, value = LINES[name]
     assert shell.run(CREATE, "\x1b[?2004hValue: ", *parts) == 0
-    assert manager.only().body.decode() == value
+    assert manager.get_only_request().body.decode() == value
     assert not shell.has_leaked()
     assert shell.run("stty | grep -E 'echo|icanon|noflsh|ixon'") == 1
 
@@ -150,7 +150,7 @@ def test_line_entered_at_the_prompt_is_stored_intact_without_echo(shell, manager
 @pytest.mark.parametrize("name", PASTES)
 def test_multiline_paste_is_refused_and_does_not_reach_the_shell(shell, manager, name):
     assert shell.run(CREATE, "Value: ", *PASTES[name]) == 1
-    assert not manager.asked
+    assert not manager.requests
     assert not shell.has_leaked()
 
 
@@ -172,12 +172,12 @@ def test_command_suggested_after_a_multiline_paste_reads_all_lines_from_a_file(
     paste = f"{START}canary\rcanary\r{END}"
     assert shell.run(CREATE, "Value: ", paste) == 1
     assert shell.run(shell.screen.split("`")[1]) == 0
-    assert manager.only().body == b"canary\ncanary\n"
+    assert manager.get_only_request().body == b"canary\ncanary\n"
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     unlock = "strongroom unlock --admin-socket admin.sock"
     assert shell.run(unlock, "Unlock key: ", paste) == 1
     assert shell.run(unlock + shell.screen.rpartition("command with")[2].splitlines()[0]) == 0
-    assert admin.only().json == {"unlock_key": "canarycanary"}
+    assert admin.get_only_request().json == {"unlock_key": "canarycanary"}
     assert not shell.has_leaked()
 
 
@@ -185,14 +185,14 @@ def test_ctrl_c_and_ctrl_d_store_nothing(shell, manager):
     assert shell.run(CREATE, "Value: ", f"{START}canary\x03{BODY}{END}") == 130
     assert shell.run(CREATE, "Value: ", "\x04") == 1
     assert "the value is empty" in shell.screen
-    assert not manager.asked
+    assert not manager.requests
     assert not shell.has_leaked()
 
 
 def test_input_is_hidden_again_after_ctrl_z(shell, manager):
     assert shell.run(CREATE, "Value: ", "\x1a") == 128 + signal.SIGTSTP
     assert shell.run("fg", f"{CREATE}\r\n\x1b[?2004h", "canary\r") == 0
-    assert manager.only().body == b"canary"
+    assert manager.get_only_request().body == b"canary"
     assert not shell.has_leaked()
 
 
@@ -207,7 +207,7 @@ def test_end_of_a_paste_that_began_before_the_prompt_is_not_stored(shell, manage
     shell.send(f"end\r{END}")
     shell.expect("Value: ")
     assert shell.run("arrow\x1b[D") == 0
-    assert manager.only().body == b"arrow\x1b[D"
+    assert manager.get_only_request().body == b"arrow\x1b[D"
     assert "special key" in shell.screen
 
 
@@ -217,7 +217,7 @@ def test_script_responds_to_successive_prompts(shell, admin, awaited):
     shell.send("strongroom join --manager 127.0.0.1 --admin-socket admin.sock\r")
     shell.expect("Join token: ")
     assert shell.run("canary-1", awaited, 0.05, "canary-2\n") == 0
-    sent = admin.only().json
+    sent = admin.get_only_request().json
     assert sent["token"] == "canary-1"
     assert sent["unlock_key"] == "canary-2"
     assert not shell.has_leaked()
@@ -238,7 +238,7 @@ WHOLE = {
 def test_complete_key_or_token_is_accepted_despite_following_lines(shell, admin, name):
     admin.on("POST /admin/unlock", (200, b'{"done": true}\n'))
     assert shell.run(UNLOCK, "Unlock key: ", f"{WHOLE[name]}\ntrue\n") == 0
-    assert admin.only().json == {"unlock_key": WHOLE[name].replace(" ", "").strip("'")}
+    assert admin.get_only_request().json == {"unlock_key": WHOLE[name].replace(" ", "").strip("'")}
 
 
 def test_text_pasted_after_a_complete_key_does_not_reach_the_shell(shell, admin):
@@ -251,7 +251,7 @@ def test_text_pasted_after_a_complete_key_does_not_reach_the_shell(shell, admin)
 def test_multiline_paste_is_refused_for_a_wrapped_key_or_a_secret_value(shell, manager, admin):
     assert shell.run(UNLOCK, "Unlock key: ", f"{START}{KEY[:-1]}\r{KEY[-1]}\r{END}") == 1
     assert shell.run(CREATE, "Value: ", f"{START}{KEY}\rcanary\r{END}") == 1
-    assert manager.asked == admin.asked == []
+    assert manager.requests == admin.requests == []
 
 
 def test_format_json_prints_only_json_after_the_prompt(shell):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.documentation.named_commands import HOLE, Commands, shipped_files
+from tests.harness.documentation.named_commands import HOLE, CommandChecker, list_shipped_files
 
 ROOT = Path(__file__).parents[2]
 NO_COMMANDS = (
@@ -20,11 +20,11 @@ NO_COMMANDS = (
 
 @pytest.fixture(scope="module")
 def commands():
-    return Commands()
+    return CommandChecker()
 
 
 def test_every_command_quoted_in_the_product_parses(commands):
-    named = [command for file in shipped_files(ROOT) for command in commands.find(file)]
+    named = [command for file in list_shipped_files(ROOT) for command in commands.find(file)]
     refused = [
         f"{command.place}: {line}: {reason}"
         for command in named

@@ -21,26 +21,26 @@ from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.store.records.members import Availability
-from tests.property.mortal_manager import NODES, SECRETS, Fuse, World
+from tests.property.mortal_manager import NODES, SECRETS, CrashableCluster, Fuse
 from tests.unit.control.lab import AUDITOR
 
-Action = Callable[[World], Coroutine[None, None, object]]
+Action = Callable[[CrashableCluster], Coroutine[None, None, object]]
 
 
-async def rotate(world: World, name: str) -> None:
+async def rotate(world: CrashableCluster, name: str) -> None:
     await world.lab.rotate(name, b"another")
 
 
-async def set_availability(world: World, name: str, to: Availability) -> None:
+async def set_availability(world: CrashableCluster, name: str, to: Availability) -> None:
     """Drain or reactivate a node, ignoring the error if the node was evicted."""
     try:
         await world.lab.nodes.update(world.lab.context(), name, NodeChange(availability=to.value))
     except ClusterError:
         return
-    await world.lab.settle(world.lab.duty())
+    await world.lab.run_rounds(world.lab.duty())
 
 
-async def evict(world: World, name: str) -> None:
+async def evict(world: CrashableCluster, name: str) -> None:
     await world.lab.evictions.evict(world.lab.context(), name, Eviction(rotate=True))
 
 
@@ -50,8 +50,8 @@ def build_actions() -> dict[str, Action]:
     for name in SECRETS:
         actions[f"rotate {name}"] = partial(rotate, name=name)
     for name in NODES:
-        actions[f"deliver {name}"] = partial(World.deliver, name=name)
-        actions[f"issue {name}"] = partial(World.issue, name=name)
+        actions[f"deliver {name}"] = partial(CrashableCluster.deliver, name=name)
+        actions[f"issue {name}"] = partial(CrashableCluster.issue, name=name)
         actions[f"drain {name}"] = partial(set_availability, name=name, to=Availability.DRAIN)
         actions[f"take {name}"] = partial(set_availability, name=name, to=Availability.ACTIVE)
         actions[f"evict {name}"] = partial(evict, name=name)
@@ -61,7 +61,7 @@ def build_actions() -> dict[str, Action]:
 ACTIONS = build_actions()
 
 
-def check_receipts(world: World) -> None:
+def check_receipts(world: CrashableCluster) -> None:
     """Assert that the store has a receipt for every version that was sent to a node."""
     view = world.lab.view
     for node_id, secret_id, version in world.delivered:
@@ -72,7 +72,7 @@ def check_receipts(world: World) -> None:
         assert any((row["secret_id"], row["version"]) == (secret_id, version) for row in rows)
 
 
-def check_exposure_marks(world: World, evicted: Sequence[str]) -> None:
+def check_exposure_marks(world: CrashableCluster, evicted: Sequence[str]) -> None:
     """Assert that every live version that was sent to an evicted node is marked as exposed."""
     ids = {world.node_id(name) for name in evicted}
     for node_id, secret_id, version in world.delivered:
@@ -85,16 +85,18 @@ def check_exposure_marks(world: World, evicted: Sequence[str]) -> None:
             assert found.exposed_at is not None
 
 
-async def play_story(world: World, story: Sequence[str], deaths: Sequence[int | None]) -> int:
+async def play_story(
+    world: CrashableCluster, story: Sequence[str], deaths: Sequence[int | None]
+) -> int:
     """Run the actions of `story`, and return the number of steps since the manager's last start.
 
     After its i-th start, the manager crashes at step `deaths[i]`, and the action is retried.
     """
     left = list(deaths)
-    await world.live(Fuse(left.pop(0)) if left else None)
+    await world.start_manager(Fuse(left.pop(0)) if left else None)
     for action in story:
         while not await world.attempt(ACTIONS[action](world)):
-            await world.live(Fuse(left.pop(0)) if left else None)
+            await world.start_manager(Fuse(left.pop(0)) if left else None)
             check_receipts(world)
         check_receipts(world)
     return len(world.fuse.steps)
@@ -118,19 +120,19 @@ async def test_delivered_versions_have_receipts_after_a_manager_crash_at_any_ste
     tmp_path: Path, seed: int, stride: int
 ) -> None:
     """The short variant crashes at every fourth step, with an offset that the seed chooses."""
-    template = await World.found(tmp_path / "template.db", seed)
-    clean = template.copied(tmp_path / "clean.db")
+    template = await CrashableCluster.create(tmp_path / "template.db", seed)
+    clean = template.copy_to(tmp_path / "clean.db")
     steps = await play_story(clean, STORY, ())
     names = list(clean.fuse.steps)
     assert {"transact", "answer", "barrier", "Values", "Snapshot"} <= set(names)
     assert len(clean.delivered) >= 4, "values did leave the manager"
-    await clean.die()
+    await clean.kill_manager()
     for at in range(seed % stride, steps, stride):
-        world = template.copied(tmp_path / "world.db")
+        world = template.copy_to(tmp_path / "world.db")
         await play_story(world, STORY, (at,))
         assert world.lives == 2, names[at]
         check_exposure_marks(world, ["n1"])
-        await world.die()
+        await world.kill_manager()
 
 
 STORIES = st.lists(st.sampled_from(sorted(ACTIONS)), min_size=3, max_size=10)
@@ -141,14 +143,14 @@ DEATHS = st.lists(st.integers(0, 40), max_size=4)
 class Template:
     """A cluster that is created once and copied for each Hypothesis example."""
 
-    world: World
+    world: CrashableCluster
     directory: Path
 
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Template:
     directory = tmp_path_factory.mktemp("worlds")
-    return Template(asyncio.run(World.found(directory / "template.db", 7)), directory)
+    return Template(asyncio.run(CrashableCluster.create(directory / "template.db", 7)), directory)
 
 
 @pytest.mark.threat("T-34")
@@ -159,11 +161,11 @@ def test_delivered_versions_have_receipts_after_random_manager_crashes(
 ) -> None:
     async def play() -> None:
         with tempfile.TemporaryDirectory() as directory:
-            world = template.world.copied(Path(directory) / "world.db")
+            world = template.world.copy_to(Path(directory) / "world.db")
             await play_story(world, story, deaths)
             check_exposure_marks(
                 world, [action.split()[1] for action in story if "evict" in action]
             )
-            await world.die()
+            await world.kill_manager()
 
     asyncio.run(play())

@@ -12,7 +12,7 @@ import pytest
 
 from strongroom.agent.output import TIMED_OUT
 from tests.harness.host.mounts import reachable_directory
-from tests.unit.cli.fixtures import authority, context_for, files, home
+from tests.unit.cli.fixtures import authority, build_client_context, files, home
 
 __all__ = ["authority", "files", "home"]
 
@@ -68,7 +68,7 @@ def read_line(terminal):
 def test_terminal_says_what_a_command_waits_for(frozen, files, authority):
     with contextlib.ExitStack() as stack:
         manager = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        files.save(context_for(authority, (f"127.0.0.1:{manager.getsockname()[1]}",)))
+        files.save(build_client_context(authority, (f"127.0.0.1:{manager.getsockname()[1]}",)))
         running = {line: stack.enter_context(start_command(line)) for line in NOTICES}
         for line, (_, terminal) in running.items():
             assert NOTICES[line] in read_line(terminal), line

@@ -8,7 +8,7 @@ import pytest
 from strongroom.cluster.config import load
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import InvalidName, InvalidRequest
-from tests.unit.settings import LEAST
+from tests.unit.settings import MINIMAL_SETTINGS
 
 BACKUPS = {"backup_every": "24h", "backup_directory": "/mnt/backups"}
 
@@ -52,14 +52,14 @@ def test_flags_override_the_file(tmp_path: Path) -> None:
 
 
 def test_each_listener_has_its_own_default_port() -> None:
-    config = load(None, LEAST | {"api_listen": "127.0.0.1", "join_listen": "127.0.0.1"})
+    config = load(None, MINIMAL_SETTINGS | {"api_listen": "127.0.0.1", "join_listen": "127.0.0.1"})
     assert config.api_address == "10.0.0.1:7443"
     assert config.join_address == "10.0.0.1:7444"
     assert config.peer_address == "10.0.0.1:7445"
 
 
 def test_file_paths_are_derived_from_data_dir_and_run_dir() -> None:
-    config = load(None, LEAST | {"data_dir": "/d", "run_dir": "/r"})
+    config = load(None, MINIMAL_SETTINGS | {"data_dir": "/d", "run_dir": "/r"})
     assert config.seal_file == Path("/d/seal")
     assert config.engine_dir == Path("/d/engine")
     assert config.admin_socket == Path("/r/admin.sock")
@@ -70,19 +70,19 @@ def test_file_paths_are_derived_from_data_dir_and_run_dir() -> None:
     [("::1", "[::1]:7443"), ("[::1]", "[::1]:7443"), ("m.example", "m.example:7443")],
 )
 def test_advertise_accepts_ipv6_address_or_host_name(advertise: str, address: str) -> None:
-    assert load(None, LEAST | {"advertise": advertise}).api_address == address
+    assert load(None, MINIMAL_SETTINGS | {"advertise": advertise}).api_address == address
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.\x001", "m\udcff"], ids=["nul", "not-utf-8"])
 def test_advertise_with_nul_or_invalid_utf8_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
-        load(None, LEAST | {"advertise": advertise})
+        load(None, MINIMAL_SETTINGS | {"advertise": advertise})
 
 
 @pytest.mark.parametrize("advertise", ["10.0.0.1:7443", "[::1]:1", "a b", "", "https://m"])
 def test_advertise_that_is_not_a_bare_host_is_refused(advertise: str) -> None:
     with pytest.raises(InvalidRequest, match="advertise"):
-        load(None, LEAST | {"advertise": advertise})
+        load(None, MINIMAL_SETTINGS | {"advertise": advertise})
 
 
 @pytest.mark.parametrize(
@@ -116,12 +116,12 @@ def test_invalid_setting_is_refused_with_specific_message(
     settings: dict[str, str | None], named: str
 ) -> None:
     with pytest.raises(InvalidRequest, match=named):
-        load(None, LEAST | settings)
+        load(None, MINIMAL_SETTINGS | settings)
 
 
 def test_invalid_manager_name_is_refused() -> None:
     with pytest.raises(InvalidName):
-        load(None, LEAST | {"name": "../m1"})
+        load(None, MINIMAL_SETTINGS | {"name": "../m1"})
 
 
 @pytest.mark.parametrize(
@@ -137,35 +137,37 @@ def test_malformed_config_file_is_refused(tmp_path: Path, content: bytes, messag
     path = tmp_path / "manager.toml"
     path.write_bytes(content)
     with pytest.raises(InvalidRequest, match=message):
-        load(path, LEAST)
+        load(path, MINIMAL_SETTINGS)
 
 
 def test_numeric_settings_need_no_quotes_in_toml(tmp_path: Path) -> None:
     path = tmp_path / "manager.toml"
     path.write_text("hook_timeout_s = 20\naudit_keep_days = 5\n")
-    config = load(path, LEAST)
+    config = load(path, MINIMAL_SETTINGS)
     assert config.hook_timeout_s == 20.0
     assert config.audit_keep_days == 5
 
 
 def test_error_for_missing_config_file_gives_its_path(tmp_path: Path) -> None:
     with pytest.raises(InvalidRequest, match=r"/none\.toml cannot be read"):
-        load(tmp_path / "none.toml", LEAST)
+        load(tmp_path / "none.toml", MINIMAL_SETTINGS)
 
 
 def test_metrics_listen_is_off_by_default_and_accepts_loopback() -> None:
-    assert load(None, LEAST).metrics_listen is None
+    assert load(None, MINIMAL_SETTINGS).metrics_listen is None
     for text, address in (("127.0.0.1", "127.0.0.1:7446"), ("[::1]:9000", "[::1]:9000")):
-        assert str(load(None, {**LEAST, "metrics_listen": text}).metrics_listen) == address
+        assert (
+            str(load(None, {**MINIMAL_SETTINGS, "metrics_listen": text}).metrics_listen) == address
+        )
 
 
 def test_audit_retention_is_unlimited_unless_audit_keep_days_is_set() -> None:
-    assert load(None, LEAST).audit_keep_s is None
-    assert load(None, {**LEAST, "audit_keep_days": "2"}).audit_keep_s == 172_800.0
+    assert load(None, MINIMAL_SETTINGS).audit_keep_s is None
+    assert load(None, {**MINIMAL_SETTINGS, "audit_keep_days": "2"}).audit_keep_s == 172_800.0
 
 
 def test_backup_command_is_split_like_a_shell_command() -> None:
-    settings = {**LEAST, **BACKUPS, "backup_command": "sh -c 'cat > /mnt/x'"}
+    settings = {**MINIMAL_SETTINGS, **BACKUPS, "backup_command": "sh -c 'cat > /mnt/x'"}
     config = load(None, settings)
     assert config.backup_command == ("sh", "-c", "cat > /mnt/x")
     assert config.backup_every == timedelta(days=1)
@@ -174,9 +176,12 @@ def test_backup_command_is_split_like_a_shell_command() -> None:
 
 def test_unlock_command_needs_program_path_and_excludes_unlock_key_file() -> None:
     command = "/bin/key 'm 1'"
-    assert load(None, LEAST | {"unlock_command": command}).unlock_command == ("/bin/key", "m 1")
+    assert load(None, MINIMAL_SETTINGS | {"unlock_command": command}).unlock_command == (
+        "/bin/key",
+        "m 1",
+    )
     for wrong in ("key", "", "'/bin/key"):
         with pytest.raises(InvalidRequest, match="unlock_command takes"):
-            load(None, LEAST | {"unlock_command": wrong})
+            load(None, MINIMAL_SETTINGS | {"unlock_command": wrong})
     with pytest.raises(InvalidRequest, match="not both"):
-        load(None, LEAST | {"unlock_command": command, "unlock_key_file": "/key"})
+        load(None, MINIMAL_SETTINGS | {"unlock_command": command, "unlock_key_file": "/key"})

@@ -20,13 +20,13 @@ from strongroom.cluster.protocol.api.admin import InitRequest
 from strongroom.cluster.protocol.api.recovery_keys import RecoveryKeyDraft
 from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, Maker, PastClock, config_of
+from tests.vectors.make_data_dir import DOMAIN, HERE, VALUES, PastClock, StoreFiller, build_config
 
 
 async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
     """Return a full backup of a new cluster, an incremental backup, and their keys and values."""
     entropy = Entropy()
-    life = Lifecycle(config_of(base), PastClock(), entropy)
+    life = Lifecycle(build_config(base), PastClock(), entropy)
     try:
         unlock_key = life.new_unlock_key()
         await life.init(
@@ -39,7 +39,7 @@ async def create_backups(base: Path) -> tuple[bytes, bytes, dict[str, object]]:
             )
         )
         manager = life.serving()
-        maker = Maker(manager)
+        maker = StoreFiller(manager)
         await maker.fill()
         key = RecoveryKey.generate(entropy)
         requests = manager.cases.requests

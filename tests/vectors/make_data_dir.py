@@ -57,7 +57,7 @@ from strongroom.cluster.store.records.services import (
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.clusters.running import TRUST_DOMAIN
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 HERE = Path(__file__).parent
 DOMAIN = TRUST_DOMAIN
@@ -77,7 +77,7 @@ class PastClock(Clock):
         return super().now_s() - self._behind_s
 
 
-class Maker:
+class StoreFiller:
     """Fills a store through the manager's operations, and writes an agent's records directly."""
 
     def __init__(self, manager: UnlockedManager) -> None:
@@ -145,9 +145,9 @@ class Maker:
         await self.store.commit(Write(tuple(map(Create, records))))
 
 
-async def make(base: Path) -> str:
+async def create_data_dir(base: Path) -> str:
     """Fill the data directory of a manager under `base`, and return its unlock key."""
-    life = Lifecycle(config_of(base), PastClock(), Entropy())
+    life = Lifecycle(build_config(base), PastClock(), Entropy())
     try:
         key = life.new_unlock_key()
         await life.init(
@@ -159,24 +159,24 @@ async def make(base: Path) -> str:
                 csr=make_csr(new_key()),
             )
         )
-        await Maker(life.serving()).fill()
+        await StoreFiller(life.serving()).fill()
     finally:
         await life.stop()
     return key
 
 
-def config_of(base: Path) -> Config:
+def build_config(base: Path) -> Config:
     """Return the configuration of a manager with its directories under `base`."""
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     for place in (base / "data", base / "run"):
         place.mkdir(mode=0o700, exist_ok=True)
     return Config("m1", "127.0.0.1", base / "data", base / "run", api, join, peer)
 
 
 @contextlib.asynccontextmanager
-async def at_rest(base: Path, key: str) -> AsyncIterator[SealedStore]:
+async def open_stopped_store(base: Path, key: str) -> AsyncIterator[SealedStore]:
     """Open the store of a stopped manager, so that no background task changes it."""
-    config, entropy = config_of(base), Entropy()
+    config, entropy = build_config(base), Entropy()
     unlock_key = UnlockKey.parse(SecretBytes(key.encode()))
     contents, _ = open_seal_file(config.seal_file, unlock_key)
     engine = await SqliteEngine.open(config.engine_dir / SQLITE_FILE, Clock())
@@ -200,16 +200,16 @@ async def at_rest(base: Path, key: str) -> AsyncIterator[SealedStore]:
         await engine.close()
 
 
-def counted(store: SealedStore) -> dict[str, int]:
+def count_records(store: SealedStore) -> dict[str, int]:
     """Return the number of records of each kind, except secret values."""
     kinds = [kind for kind in RecordKind if kind is not RecordKind.SECRET_VALUE]
     return {kind.value: sum(1 for _ in store.view.table(kind).values()) for kind in kinds}
 
 
 async def _create_and_count(base: Path) -> tuple[str, dict[str, int]]:
-    key = await make(base)
-    async with at_rest(base, key) as store:
-        return key, counted(store)
+    key = await create_data_dir(base)
+    async with open_stopped_store(base, key) as store:
+        return key, count_records(store)
 
 
 def main() -> None:

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.start_check import summarize_chains
 from tests.harness.release.releases import RELEASED
 from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
-from tests.vectors.make_data_dir import at_rest, counted
+from tests.vectors.make_data_dir import count_records, open_stopped_store
 
 
 def test_every_release_has_a_stored_data_directory() -> None:
@@ -26,8 +26,8 @@ async def test_every_record_and_value_of_released_data_directory_decrypts(
 ) -> None:
     known = load_known(version)
     unpack_data_dir(version, tmp_path / "data")
-    async with at_rest(tmp_path, known["unlock_key"]) as store:
-        found = counted(store)
+    async with open_stopped_store(tmp_path, known["unlock_key"]) as store:
+        found = count_records(store)
         assert {kind: found[kind] for kind in known["records"]} == known["records"]
         assert store.view.faults == ()
         assert (await summarize_chains(store)).wrong == []

@@ -14,7 +14,7 @@ import axe_core_python
 import pytest
 from websockets.sync.client import ClientConnection, connect
 
-from tests.harness.clusters.running import PATIENCE_S, wait_until
+from tests.harness.clusters.running import TIMEOUT_S, wait_until
 
 
 class Tab:
@@ -56,7 +56,7 @@ class Tab:
         found = self._call("Runtime.evaluate", expression=f"document.querySelector({selector!r})")
         self._call("DOM.setFileInputFiles", files=[str(file)], objectId=found["result"]["objectId"])
 
-    def prefer(self, feature: str, value: str) -> None:
+    def emulate_media(self, feature: str, value: str) -> None:
         """Emulate a CSS media feature, such as `prefers-reduced-motion`."""
         self._call("Emulation.setEmulatedMedia", features=[{"name": feature, "value": value}])
 
@@ -65,7 +65,7 @@ class Tab:
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self._call("Emulation.setDeviceMetricsOverride", **size)
 
-    def picture(self, width: int, down_to: str = "body", window_height: int = 900) -> bytes:
+    def take_screenshot(self, width: int, down_to: str = "body", window_height: int = 900) -> bytes:
         """Return the page as a PNG of this width, down to the end of an element."""
         self.resize(width, window_height)
         found = f"document.querySelector({down_to!r}).getBoundingClientRect()"
@@ -79,7 +79,7 @@ class Tab:
         printed = self._call("Page.printToPDF", paperWidth=width_in, paperHeight=height_in)
         return base64.b64decode(printed["data"])
 
-    def barriers(self) -> list[str]:
+    def find_accessibility_violations(self) -> list[str]:
         """Return the accessibility violations that axe-core finds on the page."""
         self.evaluate(Path(axe_core_python.__file__).with_name("axe.min.js").read_text())
         self.evaluate("axe.run().then((found) => { window.barriers = found.violations; })")
@@ -106,7 +106,7 @@ class Tab:
             message["sessionId"] = self._session
         self._connection.send(json.dumps(message))
         while True:
-            reply = json.loads(self._connection.recv(PATIENCE_S))
+            reply = json.loads(self._connection.recv(TIMEOUT_S))
             if reply.get("id") == self._number:
                 assert "error" not in reply, reply
                 return dict(reply["result"])
@@ -144,4 +144,4 @@ def chromium_tab(profile: Path) -> Iterator[Tab]:
             yield Tab(connection)
     finally:
         browser.terminate()
-        browser.wait(PATIENCE_S)
+        browser.wait(TIMEOUT_S)

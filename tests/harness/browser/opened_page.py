@@ -7,16 +7,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.browser.chromium import Tab, chromium_tab
-from tests.harness.browser.web_page import served_page
+from tests.harness.browser.web_page import serve_web_ui
 from tests.harness.clusters.running import RunningCluster
 
 MAIN = "document.querySelector('main').innerText"
 
 
 @contextmanager
-def opened_page(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab, str]]:
+def open_web_ui(cluster: RunningCluster, directory: Path) -> Iterator[tuple[Tab, str]]:
     """Run `strongroom ui`, open it in Chromium, and yield the tab and the page's origin."""
-    with served_page(cluster) as (command, address), chromium_tab(directory / "profile") as tab:
+    with serve_web_ui(cluster) as (command, address), chromium_tab(directory / "profile") as tab:
         tab.open(address)
         yield tab, address.partition("/enter/")[0]
         os.kill(command.pid, signal.SIGINT)

@@ -13,7 +13,7 @@ BOUNDARY = "----WebKitFormBoundary7MA4YWxkTrZu0gW"
 MULTIPART = f"multipart/form-data; boundary={BOUNDARY}"
 
 
-def multipart(fields: Mapping[str, str | bytes]) -> bytes:
+def encode_multipart(fields: Mapping[str, str | bytes]) -> bytes:
     """Encode form fields as a multipart/form-data body."""
     parts = (
         f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n'.encode()
@@ -25,7 +25,7 @@ def multipart(fields: Mapping[str, str | bytes]) -> bytes:
 
 
 @dataclass
-class Person:
+class BrowserUser:
     """A user who clicks through the web UI in a browser tab."""
 
     tab: Tab
@@ -67,7 +67,7 @@ class Person:
         """Return the text of an element; "" if there is none."""
         return self.tab.evaluate(f"document.querySelector({selector!r})?.textContent") or ""
 
-    def sees(self, text: str, selector: str = "main") -> None:
+    def wait_for_text(self, text: str, selector: str = "main") -> None:
         """Wait until the selected element contains `text`."""
         self.tab.wait_for(f"document.querySelector({selector!r}).textContent.includes({text!r})")
 
@@ -85,7 +85,7 @@ class Reply:
     text: str
 
 
-class Sender:
+class FormClient:
     """An HTTP client that sends a browser's requests, so that tests can replay or alter them."""
 
     def __init__(self, address: str) -> None:
@@ -102,12 +102,12 @@ class Sender:
         """Open a form, and return its hidden fields."""
         reply = self.get(path)
         assert reply.status == 200, reply.text
-        return hidden_fields(reply.text)
+        return parse_hidden_fields(reply.text)
 
     def post(self, path: str, fields: Mapping[str, str | bytes]) -> Reply:
         """Post a form, without following a redirect."""
         headers = {**self.headers, "content-type": MULTIPART}
-        return self._send("POST", path, multipart(fields), headers)
+        return self._send("POST", path, encode_multipart(fields), headers)
 
     def submit(self, path: str, fields: Mapping[str, str | bytes]) -> str:
         """Post a form, follow the redirect, and return the resulting page."""
@@ -127,12 +127,12 @@ class Sender:
         return Reply(response.status, response.getheader("location", ""), text)
 
 
-def hidden_fields(page: str) -> dict[str, str]:
+def parse_hidden_fields(page: str) -> dict[str, str]:
     """Return the names and values of the hidden form fields in an HTML page."""
     return dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page))
 
 
-def error_of(page: str, name: str) -> str:
+def find_field_error(page: str, name: str) -> str:
     """Return the error message shown beside a form field, or "" if there is none."""
     found = re.search(rf'id="{name}-error">(.*?)</p>', page)
     return found[1] if found else ""

@@ -31,7 +31,7 @@ class PrintProperties {
 """
 
 
-def compose_program() -> Path:
+def require_compose() -> Path:
     """Return the path of docker compose 2, or skip the test if it is not unpacked."""
     program = TOOLS / "compose" / "usr" / "bin" / "docker-compose"
     if not program.exists():
@@ -39,9 +39,9 @@ def compose_program() -> Path:
     return program
 
 
-def path_with_compose(directory: Path) -> str:
+def build_path_with_compose(directory: Path) -> str:
     """Return a PATH with compose 2 and no `docker`, which would reach this machine's engine."""
-    (directory / "docker-compose").symlink_to(compose_program())
+    (directory / "docker-compose").symlink_to(require_compose())
     for name in ("printf", "printenv"):
         (directory / name).symlink_to(str(shutil.which(name)))
     return str(directory)
@@ -49,7 +49,7 @@ def path_with_compose(directory: Path) -> str:
 
 def read_by_compose(content: bytes, directory: Path) -> dict[str, str]:
     """Return the variables that docker compose 2 gives a container with this `env_file`."""
-    program = compose_program()
+    program = require_compose()
     (directory / "app.env").write_bytes(content)
     (directory / "compose.yaml").write_text("services: {app: {image: app, env_file: app.env}}")
     command = [program, "--project-name", "app", "config", "--format", "json"]

@@ -74,7 +74,7 @@ LOG_IN = {
 }
 
 
-def digest_of(password):
+def hash_password(password):
     return hashlib.sha256(password.encode()).hexdigest()[:8]
 
 
@@ -87,7 +87,7 @@ def keep_logging_in(source, database, stopped):
             result = LOG_IN[hook_type](int(port), account, value)
         except OSError as error:
             value, result = "", repr(error)
-        os.write(1, f"login {account} {digest_of(value)} {result}\n".encode())
+        os.write(1, f"login {account} {hash_password(value)} {result}\n".encode())
 
 
 def main(source, drain_s, *databases):

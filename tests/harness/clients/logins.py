@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.harness.clients import login_client
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import SCRIPTS, Process, empty_cluster, wait_until
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.database import mariadb, mariadb_admits, redis, redis_says
-from tests.harness.servers.postgresql import postgresql
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.database import mariadb_admits, query_redis, run_mariadb, run_redis
+from tests.harness.servers.postgresql import run_postgresql
 
 HOOK_TYPES = tuple(login_client.LOG_IN)
 ONE_ROLE = "postgresql-one-role"
@@ -51,33 +51,33 @@ class Account(NamedTuple):
 def _start_server(stack, hook_type, names):
     """Start a database with the accounts `names` and one for the hook; return its port."""
     if hook_type.startswith("postgresql"):
-        server = stack.enter_context(postgresql())
+        server = stack.enter_context(run_postgresql())
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{_HOOKS_PASSWORD}'")
         for name in names:
             server.query(f"CREATE ROLE {name} {'LOGIN' * (hook_type == ONE_ROLE)} ADMIN strongroom")
         return server.port
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     if hook_type == "mariadb":
-        base = stack.enter_context(mariadb(port=port))
+        base = stack.enter_context(run_mariadb(port=port))
         statements = [
             f"CREATE USER strongroom@localhost IDENTIFIED BY '{_HOOKS_PASSWORD}'",
             "GRANT CREATE USER ON *.* TO strongroom@localhost",
             "GRANT SELECT ON mysql.global_priv TO strongroom@localhost",
             *(
-                f"CREATE USER {name}@localhost IDENTIFIED BY '{first_value(name)}'"
+                f"CREATE USER {name}@localhost IDENTIFIED BY '{make_initial_password(name)}'"
                 for name in names
             ),
         ]
         assert mariadb_admits(base, "root", "", ";".join(statements))
         return port
-    base = stack.enter_context(redis("bind 127.0.0.1", arguments=("--port", str(port))))
-    redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{_HOOKS_PASSWORD}", "+@all")
+    base = stack.enter_context(run_redis("bind 127.0.0.1", arguments=("--port", str(port))))
+    query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{_HOOKS_PASSWORD}", "+@all")
     for name in names:
-        redis_says(base, "ACL", "SETUSER", name, "on")
+        query_redis(base, "ACL", "SETUSER", name, "on")
     return port
 
 
-def first_value(name):
+def make_initial_password(name):
     return f"before-the-first-rotation-of-{name}"
 
 
@@ -111,15 +111,15 @@ def login_trial(programs, hook_types):
         for account in accounts:
             _write_hook_file(hooks, account)
         cluster.manager_flags = ("--hook-directory", str(hooks))
-        yield Trial(cluster.found(3), accounts, stack)
+        yield LoginTrial(cluster.initialise(3), accounts, stack)
 
 
-class Trial:
+class LoginTrial:
     """Rotates all accounts' passwords in parallel, and checks the logs for failed logins."""
 
     def __init__(self, cluster, accounts, stack):
         self.cluster, self.accounts, self.stack = cluster, accounts, stack
-        self.shell = admin_shell(cluster)
+        self.shell = open_admin_shell(cluster)
         self.logs = {}
         """For each program, a function for each replica that returns its output."""
         self.files = {}
@@ -224,7 +224,7 @@ class Trial:
         for account, file in self.files.items():
 
             def have_logged_in(account=account, file=file):
-                last = [(login_client.digest_of(file.read_text()), "ok")]
+                last = [(login_client.hash_password(file.read_text()), "ok")]
                 return [logins[-1:] for logins in self._read_logins(account)] == [last, last]
 
             wait_until(have_logged_in, f"both replicas log in as {account.name}", _TIMEOUT_S)

@@ -17,7 +17,7 @@ if shutil.which("ssh-keygen") is None:
     os.environ["PATH"] += f":{Path(__file__).parents[3] / '.tools/openssh/usr/bin'}"
 
 
-def digest(text: str) -> str:
+def make_digest(text: str) -> str:
     """Return a fake image digest derived from `text`."""
     return "sha256:" + hashlib.sha256(text.encode()).hexdigest()
 
@@ -51,7 +51,7 @@ class SshSigner:
         return text + _run_ssh_keygen("-Y", "sign", "-f", str(self.path), *options, given=text)
 
 
-def need_ssh_keygen() -> str:
+def require_ssh_keygen() -> str:
     """Return the path of `ssh-keygen`, or skip the test if it is missing."""
     return shutil.which("ssh-keygen") or pytest.skip(
         "no ssh-keygen; `make tools` says how to get it"
@@ -60,7 +60,7 @@ def need_ssh_keygen() -> str:
 
 def _run_ssh_keygen(*arguments: str, given: str = "") -> str:
     return subprocess.run(
-        [need_ssh_keygen(), *arguments],
+        [require_ssh_keygen(), *arguments],
         input=given.encode(),
         capture_output=True,
         check=True,

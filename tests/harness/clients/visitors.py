@@ -22,7 +22,7 @@ def check_page(port, path, expected):
     return OK if status == 200 and expected in text else f"{status} {text[:300]}"
 
 
-class Visitor(threading.Thread):
+class RequestLoop(threading.Thread):
     """A thread that repeats a request during a `with` block, and records OK or each failure."""
 
     def __init__(self, request, pause_s):

@@ -29,14 +29,14 @@ from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_i
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.clusters.running import RunningCluster
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 RECEIPTS_PER_WRITE: Final = 100
 CHAINS: Final = 20
 """The number of audit chains, as after ten starts of a manager. They are written concurrently."""
 
 
-def dropped_receipt(
+def build_dropped_receipt(
     secret: tuple[str, str], version: int, node: tuple[str, str], at: float
 ) -> ReceiptRecord:
     """Return a delivery receipt of a removed service; `secret` and `node` are (id, name) pairs."""
@@ -78,7 +78,7 @@ async def _write_history(
     config = Config(
         manager.name, "127.0.0.1", manager.base / "data", manager.base / "run",
         *(Address("127.0.0.1", port) for port in ports),
-        etcd=need_etcd() if cluster.engine == "etcd" else None,
+        etcd=require_etcd() if cluster.engine == "etcd" else None,
     )  # fmt: skip
     key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
     contents, _ = open_seal_file(config.seal_file, key)

@@ -15,7 +15,7 @@ RUN_TIMEOUT_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class CommandResult:
     """The exit code and output of a finished command."""
 
     code: int
@@ -35,22 +35,22 @@ class CommandLine:
         self.env = {**(env or os.environ), "HOME": str(home), "XDG_CONFIG_HOME": str(home)}
         self.env.pop("STRONGROOM_CONTEXT", None)
 
-    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
+    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> CommandResult:
         """Run a Strongroom command, and return its exit code and output."""
         argv = [str(self._scripts / program), *words]
         if not can_run(argv, self.env):
             return self.run_program(*argv, stdin=stdin)
         code, output, errors = run_preloaded(argv, self.env, self.home, stdin, RUN_TIMEOUT_S)
-        return Done(code, output.decode(), errors.decode())
+        return CommandResult(code, output.decode(), errors.decode())
 
-    def run_program(self, *words: str, stdin: bytes = b"") -> Done:
+    def run_program(self, *words: str, stdin: bytes = b"") -> CommandResult:
         """Run any program in this operator's environment and home directory."""
         done = subprocess.run(
             words,
             input=stdin, capture_output=True, env=self.env, cwd=self.home,
             timeout=RUN_TIMEOUT_S, check=False,
         )  # fmt: skip
-        return Done(done.returncode, done.stdout.decode(), done.stderr.decode())
+        return CommandResult(done.returncode, done.stdout.decode(), done.stderr.decode())
 
     def ok(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> str:
         """Run a command that must succeed; return what it printed."""
@@ -77,7 +77,7 @@ class CommandLine:
         return process
 
 
-def admin_shell(cluster: RunningCluster, kind: type[CommandLine] = CommandLine) -> CommandLine:
+def open_admin_shell(cluster: RunningCluster, kind: type[CommandLine] = CommandLine) -> CommandLine:
     """Return a command line that is logged in as the cluster's first admin."""
     shell = kind(cluster.base / "shell")
     if not any(shell.home.iterdir()):  # a second renewal would revoke the cluster's own certificate

@@ -22,7 +22,9 @@ from tests.harness.clusters import running
 from tests.harness.clusters.running import wait_until
 
 STRONGROOM = str(Path(sys.executable).parent / "strongroom")
-ORDINARY = ("unshare", "--user", "--map-user=1000", "--map-group=1000") if os.geteuid() == 0 else ()
+WITHOUT_ROOT = (
+    ("unshare", "--user", "--map-user=1000", "--map-group=1000") if os.geteuid() == 0 else ()
+)
 """A command prefix that drops root's rights. A checkout in root's home stays readable."""
 NO_NAMESPACES = (
     *("unshare", "--user", "--map-root-user", "sh", "-c"),
@@ -30,7 +32,7 @@ NO_NAMESPACES = (
     "sh",
 )
 """A command prefix that imitates root in a container: no capabilities, no user namespaces."""
-TIMEOUT_S = running.PATIENCE_S
+TIMEOUT_S = running.TIMEOUT_S
 """A generous timeout against hangs: one wait may cover a whole script with its cluster."""
 _CONTROL = re.compile(r"\x1b(\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(\x07|\x1b\\)|[(=>]B?)|\r")
 

@@ -5,11 +5,11 @@ import base64
 from strongroom.cluster.pki.node_envelope import ISSUE, NodeKeys, staged
 from strongroom.cluster.protocol import wire
 from tests.harness.clusters.running import (
-    Answer,
+    ApiResponse,
     Credential,
     ManagerProcess,
     RunningCluster,
-    node_id_of,
+    parse_node_id,
 )
 
 
@@ -19,7 +19,7 @@ class IssueCaller:
     def __init__(self, node_id: str) -> None:
         self.keys = NodeKeys.generate(node_id)
 
-    def body(self, service: str, secret: str) -> dict[str, object]:
+    def build_request(self, service: str, secret: str) -> dict[str, object]:
         """Return the JSON body that requests a service's secret."""
         offered = [
             [key.suite, base64.b64encode(key.public_key).decode()]
@@ -27,7 +27,7 @@ class IssueCaller:
         ]
         return {"service": service, "secret": secret, "envelope_keys": offered}
 
-    def opened(self, content: bytes, suite: str) -> bytes:
+    def decrypt_value(self, content: bytes, suite: str) -> bytes:
         """Decrypt the secret value in a response body."""
         message = wire.decode_from_manager(content)
         assert isinstance(message, wire.Values)
@@ -36,18 +36,18 @@ class IssueCaller:
             return open_value(sealed).reveal()
 
 
-def issue(
+def request_secret(
     cluster: RunningCluster,
     service: str,
     secret: str,
     credential: Credential,
     managers: list[ManagerProcess] | None = None,
-) -> Answer:
+) -> ApiResponse:
     """Request a secret with a node's credential; the response's `value` is already decrypted."""
-    caller = IssueCaller(node_id_of(credential))
-    body = caller.body(service, secret)
+    caller = IssueCaller(parse_node_id(credential))
+    body = caller.build_request(service, secret)
     response = cluster.call("POST", "/v1/issue", body, credential=credential, managers=managers)
     if response.status != 200:
         return response
-    value = caller.opened(response.body["value"], response.headers["strongroom-envelope"])
-    return Answer(response.status, {"value": value}, response.headers)
+    value = caller.decrypt_value(response.body["value"], response.headers["strongroom-envelope"])
+    return ApiResponse(response.status, {"value": value}, response.headers)

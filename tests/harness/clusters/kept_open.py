@@ -9,13 +9,19 @@ import ssl
 from collections.abc import Mapping
 from typing import Self
 
-from tests.harness.clusters.running import Answer, Body, Credential, as_answer, as_content
+from tests.harness.clusters.running import (
+    ApiResponse,
+    Body,
+    Credential,
+    encode_body,
+    parse_response,
+)
 from tests.harness.documentation.api_schema import validate_in_tests
 
-ENDED = (ConnectionError, ssl.SSLEOFError, http.client.RemoteDisconnected)
+CONNECTION_ERRORS = (ConnectionError, ssl.SSLEOFError, http.client.RemoteDisconnected)
 
 
-class KeptOpen(contextlib.ExitStack):
+class ConnectionPool(contextlib.ExitStack):
     """Holds one open HTTPS connection to a manager for each client credential."""
 
     def __init__(self, address: str) -> None:
@@ -34,16 +40,16 @@ class KeptOpen(contextlib.ExitStack):
         path: str,
         body: Body = None,
         headers: Mapping[str, str] | None = None,
-    ) -> Answer:
+    ) -> ApiResponse:
         """Send an API request. Retry once if the manager has closed the idle connection."""
         try:
             return self._send_request(credential, method, path, body, headers or {})
-        except ENDED:
+        except CONNECTION_ERRORS:
             return self._send_request(credential, method, path, body, headers or {})
 
     def _send_request(
         self, credential: Credential, method: str, path: str, body: Body, sent: Mapping[str, str]
-    ) -> Answer:
+    ) -> ApiResponse:
         if credential not in self._connections:
             opened = http.client.HTTPSConnection(
                 self._address, context=credential.context(), timeout=60
@@ -52,12 +58,12 @@ class KeptOpen(contextlib.ExitStack):
             self.callback(opened.close)
         connection = self._connections[credential]
         try:
-            connection.request(method, path, as_content(body), sent)
+            connection.request(method, path, encode_body(body), sent)
             reply = connection.getresponse()
             headers = {name.lower(): value for name, value in reply.getheaders()}
             content = reply.read()
             validate_in_tests(method, path, reply.status, content)
-            return as_answer(reply.status, content, headers)
-        except ENDED:
+            return parse_response(reply.status, content, headers)
+        except CONNECTION_ERRORS:
             connection.close()
             raise

@@ -7,11 +7,13 @@ from typing import Any
 from tests.harness.clusters.running import AgentProcess, RunningCluster, wait_until
 
 LARGEST_VALUE = 511_999
-PATIENCE_S = 900.0
+TIMEOUT_S = 900.0
 TARGETS = tuple(f"{number:02}{'a' * 126}" for number in range(32))
 
 
-def create(cluster: RunningCluster, name: str, references: Iterable[Mapping[str, Any]]) -> None:
+def create_service(
+    cluster: RunningCluster, name: str, references: Iterable[Mapping[str, Any]]
+) -> None:
     """Create a service without waiting for its files."""
     cluster.ok("POST", "/v1/services", {"name": name, "references": list(references)})
 
@@ -28,7 +30,7 @@ def create_wide(cluster: RunningCluster, count: int) -> list[str]:
     references += [{"source": "wide-text", "config": True, "target": f"t{n}"} for n in range(32)]
     names = [f"wide{number}" for number in range(count)]
     for name in names:
-        create(cluster, name, references)
+        create_service(cluster, name, references)
     return names
 
 
@@ -36,16 +38,16 @@ def create_heavy(cluster: RunningCluster, name: str, secrets: int) -> None:
     """Create a service with secrets of its own, `NAME-0` and so on, each of the largest size."""
     sources = [f"{name}-{number}" for number in range(secrets)]
     for source in sources:
-        cluster.create_secret(source, value_of(source))
-    create(cluster, name, ({"source": source} for source in sources))
+        cluster.create_secret(source, make_large_value(source))
+    create_service(cluster, name, ({"source": source} for source in sources))
 
 
-def value_of(secret: str) -> bytes:
+def make_large_value(secret: str) -> bytes:
     """Return the value of maximum size that `create_heavy` stores in this secret."""
     return secret.encode().ljust(LARGEST_VALUE, b".")
 
 
-def error_of(cluster: RunningCluster, service: str) -> str:
+def fetch_task_error(cluster: RunningCluster, service: str) -> str:
     """Return the error that `service ps` shows for a service's only task."""
     tasks = cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]
     return str(tasks[0]["error"] or "") if tasks else ""
@@ -64,7 +66,7 @@ def await_file(agent: AgentProcess, service: str, target: str, content: bytes) -
         assert agent.running
         return agent.read(service, target) == content
 
-    wait_until(has_content, f"{service} has {target}", PATIENCE_S)
+    wait_until(has_content, f"{service} has {target}", TIMEOUT_S)
 
 
 def rotate_bystander(cluster: RunningCluster, agent: AgentProcess, value: bytes) -> None:
@@ -78,7 +80,7 @@ def limit_data(agent: AgentProcess, kibibytes: int) -> None:
     agent.argv[:0] = ["/bin/sh", "-c", f'ulimit -d {kibibytes} && exec "$@"', "sh"]
 
 
-def peak_memory(agent: AgentProcess) -> str:
+def read_peak_memory(agent: AgentProcess) -> str:
     """Return the peak resident memory (VmHWM) of the agent's process."""
     lines = Path(f"/proc/{agent.pid}/status").read_text().splitlines()
     return next(" ".join(line.split()[1:]) for line in lines if line.startswith("VmHWM"))

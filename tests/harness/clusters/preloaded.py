@@ -78,7 +78,7 @@ def run_preloaded(argv, env, directory, typed, timeout):
         with open(streams[0], "wb", closefd=False) as stdin:
             stdin.write(typed)
         paths = [f"/proc/{os.getpid()}/fd/{stream}" for stream in streams]
-        process = Preloaded(argv, env, *paths, directory=directory)
+        process = PreloadedProcess(argv, env, *paths, directory=directory)
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
@@ -90,7 +90,7 @@ def run_preloaded(argv, env, directory, typed, timeout):
             os.close(stream)
 
 
-class Preloaded:
+class PreloadedProcess:
     """A started program, with the part of Popen's interface that tests use."""
 
     def __init__(self, argv, env, stdin, stdout, stderr, directory="."):

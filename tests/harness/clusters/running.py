@@ -33,17 +33,17 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.ids import format_id
-from tests.harness.clusters.preloaded import Preloaded, can_start, run_preloaded
+from tests.harness.clusters.preloaded import PreloadedProcess, can_start, run_preloaded
 from tests.harness.documentation.api_schema import validate_in_tests
 from tests.harness.host.frozen import freeze_process
 from tests.harness.host.mounts import can_mount, require_mounting
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.etcd_cluster import require_etcd
 
 _DECODING: Final = threading.Lock()
 """msgspec can crash if two threads decode a nested type for the first time."""
 TRUST_DOMAIN: Final = "test.strongroom"
-PATIENCE_S: Final = 90.0
+TIMEOUT_S: Final = 90.0
 """The default timeout for waits. It is generous, because tests do not measure speed."""
 T = TypeVar("T")
 SCRIPTS: Final = Path(sys.executable).parent
@@ -52,7 +52,7 @@ Body = bytes | Mapping[str, Any] | None
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ApiResponse:
     """The status, parsed body and headers of an API response."""
 
     status: int
@@ -60,18 +60,18 @@ class Answer:
     headers: Mapping[str, str]
 
 
-def as_content(body: Body) -> bytes:
+def encode_body(body: Body) -> bytes:
     """Encode a request body: bytes stay unchanged, and a mapping becomes JSON."""
     if body is None:
         return b""
     return body if isinstance(body, bytes) else json.dumps(body).encode()
 
 
-def as_answer(status: int, content: bytes, headers: Mapping[str, str]) -> Answer:
+def parse_response(status: int, content: bytes, headers: Mapping[str, str]) -> ApiResponse:
     """Parse an API response. A binary or plain-text body is stored under the key `value`."""
     if headers.get("content-type", "").startswith(("application/octet-stream", "text/plain")):
-        return Answer(status, {"value": content}, headers)
-    return Answer(status, json.loads(content or b"{}"), headers)
+        return ApiResponse(status, {"value": content}, headers)
+    return ApiResponse(status, json.loads(content or b"{}"), headers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Credential:
         return client_context(self.control, self.chain_pem, self.key_pem)
 
     @classmethod
-    def of_node(cls, data_dir: Path) -> Self:
+    def load_from_node(cls, data_dir: Path) -> Self:
         """Load a node's certificate and key from its agent's data directory."""
         from strongroom.agent.membership.identity import DataDirectory
 
@@ -103,7 +103,7 @@ def _get_tls_context(credential: Credential) -> ssl.SSLContext:
     return credential.context()
 
 
-def node_id_of(credential: Credential) -> str:
+def parse_node_id(credential: Credential) -> str:
     """Return the node id in a credential's certificate, or "" if it has no certificate."""
     if not credential.chain_pem:
         return ""
@@ -113,19 +113,19 @@ def node_id_of(credential: Credential) -> str:
     return uri.rpartition("/")[2]
 
 
-def wait_until(holds: Callable[[], T], what: str, patience_s: float = PATIENCE_S) -> T:
+def wait_until(holds: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
     """Poll `holds` and return its first truthy result; on timeout, fail with the text `what`.
 
     The interval grows, because most polls are requests that slow down the cluster.
     """
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     pause_s = 0.02
     while True:
         with contextlib.suppress(ClusterError, OSError):
             if found := holds():
                 return found
         if time.monotonic() > deadline:
-            raise AssertionError(f"not true after {patience_s:.0f} s: {what}")
+            raise AssertionError(f"not true after {timeout_s:.0f} s: {what}")
         time.sleep(pause_s)
         pause_s = min(1.5 * pause_s, 0.25)
 
@@ -138,7 +138,7 @@ class Process:
         self.argv = list(argv)
         self.log = log
         self.env = dict(env)
-        self.child: subprocess.Popen[bytes] | Preloaded | None = None
+        self.child: subprocess.Popen[bytes] | PreloadedProcess | None = None
 
     @property
     def pid(self) -> int:
@@ -151,7 +151,7 @@ class Process:
 
     def start(self) -> None:
         if can_start(self.argv, self.env):
-            self.child = Preloaded(self.argv, self.env, os.devnull, self.log, self.log)
+            self.child = PreloadedProcess(self.argv, self.env, os.devnull, self.log, self.log)
             return
         # A service may be unable to enter the checkout, and `exec` would say so in the log.
         cwd = "/" if self.argv[1:2] == ["exec"] else None
@@ -176,7 +176,7 @@ class Process:
         """Resume the suspended process with SIGCONT."""
         os.kill(self.pid, signal.SIGCONT)
 
-    def wait(self, timeout_s: float = PATIENCE_S) -> int:
+    def wait(self, timeout_s: float = TIMEOUT_S) -> int:
         """Wait for the process to exit, and return its exit code."""
         assert self.child is not None
         return self.child.wait(timeout_s)
@@ -210,7 +210,7 @@ class ManagerProcess(Process):
         scripts: Path = SCRIPTS,
     ) -> None:
         self.base = base
-        self.api_port, self.join_port, self.peer_port = free_ports(3)
+        self.api_port, self.join_port, self.peer_port = find_free_ports(3)
         argv = [
             str(scripts / "strongroom"), "manager", "run",
             "--name", name, "--advertise", "127.0.0.1",
@@ -247,12 +247,12 @@ class ManagerProcess(Process):
             pytest.fail(f"{self.name} ended at its start: {self.text()[-2000:]}")
         return self.admin("GET", "/admin/status").status == 200
 
-    def admin(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> Answer:
+    def admin(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> ApiResponse:
         """Send a request to the manager's admin socket."""
         content = json.dumps(body).encode() if body is not None else b""
         reply = request([f"unix:{self.admin_socket}"], method, path, body=content, timeout_s=60)
         validate_in_tests(method, path, reply.status, reply.body)
-        return Answer(reply.status, json.loads(reply.body), reply.headers)
+        return ApiResponse(reply.status, json.loads(reply.body), reply.headers)
 
     def admin_steps(self, path: str, body: Mapping[str, Any]) -> list[dict[str, Any]]:
         """POST to a streaming route of the admin socket, and return its parsed progress lines."""
@@ -297,7 +297,7 @@ class AgentProcess(Process):
         argv = [self._program, "join", "--name", self.name, "--data-dir", str(self.data_dir)]
         argv += [word for address in managers for word in ("--manager", address)]
         if can_start(argv, self.env):
-            code, _, errors = run_preloaded(argv, self.env, ".", token.encode(), PATIENCE_S)
+            code, _, errors = run_preloaded(argv, self.env, ".", token.encode(), TIMEOUT_S)
             assert code == 0, errors.decode()
             return
         done = subprocess.run(
@@ -361,7 +361,7 @@ class RunningCluster:
 
     # --- building ---
 
-    def found(self, managers: int = 1, **more: object) -> Self:
+    def initialise(self, managers: int = 1, **more: object) -> Self:
         """Initialise a cluster with this many managers; `more` adds fields to the init request."""
         first = self.add_manager()
         self.unlock_key = str(first.admin("POST", "/admin/unlock-key").body["unlock_key"])
@@ -376,7 +376,7 @@ class RunningCluster:
         }
         reply = first.admin("POST", "/admin/init", init_request)
         assert reply.status == 200, reply.body
-        self.operator = credential_of(reply.body, key_to_pem(key))
+        self.operator = parse_credential(reply.body, key_to_pem(key))
         for _ in range(managers - 1):
             self.join_manager(self.add_manager())
         return self
@@ -412,7 +412,7 @@ class RunningCluster:
         return agent
 
     def _new_manager(self, name: str) -> ManagerProcess:
-        etcd = need_etcd() if self.engine == "etcd" else None
+        etcd = require_etcd() if self.engine == "etcd" else None
         manager = ManagerProcess(name, self.base / name, self.env, etcd, self.scripts)
         manager.argv += self.manager_flags
         return manager
@@ -437,7 +437,7 @@ class RunningCluster:
         credential: Credential | None = None,
         managers: Sequence[ManagerProcess] | None = None,
         headers: Mapping[str, str] | None = None,
-    ) -> Answer:
+    ) -> ApiResponse:
         """Send an API request as the admin, or with `credential`.
 
         The admin's requests see the admin's earlier writes on every manager.
@@ -451,13 +451,13 @@ class RunningCluster:
             manager.api for manager in (managers or self.managers) if managers or manager.running
         ]
         reply = request(
-            endpoints, method, path, body=as_content(body), headers=sent,
+            endpoints, method, path, body=encode_body(body), headers=sent,
             context=_get_tls_context(shown), trust_domain=TRUST_DOMAIN, timeout_s=60,
         )  # fmt: skip
         if credential is None:
             self.revision = reply.headers.get("strongroom-revision", self.revision)
         validate_in_tests(method, path, reply.status, reply.body)
-        return as_answer(reply.status, reply.body, reply.headers)
+        return parse_response(reply.status, reply.body, reply.headers)
 
     def ok(self, method: str, path: str, body: Body = None) -> dict[str, Any]:
         """Retry an API request until a manager responds; assert success and return the body."""
@@ -472,7 +472,7 @@ class RunningCluster:
 
     def _try_each_manager(
         self, method: str, path: str, body: Body, headers: dict[str, str]
-    ) -> Answer | None:
+    ) -> ApiResponse | None:
         for manager in [manager for manager in self.managers if manager.running]:
             # One manager may fail, for example if its clock makes all certificates invalid,
             # while the others still work.
@@ -564,7 +564,7 @@ sys.exit(0 if lines[-1] == {"done": True} else str(lines[-1]))
 """
 
 
-def credential_of(reply: Mapping[str, Any], key_pem: bytes) -> Credential:
+def parse_credential(reply: Mapping[str, Any], key_pem: bytes) -> Credential:
     """Build a credential from the response to an init, join or enrol request."""
     chain = b"".join(
         x509.load_der_x509_certificate(base64.b64decode(der)).public_bytes(Encoding.PEM)
@@ -589,7 +589,7 @@ def running_cluster(
         require_mounting()
     with empty_cluster(engine, env) as cluster:
         cluster.scripts, cluster.needs_isolation = scripts, needs_isolation
-        cluster.found(managers)
+        cluster.initialise(managers)
         for _ in range(agents):
             cluster.add_agent()
         yield cluster

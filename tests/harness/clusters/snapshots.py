@@ -51,7 +51,7 @@ class Snapshot:
         self._cluster.unlock_all()
 
 
-class Site:
+class RevertScenario:
     """A cluster for tests of reverted snapshots: service `web` on n1 uses the secret `db`."""
 
     def __init__(self, cluster: RunningCluster, shell: CommandLine) -> None:
@@ -90,7 +90,7 @@ class Site:
         self.type("secret ls")
         return int(self.shell.json("context", "show")["revision"].rpartition(".")[2])
 
-    def overtake(self) -> None:
+    def write_past_lost_revision(self) -> None:
         """Create secrets until the store's revision exceeds its revision before the revert."""
         while (revision := self.revision()) <= self.lost_revision:
             for number in range(revision, self.lost_revision + 1):
@@ -113,7 +113,7 @@ class Site:
         assert "removed nodes, operators and rights may be back" in findings
         return findings
 
-    def store_again(self) -> None:
+    def store_lost_secrets(self) -> None:
         """Store the lost secrets again as the manual advises, and check that the finding ends."""
         wait_until(lambda: self.lost().keys() == {"db", "key"}, "the admitted node has reported")
         assert self.files() == (b"lost", b"only copy")

@@ -92,7 +92,7 @@ class Views(NamedTuple):
     """The text and colour class of each task's badge in the web UI."""
 
 
-def expect_views(row):
+def build_expected_views(row):
     state = "files_in_place" if row.check == "unchecked" else "healthy"
     lacks, failing = {"unhealthy service_lacks_tasks"}, "1/1 (1 failing)"
     crashed = {"unhealthy program_outdated"}, failing, "restart_failed", "bad"
@@ -109,7 +109,7 @@ def expect_views(row):
     return Views(findings, tasks, states, [(name.replace("_", " "), tone) for name in states])
 
 
-class Trial:
+class ChangeTrial:
     """Tests one change under one failure. Subclasses supply the program and the hook's server."""
 
     def __init__(self, row, shell, agent, name):
@@ -138,7 +138,7 @@ class Trial:
     def run(self, line):
         return self.shell.run(*shlex.split(line.format(self.name, self._rollout)))
 
-    def types(self, line):
+    def run_ok(self, line):
         done = self.run(line)
         assert done.code == 0, (line, done)
         return done.stdout
@@ -148,12 +148,12 @@ class Trial:
         change, kind = self.row.change, "config" if self.row.change == "config" else "secret"
         goes_back = change in {"secret-rollback", "rollout-rollback"}
         if change == "import":
-            self.types("secret import old.env --prefix {0}-")
+            self.run_ok("secret import old.env --prefix {0}-")
         else:
             hook = " --generate password --hook party" if "hook" in change else ""
-            self.types(f"{kind} create {{0}}-v {NEW if goes_back else OLD}{hook}")
+            self.run_ok(f"{kind} create {{0}}-v {NEW if goes_back else OLD}{hook}")
         if change in _OF_SERVICE:
-            self.types(f"{kind} create {{0}}-new new")
+            self.run_ok(f"{kind} create {{0}}-new new")
         source = "new" if change == "service-rollback" else "v"
         flags = {
             "unchecked": "",
@@ -161,12 +161,12 @@ class Trial:
             "command": f"--health-cmd {shlex.quote(self.get_check_command())}",
         }[self.row.check]
         flags += " --certificate" if self.row.trouble == "certificate" else ""
-        self.types(
+        self.run_ok(
             f"service create {{0}} --{kind} source={{0}}-{source},target=V {flags} "
             f"--constraint node.name=={self.agent.name}"
         )
         if change == "service-rollback":
-            self.types("service update {0} --secret-add source={0}-v,target=V --detach")
+            self.run_ok("service update {0} --secret-add source={0}-v,target=V --detach")
         elif goes_back:
             monitor = ("--monitor", "1h") if change == "rollout-rollback" else ()
             words = "secret", "rotate", f"{self.name}-v", OLD, "--detach", *monitor
@@ -182,7 +182,7 @@ class Trial:
                 self.agent.stop()
                 time.sleep(20)
             case "no-node":
-                self.types(f"node update {self.agent.name} --availability drain")
+                self.run_ok(f"node update {self.agent.name} --availability drain")
                 wait_until(lambda: not self._list_tasks(), "the task has ended")
             case "certificate":
                 self.invalidate_certificate()
@@ -201,7 +201,7 @@ class Trial:
             wait_until(lambda: self.ask_program() == truth, f"the program says {truth}")
         assert done.code == row.exit_code, ("exit code", row, done)
         self._check_message(done)
-        self._await_views(expect_views(row))
+        self._await_views(build_expected_views(row))
         if row.change in _REPEATABLE:
             again = self.run(line)
             code = 6 if row.trouble in CRASH_AFTER_S else row.exit_code
@@ -246,21 +246,23 @@ class Trial:
         }
         if self.row.trouble in CRASH_AFTER_S and self.row.check != "unchecked":
             findings.discard("unhealthy service_failing")
-        tasks = re.search(rf"^{self.name} +(.+?)  ", self.types("service ls"), re.MULTILINE)[1]
+        tasks = re.search(rf"^{self.name} +(.+?)  ", self.run_ok("service ls"), re.MULTILINE)[1]
         with _ENVIRONMENT, mock.patch.dict(os.environ, self.shell.env):
             client = PageClient(Namespace(context=None))
         badges = [row[1:] for row in page.detail(client, None, {"name": self.name})["tasks"]]
         return Views(findings, tasks, [task.get("state") for task in self._list_tasks()], badges)
 
 
-def scrape(cluster):
+def fetch_metrics(cluster):
     return cluster.call("GET", "/metrics").body["value"].decode()
 
 
 def monitoring_agrees(cluster, shell):
     """Return whether the metrics and `status --check` match the findings that `status` lists."""
     listed = Counter((item["code"], item["level"]) for item in shell.json("status")["findings"])
-    samples = re.findall(r'strongroom_findings{code="(\w+)",level="(\w+)"} (\d+)', scrape(cluster))
+    samples = re.findall(
+        r'strongroom_findings{code="(\w+)",level="(\w+)"} (\d+)', fetch_metrics(cluster)
+    )
     counted = {(code, level): int(count) for code, level, count in samples}
     is_unhealthy = any(level == "unhealthy" for _, level in listed)
     return counted == listed and shell.run("status", "--check").code == int(is_unhealthy)

@@ -21,7 +21,7 @@ def _create_uninitialised(kind: type):
     return object.__new__(kind)
 
 
-def applications_of(cases: UseCases, **given) -> Applications:
+def build_applications(cases: UseCases, **given) -> Applications:
     """Build a manager's HTTP applications, with stubs for all parts but `cases` and `given`."""
     parts = {field.name: Mock() for field in fields(Applications)} | {
         "cases": cases,
@@ -35,10 +35,10 @@ def applications_of(cases: UseCases, **given) -> Applications:
     return Applications(**parts | given)
 
 
-def unconnected_applications() -> dict[str, FastAPI]:
+def build_mocked_applications() -> dict[str, FastAPI]:
     """Return each listener's FastAPI application, built on mocks for inspecting its routes."""
     cases = UseCases.build(MagicMock(), "test", "m1", Mock(), Mock(), admits_managers=False)
-    applications = applications_of(cases)
+    applications = build_applications(cases)
     admin_routers = (routes_admin.routes, *FEATURES.admin_routes)
     listeners = {
         "api": applications.create_api(),

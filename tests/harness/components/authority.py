@@ -48,12 +48,12 @@ class ClusterAuthority:
         self.clock = clock or Clock()
         self.entropy = entropy or Entropy()
         self.root = new_root(trust_domain, self.clock, self.entropy)
-        self.control = self.new_intermediate_of_control()
+        self.control = self.create_control_authority()
         self.workload = new_intermediate(
             self.root, "workload", trust_domain, self.clock, self.entropy
         )
 
-    def new_intermediate_of_control(self) -> Authority:
+    def create_control_authority(self) -> Authority:
         """Return one more control authority under the same root."""
         return new_intermediate(self.root, "control", self.trust_domain, self.clock, self.entropy)
 

@@ -16,8 +16,8 @@ from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.errors import PermissionDenied, SecretNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec
-from tests.harness.clusters.command_line import Done
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.host.mounts import unmount_afterwards
 from tests.harness.network.ports import WORKER
 
 PYTHON = "/usr/bin/python3"
@@ -25,7 +25,7 @@ PYTHON = "/usr/bin/python3"
 EXEC_TIMEOUT_S = 60.0
 
 
-class Held(LocalApi):
+class InMemoryLocalApi(LocalApi):
     """A fake of the agent's local API that serves a mapping: service -> target -> value."""
 
     def __init__(self, values: Mapping[str, Mapping[str, bytes]]) -> None:
@@ -65,7 +65,7 @@ class Node:
         # Limits on processes count those of a uid, also of tests that run beside this one.
         first = 62_001 + 10 * WORKER
         self.uids = {"red": first, "blue": first + 1}
-        self.held = Held({"red": {"db": b"red-value"}, "blue": {"db": b"blue-value"}})
+        self.held = InMemoryLocalApi({"red": {"db": b"red-value"}, "blue": {"db": b"blue-value"}})
         self.mounts: dict[str, ServiceMount] = {}
         self.logged: set[str] = set()
         """The names of the services whose output is logged."""
@@ -105,7 +105,7 @@ class Node:
             service, uid, uid, path, socket, mounted, logs=logged, service_id=self.ids[service]
         )
 
-    def exec_words(self, service: str, *flags: str) -> list[str]:
+    def build_exec_prefix(self, service: str, *flags: str) -> list[str]:
         """Return the `strongroom-agent exec ... --` arguments that precede a service's command."""
         command = [sys.executable, "-m", "strongroom.agent.cli.main", "exec", *flags]
         return [*command, "--run-dir", str(self.run_directory), "--service", service, "--"]
@@ -115,11 +115,11 @@ class Node:
         arguments = ["exec", "--run-dir", str(self.run_directory), "--service", service]
         return await start_agent_command(*arguments, "--timeout", "5s", "--", *command)
 
-    async def run_exec(self, service: str, *command: str) -> Done:
+    async def run_exec(self, service: str, *command: str) -> CommandResult:
         """Run a command as a service under `exec`, and return its result."""
-        return await finished(await self.start_exec(service, *command))
+        return await wait_for_exit(await self.start_exec(service, *command))
 
-    async def run_python(self, service: str, script: str, *arguments: str) -> Done:
+    async def run_python(self, service: str, script: str, *arguments: str) -> CommandResult:
         """Run a Python script as a service under `exec`, and return its result."""
         return await self.run_exec(service, PYTHON, "-I", "-c", script, *arguments)
 
@@ -133,7 +133,7 @@ async def start_agent_command(*arguments: str, cwd: Path | str = "/") -> asyncio
     )
 
 
-async def finished(process: asyncio.subprocess.Process, stdin: bytes = b"") -> Done:
+async def wait_for_exit(process: asyncio.subprocess.Process, stdin: bytes = b"") -> CommandResult:
     """Send `stdin` to a process and return its result; kill the process on timeout."""
     try:
         async with asyncio.timeout(EXEC_TIMEOUT_S):
@@ -142,13 +142,13 @@ async def finished(process: asyncio.subprocess.Process, stdin: bytes = b"") -> D
         if process.returncode is None:
             process.kill()
             await process.wait()
-    return Done(process.returncode or 0, stdout.decode(), stderr.decode())
+    return CommandResult(process.returncode or 0, stdout.decode(), stderr.decode())
 
 
 @asynccontextmanager
 async def running_node(directory: Path) -> AsyncIterator[Node]:
     """Yield a started node, and detach its mounts afterwards."""
-    with mounts_taken_away(directory / "mounts"):
+    with unmount_afterwards(directory / "mounts"):
         node = Node(directory)
         await node.start()
         try:
@@ -161,7 +161,7 @@ async def running_node(directory: Path) -> AsyncIterator[Node]:
 def node_in_thread(directory: Path) -> Iterator[Node]:
     """Yield a node that runs in a background thread, for synchronous tests."""
     with (
-        mounts_taken_away(directory / "mounts"),
+        unmount_afterwards(directory / "mounts"),
         start_blocking_portal() as portal,
     ):
         node = portal.call(Node, directory)

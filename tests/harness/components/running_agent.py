@@ -13,14 +13,14 @@ from strongroom.cluster.host.system import Clock, Entropy
 from tests.harness.fakes.tls_peer import TlsPeer
 
 
-def enrol(config: AgentConfig, manager: TlsPeer) -> None:
+def enrol_agent(config: AgentConfig, manager: TlsPeer) -> None:
     data = DataDirectory(config.data_dir)
     data.prepare()
     data.save_identity(manager.identity())
 
 
 @asynccontextmanager
-async def running(
+async def run_agent(
     config: AgentConfig, clock: Clock | None = None, features: Features | None = None
 ) -> AsyncIterator[list[str]]:
     """Run an agent, and yield the list that collects its messages for the operator."""
@@ -42,7 +42,7 @@ async def running(
         await asyncio.wait_for(task, 30)
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def poll_until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(30):
         while not condition():  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.02)

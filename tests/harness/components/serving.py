@@ -25,7 +25,7 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
 
-class Serving:
+class RunningListener:
     """A listener that runs in another thread, with its address and its connection registry."""
 
     def __init__(
@@ -66,13 +66,13 @@ class Serving:
 
 
 @contextlib.contextmanager
-def serving(
+def run_listener(
     application: Application,
     context: ssl.SSLContext | None,
     *,
     loop_factory: LoopFactory = asyncio.new_event_loop,
     registry: ConnectionRegistry | None = None,
-) -> Iterator[Serving]:
+) -> Iterator[RunningListener]:
     """Serve an ASGI application on loopback, with the client's certificate in its scope."""
     bound = socket.create_server(("127.0.0.1", 0))
     port = bound.getsockname()[1]
@@ -104,7 +104,7 @@ def serving(
     )
     thread.start()
     try:
-        yield Serving(port, registry, loop, refused)
+        yield RunningListener(port, registry, loop, refused)
     finally:
         loop.call_soon_threadsafe(listener.stop)
         thread.join(30)

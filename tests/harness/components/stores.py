@@ -38,7 +38,7 @@ from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
 
 
-class StoreLab:
+class StoreFixture:
     """An initialised engine and the stores that managers open on it."""
 
     def __init__(self, engine: Engine, keyring: Keyring, root_key: SecretBytes, seed: int) -> None:
@@ -97,14 +97,16 @@ class StoreLab:
         return await self.write_raw(Put(key, value))
 
 
-async def initialised(engine: Engine, seed: int, store_format: int = NEWEST_FORMAT) -> StoreLab:
+async def initialise_store(
+    engine: Engine, seed: int, store_format: int = NEWEST_FORMAT
+) -> StoreFixture:
     """Initialise a store in an empty engine, and return its `StoreFixture`."""
     entropy = SeededEntropy(seed)
     root_key = SecretBytes(entropy.token(32))
     keyring = new_keyring(entropy, store_format)
-    lab = StoreLab(engine, keyring, root_key, seed + 1)
+    lab = StoreFixture(engine, keyring, root_key, seed + 1)
     await bootstrap_store(
-        engine, keyring, keyring.wrap(root_key, entropy), [cluster_record()], entropy
+        engine, keyring, keyring.wrap(root_key, entropy), [build_cluster_record()], entropy
     )
     return lab
 
@@ -119,7 +121,7 @@ class _InlineExecutor(Executor):
         return done
 
 
-def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
+def skip_threads_and_disk(lab: StoreFixture) -> StoreFixture:
     """Turn off SQLite's worker threads and fsync, which take half of a higher-level test's time."""
     lab.engine._write_thread = lab.engine._read_thread = _InlineExecutor()
     lab.engine._file._writer.execute("PRAGMA synchronous = OFF")
@@ -127,19 +129,19 @@ def skip_threads_and_disk(lab: StoreLab) -> StoreLab:
 
 
 @contextlib.asynccontextmanager
-async def sqlite_lab(
+async def open_sqlite_store(
     directory: Path, seed: int, store_format: int = NEWEST_FORMAT
-) -> AsyncIterator[StoreLab]:
+) -> AsyncIterator[StoreFixture]:
     """Yield a `StoreFixture` on a new SQLite file."""
     engine = await SqliteEngine.open(directory / "store.db", ManualClock())
-    lab = await initialised(engine, seed, store_format)
+    lab = await initialise_store(engine, seed, store_format)
     try:
         yield lab
     finally:
         await lab.close()
 
 
-def cluster_record() -> ClusterRecord:
+def build_cluster_record() -> ClusterRecord:
     """Return the record that `init` writes."""
     return ClusterRecord(
         id=CLUSTER_ID,
@@ -152,7 +154,7 @@ def cluster_record() -> ClusterRecord:
     )
 
 
-def view_of(*records: Record) -> View:
+def build_store_view(*records: Record) -> View:
     """Return an in-memory `View` that contains these records."""
     view = View(str.encode)
     for record in records:
@@ -160,11 +162,11 @@ def view_of(*records: Record) -> View:
     return view
 
 
-def node(node_id: str, **fields: object) -> NodeRecord:
+def build_node_record(node_id: str, **fields: object) -> NodeRecord:
     return NodeRecord(id=node_id, name=str(fields.get("name", node_id)), created_at=0.0)
 
 
-def secret(secret_id: str, *numbers: int) -> SecretRecord:
+def build_secret_record(secret_id: str, *numbers: int) -> SecretRecord:
     """Return a secret's record with these version numbers; the last version is primary."""
     states = [VersionState.ACTIVE] * (len(numbers) - 1) + [VersionState.PRIMARY]
     versions = tuple(
@@ -181,7 +183,7 @@ def secret(secret_id: str, *numbers: int) -> SecretRecord:
     )
 
 
-def value(secret_id: str, number: int, content: bytes) -> SecretValueRecord:
+def build_value_record(secret_id: str, number: int, content: bytes) -> SecretValueRecord:
     """Return the record that holds the value of one version of a secret."""
     record_id = value_id(SecretId(secret_id), VersionNumber(number))
     return SecretValueRecord(id=record_id, value=SecretBytes(content))
@@ -196,9 +198,9 @@ class UnreliableEngine:
         """How many of the next transactions are applied but lose their response."""
         self.drop_next = 0
         """How many of the next transactions are lost before they are applied."""
-        self.unsettled = 0
+        self.cancels_to_lose = 0
         """How many of the next cancellations return OutcomeUnknown."""
-        self.settled = asyncio.Event()
+        self.cancel_forwarded = asyncio.Event()
         """An event that is set when a cancellation is forwarded to the real engine."""
         self.sent: list[tuple[Compare, ...]] = []
 
@@ -221,8 +223,8 @@ class UnreliableEngine:
 
     async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
         """Forward a cancellation, or return OutcomeUnknown if the test has arranged that."""
-        if self.unsettled:
-            self.unsettled -= 1
+        if self.cancels_to_lose:
+            self.cancels_to_lose -= 1
             return OutcomeUnknown("held up by the test")
-        self.settled.set()
+        self.cancel_forwarded.set()
         return await self._engine.cancel(request_id)

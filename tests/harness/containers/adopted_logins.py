@@ -8,7 +8,13 @@ import sys
 import tempfile
 from functools import partial
 
-from tests.harness.clients.logins import CLIENT, DRAIN_S, HOOK_TYPES, first_value, login_trial
+from tests.harness.clients.logins import (
+    CLIENT,
+    DRAIN_S,
+    HOOK_TYPES,
+    login_trial,
+    make_initial_password,
+)
 from tests.harness.containers.machine import ENGINE_SOCKET
 from tests.harness.servers.etcd_cluster import TOOLS
 
@@ -19,7 +25,9 @@ def write_project(directory, image, accounts):
     web = {
         "image": image,
         "command": ["python3", "/client.py", "variable", str(DRAIN_S), *databases],
-        "environment": {account.variable: first_value(account.name) for account in accounts},
+        "environment": {
+            account.variable: make_initial_password(account.name) for account in accounts
+        },
         # The image lacks the client libraries of the databases.
         "volumes": ["./client.py:/client.py:ro", "/host/usr:/usr:ro"],
         "network_mode": "host",

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.containers.machine import ROOT
-from tests.harness.host.booted import USER, BootedMachine, bootable_site
+from tests.harness.host.booted import USER, BootedMachine, create_bootable_network
 
 CONTAINER: Final = "--network none --stop-timeout 0 -v /usr:/usr:ro links"
 """The flags and image for `docker run`. The image contains only symlinks into /usr."""
@@ -51,11 +51,11 @@ def _merge_usr() -> Path:
 
 
 @contextlib.contextmanager
-def booted_engine(venv: Path) -> Iterator[BootedMachine]:
+def boot_docker_machine(venv: Path) -> Iterator[BootedMachine]:
     """Boot and yield a machine that runs Docker; `venv` comes from `install_wheel`."""
     # The script removes the cgroups that are named after its engine.
     cgroup = f"strongroom-{ROOT.parent.suffix.lstrip('.')}-booted"
-    with bootable_site() as site:
+    with create_bootable_network() as site:
         machine = BootedMachine(site.add("m1", "10.0.0.1"), venv)
         machine.nspawn_flags = [
             f"--bind-ro={_merge_usr()}:/engine",

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.harness.containers.machine import Machine, engine_version
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
+from tests.harness.containers.machine import DockerHost, fetch_docker_version
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 from tests.harness.servers.etcd_cluster import TOOLS
 
 EXAMPLE = "docs/examples/compose"
@@ -25,7 +25,7 @@ IMAGE = "application"
 PROJECT = "compose"
 CLUSTER = "strongroom-small"
 SECRET = "/run/secrets/db-password"
-PATIENCE_S = 180
+TIMEOUT_S = 180
 READER = 1234
 HOME = "/srv/reader"
 """The test user's home on the Docker host. Its folder `mnt` replaces the manual's /mnt."""
@@ -48,7 +48,7 @@ AS_READER = (
 )
 
 
-def engine_settings() -> tuple[str, ...]:
+def read_engine_settings() -> tuple[str, ...]:
     """Return the variables that the compose files need on this engine."""
     (memlock,) = re.findall(r"MEMLOCK:-(-?\d+)", Path(shutil.which("docker")).read_text())
     return (
@@ -60,14 +60,14 @@ def engine_settings() -> tuple[str, ...]:
 
 def adapt_to_compose_1(script: str) -> str:
     """Replace the demo's `run --build` as the tutorial says, if the engine has compose 1.29."""
-    if "run --build --rm demo" not in script or engine_version() >= 26:
+    if "run --build --rm demo" not in script or fetch_docker_version() >= 26:
         return script
     tutorial = (PAGES / "../tutorial/compose.md").read_text()
     (first,) = re.findall(r"`(docker-compose --profile demo build.*?)`", tutorial)
     return script.replace("docker compose run --build", f"{first} && docker compose run")
 
 
-def command_line(
+def build_shell_command(
     script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
 ) -> list[str]:
     """Return the arguments that run a script in bash on the Docker host.
@@ -83,7 +83,7 @@ def command_line(
     reads_env_file = directory in {LAB / EXAMPLE, LAB / SMALL_CLUSTER}
     settings = (
         f"HOME={HOME}",
-        *(() if reads_env_file else engine_settings()),
+        *(() if reads_env_file else read_engine_settings()),
         *("DOCKER_BUILDKIT=0", "COMPOSE_DOCKER_CLI_BUILD=0"),  # the lab's layers are reused
     )
     path = "" if as_root else f"PATH=$PWD:{HOME}/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
@@ -91,12 +91,12 @@ def command_line(
     return ["on-host", "env", "-C", f"/{directory.relative_to(ROOT)}", *settings, *shell]
 
 
-def enter(
+def run_on_host(
     script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE
 ) -> subprocess.CompletedProcess[str]:
     """Run a script on the Docker host. Only root has Strongroom's programs installed there."""
     return subprocess.run(
-        command_line(script, as_root=as_root, directory=directory),
+        build_shell_command(script, as_root=as_root, directory=directory),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -106,107 +106,109 @@ def enter(
 
 
 def ok(script: str, *, as_root: bool = False, directory: Path = LAB / EXAMPLE) -> str:
-    done = enter(script, as_root=as_root, directory=directory)
+    done = run_on_host(script, as_root=as_root, directory=directory)
     assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
-def strongroom(command: str) -> str:
+def run_strongroom(command: str) -> str:
     """Run `strongroom COMMAND` on the Docker host, assert success, and return its output."""
     return ok(f"strongroom {command}\n")
 
 
-def container(service: str, project: str = PROJECT) -> str:
+def find_container(service: str, project: str = PROJECT) -> str:
     """Return the id of a service's container. Avoids compose, which calls the volume plugin."""
     labels = (f"project={project}", f"service={service}")
     filters = " ".join(f"--filter label=com.docker.compose.{label}" for label in labels)
-    return enter(f"docker ps --quiet --no-trunc {filters}\n").stdout.strip()
+    return run_on_host(f"docker ps --quiet --no-trunc {filters}\n").stdout.strip()
 
 
-def inside(service: str, command: str) -> str:
+def run_in_container(service: str, command: str) -> str:
     """Run a command in a compose service's container and return its stdout, even on failure."""
-    return enter(f"docker exec {container(service) or 'none'} {command}\n").stdout
+    return run_on_host(f"docker exec {find_container(service) or 'none'} {command}\n").stdout
 
 
-def owner_and_mode(path: Path) -> tuple[int, int]:
+def read_owner_and_mode(path: Path) -> tuple[int, int]:
     return path.stat().st_uid, path.stat().st_mode & 0o777
 
 
 def wait_until(check: Callable[[], object], what: str) -> None:
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while not check():
-        assert time.monotonic() < end, f"waited in vain: {what}\n{logs()}"
+        assert time.monotonic() < end, f"waited in vain: {what}\n{read_compose_logs()}"
         time.sleep(0.3)
 
 
-def typed(place: str) -> list[str]:
+def read_section_commands(place: str) -> list[str]:
     """Return the commands of a manual section, with `backups/FILE` replaced by `backups/*`."""
-    commands = commands_of(place)
+    commands = read_page_commands(place)
     return [re.sub(r"backups/FILE\b", "backups/*", command) for command in commands]
 
 
-def first_start() -> list[str]:
+def read_start_commands() -> list[str]:
     """Return the commands that start a cluster from the root of a checkout."""
-    return typed("compose#move-a-projects-passwords")[:2]
+    return read_section_commands("compose#move-a-projects-passwords")[:2]
 
 
-def follow(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
+def run_manual_section(place: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
     """Run the commands of a section of the manual, and return their output."""
-    return ok("\n".join(typed(place)), directory=directory)
+    return ok("\n".join(read_section_commands(place)), directory=directory)
 
 
-def logs() -> str:
-    return enter("./small-cluster compose logs --tail 30; docker compose logs --tail 30").stdout
+def read_compose_logs() -> str:
+    return run_on_host(
+        "./small-cluster compose logs --tail 30; docker compose logs --tail 30"
+    ).stdout
 
 
-def connected() -> bool:
+def is_web_connected() -> bool:
     """Return whether the web service has logged in at the database since it last started."""
-    web = container("web") or "none"
+    web = find_container("web") or "none"
     since = f"$(docker inspect --format '{{{{.State.StartedAt}}}}' {web})"
-    return "connected" in enter(f"docker logs --since {since} {web}").stdout
+    return "connected" in run_on_host(f"docker logs --since {since} {web}").stdout
 
 
-def prepare() -> None:
+def prepare_user() -> None:
     """Create the test user's home directory, Docker wrappers and `.env` file."""
     for directory in ("bin", "mnt/usb", "mnt/backups", "app"):
         (HERE / directory).mkdir(parents=True, exist_ok=True)
     for name in ("docker", "docker-compose"):
         (HERE / "bin" / name).write_text(CLIENT.format(name=name))
         (HERE / "bin" / name).chmod(0o755)
-    settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *engine_settings())
+    settings = (f"DB_IMAGE={IMAGE}", f"WEB_IMAGE={IMAGE}", *read_engine_settings())
     (LAB / EXAMPLE / ".env").write_text("\n".join(settings) + "\n")
     # Programs on the machine have a /var/lib of their own, on the same disk as the engine's.
     ok(f"mkdir -p /var/lib/docker; chown -R {READER}:{READER} {HOME} .", as_root=True)
 
 
-def begin() -> None:
+def start_example() -> None:
     """Start the small cluster and the example application with the manual's commands."""
-    prepare()
+    prepare_user()
     base = os.environ["DATABASE_IMAGE"]
     context = "../../../tests/harness/containers/database"
     ok(f"docker build -q --build-arg DATABASE_IMAGE={base} -t {IMAGE} {context}\n")
-    ok("\n".join(["cd ../../..", *first_start()]))
-    follow("compose#example-nextcloud", LAB / EXAMPLE)
+    ok("\n".join(["cd ../../..", *read_start_commands()]))
+    run_manual_section("compose#example-nextcloud", LAB / EXAMPLE)
 
 
 def remove_cluster() -> None:
     """Remove all containers and volumes, and restart Docker so that it forgets the plugin."""
     ok("rm -rf ~/.config")
-    Machine().remove()
+    DockerHost().remove()
     (LAB / EXAMPLE / "strongroom.unlock").unlink(missing_ok=True)
 
 
-def end() -> None:
+def remove_example() -> None:
     """Remove the cluster, the volume plugin's registration and the test user's home."""
     remove_cluster()
     (ROOT / "etc/docker/plugins/strongroom.spec").unlink(missing_ok=True)
     shutil.rmtree(HERE)
 
 
-def containers_of(project: str) -> set[str]:
+def list_project_containers(project: str) -> set[str]:
     return set(ok(f"docker ps -q --filter label=com.docker.compose.project={project}").split())
 
 
 def assert_rotation_arrives(value: str) -> None:
     ok(f"printf {value} | strongroom secret rotate admin-password")
-    assert inside("web", "cat /run/secrets/admin-password") == value
+    assert run_in_container("web", "cat /run/secrets/admin-password") == value

@@ -12,10 +12,10 @@ from strongroom.lab.compose.containers import Engine
 from strongroom.lab.compose.driver import ContainerLab, make_lab
 from strongroom.lab.compose.story import play
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 REPOSITORY = Path(__file__).resolve().parents[3]
-ONE_OF_EACH = ("m1", "bootstrap", "node1", "red")
+SERVICES_TO_BUILD = ("m1", "bootstrap", "node1", "red")
 """One compose service for each image that must be built."""
 ENGINE_ROOT = os.environ.get("STRONGROOM_ENGINE_ROOT", "")
 
@@ -33,7 +33,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture(scope="session")
 def images() -> None:
     """Build the images of the lab's services."""
-    Engine(os.environ, REPOSITORY).build(*ONE_OF_EACH)
+    Engine(os.environ, REPOSITORY).build(*SERVICES_TO_BUILD)
 
 
 @pytest.fixture(scope="session")
@@ -55,9 +55,9 @@ def without_lab() -> None:
 
 
 @pytest.fixture(scope="module")
-def machine() -> Machine:
+def machine() -> DockerHost:
     """The Docker host with a newly installed cluster and no containers."""
-    made = Machine()
+    made = DockerHost()
     made.install()
     return made
 

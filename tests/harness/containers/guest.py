@@ -7,9 +7,9 @@ from tests.harness.containers.example import (
     CLUSTER,
     LAB,
     SMALL_CLUSTER,
-    container,
-    enter,
+    find_container,
     ok,
+    run_on_host,
     wait_until,
 )
 
@@ -19,19 +19,19 @@ VALUE = "Zq81kkPw0o2"
 RUN = "docker run --network none --volume app:/run/secrets"
 
 
-def maintain(*commands: str) -> str:
+def run_in_cluster_dir(*commands: str) -> str:
     """Run commands in the small cluster's directory, assert success, and return all output."""
     return ok("\n".join(["exec 2>&1", *commands]), directory=LAB / SMALL_CLUSTER)
 
 
-def attempt(command: str) -> subprocess.CompletedProcess[str]:
+def try_in_cluster_dir(command: str) -> subprocess.CompletedProcess[str]:
     """Run a command that may fail in the small cluster's directory."""
-    return enter(command, directory=LAB / SMALL_CLUSTER)
+    return run_on_host(command, directory=LAB / SMALL_CLUSTER)
 
 
 def install_cluster(flags: str = "--own-project") -> None:
     """Start a new cluster, and the application with its secret."""
-    maintain(
+    run_in_cluster_dir(
         "rm -f /mnt/usb/unlock.key",
         f"{START} {flags}",
         f"printf {VALUE} | strongroom secret create key",
@@ -41,7 +41,7 @@ def install_cluster(flags: str = "--own-project") -> None:
 
 
 def start_application() -> None:
-    maintain(
+    run_in_cluster_dir(
         "docker volume create --driver strongroom app",
         f"{RUN} -d --name app --restart always --init {os.environ['BASE_IMAGE']} sleep infinity",
     )
@@ -49,7 +49,7 @@ def start_application() -> None:
 
 def read_secret(name: str = "app") -> str:
     """Return the secret as a container reads it; nothing if it cannot."""
-    return attempt(f"docker exec {name} cat /run/secrets/key").stdout
+    return try_in_cluster_dir(f"docker exec {name} cat /run/secrets/key").stdout
 
 
 def wait_for_secret(name: str = "app") -> None:
@@ -61,11 +61,14 @@ def wait_until_locked() -> None:
 
     def read_state() -> str:
         status = "strongroom status --admin-socket --quiet"
-        return attempt(f"docker exec {container('m1', CLUSTER)} {status}").stdout
+        return try_in_cluster_dir(f"docker exec {find_container('m1', CLUSTER)} {status}").stdout
 
     wait_until(lambda: read_state() == "locked\n", "the manager is locked")
-    wait_until(lambda: attempt("docker volume inspect app").returncode == 0, "the agent responds")
+    wait_until(
+        lambda: try_in_cluster_dir("docker volume inspect app").returncode == 0,
+        "the agent responds",
+    )
 
 
 def list_containers() -> list[str]:
-    return maintain("docker ps --all --format '{{.Names}}'").split()
+    return run_in_cluster_dir("docker ps --all --format '{{.Names}}'").split()

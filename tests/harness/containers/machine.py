@@ -33,12 +33,12 @@ rm -rf --one-file-system docker/{containers,volumes,network} host/{strongroom*,h
 Done = subprocess.CompletedProcess[str]
 
 
-def engine_version() -> int:
+def fetch_docker_version() -> int:
     words = ["docker", "version", "--format", "{{.Server.Version}}"]
     return int(subprocess.check_output(words, text=True).partition(".")[0])
 
 
-class Machine:
+class DockerHost:
     """The machine of the test's Docker engine, with `strongroom`, `docker` and `docker-compose`."""
 
     def __init__(self, agent_flags: Sequence[str] = ENGINE_SOCKET) -> None:

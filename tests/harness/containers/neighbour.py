@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.harness.containers.example import ROOT, ok
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 DIRECTORY = ROOT / "srv/neighbour"
 ENGINE_LOG = ROOT / "var/log/dockerd.log"
@@ -58,7 +58,7 @@ def use_docker() -> tuple[float, float]:
 
 def restart_docker() -> float:
     """Restart Docker, and return the seconds from its start until it responds."""
-    with Machine().docker_stopped():
+    with DockerHost().docker_stopped():
         began = time.monotonic()
     return time.monotonic() - began
 

@@ -11,7 +11,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.harness.containers.example import HERE, LAB, ROOT, SMALL_CLUSTER, enter, ok, wait_until
+from tests.harness.containers.example import (
+    HERE,
+    LAB,
+    ROOT,
+    SMALL_CLUSTER,
+    ok,
+    run_on_host,
+    wait_until,
+)
 
 DIRECTORY = HERE / "shop"
 LOG = HERE / "logins/log"
@@ -89,12 +97,12 @@ class Shop:
         """Run shell commands, assert that they succeed, and return stdout and stderr together."""
         return ok(self._build_script(commands), directory=directory)
 
-    def maintain(self, *commands: str) -> str:
+    def run_in_cluster_dir(self, *commands: str) -> str:
         """Run commands in the small cluster's directory, and return their output."""
         return self.type(*commands, directory=self.checkout / SMALL_CLUSTER)
 
     def refused(self, command: str, directory: Path = LAB / SMALL_CLUSTER) -> str:
-        done = enter(self._build_script((command,)), directory=directory)
+        done = run_on_host(self._build_script((command,)), directory=directory)
         assert done.returncode != 0, f"{command}\n{done.stdout}"
         return done.stdout
 
@@ -113,10 +121,10 @@ class Shop:
         try:
             wait_until(has_logged_in, f"the shop logs in to {self.database}")
         except AssertionError as error:
-            error.add_note(f"{_read_logins()[-4:]}\n{enter('docker ps -a').stdout}")
+            error.add_note(f"{_read_logins()[-4:]}\n{run_on_host('docker ps -a').stdout}")
             raise
 
-    def time_return(self, event: Callable[[], object]) -> float:
+    def measure_recovery(self, event: Callable[[], object]) -> float:
         """Return the seconds from the start of an event until a new client has logged in."""
         earlier, begun = {login.run for login in _read_logins()}, time.monotonic()
         event()
@@ -127,7 +135,7 @@ class Shop:
         return time.monotonic() - begun
 
     @contextmanager
-    def undisturbed(self) -> Iterator[None]:
+    def expect_no_disruption(self) -> Iterator[None]:
         """Check that no login fails in the block, and that the client is not restarted."""
         self.wait_for_logins()
         first = len(_read_logins()) - 1

@@ -9,15 +9,15 @@ IMAGE = os.environ["BASE_IMAGE"]
 FILE = "/run/secrets/pw"
 
 
-def read(machine, container, file):
+def read_container_file(machine, container, file):
     return machine.run(f"docker exec {container} cat {file}").stdout
 
 
-def short_id(machine, container):
+def fetch_short_id(machine, container):
     return machine.ok(f"docker inspect --format '{{{{.Id}}}}' {container}")[:12]
 
 
-def volumes(machine, service):
+def fetch_volumes(machine, service):
     """Return the containers and the error of each volume, by `service ps`."""
     (task,) = machine.json(f"service ps {service}")
     return {row["name"]: (row["containers"], row["error"]) for row in task["volumes"]}
@@ -25,9 +25,11 @@ def volumes(machine, service):
 
 def assert_reported(machine, service, secret, volume, container, *words):
     """Assert that `service ps`, `secret where` and `status` name the container and all `words`."""
-    wait_until(lambda: words[0] in volumes(machine, service).get(volume, ((), ""))[1], "a report")
-    assert volumes(machine, service)[volume][0] == []
+    wait_until(
+        lambda: words[0] in fetch_volumes(machine, service).get(volume, ((), ""))[1], "a report"
+    )
+    assert fetch_volumes(machine, service)[volume][0] == []
     for command in (f"service ps {service}", f"secret where {secret}", "status"):
         done = machine.run(f"strongroom {command}")
-        for word in (short_id(machine, container), *words):
+        for word in (fetch_short_id(machine, container), *words):
             assert word in done.stdout + done.stderr, command

@@ -5,8 +5,16 @@ import re
 import shlex
 
 from tests.harness.containers.browser import ADDRESS, OPEN
-from tests.harness.containers.example import HOME, LAB, ROOT, container, enter, ok, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.containers.example import (
+    HOME,
+    LAB,
+    ROOT,
+    find_container,
+    ok,
+    run_on_host,
+    wait_until,
+)
+from tests.harness.documentation.how_to_pages import read_page_commands
 
 PAGE = "../tutorial/compose"
 LAB_KEY = ROOT / HOME.lstrip("/") / "strongroom-lab.key"
@@ -21,11 +29,11 @@ SCREEN_LINES = 24
 
 def follow_section(section: str) -> str:
     """Run the commands of a section of the tutorial, and return their output."""
-    return ok("\n".join(commands_of(f"{PAGE}#{section}")), directory=LAB)
+    return ok("\n".join(read_page_commands(f"{PAGE}#{section}")), directory=LAB)
 
 
-def inside(service: str, command: str) -> str:
-    return ok(f"docker exec {container(service, 'strongroom')} {command}")
+def run_in_lab_container(service: str, command: str) -> str:
+    return ok(f"docker exec {find_container(service, 'strongroom')} {command}")
 
 
 def list_keys_on_disk() -> list[str]:
@@ -41,7 +49,7 @@ def list_commands(text: str) -> list[str]:
 
 
 def count_ready_managers() -> int:
-    status = json.loads(inside("operator", "strongroom status --format json"))
+    status = json.loads(run_in_lab_container("operator", "strongroom status --format json"))
     return [manager["state"] for manager in status["managers"]].count("ready")
 
 
@@ -53,12 +61,12 @@ def check_last_screen(output: str) -> dict[str, str]:
     assert {service: (node, secret) for node, service, secret, _, _ in rows} == HELD
     digests = {}
     for _, service, _, _, file in rows:
-        value = inside(service, f"cat {file}")
+        value = run_in_lab_container(service, f"cat {file}")
         is_printed = value in output
         assert not is_printed
-        digests[service] = inside(service, f"sha256sum {file}")
+        digests[service] = run_in_lab_container(service, f"sha256sum {file}")
     assert "The third party accepted twitter's last" in screen
-    assert ok(f"docker logs --tail 1 {container('twitter', 'strongroom')}").endswith(" 200\n")
+    assert ok(f"docker logs --tail 1 {find_container('twitter', 'strongroom')}").endswith(" 200\n")
     assert count_ready_managers() == 3
     assert "The unlock key is saved in the volume lab-operator" in screen
     assert list_keys_on_disk() == ["strongroom_lab-operator"]
@@ -78,32 +86,32 @@ def open_page(command: str) -> None:
 def try_suggestions(output: str) -> None:
     """Run the commands that the demo suggests: web UI, attack, rotation, and killing a manager."""
     page, attack, rotate, *without_manager = list_commands(output)
-    assert [page] == commands_of("clients#the-page-in-containers")
+    assert [page] == read_page_commands("clients#the-page-in-containers")
     open_page(page)
-    assert enter(attack, directory=LAB).stdout.startswith("kept out")
+    assert run_on_host(attack, directory=LAB).stdout.startswith("kept out")
     assert "kill m1" in without_manager[0]
     for commands in ([rotate], without_manager):
-        before = inside("red", "sha256sum /run/secrets/red-password")
+        before = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
         ok("\n".join(commands), directory=LAB)
-        assert inside("red", "sha256sum /run/secrets/red-password") != before
+        assert run_in_lab_container("red", "sha256sum /run/secrets/red-password") != before
     wait_until(lambda: count_ready_managers() == 3, "m1 unlocks itself")
 
 
 def follow_page() -> None:
     """Run the whole tutorial, and check the results that it promises."""
-    demo, *look_at_files = commands_of(f"{PAGE}#start")
+    demo, *look_at_files = read_page_commands(f"{PAGE}#start")
     output = ok(demo, directory=LAB)
     assert ok("\n".join(look_at_files), directory=LAB).count(" tmpfs ") == 2
     for command in ("init", "join", "secret create red-password", "service create twitter"):
         assert f"$ strongroom {command} " in output
     first = check_last_screen(output)
-    for command in commands_of(f"{PAGE}#attack"):
-        done = enter(command, directory=LAB)
+    for command in read_page_commands(f"{PAGE}#attack"):
+        done = run_on_host(command, directory=LAB)
         assert done.returncode == 1, command
         assert done.stdout[:8] == "kept out", command
     assert json.loads(follow_section("rotate").splitlines()[-1])["refused"] == 0
     try_suggestions(output)
-    red = inside("red", "sha256sum /run/secrets/red-password")
+    red = run_in_lab_container("red", "sha256sum /run/secrets/red-password")
     again = check_last_screen(follow_section("stop-everything"))
     assert again["red"] == red
     assert again["blue"] == first["blue"]
@@ -122,10 +130,10 @@ def read_advice() -> list[str]:
 def start_without_demo() -> None:
     """Start the lab with `up`; check its advice, and that it stores no secret or unlock key."""
     follow_section("start-without-the-demo")
-    assert read_advice()[0] == commands_of(f"{PAGE}#start-without-the-demo")[-1]
+    assert read_advice()[0] == read_page_commands(f"{PAGE}#start-without-the-demo")[-1]
     assert LAB_KEY.stat().st_mode & 0o777 == 0o600
     assert LAB_KEY.read_text()[:7] == "SRUNLK-"
-    assert inside("operator", "strongroom secret ls -q") == ""
+    assert run_in_lab_container("operator", "strongroom secret ls -q") == ""
     assert list_keys_on_disk() == []
 
 

@@ -54,7 +54,7 @@ class Transcript:
     @property
     def rows(self) -> list[str]:
         """The rows that are on the screen now, without colours."""
-        screen = screen_of("".join(text for _, text in self.received))
+        screen = render_screen("".join(text for _, text in self.received))
         return [Text.from_ansi(row).plain for row in screen]
 
     def list_lines(self, end_s: float) -> list[Line]:
@@ -62,13 +62,13 @@ class Transcript:
         lines, since, stream = [], {}, ""
         for time_s, text in self.received:
             stream += text
-            shown = [(row, text) for row, text in enumerate(screen_of(stream)) if text]
+            shown = [(row, text) for row, text in enumerate(render_screen(stream)) if text]
             lines += [Line(*key, start, time_s) for key, start in since.items() if key not in shown]
             since = {key: since.get(key, time_s) for key in shown}
         return sorted(lines + [Line(*key, start, end_s) for key, start in since.items()])
 
 
-def screen_of(stream: str) -> list[str]:
+def render_screen(stream: str) -> list[str]:
     """Return the rows that a terminal shows after `stream`, with its cursor movements applied."""
     rows, cursor = [""], 0
     for part in _MOVES.split(stream):
@@ -108,7 +108,7 @@ def _animate(name: str, line: Line, duration_s: float) -> str:
     return f"#{name} {{ animation-name: {name}; }} @keyframes {name} {{ {steps} }}"
 
 
-def draw(title: str, transcripts: Sequence[Transcript], duration_s: float) -> str:
+def draw_animation(title: str, transcripts: Sequence[Transcript], duration_s: float) -> str:
     """Return an SVG of the terminals, one below the other, which repeats after `duration_s`."""
     elements, animations, top = [], [], 0
     for transcript in transcripts:

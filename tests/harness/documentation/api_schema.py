@@ -40,13 +40,15 @@ def validate_response(method: str, target: str, status: int, content: bytes) -> 
         lines = (
             content.splitlines() if "on each line" in schema.get("description", "") else [content]
         )
-        errors = [error for line in lines for error in schema_errors(json.loads(line), schema, "")]
+        errors = [
+            error for line in lines for error in find_schema_errors(json.loads(line), schema, "")
+        ]
         assert not errors, f"{name}: the response differs from its declaration: {errors[:5]}"
     if status < 300:
         SEEN.add(name)
 
 
-def canned_errors(method: str, target: str, content: object) -> list[str]:
+def find_canned_errors(method: str, target: str, content: object) -> list[str]:
     """Return the fields of a canned response that are not declared, or have another type.
 
     It may lack fields: a test gives only those that it is about.
@@ -58,7 +60,7 @@ def canned_errors(method: str, target: str, content: object) -> list[str]:
     return [
         f"{operation['operationId']}: {error}"
         for media in declared.values()
-        for error in schema_errors(content, media["schema"], "", partial=True)
+        for error in find_schema_errors(content, media["schema"], "", partial=True)
     ]
 
 
@@ -72,14 +74,16 @@ def validate_in_tests(method: str, target: str, status: int, content: bytes) -> 
         validate_response(method, target, status, content)
 
 
-def schema_errors(
+def find_schema_errors(
     value: Any, schema: dict[str, Any], at: str, partial: bool = False
 ) -> Iterator[str]:
     """Yield each difference between a JSON value and a schema; `at` is the value's JSON path."""
     if "$ref" in schema:
         schema = openapi_document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
     if "anyOf" in schema:
-        errors = [list(schema_errors(value, option, at, partial)) for option in schema["anyOf"]]
+        errors = [
+            list(find_schema_errors(value, option, at, partial)) for option in schema["anyOf"]
+        ]
         if all(errors):
             yield " / ".join(found[0] for found in errors)
     elif "type" in schema and type(value) not in _TYPES[schema["type"]]:
@@ -88,7 +92,7 @@ def schema_errors(
         yield f"{at} is {value!r}, which is not declared"
     elif "items" in schema:
         for item in value:
-            yield from schema_errors(item, schema["items"], f"{at}[]", partial)
+            yield from find_schema_errors(item, schema["items"], f"{at}[]", partial)
     elif schema.get("type") == "object":
         yield from _find_field_errors(value, schema, at, partial)
 
@@ -101,7 +105,7 @@ def _find_field_errors(
     for key, item in value.items():
         field = schema.get("properties", {}).get(key, schema.get("additionalProperties"))
         if isinstance(field, dict):
-            yield from schema_errors(item, field, f"{at}.{key}", partial)
+            yield from find_schema_errors(item, field, f"{at}.{key}", partial)
         else:
             yield f"{at}.{key} is not declared"
 

@@ -41,16 +41,18 @@ def record_calls(trace):
     sys.settrace(on_call)
 
 
-def command(trace, program):
+def build_traced_command(trace, program):
     """Return the start of a command line that runs a Python program with a trace."""
     return [sys.executable, __file__, str(trace), str(program)]
 
 
 def list_reading_path(heading):
     """Return the functions that a section of docs/design/reading-path.md names, in order."""
-    from tests.harness.documentation.pages import section
+    from tests.harness.documentation.pages import read_section
 
-    named = re.findall(r"`(\S+\.py::\S+)`", section(ROOT, f"docs/design/reading-path.md#{heading}"))
+    named = re.findall(
+        r"`(\S+\.py::\S+)`", read_section(ROOT, f"docs/design/reading-path.md#{heading}")
+    )
     assert named
     return named
 

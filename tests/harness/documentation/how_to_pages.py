@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 ROOT: Final = Path(__file__).parents[3]
 PAGES: Final = ROOT / "docs" / "how-to"
@@ -119,9 +119,9 @@ ELSEWHERE: Final = {
 """Maps (page or section, command prefix) to a test, for commands that need a special setup."""
 
 
-def commands_of(place: str) -> list[str]:
+def read_page_commands(place: str) -> list[str]:
     """Return the shell commands of a how-to page or section, with continuation lines joined."""
-    text = section(PAGES, place)
+    text = read_section(PAGES, place)
     found = []
     for kind, block in re.findall(r"^```(console|sh)\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
         joined = re.sub(r"\\\n\s*", "", block)
@@ -130,14 +130,15 @@ def commands_of(place: str) -> list[str]:
     return [command.strip() for command in found]
 
 
-def typed_elsewhere(place: str, command: str) -> str:
+def find_covering_test(place: str, command: str) -> str:
     """Return the path of the separate test or script that runs a documented command, or ""."""
     for start, test in MACHINE_ONLY.items():
         if command.startswith(start):
             return test
     for (where, start), test in ELSEWHERE.items():
         is_there = where == place or (
-            where.partition("#")[0] == place.partition("#")[0] and command in commands_of(where)
+            where.partition("#")[0] == place.partition("#")[0]
+            and command in read_page_commands(where)
         )
         if is_there and command.startswith(start):
             return test

@@ -40,7 +40,7 @@ _PLACEHOLDER = re.compile(rf"{HOLE}|\b[A-Z][A-Z_]*\b")
 _ORDER = re.compile(r"\b(?:run|type|use)\s+$", re.IGNORECASE)
 
 
-class Named(NamedTuple):
+class MentionedCommand(NamedTuple):
     """A command that a file mentions. If `is_to_type`, it must have all required arguments."""
 
     place: str
@@ -48,7 +48,7 @@ class Named(NamedTuple):
     is_to_type: bool
 
 
-def shipped_files(root: Path) -> Iterator[Path]:
+def list_shipped_files(root: Path) -> Iterator[Path]:
     """Yield the code, templates, texts and scripts of the product."""
     for top in _SHIPPED:
         for file in (root / top, *(root / top).rglob("*")):
@@ -65,7 +65,7 @@ def split_command(text: str) -> tuple[str, ...]:
         return tuple(text.replace('"', "").replace("'", "").split())
 
 
-class Commands:
+class CommandChecker:
     """Finds commands in files, and checks them with the real parsers, allowing placeholders."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Commands:
             ):
                 action.type = _allow_placeholders(action.type or str, action.choices)
 
-    def find(self, file: Path) -> Iterator[Named]:
+    def find(self, file: Path) -> Iterator[MentionedCommand]:
         """Yield the Strongroom commands that a file mentions."""
         source = file.read_text(errors="replace")
         if file.suffix == ".py":
@@ -94,10 +94,12 @@ class Commands:
             ):
                 if getattr(call.node, "name", "") == "command":
                     words = [str(getattr(word, "value", HOLE)) for word in call.args]
-                    yield Named(f"{file}:{call.lineno}", ("strongroom", *words), is_to_type=True)
+                    yield MentionedCommand(
+                        f"{file}:{call.lineno}", ("strongroom", *words), is_to_type=True
+                    )
         yield from self._find_in_text(str(file), re.sub(r" *\\\n *", " ", source))
 
-    def _find_in_code(self, file: Path, source: str) -> Iterator[Named]:
+    def _find_in_code(self, file: Path, source: str) -> Iterator[MentionedCommand]:
         pending: list[ast.AST] = [ast.parse(source)]
         while pending:
             node = pending.pop()
@@ -113,19 +115,21 @@ class Commands:
                 # What follows `*flags` may be the value of the last of them.
                 known = itertools.takewhile(lambda part: type(part) is not ast.Starred, parts)
                 if words := self._find_in_words([_render(part) for part in known] + [HOLE]):
-                    yield Named(f"{file}:{node.lineno}", words, is_to_type=False)
+                    yield MentionedCommand(f"{file}:{node.lineno}", words, is_to_type=False)
 
-    def _find_in_text(self, place: str, text: str) -> Iterator[Named]:
+    def _find_in_text(self, place: str, text: str) -> Iterator[MentionedCommand]:
         text = _INSERTION.sub(HOLE, text)
         for found in _QUOTED.finditer(text):
             words = split_command(re.split(r" \d?[<>|&]", found[1])[0])
             if len(words) > 1 and words[0] in PROGRAMS:
-                yield Named(place, words, _ORDER.search(text[: found.start()]) is not None)
+                yield MentionedCommand(
+                    place, words, _ORDER.search(text[: found.start()]) is not None
+                )
             elif words := self._find_in_words(words):
-                yield Named(place, words, is_to_type=False)
+                yield MentionedCommand(place, words, is_to_type=False)
         for found in _UNQUOTED.finditer(_QUOTED.sub("", text)):
             if len(words := split_command(_END.split(found[1])[0])) > 1:
-                yield Named(place, words, is_to_type=True)
+                yield MentionedCommand(place, words, is_to_type=True)
 
     def _find_in_words(self, words: Sequence[str]) -> tuple[str, ...]:
         """Return `words` from the first known Strongroom command on, or () if there is none."""
@@ -136,7 +140,7 @@ class Commands:
                 return ("strongroom", *words[at:])
         return ()
 
-    def check(self, command: Named) -> str:
+    def check(self, command: MentionedCommand) -> str:
         """Return the parser's error for a command, or "" if some placeholder values are valid."""
         # A command without values, as in "use `strongroom secret update --overlap`", is no line.
         is_line = command.words not in self._names and not command.words[-1].startswith("--")

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-PATIENCE_S = 90.0
+TIMEOUT_S = 90.0
 _WAKING_ITERATIONS = 8
 """Enough iterations of the event loop for an expired timeout to wake its task."""
 _PAUSES = {asyncio.sleep.__code__, asyncio.wait_for.__code__, asyncio.Event.wait.__code__}
@@ -31,7 +31,7 @@ class DrivenLoop(asyncio.SelectorEventLoop):
         Returns the names of the tasks that did so.
         """
         driven: set[str] = set()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             for _ in range(passes):
                 tasks = [task for task in self._timers if self._is_paused(task)]
                 for task in tasks:

@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.errors import HookFailed
 
 
 @dataclass(frozen=True)
-class Told:
+class RecordedCall:
     """A recorded call of the hook, without the secret values."""
 
     operation: str
@@ -30,7 +30,7 @@ class CredentialIssuer(HookDirectory):
     """A fake hook directory whose single hook records calls and tracks the valid credentials."""
 
     accepted: set[bytes] = field(default_factory=set)
-    told: list[Told] = field(default_factory=list)
+    calls: list[RecordedCall] = field(default_factory=list)
     seen: set[bytes] = field(default_factory=set)
     """Every secret value that the hook has received."""
     refuses: set[HookAction] = field(default_factory=set)
@@ -58,7 +58,7 @@ class CredentialIssuer(HookDirectory):
         """Record and apply a hook call, with the failures that the test has configured."""
         self.check(name)
         versions = call.new.version, call.previous.version, tuple(c.version for c in call.active)
-        self.told.append(Told(call.operation, call.action, *versions))
+        self.calls.append(RecordedCall(call.operation, call.action, *versions))
         if self.hangs is not None:
             await self.hangs.wait()
         if call.action in self.refuses:
@@ -81,7 +81,7 @@ class CredentialIssuer(HookDirectory):
 
     def actions(self) -> list[HookAction]:
         """Return the actions of the recorded hook calls, in order."""
-        return [call.action for call in self.told]
+        return [call.action for call in self.calls]
 
     def _apply_call(self, call: HookCall) -> None:
         new = call.new.value.reveal() if call.new.value is not None else b""

@@ -18,7 +18,7 @@ class Screen(io.StringIO):
 
 
 @contextlib.contextmanager
-def on_screen(width: int = 80, **env: str) -> Iterator[Screen]:
+def capture_screen(width: int = 80, **env: str) -> Iterator[Screen]:
     """Redirect stdout to a fake terminal of this width, and yield that terminal."""
     env = {"TERM": "xterm", "NO_COLOR": "", **env, "COLUMNS": str(width)}
     with mock.patch.dict(os.environ, env), contextlib.redirect_stdout(Screen()) as screen:

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.wire import FileSpec, RevisionPair, ServiceAssi
 NODE_ID = "node1"
 
 
-def value_of(key: VersionKey) -> bytes:
+def make_version_value(key: VersionKey) -> bytes:
     """Return a fake secret value that is unique to this secret and version."""
     return f"value of {key.secret_id} version {key.version}".encode()
 
@@ -111,7 +111,7 @@ class ScriptedPeer:
             key for assignment in services for key in versions_of(assignment)
         } - sent.versions
         sent.versions |= missing
-        values = [(key, SecretBytes(value_of(key))) for key in sorted(missing, key=str)]
+        values = [(key, SecretBytes(make_version_value(key))) for key in sorted(missing, key=str)]
         return sent.recipient.seal(values, Entropy())
 
     def _certificate(self, _request: bytes) -> wire.Certificate:
@@ -134,7 +134,7 @@ class ScriptedPeer:
                 self.volumes.append(message)
 
 
-def service(
+def build_service_assignment(
     name: str,
     *files: tuple[str, int],
     uid: int = 1000,

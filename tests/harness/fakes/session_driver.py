@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceResult,
     VersionKey,
 )
-from tests.harness.fakes.scripted_peer import NODE_ID, ScriptedPeer, value_of
+from tests.harness.fakes.scripted_peer import NODE_ID, ScriptedPeer, make_version_value
 
 KEYS = NodeKeys.generate(NODE_ID, (EnvelopeSuite.X25519,))
 FACTS = HelloFacts("test", "boot", "kernel", "secure", KEYS.public_keys())
@@ -103,7 +103,7 @@ class SessionDriver:
         self.session = self._new_session()
         self.start()
 
-    def settle(self, seconds: float = 120.0) -> None:
+    def run_without_faults(self, seconds: float = 120.0) -> None:
         """Simulate `seconds` of time in which every message is delivered."""
         for _ in range(int(seconds)):
             self.publish()
@@ -115,7 +115,7 @@ class SessionDriver:
                         self.deliver(connection_id)
             self.tick(1.0)
 
-    def overdue(self) -> list[str]:
+    def list_expired_files(self) -> list[str]:
         """Return the files that are still mounted although their lease has expired."""
         sent_s, node_s = self._granted
         return [
@@ -221,9 +221,9 @@ class SessionDriver:
         )
 
 
-def expected(peer: ScriptedPeer) -> dict[str, dict[str, bytes]]:
+def build_expected_mounts(peer: ScriptedPeer) -> dict[str, dict[str, bytes]]:
     """Return the files, by service, that a node must have after applying `peer`'s assignment."""
     return {
-        i: {f.target: value_of(version_key(f)) for f in service.files}
+        i: {f.target: make_version_value(version_key(f)) for f in service.files}
         for i, service in peer.services.items()
     }

@@ -65,7 +65,7 @@ class TlsPeer(ScriptedPeer):
                 for message in self.changes(connection_id):
                     await connection.send(wire.encode(message))
 
-    async def tell(self, message: wire.FromManager) -> None:
+    async def broadcast(self, message: wire.FromManager) -> None:
         """Send a message over every session."""
         for connection in list(self.sessions.values()):
             await connection.send(wire.encode(message))
@@ -112,7 +112,7 @@ class TlsPeer(ScriptedPeer):
         bundle = self.authority.bundle()
         return wire.Certificate(self.issue(request), bundle.roots, bundle.control, bundle.workload)
 
-    async def answer_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one request of the join listener."""
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         method, path, _ = head.split("\r\n")[0].split(" ")
@@ -170,12 +170,14 @@ class TlsPeer(ScriptedPeer):
 
 
 @asynccontextmanager
-async def served(manager: TlsPeer, credential: Credential | None = None) -> AsyncIterator[TlsPeer]:
+async def serve_peer(
+    manager: TlsPeer, credential: Credential | None = None
+) -> AsyncIterator[TlsPeer]:
     """Serve a fake manager on loopback, with `credential` or else a valid manager's certificate."""
     shown = credential or manager.authority.issue(Kind.MANAGER, "m1")
     sessions = await _serve_sessions(manager, shown)
     context = server_context(shown.chain_pem, shown.key_pem, None)
-    joins = await asyncio.start_server(manager.answer_http, "127.0.0.1", 0, ssl=context)
+    joins = await asyncio.start_server(manager.handle_http, "127.0.0.1", 0, ssl=context)
     manager.port = sessions.sockets[0].getsockname()[1]
     manager.join_port = joins.sockets[0].getsockname()[1]
     try:

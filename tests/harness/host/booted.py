@@ -20,11 +20,11 @@ from typing import Final
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.faketime import need_faketime
-from tests.harness.host.machines import RUN_TIMEOUT_S, Machine, Site
-from tests.harness.host.processes import children_of
+from tests.harness.host.faketime import require_faketime
+from tests.harness.host.machines import RUN_TIMEOUT_S, Machine, MachineNetwork
+from tests.harness.host.processes import list_children
 from tests.harness.host.systemd import remove_cgroups
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 USER: Final = "ada"
 UID: Final = 1500
@@ -108,7 +108,7 @@ class BootedMachine:
         (self.disk / "etc/calendar.new").replace(self.disk / "etc/calendar")
         settings = self.disk / "etc" / Path("/usr/bin/python3").resolve().name
         if not settings.exists():
-            shutil.copy(need_faketime(), self.disk / "local/faketime.so")
+            shutil.copy(require_faketime(), self.disk / "local/faketime.so")
             settings.mkdir()
             (settings / "sitecustomize.py").write_text(_WITH_CALENDAR)
 
@@ -125,7 +125,7 @@ class BootedMachine:
 
         def has_booted() -> bool:
             assert container.poll() is None, "systemd-nspawn has ended"
-            for pid in children_of(container.pid):
+            for pid in list_children(container.pid):
                 with contextlib.suppress(OSError):
                     if Path(f"/proc/{pid}/comm").read_text() == "systemd\n":
                         self._init = pid
@@ -171,7 +171,7 @@ class BootedMachine:
         return done.stdout.decode()
 
     def install_etcd(self) -> None:
-        shutil.copy(need_etcd(), self.disk / "local/bin/etcd")
+        shutil.copy(require_etcd(), self.disk / "local/bin/etcd")
 
     def _write_system(self) -> None:
         for name in ("etc/pam.d", "etc/systemd/system", "local/bin", "opt", "usr/lib", "var"):
@@ -197,21 +197,21 @@ class BootedMachine:
 
 
 @contextlib.contextmanager
-def bootable_site() -> Iterator[Site]:
+def create_bootable_network() -> Iterator[MachineNetwork]:
     """Yield an empty network for booted machines; skip the test without systemd-nspawn or sudo."""
     if not (shutil.which("systemd-nspawn") and shutil.which("sudo")):
         pytest.skip("no systemd-nspawn or no sudo; run tools/install_test_packages.sh")
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
-        site = Site(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sr-"))))
+        site = MachineNetwork(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sr-"))))
         stack.callback(site.close)
         yield site
 
 
 @contextlib.contextmanager
-def booted_machines(venv: Path, **addresses: str) -> Iterator[list[BootedMachine]]:
+def boot_machines(venv: Path, **addresses: str) -> Iterator[list[BootedMachine]]:
     """Boot and yield a machine for each name=address; `venv` comes from `install_wheel`."""
-    with bootable_site() as site, contextlib.ExitStack() as stack:
+    with create_bootable_network() as site, contextlib.ExitStack() as stack:
         machines = [BootedMachine(site.add(*entry), venv) for entry in addresses.items()]
         for machine in machines:
             stack.callback(machine.power_off)

@@ -10,7 +10,7 @@ _DIRECTORIES: Final = ("lib/*-linux-*/faketime", "lib*/*faketime")
 """Glob patterns for libfaketime's directory: on Debian and Ubuntu, then on other distributions."""
 
 
-def need_faketime() -> Path:
+def require_faketime() -> Path:
     """Return the path of the thread-safe libfaketime, or skip the test if it is missing."""
     for prefix in _PREFIXES:
         for directory in _DIRECTORIES:
@@ -19,11 +19,11 @@ def need_faketime() -> Path:
     pytest.skip("no libfaketime; `make tools` says how to get it")
 
 
-def clock_environment(clock: Path) -> dict[str, str]:
+def build_faketime_environment(clock: Path) -> dict[str, str]:
     """Return environment variables that shift a process's date by the offset in file `clock`."""
     clock.write_text("+0")
     return {
-        "LD_PRELOAD": str(need_faketime()),
+        "LD_PRELOAD": str(require_faketime()),
         "FAKETIME_TIMESTAMP_FILE": str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

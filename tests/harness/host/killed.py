@@ -12,7 +12,7 @@ from strongroom.cluster.engine.sqlite_file import SqliteFile
 SMALL_FILES: Final = tuple((os, name) for name in ("open", "write", "fsync", "replace", "rename"))
 
 
-def killed_before(
+def kill_before_write(
     write: int,
     work: Callable[[], Coroutine[Any, Any, object]],
     writes: Iterable[tuple[object, str]] = SMALL_FILES,

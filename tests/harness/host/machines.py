@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.clusters.running import SCRIPTS, Process
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 RUN_TIMEOUT_S: Final = 180.0
 _HOLD: Final = """set -e
@@ -90,7 +90,7 @@ class Machine:
         return ["nsenter", *spaces, "--", "sh", "-c", f"cd {self.home} && {command}"]
 
     def _build_environment(self) -> dict[str, str]:
-        path = f"{SCRIPTS}:{need_etcd().parent}:{os.environ['PATH']}"
+        path = f"{SCRIPTS}:{require_etcd().parent}:{os.environ['PATH']}"
         kept = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
         return {**kept, "PATH": path, "HOME": str(self.home)}
 
@@ -99,7 +99,7 @@ _SPACES: Final = (("net", "net"), ("mount", "mnt"))
 
 
 @dataclass
-class Site:
+class MachineNetwork:
     """A group of simulated machines that are connected by one network bridge."""
 
     home: Path

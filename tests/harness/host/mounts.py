@@ -47,7 +47,7 @@ def reachable_directory() -> Iterator[Path]:
 
 
 @contextmanager
-def mounts_taken_away(directory: Path) -> Iterator[Path]:
+def unmount_afterwards(directory: Path) -> Iterator[Path]:
     """Yield `directory` and detach everything mounted under it afterwards."""
     require_mounting()
     directory.mkdir(parents=True, exist_ok=True)

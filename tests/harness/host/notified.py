@@ -8,14 +8,14 @@ from pathlib import Path
 
 
 @dataclass
-class Notified:
+class NotifySocket:
     """A socket for sd_notify messages, with the lines received so far."""
 
     address: str
     listener: socket.socket
     lines: list[str] = field(default_factory=list)
 
-    def heard(self) -> list[str]:
+    def read_lines(self) -> list[str]:
         """Read the pending messages, and return all lines received so far."""
         with contextlib.suppress(BlockingIOError):
             while True:
@@ -24,10 +24,10 @@ class Notified:
 
 
 @contextlib.contextmanager
-def notify_socket(address: Path | str) -> Iterator[Notified]:
+def notify_socket(address: Path | str) -> Iterator[NotifySocket]:
     """Listen as systemd does: on a path, or on an abstract name that starts with `@`."""
     text = str(address)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind(f"\0{text[1:]}" if text.startswith("@") else text)
         listener.setblocking(False)
-        yield Notified(text, listener)
+        yield NotifySocket(text, listener)

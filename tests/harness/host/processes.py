@@ -3,7 +3,7 @@
 from pathlib import Path
 
 
-def children_of(pid: int) -> list[int]:
+def list_children(pid: int) -> list[int]:
     """Return the pids of a process's children, from all its threads."""
     tasks = Path(f"/proc/{pid}/task")
     return [

@@ -12,7 +12,7 @@ _LOAD, _EQUAL, _RETURN = 0x20, 0x15, 0x06
 _ALLOW, _ERRNO = 0x7FFF0000, 0x00050000
 
 
-def answer(results: Mapping[int, int]) -> None:
+def fake_results(results: Mapping[int, int]) -> None:
     """Make each system call in `results` return its errno, or 0 for success, without running.
 
     It holds for this process and its children, and cannot be undone.

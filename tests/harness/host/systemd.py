@@ -21,7 +21,7 @@ import pytest
 from tests.harness.clusters.running import SCRIPTS, wait_until
 
 PROGRAM: Final = Path("/usr/lib/systemd/systemd")
-TRIED_FIRST: Final = ("ProtectKernelLogs=yes", "ProtectKernelTunables=yes")
+PROBED_SETTINGS: Final = ("ProtectKernelLogs=yes", "ProtectKernelTunables=yes")
 _REMOVED_SETTINGS: Final = ("User=", "StateDirectory", "RuntimeDirectory", "Condition")
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _ENTER: Final = """
@@ -70,7 +70,7 @@ class UserSystemd:
         lines = [
             line for line in unit.read_text().splitlines() if not line.startswith(_REMOVED_SETTINGS)
         ]
-        lines = [line for line in lines if line not in TRIED_FIRST or self._allows(line)]
+        lines = [line for line in lines if line not in PROBED_SETTINGS or self._allows(line)]
         if _is_python_under("/root", "/home", "/run/user"):
             lines = [line for line in lines if not line.startswith("ProtectHome=")]
         if _is_python_under("/tmp", "/var/tmp"):
@@ -88,7 +88,7 @@ class UserSystemd:
         return subprocess.run(
             ["nsenter", f"--mount=/proc/{self.pid}/ns/mnt", *words],
             capture_output=True, text=True, check=False, timeout=120,
-            env=environment(self.base) | self.variables,
+            env=build_environment(self.base) | self.variables,
         )  # fmt: skip
 
     def ok(self, *words: str) -> str:
@@ -97,7 +97,7 @@ class UserSystemd:
         assert done.returncode == 0, (words, done.stdout, done.stderr)
         return done.stdout
 
-    def shown(self, unit: str, name: str) -> str:
+    def read_property(self, unit: str, name: str) -> str:
         """Return a property of a unit."""
         return self.ok("systemctl", "--user", "show", "-P", name, unit).strip()
 
@@ -112,7 +112,7 @@ def _is_python_under(*places: str) -> bool:
     return any(program.is_relative_to(place) for program in programs for place in places)
 
 
-def environment(base: Path) -> dict[str, str]:
+def build_environment(base: Path) -> dict[str, str]:
     return {
         "PATH": os.environ["PATH"],
         "HOME": str(base),
@@ -135,7 +135,7 @@ def user_systemd(base: Path, variables: dict[str, str] | None = None) -> Iterato
         child = subprocess.Popen(
             ["sh", "-c", _ENTER, str(PROGRAM), _START, group],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
-            env=environment(base) | variables,
+            env=build_environment(base) | variables,
         )  # fmt: skip
     try:
         wait_until(

@@ -30,7 +30,7 @@ else:
 """
 
 
-def is_open_to_its_user(pid: int) -> bool:
+def is_traceable_by_same_user(pid: int) -> bool:
     """Return whether a process of the same user can inspect `pid` without CAP_SYS_PTRACE."""
     number = str(_GET_ROBUST_LIST[platform.machine()])
     command = [sys.executable, "-I", "-c", _PROBE, number, str(pid)]
@@ -38,7 +38,7 @@ def is_open_to_its_user(pid: int) -> bool:
     return result == "open"
 
 
-def locked_kb(pid: int) -> int:
+def read_locked_kb(pid: int) -> int:
     """Return how much of its memory a process has locked."""
     with open(f"/proc/{pid}/status") as status:  # noqa: PTH123  # a line of it
         return next(int(line.split()[1]) for line in status if line.startswith("VmLck:"))

@@ -60,14 +60,14 @@ def enter_own_network() -> None:
 @contextmanager
 def own_loopback() -> Iterator[None]:
     """Give this thread, and the processes that it starts, a network that has only loopback."""
-    with network_of("thread-self"):
+    with enter_network_of("thread-self"):
         _unshare()
         _run(["ip", "link", "set", "lo", "up"])
         yield
 
 
 @contextmanager
-def network_of(pid: int | str) -> Iterator[None]:
+def enter_network_of(pid: int | str) -> Iterator[None]:
     """Run the block, and the processes that it starts, in the network namespace of `pid`."""
     with (
         Path("/proc/thread-self/ns/net").open("rb") as before,
@@ -89,7 +89,7 @@ class Network:
     _switch: "subprocess.Popen[bytes] | None" = None
 
     @classmethod
-    def of(cls, names: Iterable[str]) -> Self:
+    def create(cls, names: Iterable[str]) -> Self:
         """Create a network that connects this process and one new host for each name."""
         network = cls()
         own = os.open("/proc/thread-self/ns/net", os.O_RDONLY)

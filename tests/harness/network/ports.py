@@ -44,7 +44,7 @@ _unused: deque[int] = deque()
 _lock = threading.Lock()
 
 
-def free_ports(count: int) -> list[int]:
+def find_free_ports(count: int) -> list[int]:
     """Return ports that were free a moment ago."""
     ports: list[int] = []
     with _lock:
@@ -57,7 +57,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def lab_ports() -> int:
+def reserve_port_range() -> int:
     """Reserve the 40 consecutive ports that a lab needs, and return the first."""
     with _lock:
         return _of_labs.reserve().start

@@ -18,9 +18,9 @@ from strongroom.agent.main import TICK_S
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.harness.readers import programs
-from tests.harness.readers.schedules import SCHEDULES, agent_priority, scheduled
+from tests.harness.readers.schedules import SCHEDULES, apply_schedule, use_agent_priority
 
 SERVICE_ID = 61_040
 FOLLOW_S = 3.0
@@ -102,7 +102,7 @@ class Node:
 
     def change_all(self, schedule: str) -> list[Miss]:
         """Change each service once; return the readers that lack the new value seconds later."""
-        with scheduled(schedule, self._draws):
+        with apply_schedule(schedule, self._draws):
             for service in self._services:
                 service.change(self._draws.choice(CHANGES[service.kind]))
                 service.mount.sweep(self._now_s)
@@ -127,7 +127,7 @@ class Node:
 
     def _await_readers(self) -> None:
         for reader in self._readers:
-            reader.await_rest()
+            reader.wait_until_idle()
 
     def _sweep(self, after_s: float) -> None:
         self._now_s += after_s
@@ -148,16 +148,17 @@ def find_misses(
     mounts: int, rounds: int, seed: int, styles: Sequence[str] = programs.STYLES
 ) -> list[Miss]:
     """Change `mounts` mounts `rounds` times each; return the changes that file watchers missed."""
-    with reachable_directory() as root, mounts_taken_away(root), ExitStack() as stack:
+    with reachable_directory() as root, unmount_afterwards(root), ExitStack() as stack:
         services = []
         for number, kind in enumerate(islice(cycle(CHANGES), mounts)):
             services.append(Service(root, f"s{number}", kind))
             stack.enter_context(closing(services[-1].mount))
         arguments = [service.argument for service in services]
         readers = [
-            stack.enter_context(programs.reading(style, arguments, SERVICE_ID)) for style in styles
+            stack.enter_context(programs.run_reader(style, arguments, SERVICE_ID))
+            for style in styles
         ]
-        stack.enter_context(agent_priority())
+        stack.enter_context(use_agent_priority())
         node = Node(services, readers, seed)
         node.await_first_values()
         misses = []

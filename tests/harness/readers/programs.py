@@ -68,7 +68,7 @@ class Reader:
         self._values.update(line.split(" ", 1) for line in lines)
         return self._values
 
-    def await_rest(self) -> None:
+    def wait_until_idle(self) -> None:
         """Wait until each thread of the program has slept, and so has handled its events."""
         deadline_s = time.monotonic() + TIMEOUT_S
         for thread in Path(f"/proc/{self._process.pid}/task").iterdir():
@@ -79,7 +79,7 @@ class Reader:
 
 
 @contextmanager
-def running_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[bytes]]:
+def run_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program during the block, pinned to the CPU core that all readers share."""
     prefix = ["setpriv", "--pdeathsig", "KILL", "taskset", "--cpu-list", str(CORE)]
     with subprocess.Popen([*prefix, *command], **options) as process:
@@ -90,14 +90,14 @@ def running_on_core(command: list[str], **options) -> Iterator[subprocess.Popen[
 
 
 @contextmanager
-def reading(style: str, mounts: list[str], group: int) -> Iterator[Reader]:
+def run_reader(style: str, mounts: list[str], group: int) -> Iterator[Reader]:
     """Run a program that watches these mounts, with `group` as its gid."""
     command = ["nice", "-n", str(NICE), *_choose_program(style), style, *mounts]
     options = {"env": os.environ | _find_libraries(), "group": group, "stdin": subprocess.PIPE}
     with (
         tempfile.NamedTemporaryFile("r") as output,
         Path(output.name).open("ab") as appended,
-        running_on_core(command, stdout=appended, **options) as process,
+        run_on_core(command, stdout=appended, **options) as process,
     ):
         yield Reader(style, process, output)
 

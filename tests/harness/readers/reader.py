@@ -25,7 +25,7 @@ EVENT = struct.Struct("iIII")
 libc = ctypes.CDLL(None)
 
 
-def read(files: list[Path], through: str = "") -> None:
+def print_values(files: list[Path], through: str = "") -> None:
     try:
         directory = (files[0].parent / through).resolve()
         values = [(directory / file.name).read_text() for file in files]
@@ -54,13 +54,13 @@ def follow_by_inotify(
     events = receive_events(inotify)
     while True:
         if order != "watch-first":
-            read(files, through)
+            print_values(files, through)
         if order == "slow":
             time.sleep(RECONNECT_S)
         watches = [libc.inotify_add_watch(inotify, bytes(path), MASKS[mask]) for path in paths]
         assert min(watches) > 0
         if order == "watch-first":
-            read(files, through)
+            print_values(files, through)
         for watch, name in events:
             if watch in watches and (names is None or name in names):
                 break
@@ -69,14 +69,14 @@ def follow_by_inotify(
 
 
 def follow_by_watchfiles(watch, files: list[Path], place: str) -> None:
-    read(files)
+    print_values(files)
     if place == "file":
         while next(watch(*files)):
-            read(files)
+            print_values(files)
     else:
         for changes in watch(files[0].parent, ignore_permission_denied=True):
             if place == "directory" or any(Path(path) in files for _change, path in changes):
-                read(files)
+                print_values(files)
 
 
 def main() -> None:

@@ -25,7 +25,7 @@ CHANGING_CALLS = (os.rename, os.replace, os.symlink, os.link, os.unlink, os.chmo
 
 
 @contextmanager
-def agent_priority() -> Iterator[None]:
+def use_agent_priority() -> Iterator[None]:
     """Run the block with the nice value that the agent's systemd unit sets."""
     before = os.getpriority(os.PRIO_PROCESS, 0)
     os.setpriority(os.PRIO_PROCESS, 0, AGENT_NICE)
@@ -36,7 +36,7 @@ def agent_priority() -> Iterator[None]:
 
 
 @contextmanager
-def scheduled(schedule: str, draws: random.Random) -> Iterator[None]:
+def apply_schedule(schedule: str, draws: random.Random) -> Iterator[None]:
     """Run the block under a CPU scheduling pattern from `SCHEDULES`, to provoke races."""
 
     def pause(_frame: object, event: str, function: object) -> None:
@@ -48,7 +48,7 @@ def scheduled(schedule: str, draws: random.Random) -> Iterator[None]:
             stack.callback(sys.setprofile, sys.getprofile())
             sys.setprofile(pause)
         elif schedule == "busy":
-            stack.enter_context(programs.running_on_core(["sh", "-c", "while :; do :; done"]))
+            stack.enter_context(programs.run_on_core(["sh", "-c", "while :; do :; done"]))
             priority = os.sched_param(0)
             stack.callback(os.sched_setaffinity, 0, os.sched_getaffinity(0))
             stack.callback(os.sched_setscheduler, 0, os.sched_getscheduler(0), priority)

@@ -18,10 +18,10 @@ _ASSIGNED_ID: Final = re.compile(r'(?<="[ug]id": )(?!2310\d|65534)\d{5}\b')
 _PAGE: Final = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
 """Matches a reference to the manual. Pages may move, which `test_moved_pages.py` checks."""
 
-WORDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
+PROSE_FIELDS: Final = frozenset({"reason", "error", "detail", "health_detail", "why"})
 """The fields with human-readable text, whose wording may change between releases."""
 
-COUNTS: Final = frozenset({
+TIMING_FIELDS: Final = frozenset({
     "revision", "index", "position", "step", "chain", "link", "links", "last_link", "records",
     "elapsed_s", "size_bytes", "dropped_at", "held", "health", "health_since", "contains",
     "audit_exports",
@@ -32,12 +32,12 @@ ANY_LENGTH: Final = frozenset({"chains"})
 """The list fields that may have fewer entries in the newer response."""
 
 
-def without_own(text: str) -> str:
+def mask_cluster_specifics(text: str) -> str:
     """Mask the values in a response that differ between clusters, such as ids, times and ports."""
     return _ASSIGNED_ID.sub("0", _CLUSTER_SPECIFIC.sub("...", text))
 
 
-def lost(
+def find_regressions(
     before: object, now: object, free: frozenset[str] = frozenset(), at: str = ""
 ) -> Iterator[str]:
     """Yield a message for each field of `before` that is missing or different in `now`.
@@ -49,12 +49,14 @@ def lost(
             if not isinstance(now, dict) or key not in now:
                 yield f"{at}.{key} is gone"
             elif key in ANY_LENGTH:
-                yield from lost(value[: len(now[key]) or 1], now[key], free, f"{at}.{key}")
+                yield from find_regressions(
+                    value[: len(now[key]) or 1], now[key], free, f"{at}.{key}"
+                )
             elif key not in free:
-                yield from lost(value, now[key], free, f"{at}.{key}")
+                yield from find_regressions(value, now[key], free, f"{at}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) <= len(now):
         for number, value in enumerate(before):
-            yield from lost(value, now[number], free, f"{at}[{number}]")
+            yield from find_regressions(value, now[number], free, f"{at}[{number}]")
     elif _mask_page_references(before) != _mask_page_references(now):
         yield f"{at} is {now!r} and was {before!r}"
 

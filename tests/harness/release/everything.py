@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from strongroom.cluster.control.rules.rollouts.rollouts import MAX_FINISHED_ROLLOUTS
 from tests.harness.clusters.running import wait_until
-from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, Release, Site
+from tests.harness.release.releases import V1, V2, V3, V4, V5, V6, V7, Release, ReleaseCluster
 
 _QUERIES_1: Final = (
     "secret ls", "secret inspect db-password", "secret where db-password", "secret rotation made",
@@ -42,7 +42,7 @@ _QUERIES: Final = {
 }  # fmt: skip
 """The read-only commands that show the objects created by each release's script."""
 
-OF_THE_MOMENT: Final = frozenset(
+VOLATILE_FIELDS: Final = frozenset(
     {"state_since", "size_bytes", "sessions_here", "findings", "manager", "leader", "kind"}
 )
 """The fields that describe runtime state instead of stored data, so a restart changes them."""
@@ -58,7 +58,7 @@ for question in sys.argv[1:]:
 """A script that runs many commands in one process, because startup dominates their cost."""
 
 
-def everything(site: Site, *stories: Release) -> dict[str, object]:
+def inspect_all_objects(site: ReleaseCluster, *stories: Release) -> dict[str, object]:
     """Inspect all objects that these releases' scripts created; return the output by command."""
     # The stories start a new key epoch: audit records under the old key move to a file.
     archives = wait_until(
@@ -68,12 +68,12 @@ def everything(site: Site, *stories: Release) -> dict[str, object]:
     return {"audit archives": archives, **_run_queries(site, list(queries))}
 
 
-def _list_audit_archives(site: Site) -> object:
+def _list_audit_archives(site: ReleaseCluster) -> object:
     socket = str(site.cluster.managers[0].admin_socket)
     return site.admin.json("audit", "archives", "--admin-socket", socket)
 
 
-def _run_queries(site: Site, queries: list[str]) -> dict[str, object]:
+def _run_queries(site: ReleaseCluster, queries: list[str]) -> dict[str, object]:
     python = site.admin.release.program("python")
     done = site.admin.run_program(python, "-I", "-c", _QUERY_SCRIPT, *queries)
     assert done.code == 0, done.stderr

@@ -13,25 +13,25 @@ from strongroom.cluster.api.openapi import openapi_document
 from strongroom.cluster.config import Config
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.wire import EnvelopeKey
-from tests.harness.components.applications import unconnected_applications
+from tests.harness.components.applications import build_mocked_applications
 from tools.docs_commands import actions_of, agent_parsers, leaves, operator_parsers
 
 _EARLIER_NAMES: Final = {"NodeJoinRequest": "JoinRequest"}
 """The former names of renamed request schemas. These names are never sent over the wire."""
 
 
-class Offered(NamedTuple):
+class InterfaceItem(NamedTuple):
     """A public flag, route, field, setting or error; `place` is its command, schema or program."""
 
     place: str
     name: str
 
 
-Found = Iterator[tuple[Offered, bool]]
+InterfaceItems = Iterator[tuple[InterfaceItem, bool]]
 """Pairs of an interface item and whether that item is required."""
 
 
-def flags() -> Found:
+def list_flags() -> InterfaceItems:
     """Yield each flag of each command, and each of the flag's choices."""
     for parser, summary in (*operator_parsers(), *agent_parsers()):
         for leaf, _ in leaves(parser, summary):
@@ -39,28 +39,31 @@ def flags() -> Found:
                 yield from _list_flag_items(leaf.prog, action)
 
 
-def _list_flag_items(place: str, action: argparse.Action) -> Found:
+def _list_flag_items(place: str, action: argparse.Action) -> InterfaceItems:
     for flag in action.option_strings:
-        yield Offered(place, flag), action.required
+        yield InterfaceItem(place, flag), action.required
         for choice in action.choices or ():
-            yield Offered(place, f"{flag} {choice}"), False
+            yield InterfaceItem(place, f"{flag} {choice}"), False
 
 
-def interface() -> Found:
+def list_api_items() -> InterfaceItems:
     """Yield each route, and each field of a body or of a line of progress on the admin socket."""
-    for application in unconnected_applications().values():
+    for application in build_mocked_applications().values():
         for route in application.routes:
             for method in getattr(route, "methods", None) or ["WebSocket"]:
-                yield Offered("", f"{method} {route.path}"), False
+                yield InterfaceItem("", f"{method} {route.path}"), False
     for name, schema in openapi_document()["components"]["schemas"].items():
         if "additionalProperties" in schema or name == "Step":
             for field in schema["properties"]:
-                yield Offered(_EARLIER_NAMES.get(name, name), field), field in schema["required"]
+                yield (
+                    InterfaceItem(_EARLIER_NAMES.get(name, name), field),
+                    field in schema["required"],
+                )
     for field in EnvelopeKey.__struct_fields__:  # a pair in JSON, so the schema has no names
-        yield Offered(EnvelopeKey.__name__, field), True
+        yield InterfaceItem(EnvelopeKey.__name__, field), True
 
 
-def settings() -> Found:
+def list_settings() -> InterfaceItems:
     """Yield each setting, with its flag if it has one."""
     parsers = {leaf.prog: leaf for entry in operator_parsers() for leaf, _ in leaves(*entry)}
     parsers |= {parser.prog: parser for parser, _ in agent_parsers()}
@@ -74,18 +77,24 @@ def settings() -> Found:
             mark = next(
                 (f"`{entry}`" for entry in (flag, flag.removesuffix("s")) if entry in known), ""
             )
-            yield Offered(place, f"`{field.name}` | {mark}"), field.default is dataclasses.MISSING
+            yield (
+                InterfaceItem(place, f"`{field.name}` | {mark}"),
+                field.default is dataclasses.MISSING,
+            )
 
 
-def errors(cls: type[ClusterError] = ClusterError) -> Found:
+def list_errors(cls: type[ClusterError] = ClusterError) -> InterfaceItems:
     """Yield each error's code, its HTTP status, and whether it is retryable."""
     for child in cls.__subclasses__():
         retryable = "yes" if child.retryable else "no"
-        yield Offered("", f"`{child.code}` | {child.status} | {retryable}"), False
-        yield from errors(child)
+        yield InterfaceItem("", f"`{child.code}` | {child.status} | {retryable}"), False
+        yield from list_errors(child)
 
 
 OFFERED: Final = {
-    "cli.md": flags, "api.md": interface, "config.md": settings, "errors.md": errors,
-}  # fmt: skip
+    "cli.md": list_flags,
+    "api.md": list_api_items,
+    "config.md": list_settings,
+    "errors.md": list_errors,
+}
 """Maps each reference page of release 0.1.0 to the function that lists the same items today."""

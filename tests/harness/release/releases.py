@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     AgentProcess,
@@ -20,7 +20,7 @@ from tests.harness.clusters.running import (
     RunningCluster,
     wait_until,
 )
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.harness.training.lab_place import REPOSITORY
 
 
@@ -63,47 +63,47 @@ OLDER: Final = frozenset(RELEASED[:-1])
 """All releases but the newest. Only `make test-all` runs them; `.ci/run` only reads their data."""
 
 
-def with_today(releases: Iterable[Release]) -> list[tuple[Release, Release]]:
+def pair_with_current(releases: Iterable[Release]) -> list[tuple[Release, Release]]:
     """Return each release paired with the current checkout, in both orders."""
     return [pair for release in releases for pair in ((NEW, release), (release, NEW))]
 
 
-def up_to(release: Release) -> tuple[Release, ...]:
+def list_releases_up_to(release: Release) -> tuple[Release, ...]:
     """Return a release and those before it, the oldest first."""
     return RELEASED[: RELEASED.index(release) + 1]
 
 
-class Shell(CommandLine):
+class ReleaseShell(CommandLine):
     """An operator's command line that runs the executables of a given release."""
 
     def __init__(self, home: Path, release: Release) -> None:
         super().__init__(home)
         self.release = release
 
-    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
+    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> CommandResult:
         # An absolute path overrides the default directory of executables.
         return super().run(*words, stdin=stdin, program=self.release.program(program))
 
 
-def of_release(process: Process, release: Release) -> None:
+def switch_release(process: Process, release: Release) -> None:
     """Make a stopped process use `release`'s executable at its next start."""
     process.argv[0] = release.program(Path(process.argv[0]).name)
 
 
 @dataclass(slots=True)
-class Site:
+class ReleaseCluster:
     """A cluster that is set up through the command line, with members of any release."""
 
     cluster: RunningCluster
-    admin: Shell
+    admin: ReleaseShell
     key_file: Path
 
     @classmethod
-    def found(
+    def initialise(
         cls, cluster: RunningCluster, manager: Release, commands: Release, *flags: str
-    ) -> "Site":
+    ) -> "ReleaseCluster":
         """Start one manager, and run `strongroom init` with the extra `flags`."""
-        admin = Shell(cluster.base / "admin", commands)
+        admin = ReleaseShell(cluster.base / "admin", commands)
         site = cls(cluster, admin, admin.home / "unlock.key")
         first = site.add_manager(manager)
         admin.ok(
@@ -120,10 +120,10 @@ class Site:
     def add_manager(self, release: Release) -> ManagerProcess:
         """Start a manager of `release` that belongs to no cluster yet."""
         name = f"m{len(self.cluster.managers) + 1}"
-        etcd = need_etcd() if self.cluster.engine == "etcd" else None
+        etcd = require_etcd() if self.cluster.engine == "etcd" else None
         manager = ManagerProcess(name, self.cluster.base / name, self.cluster.env, etcd)
         manager.argv += self.cluster.manager_flags
-        of_release(manager, release)
+        switch_release(manager, release)
         self.cluster.managers.append(manager)
         manager.start()
         return manager
@@ -133,7 +133,7 @@ class Site:
         manager = self.add_manager(release)
         others = [other.join for other in self.cluster.managers if other is not manager]
         token = self.admin.ok("token", "create", "--role", "manager")
-        Shell(manager.base / "root", release).ok(
+        ReleaseShell(manager.base / "root", release).ok(
             "join", "--unlock-key-file", str(self.key_file),
             "--admin-socket", str(manager.admin_socket),
             *(word for address in others for word in ("--manager", address)),
@@ -144,10 +144,10 @@ class Site:
     def add_agent(self, release: Release, name: str = "n1") -> AgentProcess:
         """Join and start an agent of `release`, and wait until its node is ready."""
         agent = AgentProcess(name, self.cluster.base / name, self.cluster.env)
-        of_release(agent, release)
+        switch_release(agent, release)
         self.cluster.agents.append(agent)
         token = self.admin.ok("token", "create", "--role", "worker")
-        Shell(agent.base / "root", release).ok(
+        ReleaseShell(agent.base / "root", release).ok(
             "join", "--name", name, "--data-dir", str(agent.data_dir),
             *(word for manager in self.cluster.managers for word in ("--manager", manager.join)),
             stdin=token.encode(), program="strongroom-agent",
@@ -163,7 +163,7 @@ class Site:
 
     def start(self, manager: ManagerProcess, release: Release) -> None:
         """Start a stopped manager with `release`'s executable, and unlock it."""
-        of_release(manager, release)
+        switch_release(manager, release)
         manager.start()
         result = self.unlock(manager, release)
         assert result.code == 0, result
@@ -174,9 +174,9 @@ class Site:
         self.start(manager, release)
         wait_until(lambda: self.node("n1")["state"] == "ready", "the agent is back")
 
-    def unlock(self, manager: ManagerProcess, release: Release) -> Done:
+    def unlock(self, manager: ManagerProcess, release: Release) -> CommandResult:
         """Unlock a manager with `release`'s `strongroom unlock`."""
         socket = str(manager.admin_socket)
-        return Shell(manager.base / "root", release).run(
+        return ReleaseShell(manager.base / "root", release).run(
             "unlock", "--key-file", str(self.key_file), "--admin-socket", socket
         )

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.clusters.command_line import RUN_TIMEOUT_S
-from tests.harness.release.releases import Release, Site
+from tests.harness.release.releases import Release, ReleaseCluster
 
 _ONLY_READS = re.compile(
     r"strongroom [\w -]*? (ls|inspect|ps|show|versions|where|rotation|verify|check)( [^|>]*)?"
@@ -16,7 +16,7 @@ _SIGNED = json.loads((Path(__file__).parents[2] / "vectors/image_signatures.json
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class LineResult:
     """A line of a script, with its exit code and output."""
 
     line: str
@@ -25,13 +25,15 @@ class Told:
     stderr: str
 
 
-def lines(release: Release) -> list[str]:
+def read_story(release: Release) -> list[str]:
     """Return the commands of `story-VERSION.sh`, which use the features that a release added."""
     text = Path(__file__).with_name(f"story-{release}.sh").read_text().replace("\\\n", "")
     return [line for line in text.splitlines() if line and not line.startswith("#")]
 
 
-def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told]:
+def run_stories(
+    site: ReleaseCluster, *stories: Release, only_changes: bool = False
+) -> list[LineResult]:
     """Run these releases' `story-VERSION.sh` scripts as the admin; return each line's result.
 
     `only_changes`: leave out commands that only read, where no test compares their output.
@@ -49,15 +51,15 @@ def tell(site: Site, *stories: Release, only_changes: bool = False) -> list[Told
     return [
         _run_line(line, env, shell.home)
         for story in stories
-        for line in lines(story)
+        for line in read_story(story)
         if not (only_changes and _ONLY_READS.fullmatch(line))
     ]
 
 
-def _run_line(line: str, env: dict[str, str], home: Path) -> Told:
+def _run_line(line: str, env: dict[str, str], home: Path) -> LineResult:
     done = subprocess.run(
         ["/bin/sh", "-c", line],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
         env=env, cwd=home, timeout=RUN_TIMEOUT_S,
     )  # fmt: skip
-    return Told(line, done.returncode, done.stdout, done.stderr)
+    return LineResult(line, done.returncode, done.stdout, done.stderr)

@@ -19,7 +19,7 @@ def find_command(line):
     return max((name for name in list_commands() if f"{line} ".startswith(f"{name} ")), key=len)
 
 
-def play(site, scene):
+def run_scene(site, scene):
     """Run a scenario's steps, with each `Row` twice; return a message for each wrong result."""
     faults = []
     for step in scene:

@@ -10,8 +10,8 @@ from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.clients.signing import digest
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clients.signing import make_digest
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.simulation.processes import InProcessCommandLine
 
 _BOOKKEEPING = {Kind.REQUEST, Kind.AUDIT_STREAM, Kind.AUDIT_SUMMARY, Kind.NODE_STATUS}
@@ -26,7 +26,7 @@ The current generation is still compared, through its symlinks.
 """
 
 
-class Site:
+class ObservedCluster:
     """A cluster of real processes whose state can be compared; `values` fills in placeholders."""
 
     shell_type = CommandLine
@@ -35,14 +35,14 @@ class Site:
         self.cluster, self.stack = cluster, stack
         self.scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         """A directory for other software's files, which are not compared."""
-        self.shell = admin_shell(cluster, self.shell_type)
+        self.shell = open_admin_shell(cluster, self.shell_type)
         self.shell.env["DOCKER_HOST"] = f"unix://{self.shell.home}/no-engine"
-        self.values = {"join": cluster.managers[0].join, "image": digest("shop")}
-        self.move_to(cluster.managers[0])
+        self.values = {"join": cluster.managers[0].join, "image": make_digest("shop")}
+        self.select_manager(cluster.managers[0])
         self.write("value", "one")
         self.write("unlock.key", cluster.unlock_key)
 
-    def move_to(self, manager):
+    def select_manager(self, manager):
         """Make the placeholder `{here}` expand to this manager's `--admin-socket` flag."""
         self.values["here"] = f"--admin-socket {manager.admin_socket}"
 
@@ -91,7 +91,7 @@ class Site:
         return records
 
 
-class SimulatedSite(Site):
+class ObservedSimulation(ObservedCluster):
     """An `ObservedCluster` that runs on the simulated cluster instead of real processes."""
 
     shell_type = InProcessCommandLine

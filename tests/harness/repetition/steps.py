@@ -8,19 +8,19 @@ from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.seal import keyring
 from strongroom.lab.tasks.results import Class
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.clusters.running import wait_until
 from tests.harness.fakes.hooks import CredentialIssuer
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.directory import READER_PASSWORD, password_of, running_slapd
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.directory import READER_PASSWORD, make_password, running_slapd
 from tests.harness.simulation.shared_engine import SharedStore
 
 
-def write(name, text):
+def write_file(name, text):
     return lambda site: site.write(name, text)
 
 
-def remember(name, line):
+def remember_output(name, line):
     """Return a step that runs `line` and stores its first output word as placeholder `{name}`."""
     return lambda site: site.values.update({name: site.ok(line).split()[0]})
 
@@ -38,7 +38,7 @@ def stop_node(site):
 
 
 def start_empty_manager(site):
-    site.move_to(site.cluster.add_manager())
+    site.select_manager(site.cluster.add_manager())
 
 
 def restart_manager(site):
@@ -57,7 +57,7 @@ def erase_manager(site):
     manager.start()
 
 
-def found_in_old_format(site):
+def use_old_store_format(site):
     older = mock.patch.object(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
     site.stack.enter_context(older)
 
@@ -78,14 +78,14 @@ def install_hook(site):
 
 def create_signing_key(site):
     signer = SshSigner(site.shell.home / "signing")
-    site.write("signature", signer.sign(digest("wiki")))
+    site.write("signature", signer.sign(make_digest("wiki")))
     site.values["fingerprint"] = signer.fingerprint
 
 
 def start_directory(site):
     server = site.stack.enter_context(running_slapd(site.scratch / "slapd"))
     server.add_person("bob")
-    site.write("bob.password", password_of("bob"))
+    site.write("bob.password", make_password("bob"))
     site.write("reader.password", READER_PASSWORD)
     site.values["directory"] = (
         f"--preset openldap --ldap {server.url} --ca-file {server.ca_file} --base dc=example,dc=org"
@@ -98,7 +98,7 @@ def remember_login(site):
 
 
 def start_board(site):
-    file, (port,) = site.shell.home / "class.key", free_ports(1)
+    file, (port,) = site.shell.home / "class.key", find_free_ports(1)
     listen = ("--listen", "127.0.0.1", "--listen-port", str(port))
     board = site.shell.start("lab", "class", "page", *listen, "--file", str(file))
     site.stack.callback(board.kill)

@@ -35,9 +35,9 @@ SIMULATED = {
         ActsAgain("secret update key --expires 30d"),  # it counts from now
         Unchanged("secret prune db --keep 0"),
         Refused("secret rm made", "no secret"),
-        steps.write("app.env", "PASSWORD=one\nURL=postgres://app:tiger@db/app\n"),
+        steps.write_file("app.env", "PASSWORD=one\nURL=postgres://app:tiger@db/app\n"),
         Unchanged("secret import app.env --service shop --templates"),
-        steps.write("app.env", "PASSWORD=two\nURL=postgres://app:lily@db/app\n"),
+        steps.write_file("app.env", "PASSWORD=two\nURL=postgres://app:lily@db/app\n"),
         Unchanged("secret import app.env --service shop --templates --rotate"),
         Refused("config create site value", "already a config"),
         Unchanged("config label site a=b"),
@@ -62,7 +62,7 @@ SIMULATED = {
         Unchanged("compose up --service wiki --node n1 --secret db wiki"),
         Unchanged("compose down --service wiki --node n1 wiki"),
         f"service update web --config-add site {_SLOWLY}",
-        steps.remember("rollout", "rollout ls -q"),
+        steps.remember_output("rollout", "rollout ls -q"),
         Refused("rollout pause {rollout}", "is paused"),
         Refused("rollout resume {rollout} --detach", "is running"),
         Refused("rollout rollback {rollout}", "is rolled_back"),
@@ -81,7 +81,7 @@ SIMULATED = {
         Unchanged("node evict n2 --rotate"),
         Refused("node rm n1 --force", "no node"),
         ActsAgain("token create --role worker"),
-        steps.remember("token", "token ls -q"),
+        steps.remember_output("token", "token ls -q"),
         Refused("token rm {token}", "no .*token"),
         Refused("token create --role manager --output m2.token", "m2.token exists"),
         steps.restart_manager,
@@ -166,7 +166,7 @@ SIMULATED = {
         "service create shop --secret session",
         ActsAgain("backup key create --output -"),
         Refused("backup key create --output recovery.key", "recovery.key exists"),
-        steps.remember("key", "backup key ls -q"),
+        steps.remember_output("key", "backup key ls -q"),
         Refused("backup key rm {key}", "no .*key"),
         ActsAgain("backup create ."),
         Refused("backup create saved", "saved exists"),
@@ -187,9 +187,9 @@ SIMULATED = {
         steps.wait,
         Unchanged("backup lost --rotate"),
         Unchanged("backup lost --discard-all"),
-        steps.remember("right", "backup rights ls -q"),
+        steps.remember_output("right", "backup rights ls -q"),
         Refused("backup rights admit {right}", "no right"),
-        steps.remember("right", "backup rights ls -q"),
+        steps.remember_output("right", "backup rights ls -q"),
         Refused("backup rights discard {right}", "no right"),
         steps.stop_node,
         steps.erase_manager,
@@ -200,7 +200,7 @@ SIMULATED = {
     "founding": (
         "context rm default",
         steps.erase_manager,
-        steps.found_in_old_format,
+        steps.use_old_store_format,
         Refused(
             "init --engine etcd --unlock-key-file first.key {here}", _HAS_CLUSTER, advice=_RENEW
         ),
@@ -258,9 +258,12 @@ ELSEWHERE = {
     "lab bundle": ("processes/e2e/test_lab.py", "test_bundle_runs_the_lab_without_a_network"),
     "lab reset": (
         "processes/e2e/test_lab.py",
-        "test_reset_ends_what_a_killed_lab_left_and_nothing_of_others",
+        "test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files",
     ),
-    "setup": ("systems/other_software/test_setup.py", "test_a_second_run_changes_nothing"),
+    "setup": (
+        "systems/other_software/test_setup.py",
+        "test_repeating_setup_or_setup_remove_changes_nothing",
+    ),
 }
 """The commands that need compose, a lab or a booted machine, with the test that runs each twice."""
 

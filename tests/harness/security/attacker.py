@@ -42,39 +42,40 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,
-    Answer,
+    ApiResponse,
     Credential,
     ManagerProcess,
     RunningCluster,
-    credential_of,
-    node_id_of,
+    parse_credential,
+    parse_node_id,
 )
 from tests.harness.documentation.api_schema import validate_in_tests
 
-PATIENCE_S: Final = 30.0
+TIMEOUT_S: Final = 30.0
 
 R = TypeVar("R", bound=Record)
 T = TypeVar("T")
 
 
-def stranger_call(
+def call_join_listener(
     cluster: RunningCluster,
     manager: ManagerProcess,
     method: str,
     path: str,
     body: bytes | Mapping[str, Any] = b"",
-) -> Answer:
+) -> ApiResponse:
     """Send a request to a manager's join listener, without a client certificate."""
     content = body if isinstance(body, bytes) else json.dumps(body).encode()
     reply = request(
-        [manager.join], method, path, body=content, context=bare(cluster).context(),
-        headers={FORMAT_HEADER: str(NEWEST_FORMAT)}, timeout_s=PATIENCE_S,
+        [manager.join], method, path, body=content,
+        context=build_anonymous_credential(cluster).context(),
+        headers={FORMAT_HEADER: str(NEWEST_FORMAT)}, timeout_s=TIMEOUT_S,
     )  # fmt: skip
     validate_in_tests(method, path, reply.status, reply.body)
-    return Answer(reply.status, json.loads(reply.body), reply.headers)
+    return ApiResponse(reply.status, json.loads(reply.body), reply.headers)
 
 
-class Bare(Credential):
+class AnonymousCredential(Credential):
     """A credential that trusts the cluster's CAs but has no client certificate."""
 
     def context(self) -> ssl.SSLContext:
@@ -82,10 +83,10 @@ class Bare(Credential):
         return client_context(self.control)
 
 
-def bare(cluster: RunningCluster) -> Bare:
+def build_anonymous_credential(cluster: RunningCluster) -> AnonymousCredential:
     """Return a credential with only the cluster's public CA certificates."""
     assert cluster.operator is not None
-    return Bare(b"", b"", cluster.operator.control)
+    return AnonymousCredential(b"", b"", cluster.operator.control)
 
 
 def join_node(cluster: RunningCluster, name: str) -> tuple[Credential, str]:
@@ -93,9 +94,9 @@ def join_node(cluster: RunningCluster, name: str) -> tuple[Credential, str]:
     token = cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
     key = new_key()
     body = {"token": token, "csr": base64.b64encode(make_csr(key)).decode(), "name": name}
-    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join", body)
+    response = call_join_listener(cluster, cluster.managers[0], "POST", "/v1/join", body)
     assert response.status == 200, response.body
-    return credential_of(response.body, key_to_pem(key)), str(response.body["node_id"])
+    return parse_credential(response.body, key_to_pem(key)), str(response.body["node_id"])
 
 
 def enrol_operator(cluster: RunningCluster, name: str, role: str, **labels: str) -> Credential:
@@ -104,9 +105,9 @@ def enrol_operator(cluster: RunningCluster, name: str, role: str, **labels: str)
     token = cluster.ok("POST", "/v1/operators", draft)["token"]
     key = new_key()
     body = {"token": token, "csr": base64.b64encode(make_csr(key)).decode()}
-    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/enrol", body)
+    response = call_join_listener(cluster, cluster.managers[0], "POST", "/v1/enrol", body)
     assert response.status == 200, response.body
-    return credential_of(response.body, key_to_pem(key))
+    return parse_credential(response.body, key_to_pem(key))
 
 
 # --- the insider ---------------------------------------------------------------------------------
@@ -121,7 +122,7 @@ class Insider:
     manager: ManagerProcess
 
     @classmethod
-    def of(cls, cluster: RunningCluster) -> "Insider":
+    def from_cluster(cls, cluster: RunningCluster) -> "Insider":
         """Decrypt the first manager's seal file and keyring with the cluster's unlock key."""
         manager = cluster.managers[0]
         key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
@@ -134,7 +135,7 @@ class Insider:
 
         return cls(contents, asyncio.run(_run_on_engine(manager, unwrap)), manager)
 
-    def all(self, kind: Kind, shape: type[R]) -> list[R]:
+    def read_records(self, kind: Kind, shape: type[R]) -> list[R]:
         """Read and decrypt all stored records of one kind."""
 
         async def read(engine: EtcdEngine) -> list[R]:
@@ -148,7 +149,7 @@ class Insider:
 
         return asyncio.run(_run_on_engine(self.manager, read))
 
-    def entries(self) -> int:
+    def count_entries(self) -> int:
         """Return the number of keys in etcd, including audit records."""
 
         async def count(engine: EtcdEngine) -> int:
@@ -163,7 +164,9 @@ class Insider:
 
     def authority(self, role: str) -> Authority:
         """Return the cluster's "root", "control" or "workload" CA, with its private key."""
-        found = next(a for a in self.all(Kind.AUTHORITY, AuthorityRecord) if a.role == role)
+        found = next(
+            a for a in self.read_records(Kind.AUTHORITY, AuthorityRecord) if a.role == role
+        )
         return Authority.from_der(found.certificate, found.private_key)
 
     def issue(
@@ -185,12 +188,14 @@ class Insider:
         chain = b"".join(cert.public_bytes(Encoding.PEM) for cert in (leaf, authority.certificate))
         return Credential(chain, key_to_pem(key), (self.authority("control").to_der()[0],))
 
-    def serial_of(self, kind: Kind, record_id: str) -> int:
+    def read_serial(self, kind: Kind, record_id: str) -> int:
         """Return the serial number of a node's or operator's current certificate."""
         shape: type[NodeRecord | OperatorRecord] = (
             NodeRecord if kind is Kind.NODE else OperatorRecord
         )
-        record = next(candidate for candidate in self.all(kind, shape) if candidate.id == record_id)
+        record = next(
+            candidate for candidate in self.read_records(kind, shape) if candidate.id == record_id
+        )
         return int(record.serials[0], 16)
 
     def manager_credential(self) -> Credential:
@@ -225,16 +230,14 @@ async def _run_on_engine(manager: ManagerProcess, work: Callable[[EtcdEngine], A
 # --- raw connections -----------------------------------------------------------------------------
 
 
-def tls_connection(
-    address: str, context: ssl.SSLContext, source: str = "127.0.0.1"
-) -> ssl.SSLSocket:
+def connect_tls(address: str, context: ssl.SSLContext, source: str = "127.0.0.1") -> ssl.SSLSocket:
     """Open a TLS connection to host:port from the loopback address `source`."""
     host, _, port = address.rpartition(":")
-    plain = socket.create_connection((host, int(port)), PATIENCE_S, source_address=(source, 0))
+    plain = socket.create_connection((host, int(port)), TIMEOUT_S, source_address=(source, 0))
     return context.wrap_socket(plain, server_hostname=host)
 
 
-def answer_of(connection: ssl.SSLSocket | socket.socket, sent: bytes) -> bytes:
+def send_and_read_all(connection: ssl.SSLSocket | socket.socket, sent: bytes) -> bytes:
     """Send bytes, and return everything received until the peer closes the connection."""
     received = b""
     try:
@@ -254,7 +257,7 @@ class RawSession:
 
     def __init__(self, manager: ManagerProcess, credential: Credential) -> None:
         """Open the WebSocket. Raises ConnectionError where the manager ends the connection."""
-        self.keys = NodeKeys.generate(node_id_of(credential))
+        self.keys = NodeKeys.generate(parse_node_id(credential))
         self.welcome: wire.Welcome | None = None
         self._open = contextlib.ExitStack()
         try:
@@ -264,7 +267,7 @@ class RawSession:
                 server_hostname="127.0.0.1",
                 compression=None,
                 max_size=wire.MAX_MESSAGE_BYTES,
-                open_timeout=PATIENCE_S,
+                open_timeout=TIMEOUT_S,
                 proxy=None,
             )
             self._socket = self._open.enter_context(opening)
@@ -277,7 +280,7 @@ class RawSession:
         with contextlib.suppress(ConnectionClosed):  # `receive` tells what the manager said
             self._socket.send(framed)
 
-    def receive(self, timeout_s: float = PATIENCE_S) -> wire.FromManager | None:
+    def receive(self, timeout_s: float = TIMEOUT_S) -> wire.FromManager | None:
         """Return the next message; None when the session has ended."""
         try:
             frame = self._socket.recv(timeout=timeout_s)
@@ -286,7 +289,7 @@ class RawSession:
         assert isinstance(frame, bytes)
         return wire.decode_from_manager(frame)
 
-    def rest(self) -> list[wire.FromManager]:
+    def receive_until_closed(self) -> list[wire.FromManager]:
         """Return every message until the manager ends the session."""
         messages: list[wire.FromManager] = []
         while (message := self.receive()) is not None:
@@ -295,13 +298,13 @@ class RawSession:
 
     def hello(self, **changed: object) -> wire.Welcome:
         """Send `Hello` with the `changed` fields, and return the manager's `Welcome`."""
-        self.send(hello(**{"envelope_keys": self.keys.public_keys(), **changed}))
+        self.send(build_hello(**{"envelope_keys": self.keys.public_keys(), **changed}))
         welcome = self.receive()
         assert isinstance(welcome, wire.Welcome), welcome
         self.welcome = welcome
         return welcome
 
-    def values_in(self, messages: Iterable[wire.FromManager]) -> dict[str, bytes]:
+    def decrypt_values(self, messages: Iterable[wire.FromManager]) -> dict[str, bytes]:
         """Decrypt the secret values in this session's messages; return them by secret id."""
         assert self.welcome is not None
         found = [message for message in messages if isinstance(message, wire.Values)]
@@ -319,7 +322,7 @@ class RawSession:
             self._open.close()
 
 
-def hello(**changed: object) -> wire.Hello:
+def build_hello(**changed: object) -> wire.Hello:
     """Return an agent's `Hello` message, with `changed` overriding the default fields."""
     fields: dict[str, object] = {
         "formats": (wire.FORMAT,),
@@ -334,6 +337,6 @@ def hello(**changed: object) -> wire.Hello:
     return wire.Hello(**cast("dict[str, Any]", {**fields, **changed}))
 
 
-def open_files(pid: int) -> int:
+def count_open_files(pid: int) -> int:
     """Return how many descriptors a process has open."""
     return len(list(Path(f"/proc/{pid}/fd").iterdir()))

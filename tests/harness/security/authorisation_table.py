@@ -12,8 +12,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_keypair
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.harness.clusters.issuing import IssueCaller
-from tests.harness.clusters.running import Credential, RunningCluster, credential_of
-from tests.harness.security.attacker import stranger_call
+from tests.harness.clusters.running import Credential, RunningCluster, parse_credential
+from tests.harness.security.attacker import call_join_listener
 
 OPERATORS = "red-member red-deployer admin"
 READERS = "auditor admin"
@@ -261,7 +261,7 @@ TABLE = (
     Row("PUT", "/v1/unlock-keys/{name}", "admin", "/v1/unlock-keys/bob", UNLOCK_KEY),
     Row("POST", "/v1/unlock-keys/{name}/rotate", "admin", "/v1/unlock-keys/no/rotate", UNLOCK_KEY),
     Row("DELETE", "/v1/unlock-keys/{name}", "admin", "/v1/unlock-keys/no-such-key"),
-    Row("POST", "/v1/issue", "node", "", IssueCaller("anybody").body("red", "held")),
+    Row("POST", "/v1/issue", "node", "", IssueCaller("anybody").build_request("red", "held")),
     Row("WEBSOCKET", "/v1/session", "other-node node"),
     Row("POST", "/v1/managers/learner", "joining-manager manager", "", {"fresh": False}),
     Row("POST", "/v1/managers/promote", "joining-manager manager"),
@@ -299,7 +299,7 @@ DOCKER_TABLE = (
 """The routes of the Docker-compatible API, without a version prefix, and who may call each."""
 
 
-def joining_manager(cluster: RunningCluster) -> Credential:
+def start_manager_join(cluster: RunningCluster) -> Credential:
     """Send only the first request of a manager's join, and return the issued credential."""
     key = new_key()
     unlock_key = UnlockKey.parse(SecretBytes(cluster.unlock_key.encode()))
@@ -313,6 +313,6 @@ def joining_manager(cluster: RunningCluster) -> Credential:
         "join_address": "127.0.0.1:2",
         "peer_address": "127.0.0.1:3",
     }
-    response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/join-manager", body)
+    response = call_join_listener(cluster, cluster.managers[0], "POST", "/v1/join-manager", body)
     assert response.status == 200, response.body
-    return credential_of(response.body, key_to_pem(key))
+    return parse_credential(response.body, key_to_pem(key))

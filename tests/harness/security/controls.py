@@ -8,7 +8,7 @@ import ast
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.harness.security.threat_rows import Place, modules_with
+from tests.harness.security.threat_rows import Place, parse_modules_containing
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,19 +22,19 @@ class Control:
     """The test's number of assertions. It needs one with the mechanism and one without."""
 
 
-def controls(tests: Path) -> list[Control]:
+def find_controls(tests: Path) -> list[Control]:
     """Return the `control` marks of all tests, sorted by threat id and then by test."""
     found = [
         control
-        for path, module in modules_with("mark.control", tests)
-        for control in controls_in(module, path.relative_to(tests.parent).as_posix())
+        for path, module in parse_modules_containing("mark.control", tests)
+        for control in find_controls_in(module, path.relative_to(tests.parent).as_posix())
     ]
     return sorted(
         found, key=lambda control: (control.threat_id, control.test.path, control.test.symbol or "")
     )
 
 
-def controls_in(module: ast.Module, path: str) -> list[Control]:
+def find_controls_in(module: ast.Module, path: str) -> list[Control]:
     """Return the `control` marks that decorate the test functions of one module."""
     return [
         Control(row, _parse_place(without), Place(path, test.name), _count_assertions(test))

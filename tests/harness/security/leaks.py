@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _KINDS_WITHOUT_VALUES = {kind.value for kind in Kind} - {Kind.SECRET_VALUE.value}
 
 
-def forms(value: bytes) -> set[bytes]:
+def list_encodings(value: bytes) -> set[bytes]:
     """Return the encodings in which a value could leak: raw, hex, base64 and `repr`."""
     found = {value, value.hex().encode(), value.hex().upper().encode()}
     for shift in range(3):
@@ -42,9 +42,9 @@ def _escape(value: bytes) -> set[bytes]:
     return {escaped, escaped.replace(b"\\'", b"'")}
 
 
-def forms_of_keys(keys: Iterable[bytes]) -> set[bytes]:
+def list_key_encodings(keys: Iterable[bytes]) -> set[bytes]:
     """Return search patterns for leaked keys: the common encodings of a secret part of each."""
-    return {form for key in keys for part in _choose_parts(key) for form in forms(part)}
+    return {form for key in keys for part in _choose_parts(key) for form in list_encodings(part)}
 
 
 def _choose_parts(key: bytes) -> list[bytes]:

@@ -30,7 +30,7 @@ Replacement = tuple[str, str, str]
 """An edit that plants a bug: (file path, old text that occurs exactly once, new text)."""
 
 
-def stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT) -> list[str]:
+def find_stale_replacements(replacements: Iterable[Replacement], source: Path = ROOT) -> list[str]:
     """Apply the replacements in memory, in order; return the files where one no longer fits."""
     texts: dict[str, str] = {}
     stale = []
@@ -62,7 +62,7 @@ def plant_tree(replacements: Iterable[Replacement], place: Path, source: Path = 
     process that they start.
     """
     replacements = list(replacements)
-    stale = stale_replacements(replacements, source)
+    stale = find_stale_replacements(replacements, source)
     assert not stale, f"{', '.join(stale)} has changed; plant the bug again"
     place.mkdir(parents=True, exist_ok=True)
     place.chmod(0o755)  # hooks and services run as other users

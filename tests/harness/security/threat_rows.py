@@ -47,7 +47,7 @@ class Row:
         return tuple(place for place in self.places if not place.path.startswith("tests/"))
 
 
-def rows(text: str) -> list[Row]:
+def parse_threat_rows(text: str) -> list[Row]:
     """Parse the text of threats.md, and return its rows in order."""
     return [Row(match[1], list_places(match[2])) for match in _ROW.finditer(text)]
 
@@ -57,23 +57,23 @@ def list_places(text: str) -> tuple[Place, ...]:
     return tuple(Place(path, symbol or None) for path, symbol in _PATH.findall(text))
 
 
-def marks(tests: Path) -> dict[str, set[str]]:
+def find_threat_marks(tests: Path) -> dict[str, set[str]]:
     """Return the files that carry `pytest.mark.threat(id)`, by id."""
     found: dict[str, set[str]] = defaultdict(set)
-    for path, module in modules_with("mark.threat", tests):
-        for threat_id in marks_in(module):
+    for path, module in parse_modules_containing("mark.threat", tests):
+        for threat_id in find_threat_marks_in(module):
             found[threat_id].add(path.relative_to(tests.parent).as_posix())
     return dict(found)
 
 
-def modules_with(word: str, tests: Path) -> Iterator[tuple[Path, ast.Module]]:
+def parse_modules_containing(word: str, tests: Path) -> Iterator[tuple[Path, ast.Module]]:
     """Yield the test modules that contain a word; to parse all of them takes seconds."""
     for path in sorted(tests.rglob("test_*.py")):
         if word in (text := path.read_text()):
             yield path, ast.parse(text, str(path))
 
 
-def marks_in(module: ast.Module) -> set[str]:
+def find_threat_marks_in(module: ast.Module) -> set[str]:
     """Return the threat ids that one test module is marked with."""
     return {
         argument.value

@@ -18,30 +18,30 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.clusters.running import wait_until
 
 SECRET = "db-password"
-MANAGERS = "4dm1n: of\\the \"hook's # own"
+HOOK_PASSWORD = "4dm1n: of\\the \"hook's # own"
 """The hook's database password, with characters that configuration files treat specially."""
 SEEMS_REMOTE = "127.1"
 """A spelling of the loopback address that a hook's configuration treats as a remote host."""
 _PROCESSES: dict[Path, subprocess.Popen[bytes]] = {}
 
 
-def describe(directory: Path, **fields: str) -> HookDirectory:
+def write_hook_config(directory: Path, **fields: str) -> HookDirectory:
     """Write the configuration and password files of the hook `db`; return the hook directory."""
     directory.mkdir(mode=0o755, exist_ok=True)
     content = {"password_file": "db.password", "secret": SECRET, **fields}
     lines = [f'{name} = "{text}"' for name, text in content.items()]
     (directory / "db.toml").write_text("\n".join(lines))
-    (directory / "db.password").write_text(f"{MANAGERS}\n")
+    (directory / "db.password").write_text(f"{HOOK_PASSWORD}\n")
     (directory / "db.password").chmod(0o600)
     return HookDirectory(directory, timeout_s=60.0, read_database_hook=read_database_hook)
 
 
-def version(number: int, value: str) -> Credential:
+def build_hook_credential(number: int, value: str) -> Credential:
     """Return the `Credential` that a hook receives for this version number and value."""
     return Credential(VersionNumber(number), SecretBytes(value.encode()))
 
 
-async def tell(
+async def call_db_hook(
     hooks: HookDirectory,
     action: HookAction,
     new: str,
@@ -52,17 +52,21 @@ async def tell(
     old_version: int = 1,
 ) -> HookResult:
     """Call the hook `db` with one action of a rotation from the value `old` to `new`."""
-    others = tuple(version(number, value) for number, value in enumerate(active, start=10))
-    pair = version(old_version + 1, new), version(old_version, old)
+    others = tuple(
+        build_hook_credential(number, value) for number, value in enumerate(active, start=10)
+    )
+    pair = build_hook_credential(old_version + 1, new), build_hook_credential(old_version, old)
     return await hooks.call("db", HookCall("op1", action, secret, *pair, others))
 
 
 async def run_hook_test(hooks: HookDirectory, current: str | None = None) -> HookResult:
     """Run the hook `db`'s self-test as `hook test` does, optionally with a current value."""
-    return await hooks.test("db", "t" * 26, SECRET, version(1, current) if current else None)
+    return await hooks.test(
+        "db", "t" * 26, SECRET, build_hook_credential(1, current) if current else None
+    )
 
 
-def restart(base: Path) -> None:
+def restart_database(base: Path) -> None:
     """End the MariaDB or Redis server in a directory, start it as before, and wait for it."""
     _stop(base)
     argv = [str(word) for word in _PROCESSES[base].args]
@@ -72,7 +76,9 @@ def restart(base: Path) -> None:
         lambda: (
             _PROCESSES[base].poll() is not None
             or (
-                redis_says(base, "PING") == "PONG" if is_redis else mariadb_admits(base, "root", "")
+                query_redis(base, "PING") == "PONG"
+                if is_redis
+                else mariadb_admits(base, "root", "")
             )
         ),
         "the server responds",
@@ -81,7 +87,7 @@ def restart(base: Path) -> None:
 
 
 @contextmanager
-def mariadb(*options: str, port: int = 0) -> Iterator[Path]:
+def run_mariadb(*options: str, port: int = 0) -> Iterator[Path]:
     """Run MariaDB with a passwordless root; yield its directory, which has `socket` and `log`."""
     _require_program("mariadbd", "mariadb-server")
     with _create_directory() as base:
@@ -106,7 +112,7 @@ def mariadb_admits(base: Path, user: str, password: str, statement: str = "SELEC
 
 
 @contextmanager
-def redis(
+def run_redis(
     *settings: str, arguments: Sequence[str] = (), launcher: Sequence[str] = ()
 ) -> Iterator[Path]:
     """Run Redis, and yield its directory, which has `socket`. `settings` go into `redis.conf`."""
@@ -117,11 +123,11 @@ def redis(
             (base / "redis.conf").write_text("\n".join((*settings, "")))
             argv.insert(1, f"{base}/redis.conf")
         with _run_server([*launcher, *argv, *arguments], base):
-            wait_until(lambda: redis_says(base, "PING") == "PONG", "Redis responds")
+            wait_until(lambda: query_redis(base, "PING") == "PONG", "Redis responds")
             yield base
 
 
-def redis_says(base: Path, *command: str, login: Sequence[str] = ()) -> str:
+def query_redis(base: Path, *command: str, login: Sequence[str] = ()) -> str:
     """Run a command with `redis-cli`, and return its output."""
     argv = ["redis-cli", "-s", f"{base}/socket", "--no-auth-warning", *login, *command]
     return subprocess.run(argv, check=False, capture_output=True, text=True).stdout.strip()
@@ -129,7 +135,7 @@ def redis_says(base: Path, *command: str, login: Sequence[str] = ()) -> str:
 
 def redis_admits(base: Path, user: str, password: str) -> bool:
     """Return whether a user can log in with a password."""
-    return redis_says(base, "AUTH", user, password) == "OK"
+    return query_redis(base, "AUTH", user, password) == "OK"
 
 
 def _require_program(program: str, package: str) -> None:

@@ -18,7 +18,7 @@ import pytest
 from strongroom.cluster.protocol.api.directory import DirectoryDraft
 from tests.harness.clusters.running import Process, wait_until
 from tests.harness.network.netns import own_loopback
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.hook_endpoint import Authority
 
 SUFFIX = "dc=example,dc=org"
@@ -49,7 +49,7 @@ access to * by users read
 """
 
 
-def password_of(name: str) -> str:
+def make_password(name: str) -> str:
     """Return a test user's password, which has surrounding spaces and a non-ASCII letter."""
     return f" Canary-{name[::-1]}-pässword-9 "
 
@@ -62,7 +62,7 @@ def find_program(name: str) -> str:
     return path
 
 
-class Server:
+class LdapServer:
     """An LDAP server with a TLS certificate for 127.0.0.1 from a private CA."""
 
     preset: str
@@ -137,13 +137,13 @@ class Server:
         return True
 
 
-class Slapd(Server):
+class Slapd(LdapServer):
     """OpenLDAP, in which each account may read everything but passwords."""
 
     preset, root, reader = "openldap", f"cn=admin,{SUFFIX}", READER
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory, tuple(free_ports(2)))
+        super().__init__(directory, tuple(find_free_ports(2)))
         (directory / "data").mkdir()
         urls = f"{self.start_tls_url} {self.url}"
         words = [find_program("slapd"), "-f", str(directory / "slapd.conf"), "-h", urls]
@@ -172,7 +172,7 @@ class Slapd(Server):
     def describe_person(name: str, unit: str = PEOPLE) -> str:
         return (
             f"dn: uid={name},{unit}\nobjectClass: inetOrgPerson\nuid: {name}\ncn: {name}\n"
-            f"sn: {name}\nuserPassword:: {b64encode(password_of(name).encode()).decode()}\n\n"
+            f"sn: {name}\nuserPassword:: {b64encode(make_password(name).encode()).decode()}\n\n"
         )
 
     def add_group(self, name: str, *members: str, unit: str = GROUPS) -> str:
@@ -200,7 +200,7 @@ def running_slapd(directory: Path) -> Iterator[Slapd]:
         server.stop()
 
 
-class Samba(Server):
+class Samba(LdapServer):
     """A domain controller that serves only LDAP. Its ports are fixed, so it needs a network
     namespace."""
 
@@ -233,7 +233,7 @@ class Samba(Server):
         assert done.returncode == 0, done.stderr
 
     def add_person(self, name: str, unit: str = PEOPLE, password: str = "") -> str:
-        quoted = f'"{password or password_of(name)}"'.encode("utf-16-le")
+        quoted = f'"{password or make_password(name)}"'.encode("utf-16-le")
         dn = f"CN={name.title()}\\, Test,{unit}"
         self.apply(
             f"dn: {dn}\nobjectClass: user\nsAMAccountName: {name}\n"

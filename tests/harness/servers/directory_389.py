@@ -13,16 +13,16 @@ from pathlib import Path
 
 from tests.harness.clusters.running import Process
 from tests.harness.network.netns import own_loopback
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.directory import (
     GROUPS,
     PEOPLE,
     READER_PASSWORD,
     ROOT_PASSWORD,
     SUFFIX,
-    Server,
+    LdapServer,
     find_program,
-    password_of,
+    make_password,
 )
 
 _INSTANCE = f"test{os.getpid()}"  # it names a semaphore of the whole machine
@@ -45,13 +45,13 @@ sample_entries = yes
 """
 
 
-class Ds389(Server):
+class Ds389(LdapServer):
     """A 389 Directory Server whose files are all in one directory. Needs root."""
 
     preset, root, reader = "openldap", "cn=Directory Manager", f"cn=strongroom,ou=services,{SUFFIX}"
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(directory, tuple(free_ports(2)))
+        super().__init__(directory, tuple(find_free_ports(2)))
         self._settings = directory / f"etc/dirsrv/slapd-{_INSTANCE}"
         self._env = {"PATH": "/usr/sbin:/usr/bin", "PREFIX": str(directory), "HOME": str(directory)}
         self._next_number = 2000
@@ -116,7 +116,7 @@ class Ds389(Server):
             f"--uidNumber={self._next_number}", f"--gidNumber={gid or self._next_number}",
             f"--homeDirectory=/home/{name}",
         )  # fmt: skip
-        self.set_password(f"uid={name},{PEOPLE}", password_of(name))
+        self.set_password(f"uid={name},{PEOPLE}", make_password(name))
         return f"uid={name},{PEOPLE}"
 
     def add_group(self, name: str, *members: str) -> str:

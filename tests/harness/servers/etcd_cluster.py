@@ -32,13 +32,13 @@ from strongroom.cluster.engine.etcd_pb2 import StatusRequest
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.host.frozen import freeze_process
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 TOOLS = Path(__file__).resolve().parents[3] / ".tools"
-START_PATIENCE_S = 60.0
+START_TIMEOUT_S = 60.0
 
 
-def etcd_binaries() -> list[Path]:
+def find_etcd_binaries() -> list[Path]:
     """Return every etcd that managers accept, in the order of tools/find_etcd.sh: the one on PATH,
     then those that `make tools` unpacked."""
     on_path = shutil.which("etcd") or shutil.which("/usr/sbin/etcd")
@@ -53,30 +53,30 @@ def _is_accepted(program: Path) -> bool:
         return thread.submit(asyncio.run, check_version(program)).exception() is None
 
 
-def need_etcd() -> Path:
+def require_etcd() -> Path:
     """Return one etcd program, or skip the test (conftest fails skips in CI)."""
-    found = etcd_binaries()
+    found = find_etcd_binaries()
     if not found:
         pytest.skip("no etcd; `make tools` says how to get it")
     return found[0]
 
 
-def binary_params() -> list[object]:
+def build_etcd_params() -> list[object]:
     """Return one pytest parameter for each etcd version at hand, or one that skips.
 
     The first runs in the gate, the others in the part `variants`.
     """
-    found = etcd_binaries()
+    found = find_etcd_binaries()
     if not found:
         skip = pytest.mark.skip(reason="no etcd; `make tools` says how to get it")
         return [pytest.param(Path("etcd"), id="etcd", marks=skip)]
     return [
-        pytest.param(program, id=_version_name(program), marks=[pytest.mark.long] if at else [])
+        pytest.param(program, id=_get_version_name(program), marks=[pytest.mark.long] if at else [])
         for at, program in enumerate(found)
     ]
 
 
-def _version_name(program: Path) -> str:
+def _get_version_name(program: Path) -> str:
     return program.parts[-4] if TOOLS in program.parents else "etcd"
 
 
@@ -88,12 +88,12 @@ class PeerCa:
         self._address = ipaddress.IPv4Address(address)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "engine test CA")])
-        builder = self._builder(self._name, self._key).add_extension(
+        builder = self._start_certificate(self._name, self._key).add_extension(
             x509.BasicConstraints(ca=True, path_length=0), critical=True
         )
         self.certificate = builder.sign(self._key, hashes.SHA256())
 
-    def _builder(
+    def _start_certificate(
         self, subject: x509.Name, key: ec.EllipticCurvePrivateKey
     ) -> x509.CertificateBuilder:
         now = datetime.now(UTC)
@@ -119,7 +119,7 @@ class PeerCa:
         names = [x509.IPAddress(self._address)]
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         certificate = (
-            self._builder(subject, key)
+            self._start_certificate(subject, key)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .sign(self._key, hashes.SHA256())
@@ -136,9 +136,9 @@ class PeerCa:
         return path
 
 
-def free_address(host: str = "127.0.0.1") -> str:
+def find_free_address(host: str = "127.0.0.1") -> str:
     """Return a loopback host:port that was free a moment ago."""
-    return f"{host}:{free_ports(1)[0]}"
+    return f"{host}:{find_free_ports(1)[0]}"
 
 
 @dataclass(slots=True)
@@ -206,7 +206,7 @@ class RunningMember:
         await self.member.stop()
 
 
-def member_settings(
+def build_member_settings(
     directory: Path, ca: PeerCa, program: Path, name: str, address: str, quota_bytes: int = 1 << 30
 ) -> MemberSettings:
     """Return settings for a member under `directory`."""
@@ -238,7 +238,7 @@ async def start_member(
 
 async def wait_until_serving(engine: EtcdEngine) -> None:
     """Wait until a linearizable read succeeds."""
-    async with asyncio.timeout(START_PATIENCE_S):
+    async with asyncio.timeout(START_TIMEOUT_S):
         while True:
             with contextlib.suppress(ClusterError):
                 await engine.barrier()
@@ -258,12 +258,14 @@ async def etcd_cluster(
 ) -> AsyncIterator[list[RunningMember]]:
     """Start `size` members, named m1, m2 and so on, and yield them once they serve requests."""
     authority = ca or PeerCa()
-    initial = {f"m{number + 1}": free_address(host) for number in range(size)}
+    initial = {f"m{number + 1}": find_free_address(host) for number in range(size)}
     members: list[RunningMember] = []
     try:
         for name, address in initial.items():
-            chosen = program or need_etcd()
-            settings = member_settings(directory, authority, chosen, name, address, quota_bytes)
+            chosen = program or require_etcd()
+            settings = build_member_settings(
+                directory, authority, chosen, name, address, quota_bytes
+            )
             members.append(await start_member(settings, initial))
         for member in members:
             try:
@@ -278,9 +280,9 @@ async def etcd_cluster(
         await asyncio.gather(*(member.end() for member in members))
 
 
-async def leader_of(members: list[RunningMember]) -> RunningMember:
+async def find_leader(members: list[RunningMember]) -> RunningMember:
     """Return the Raft leader, according to the first member that responds."""
-    async with asyncio.timeout(START_PATIENCE_S):
+    async with asyncio.timeout(START_TIMEOUT_S):
         while True:
             for member in members:
                 with contextlib.suppress(ClusterError):

@@ -91,14 +91,14 @@ class Authority:
         )
 
 
-def system_bundle() -> bytes:
+def read_system_ca_bundle() -> bytes:
     """Return this machine's CA certificates."""
     paths = (Path("/etc/ssl/certs/ca-certificates.crt"), Path("/etc/pki/tls/certs/ca-bundle.crt"))
     return next(path for path in paths if path.exists()).read_bytes()
 
 
 @dataclass
-class Received:
+class ReceivedRequests:
     """The body, idempotency key, path and client subject of each request to the endpoint."""
 
     bodies: list[bytes] = field(default_factory=list)
@@ -108,16 +108,16 @@ class Received:
 
 
 @contextlib.contextmanager
-def endpoint(
+def serve_hook_endpoint(
     directory: Path, authority: Authority, choose_status: Callable[[], int]
-) -> Iterator[tuple[str, Received]]:
+) -> Iterator[tuple[str, ReceivedRequests]]:
     """Run an HTTPS server that requires client certificates; yield its URL and its requests."""
     chain, key = authority.issue(directory, "server", server=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(chain, key)
     context.load_verify_locations(authority.write(directory))
     context.verify_mode = ssl.CERT_REQUIRED
-    received = Received()
+    received = ReceivedRequests()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:

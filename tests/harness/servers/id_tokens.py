@@ -25,13 +25,13 @@ def new_signer(kid: str = "first") -> Key:
     return ECKey.generate_key("P-256", {"kid": kid, "use": "sig", "alg": "ES256"})
 
 
-def id_token(signer: Key, claims: dict[str, Any], alg: str = "ES256", **header: Any) -> str:
+def sign_id_token(signer: Key, claims: dict[str, Any], alg: str = "ES256", **header: Any) -> str:
     """Return a signed ID token."""
     fields = {"alg": alg, "kid": signer.kid, **header}
     return jws.serialize_compact(fields, json.dumps(claims), signer, algorithms=[alg])
 
 
-def claims_of(
+def build_claims(
     name: str, nonce: str, now_s: float, /, issuer: str = "https://idp.test", **more: Any
 ) -> dict[str, Any]:
     """Return the ID token claims for the user `name`. A claim set to None is omitted."""
@@ -49,7 +49,7 @@ def claims_of(
     return {claim: value for claim, value in claims.items() if value is not None}
 
 
-def sign_on_record(issuer: str = "https://idp.test", **more: Any) -> SignOnRecord:
+def build_sign_on_record(issuer: str = "https://idp.test", **more: Any) -> SignOnRecord:
     """Return a cluster's sign-on settings for the identity provider `issuer`."""
     settings = {
         "client_id": CLIENT_ID,
@@ -68,11 +68,11 @@ class SigningProvider:
     issuer: str
     authorities: str
     signers: list[Key] = field(default_factory=lambda: [new_signer()])
-    asked: list[str] = field(default_factory=list)
+    requested_paths: list[str] = field(default_factory=list)
     """The paths of all GET requests that the provider has received."""
-    answers: dict[str, tuple[int, bytes]] = field(default_factory=dict)
+    response_overrides: dict[str, tuple[int, bytes]] = field(default_factory=dict)
     """The (status, body) to return for a path instead of the normal response."""
-    described: dict[str, Any] = field(default_factory=dict)
+    discovery_overrides: dict[str, Any] = field(default_factory=dict)
     """Fields to add to or replace in the discovery document."""
     forms: list[tuple[str, dict[str, str]]] = field(default_factory=list)
     """The path and form fields of each POST request that the provider has received."""
@@ -81,11 +81,11 @@ class SigningProvider:
 
     def record(self, **more: Any) -> SignOnRecord:
         """Return the sign-on settings of a cluster that uses this provider."""
-        return sign_on_record(self.issuer, authorities=self.authorities, **more)
+        return build_sign_on_record(self.issuer, authorities=self.authorities, **more)
 
-    def answer(self, path: str) -> tuple[int, bytes]:
+    def handle_get(self, path: str) -> tuple[int, bytes]:
         """Record a GET request, and return the response's status and body."""
-        self.asked.append(path)
+        self.requested_paths.append(path)
         path = path.removeprefix(urlsplit(self.issuer).path)
         documents = {
             "/.well-known/openid-configuration": {
@@ -95,13 +95,15 @@ class SigningProvider:
                 "token_endpoint": f"{self.issuer}/token",
                 "device_authorization_endpoint": f"{self.issuer}/device",
                 "userinfo_endpoint": f"{self.issuer}/userinfo",
-                **self.described,
+                **self.discovery_overrides,
             },
             "/keys": {"keys": [signer.as_dict(private=False) for signer in self.signers]},
         }
-        return self.answers.get(path, (200, json.dumps(documents.get(path, {})).encode()))
+        return self.response_overrides.get(
+            path, (200, json.dumps(documents.get(path, {})).encode())
+        )
 
-    def take(self, path: str, form: dict[str, str]) -> tuple[int, bytes]:
+    def handle_post(self, path: str, form: dict[str, str]) -> tuple[int, bytes]:
         """Record a posted form, and return the status and body of the next scripted reply."""
         self.forms.append((path, form))
         reply = self.replies.pop(0)
@@ -117,11 +119,11 @@ def signing_provider(directory: Path) -> Iterator[SigningProvider]:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.reply(*provider.answer(self.path))
+            self.reply(*provider.handle_get(self.path))
 
         def do_POST(self) -> None:
             form = self.rfile.read(int(self.headers["content-length"])).decode()
-            self.reply(*provider.take(self.path, dict(parse_qsl(form))))
+            self.reply(*provider.handle_post(self.path, dict(parse_qsl(form))))
 
         def reply(self, status: int, body: bytes) -> None:
             self.send_response(status)

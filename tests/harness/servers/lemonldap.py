@@ -15,9 +15,9 @@ import pytest
 from joserfc.jwk import RSAKey
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.hook_endpoint import Authority
-from tests.harness.servers.provider import CLIENT_SECRET, IdentityProvider, listens
+from tests.harness.servers.provider import CLIENT_SECRET, IdentityProvider, is_listening
 
 PORTAL = Path("/usr/share/lemonldap-ng/portal")
 CLIENTS = {
@@ -28,14 +28,14 @@ CLIENTS = {
 
 
 @contextmanager
-def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]:
+def run_lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]:
     """Run LemonLDAP::NG, or skip the test. Its `ca_file` has the intermediate CA but no root."""
     plackup = shutil.which("plackup")
     if plackup is None or not PORTAL.exists():
         pytest.skip("no LemonLDAP::NG: run tools/install_test_packages.sh")
     authority = Authority("issuing", parent=Authority())
     certificate, key = authority.issue(directory, "portal", server=True)
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     issuer = f"https://127.0.0.1:{port}"
     settings = _build_portal_settings(directory, issuer) | _build_client_settings(redirect_port)
     (directory / "lmConf-1.json").write_text(json.dumps(settings))
@@ -53,7 +53,7 @@ def lemonldap(directory: Path, redirect_port: int) -> Iterator[IdentityProvider]
     with log.open("wb") as output:
         child = subprocess.Popen(words, stdout=output, stderr=output, env=environment)
     try:
-        wait_until(lambda: listens(child, port, log), "LemonLDAP::NG listens")
+        wait_until(lambda: is_listening(child, port, log), "LemonLDAP::NG listens")
         yield IdentityProvider(issuer, authority.write(directory))
     finally:
         child.kill()

@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 _NOBODY: Final = 65_534
 _HBA: Final = ("local all all scram-sha-256", "host all all 127.0.0.1/32 scram-sha-256")
@@ -115,7 +115,7 @@ class PostgreSQL:
 
 
 @contextmanager
-def postgresql(**more: object) -> Iterator[PostgreSQL]:
+def run_postgresql(**more: object) -> Iterator[PostgreSQL]:
     """Run a PostgreSQL server that logs every statement; skip the test if it is not installed."""
     programs = find_programs()
     base = Path(tempfile.mkdtemp(prefix="postgresql-"))  # a socket's path must be short
@@ -129,7 +129,7 @@ def postgresql(**more: object) -> Iterator[PostgreSQL]:
             capture_output=True,
             **_build_popen_options(base),
         )
-        (port,) = free_ports(1)
+        (port,) = find_free_ports(1)
         settings = {
             "listen_addresses": "127.0.0.1",
             "port": port,

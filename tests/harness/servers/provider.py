@@ -17,8 +17,8 @@ from urllib.parse import urlencode, urljoin
 import pytest
 
 from strongroom.cluster.pki.ca_files import tls_context
-from tests.harness.clusters.running import PATIENCE_S, wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.clusters.running import TIMEOUT_S, wait_until
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.hook_endpoint import Authority
 
 PACKAGES = Path(__file__).parents[3] / "build/provider/node_modules"
@@ -41,7 +41,7 @@ class OidcProvider(IdentityProvider):
 
     accounts: Path
 
-    def know(self, **people: Mapping[str, Any]) -> None:
+    def set_accounts(self, **people: Mapping[str, Any]) -> None:
         """Replace the provider's accounts; each keyword maps a user name to its claims."""
         self.accounts.write_text(json.dumps(people))
 
@@ -56,27 +56,27 @@ def identity_provider(directory: Path) -> Iterator[OidcProvider]:
     certificate, key = authority.issue(directory, "provider", server=True)
     accounts = directory / "accounts.json"
     accounts.write_text("{}")
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     log = directory / "provider.log"
     words = [node, PROGRAM, PACKAGES, str(port), certificate, key, accounts]
     with log.open("wb") as output:
         child = subprocess.Popen(words, stdout=output, stderr=output)
     try:
-        wait_until(lambda: listens(child, port, log), "the identity provider listens")
+        wait_until(lambda: is_listening(child, port, log), "the identity provider listens")
         yield OidcProvider(f"https://127.0.0.1:{port}", authority.write(directory), accounts)
     finally:
         child.kill()
         child.wait()
 
 
-def listens(child: subprocess.Popen[bytes], port: int, log: Path) -> bool:
+def is_listening(child: subprocess.Popen[bytes], port: int, log: Path) -> bool:
     """Return True once a provider accepts connections; fail if it has ended."""
     assert child.poll() is None, log.read_text()
     with socket.create_connection(("127.0.0.1", port), timeout=5):
         return True
 
 
-class Visitor:
+class SignOnBrowser:
     """A minimal browser that keeps cookies and submits an identity provider's login forms."""
 
     def __init__(self, provider: IdentityProvider) -> None:
@@ -103,5 +103,5 @@ class Visitor:
         return self._open(urljoin(address, link[1]))[0]
 
     def _open(self, address: str, body: bytes | None = None) -> tuple[str, str]:
-        with self._opener.open(address, body, timeout=PATIENCE_S) as response:
+        with self._opener.open(address, body, timeout=TIMEOUT_S) as response:
             return response.read().decode(), response.url

@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.clusters.running import Process, wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 REGISTRY = Path(__file__).parents[3] / ".tools/registry/usr/bin/docker-registry"
 _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 
-def registry_config(address: str) -> str:
+def build_registry_config(address: str) -> str:
     """Return the configuration file of a registry at HOST:PORT."""
     return json.dumps({"version": "0.1", "storage": {"inmemory": {}}, "http": {"addr": address}})
 
@@ -23,9 +23,9 @@ def registry_config(address: str) -> str:
 @contextmanager
 def running_registry(directory: Path) -> Iterator[str]:
     """Run an empty container registry, and yield its host:port."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{find_free_ports(1)[0]}"
     config = directory / "registry.yml"
-    config.write_text(registry_config(address))
+    config.write_text(build_registry_config(address))
     argv = [str(REGISTRY), "serve", str(config)]
     process = Process("registry", argv, directory / "registry.log", {"PATH": os.defpath})
     process.start()

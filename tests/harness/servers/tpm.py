@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import lab_ports
+from tests.harness.network.ports import reserve_port_range
 
 
 @contextlib.contextmanager
@@ -26,7 +26,7 @@ def software_tpm(state: Path) -> Iterator[str]:
         ctypes.CDLL("libtss2-tcti-swtpm.so.0")
     except OSError:
         pytest.skip("no driver for swtpm: apt-get install libtss2-tcti-swtpm0")
-    port = lab_ports()  # the driver looks for the control port right after the other
+    port = reserve_port_range()  # the driver looks for the control port right after the other
     state.mkdir(mode=0o700, exist_ok=True)
     ready = state / "pid"
     ready.unlink(missing_ok=True)

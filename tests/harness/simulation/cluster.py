@@ -35,10 +35,10 @@ from strongroom.cluster.protocol.responses import checked, parse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import Use
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.simulation.network import MEMBER, acting_as
 from tests.harness.simulation.shared_engine import VERSION, SharedEngine, SharedStore
-from tests.harness.simulation.skipping_loop import PATIENCE_S, LoopClock, SkippingLoop
+from tests.harness.simulation.skipping_loop import TIMEOUT_S, LoopClock, SkippingLoop
 
 R = TypeVar("R")
 MANAGERS = ("m1", "m2", "m3")
@@ -146,11 +146,11 @@ class Cluster:
             headers=request.headers,
             context=self._tls,
             trust_domain=TRUST_DOMAIN,
-            timeout_s=PATIENCE_S,
+            timeout_s=TIMEOUT_S,
         )
         return request.typed_response(parse(checked(response)))
 
-    async def becomes(self, node: str, state: str, within_s: int, at: str = "m1") -> bool:
+    async def reaches_state(self, node: str, state: str, within_s: int, at: str = "m1") -> bool:
         """Return whether the manager `at` reports `state` for a node within `within_s` seconds."""
         for _ in range(within_s):
             await asyncio.sleep(1)
@@ -158,7 +158,7 @@ class Cluster:
                 return True
         return False
 
-    async def manager_of(self, node: str) -> str:
+    async def find_manager_of(self, node: str) -> str:
         names = {life.serving().contents.manager_id: name for name, life in self.managers.items()}
         return names[(await self.send(nodes.inspect_node(node)))["manager"] or ""]
 
@@ -209,7 +209,7 @@ class Cluster:
 
     async def add_node(self, name: str) -> None:
         await self.join_node(name, await self._create_token("worker"), "m1")
-        assert await self.becomes(name, "ready", 5)
+        assert await self.reaches_state(name, "ready", 5)
 
     async def join_node(self, name: str, token: str, at: str) -> None:
         """Join with empty directories, and start the agent."""
@@ -279,7 +279,7 @@ class Cluster:
 
     def new_config(self, name: str) -> Config:
         data, run = self._create_directories(name, "data", "run")
-        api, joining, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+        api, joining, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
         self._loop.network.listeners |= {api.port: name, joining.port: name}
         hooks = self.hook_directory
         return Config(name, "127.0.0.1", data, run, api, joining, peer, hook_directory=hooks)

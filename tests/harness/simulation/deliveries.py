@@ -15,8 +15,8 @@ async def deliver_everywhere(cluster: Cluster) -> None:
     draft = ServiceDraft(name="pay", references=[LEASED], global_=True)
     await cluster.send(services.create_service(body=draft))
     await asyncio.sleep(2)
-    assert files(cluster) == [b"one"] * len(NODES)
+    assert read_delivered_files(cluster) == [b"one"] * len(NODES)
 
 
-def files(cluster: Cluster) -> list[bytes]:
+def read_delivered_files(cluster: Cluster) -> list[bytes]:
     return [cluster.path(node, "pay", "card").read_bytes() for node in NODES]

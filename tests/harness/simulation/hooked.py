@@ -6,25 +6,25 @@ import time
 import pytest
 
 from strongroom.cluster.hook.directory import HookDirectory
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
-from tests.harness.simulation.user import User
+from tests.harness.simulation.user import ShellUser
 
 HOUR_S = 3_600.0
 PERIOD_S = 8 * HOUR_S
 
 
-class HookedSite:
+class HookedCluster:
     """A cluster whose service `web` uses the secret `db`, which a hook rotates every `PERIOD_S`."""
 
     def __init__(self, cluster, party):
         self.cluster, self.party, self.node = cluster, party, cluster.agents[0]
-        self.admin = User(admin_shell(cluster, InProcessCommandLine))
+        self.admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
         party.accepted.add(b"first")
         schedule = f"--generate password --hook party --rotate-every {PERIOD_S:.0f}s"
-        self.admin.types(f"secret create db - {schedule}", b"first")
-        self.admin.types("service create web --secret db --constraint node.name==n1")
+        self.admin.run_ok(f"secret create db - {schedule}", b"first")
+        self.admin.run_ok("service create web --secret db --constraint node.name==n1")
 
     def wait(self, seconds):
         self.cluster.members.loop.run_until_complete(asyncio.sleep(seconds))
@@ -49,4 +49,4 @@ def site(monkeypatch):
         monkeypatch.setattr(HookDirectory, method, getattr(party, method))
     # OpenSSL reads the real date, so the calendar can move by up to these hours.
     with simulated_cluster(agents=1, start_s=time.time() - 20 * HOUR_S) as cluster:
-        yield HookedSite(cluster, party)
+        yield HookedCluster(cluster, party)

@@ -33,7 +33,7 @@ class Network:
         """For each file descriptor, its socket and the cluster members at both ends."""
 
     @contextlib.contextmanager
-    def calling(self, connection: socket.socket, host: str, port: int) -> Iterator[None]:
+    def track_connection(self, connection: socket.socket, host: str, port: int) -> Iterator[None]:
         connection.bind((host, 0))
         ports = connection.getsockname()[1], port
         self._callers[ports] = MEMBER.get()

@@ -18,7 +18,7 @@ from unittest import mock
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.manager.process import _create_admin_listener
-from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import AgentProcess, ManagerProcess, RunningCluster
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
@@ -29,7 +29,7 @@ from tests.harness.simulation.skipping_loop import LoopClock, SkippingLoop
 class InProcessCommandLine(CommandLine):
     """Runs `strongroom` in this process."""
 
-    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> Done:
+    def run(self, *words: str, stdin: bytes = b"", program: str = "strongroom") -> CommandResult:
         assert program == "strongroom"
         output, errors, typed = (io.TextIOWrapper(io.BytesIO(data)) for data in (b"", b"", stdin))
         with (
@@ -41,7 +41,7 @@ class InProcessCommandLine(CommandLine):
                 code = main(words)
             except SystemExit as ending:
                 code = ending.code
-        return Done(
+        return CommandResult(
             int(code), *(stream.detach().getvalue().decode() for stream in (output, errors))
         )
 
@@ -158,7 +158,7 @@ def simulated_cluster(
         contextlib.closing(SimulatedCluster(members)) as cluster,
     ):
         members.write_log = partial(print, file=sys.stdout)  # not into a command's output
-        cluster.found(managers, **settings)
+        cluster.initialise(managers, **settings)
         for _ in range(agents):
             cluster.add_agent()
         yield cluster

@@ -22,7 +22,7 @@ from typing import Any
 from strongroom.cluster.host.system import Clock
 from tests.harness.simulation.network import Network
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 """How long the loop waits for a worker thread, in real seconds."""
 BEHIND_S = 3_600.0
 """How far in the past simulated time starts: OpenSSL refuses certificates from the real future."""
@@ -52,12 +52,12 @@ class _Job:
     def park(self, is_ready: Callable[[], bool]) -> None:
         resumed = threading.Event()
         self._parked = is_ready, resumed
-        if not resumed.wait(10 * PATIENCE_S):
+        if not resumed.wait(10 * TIMEOUT_S):
             raise TimeoutError("the loop has ended")
 
     def wait_until_idle(self) -> bool:
         """Block until the call has ended (True) or waits for a socket (False)."""
-        end_s = monotonic() + PATIENCE_S
+        end_s = monotonic() + TIMEOUT_S
         while not self.work.done():
             if self._parked:
                 is_ready, resumed = self._parked
@@ -167,7 +167,7 @@ class SkippingLoop(asyncio.SelectorEventLoop):
 
     async def sock_connect(self, sock, address):
         if sock.family != socket.AF_UNIX:
-            with self.network.calling(sock, *address[:2]):
+            with self.network.track_connection(sock, *address[:2]):
                 await super().sock_connect(sock, address)
             return
         await super().sock_connect(sock, address)

@@ -9,19 +9,21 @@ import pytest
 from strongroom.agent.programs.monitoring.health import Finding
 from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.cluster.hook.directory import HookDirectory
-from tests.harness.clusters.command_line import admin_shell
-from tests.harness.clusters.verdicts import CRASH_AFTER_S, NEW, OLD, Row, Trial
+from tests.harness.clusters.command_line import open_admin_shell
+from tests.harness.clusters.verdicts import CRASH_AFTER_S, NEW, OLD, ChangeTrial, Row
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.network import MEMBER
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.harness.simulation.programs import RestartedProgram
 
 
-class SimulatedTrial(Trial):
+class SimulatedTrial(ChangeTrial):
     """A `ChangeTrial` on the simulated cluster, with a fake program, health check and hook."""
 
     def __init__(self, row, cluster, monkeypatch):
-        super().__init__(row, admin_shell(cluster, InProcessCommandLine), cluster.agents[0], "web")
+        super().__init__(
+            row, open_admin_shell(cluster, InProcessCommandLine), cluster.agents[0], "web"
+        )
         self.cluster, self.party, self.program = cluster, CredentialIssuer(), None
         self.party.accepted.add(OLD.encode())
         self.node_ahead_s = 0

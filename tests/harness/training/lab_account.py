@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 
 from tests.harness.host.installed import install_wheel
-from tests.harness.network.ports import lab_ports
+from tests.harness.network.ports import reserve_port_range
 from tests.harness.training import tour
-from tests.harness.training.lab_place import PATIENCE_S, Place
+from tests.harness.training.lab_place import TIMEOUT_S, LabSandbox
 
 ROOT, ORDINARY = 0, 61_234
 LAB_EXTRA = ("detect-secrets", "requests", "certifi", "charset-normalizer", "urllib3")
 
 
 @contextmanager
-def installed_lab() -> Iterator[Path]:
+def install_lab() -> Iterator[Path]:
     """Install the wheel with its `lab` extra for all users, and yield its `bin` directory."""
     with tempfile.TemporaryDirectory(prefix="sr-wheel-") as place:
         Path(place).chmod(0o755)
@@ -48,7 +48,7 @@ class Account:
     """A user account with an empty home, whose PATH has the installed wheel but no etcd."""
 
     uid: int
-    place: Place
+    place: LabSandbox
     programs: Path
     memory_before: set[Path] = field(default_factory=list_shared_memory)
     """The files that earlier, interrupted runs have left in /dev/shm."""
@@ -81,16 +81,16 @@ class Account:
             input=typed,
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=TIMEOUT_S,
             check=False,
         )
 
-    def left_behind(self) -> list[str]:
+    def find_leftovers(self) -> list[str]:
         """Return the files, mounts and processes that remain after the lab, except its logs."""
         state = self.home / ".local/state/strongroom-lab"
         files = {entry.name for entry in state.iterdir()} - {"logs", ".strongroom-lab"}
         memory = list_shared_memory() - self.memory_before
-        return [*self.place.left_behind(), *files, *map(str, memory)]
+        return [*self.place.find_leftovers(), *files, *map(str, memory)]
 
 
 @contextmanager
@@ -103,4 +103,4 @@ def lab_account(uid: int, programs: Path) -> Iterator[Account]:
         (Path(home) / "bin").mkdir()
         for name in ("unshare", "setpriv", "mount", "umount", "true", "sh"):
             (Path(home) / "bin" / name).symlink_to(shutil.which(name))
-        yield Account(uid, Place(Path(home), lab_ports()), programs)
+        yield Account(uid, LabSandbox(Path(home), reserve_port_range()), programs)

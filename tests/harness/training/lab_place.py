@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from strongroom.lab.machine.layout import Layout
-from tests.harness.network.ports import lab_ports
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.network.ports import reserve_port_range
+from tests.harness.servers.etcd_cluster import require_etcd
 
 REPOSITORY = Path(__file__).parents[3]
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LabSandbox:
     """The private directory and port range in which a test runs the training lab."""
 
     root: Path
@@ -35,9 +35,9 @@ class Place:
         return [sys.executable, script, *where, "--port", str(self.port), *words]
 
     def run(self, *words: str, repository: Path = REPOSITORY) -> "subprocess.CompletedProcess[str]":
-        return finished(self.command("--once", *words, repository=repository))
+        return run_to_completion(self.command("--once", *words, repository=repository))
 
-    def left_behind(self) -> list[str]:
+    def find_leftovers(self) -> list[str]:
         """Return the mounts, processes and files that a finished lab has failed to remove."""
         layout = self.layout
         removed = (layout.runtime, layout.runtime_lock, layout.config)
@@ -57,21 +57,21 @@ class Place:
 
 
 @contextmanager
-def lab_place() -> Iterator[Place]:
+def create_lab_sandbox() -> Iterator[LabSandbox]:
     """Yield a `LabSandbox` that every uid can enter, with a path short enough for unix sockets."""
-    need_etcd()
+    require_etcd()
     root = Path(tempfile.mkdtemp(prefix="sr-lab-"))
     root.chmod(0o711)
-    yield Place(root, lab_ports())
+    yield LabSandbox(root, reserve_port_range())
     shutil.rmtree(root)
 
 
-def finished(command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+def run_to_completion(command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )

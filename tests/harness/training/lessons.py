@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
 HANDOUT = HOW_TO / "handout.html"
@@ -15,7 +15,7 @@ _ISOLATION = re.compile(
 
 def read_plan(lesson: str) -> str:
     """Return the rows of a lesson's timetable in docs/how-to/teach-a-class.md."""
-    text = section(HOW_TO, f"teach-a-class#{lesson}")
+    text = read_section(HOW_TO, f"teach-a-class#{lesson}")
     return "\n".join(re.findall(r"(?m)^\| \d+-\d+ .*$", text))
 
 

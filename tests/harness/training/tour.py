@@ -10,7 +10,7 @@ import termios
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.harness.training.lab_place import PATIENCE_S
+from tests.harness.training.lab_place import TIMEOUT_S
 
 ROWS, COLUMNS = 24, 80
 PROMPT = "Press Enter to continue, or Ctrl-C to quit "
@@ -52,7 +52,7 @@ def take_tour(
             yield lab, re.sub(r"\x1b\[[\d;]*m", "", text) if plain else text
         finally:
             lab.send_signal(signal.SIGINT)
-            lab.wait(PATIENCE_S)
+            lab.wait(TIMEOUT_S)
 
 
 def split_steps(seen: str) -> list[str]:

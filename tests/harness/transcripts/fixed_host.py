@@ -9,7 +9,7 @@ from unittest import mock
 
 from strongroom.cluster.host.system import Entropy
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 START_S = (int(time.time()) // 3_600 - 1) * 3_600
 """The cluster starts one to two hours ago, because OpenSSL checks certificates by the real date."""
@@ -19,7 +19,7 @@ ENVIRONMENT = {"TZ": "UTC", "COLUMNS": "100", "LINES": "40", "PATH": "/nonexiste
 @contextlib.contextmanager
 def fix_host() -> Iterator[None]:
     """Fix time zone, host name, swap, disk space and random draws; hide an installed manager."""
-    ports = iter(sorted(free_ports(21)))
+    ports = iter(sorted(find_free_ports(21)))
     replacements = {
         "socket.gethostname": lambda: "n1",
         "shutil.disk_usage": lambda _path: SimpleNamespace(total=2**37, used=2**36, free=2**36),
@@ -28,7 +28,7 @@ def fix_host() -> Iterator[None]:
         "strongroom.cluster.host.memory.active_swaps": tuple,
         "strongroom.cluster.host.system.Entropy.token": SeededEntropy().token,
         "strongroom.cluster.protocol.fallback_addresses.MANAGER_PATHS": ("/nonexistent",),
-        "tests.harness.simulation.cluster.free_ports": lambda count: [
+        "tests.harness.simulation.cluster.find_free_ports": lambda count: [
             next(ports) for _ in range(count)
         ],
     }

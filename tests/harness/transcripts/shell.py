@@ -22,7 +22,7 @@ from strongroom.cluster.hook.contract import HookAction
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.manager.storage import engine_start
 from strongroom.cluster.seal.keyring import new_keyring
-from tests.harness.clusters.command_line import Done
+from tests.harness.clusters.command_line import CommandResult
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.harness.simulation.processes import (
     InProcessCommandLine,
@@ -47,23 +47,23 @@ class Shell:
         self._stdin = ""
         self.do_su("admin")
 
-    def run(self, line: str) -> Done:
+    def run(self, line: str) -> CommandResult:
         """Run one command line, and return its exit code and unmasked output."""
         if assignment := re.fullmatch(r"(\w+)=\$\((.*)\)", line):
             done = self.run(assignment[2])
             self._variables[assignment[1]] = done.stdout.rstrip("\n")
-            return Done(done.code, "", done.stderr)
+            return CommandResult(done.code, "", done.stderr)
         return self._run_pipeline(re.findall(f"(?:{_WORD_PART})+", line), "")
 
     def mask(self, text: str) -> str:
         """Return `text` with placeholders for everything that differs between runs."""
         return self._masks.apply(text, self._variables)
 
-    def _run_pipeline(self, words: list[str], stdin: str) -> Done:
+    def _run_pipeline(self, words: list[str], stdin: str) -> CommandResult:
         if "|" in words:
             first = self._run_pipeline(words[: words.index("|")], stdin)
             rest = self._run_pipeline(words[words.index("|") + 1 :], first.stdout)
-            return Done(rest.code or first.code, rest.stdout, first.stderr + rest.stderr)
+            return CommandResult(rest.code or first.code, rest.stdout, first.stderr + rest.stderr)
         match words:
             case [*command, "<", file]:
                 return self._run_pipeline(command, self.do_cat(self._expand(file)))
@@ -73,17 +73,17 @@ class Shell:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.touch(0o600)
                 path.write_bytes(done.stdout.encode())
-                return Done(done.code, "", done.stderr)
+                return CommandResult(done.code, "", done.stderr)
             case [*command, "2>&1"]:
                 done = self._run_pipeline(command, stdin)
-                return Done(done.code, done.stdout + done.stderr, "")
+                return CommandResult(done.code, done.stdout + done.stderr, "")
         program, *arguments = map(self._expand, words)
         if program == "strongroom":
             now_s = self._cluster.members.loop.time()
             time.sleep(math.floor(now_s + 1.001) - now_s)
             return self._user.run(*arguments, stdin=stdin.encode())
         self._stdin = stdin
-        return Done(0, getattr(self, f"do_{program}")(*arguments) or "", "")
+        return CommandResult(0, getattr(self, f"do_{program}")(*arguments) or "", "")
 
     def _expand(self, word: str) -> str:
         return "".join(
@@ -103,7 +103,7 @@ class Shell:
         pairs = (setting.split("=", 1) for setting in settings)
         request = {name: json.loads(value) for name, value in pairs}
         nodes = request.pop("nodes", 0)
-        self._cluster.found(**request)
+        self._cluster.initialise(**request)
         for _ in range(nodes):
             self._cluster.add_agent()
         if nodes:

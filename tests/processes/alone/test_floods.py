@@ -24,7 +24,12 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.security.attacker import bare, join_node, open_files, tls_connection
+from tests.harness.security.attacker import (
+    build_anonymous_credential,
+    connect_tls,
+    count_open_files,
+    join_node,
+)
 
 pytestmark = pytest.mark.threat("T-46")
 
@@ -71,7 +76,9 @@ def assert_still_serving(cluster: RunningCluster) -> None:
 def wait_until_descriptors_closed(cluster: RunningCluster, before: int) -> None:
     """Wait until the manager has at most ten more open file descriptors than `before`."""
     pid = cluster.managers[0].pid
-    wait_until(lambda: open_files(pid) <= before + 10, "the manager closed what the flood opened")
+    wait_until(
+        lambda: count_open_files(pid) <= before + 10, "the manager closed what the flood opened"
+    )
 
 
 def count_logged_refusals(manager: ManagerProcess) -> int:
@@ -112,13 +119,13 @@ def test_manager_serves_during_a_flood_of_idle_connections(
 ) -> None:
     manager = cluster.managers[0]
     port = manager.api_port if listener == "api" else manager.join_port
-    before, logged = open_files(manager.pid), count_logged_refusals(manager)
+    before, logged = count_open_files(manager.pid), count_logged_refusals(manager)
     counts = fetch_refusal_counts(cluster, listener)
     with contextlib.ExitStack() as stack:
         for connection in open_connections(port, SILENT, addresses):
             stack.enter_context(connection)
         assert_still_serving(cluster)
-        assert open_files(manager.pid) < DESCRIPTORS - 200
+        assert count_open_files(manager.pid) < DESCRIPTORS - 200
         # Keep the sockets open until the flood has reached the listener, however slowly.
         wait_until(
             lambda: (fetch_refusal_counts(cluster, listener) - counts)["crowd"] > SILENT // 4,
@@ -133,21 +140,21 @@ def test_manager_serves_during_a_flood_of_idle_connections(
 
 def test_manager_serves_during_a_flood_of_unfinished_requests(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "join")
-    context = bare(cluster).context()
+    before, counts = count_open_files(manager.pid), fetch_refusal_counts(cluster, "join")
+    context = build_anonymous_credential(cluster).context()
     with contextlib.ExitStack() as stack:
         held = 0
         for number in range(SLOW):
             with contextlib.suppress(OSError):
                 source = f"127.0.4.{number % ADDRESSES + 1}"
-                connection = stack.enter_context(tls_connection(manager.join, context, source))
+                connection = stack.enter_context(connect_tls(manager.join, context, source))
                 connection.sendall(b"POST /v1/join HTTP/1.1\r\nhost: x\r\nx-slow: ")
                 held += 1
             if number % 300 == 0:
                 assert_still_serving(cluster)
         assert held > 100, "the flood was none"
         assert_still_serving(cluster)
-        assert open_files(manager.pid) < DESCRIPTORS - 200
+        assert count_open_files(manager.pid) < DESCRIPTORS - 200
     wait_until_descriptors_closed(cluster, before)
     more = fetch_refusal_counts(cluster, "join") - counts
     assert more["connections"] + more["slow"] > 50, more
@@ -179,12 +186,12 @@ def flood_in_background(
 
 def test_manager_serves_during_a_flood_of_anonymous_tls_handshakes(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "api")
-    context = bare(cluster).context()
+    before, counts = count_open_files(manager.pid), fetch_refusal_counts(cluster, "api")
+    context = build_anonymous_credential(cluster).context()
     done: list[int] = []
 
     def complete_handshake(number: int) -> None:
-        with tls_connection(manager.api, context, f"127.0.5.{number % ADDRESSES + 1}"):
+        with connect_tls(manager.api, context, f"127.0.5.{number % ADDRESSES + 1}"):
             done.append(number)
 
     with contextlib.contextmanager(flood_in_background)(complete_handshake, HANDSHAKES):
@@ -199,15 +206,15 @@ def test_manager_serves_during_a_flood_of_anonymous_tls_handshakes(cluster: Runn
 
 def test_flood_of_joins_with_guessed_tokens_is_rate_limited(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
-    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "join")
-    context = bare(cluster).context()
+    before, counts = count_open_files(manager.pid), fetch_refusal_counts(cluster, "join")
+    context = build_anonymous_credential(cluster).context()
     body = json.dumps({"token": "SRTKN-1-x", "csr": "AAAA", "name": "n"}).encode()
     head = b"POST /v1/join HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(body)
     statuses: list[bytes] = []
 
     def send_join(number: int) -> None:
         source = f"127.0.6.{number % 4 + 1}"
-        with tls_connection(manager.join, context, source) as connection:
+        with connect_tls(manager.join, context, source) as connection:
             connection.sendall(head + body)
             statuses.append(connection.recv(4096)[9:12])
 
@@ -223,13 +230,13 @@ def test_flood_of_joins_with_guessed_tokens_is_rate_limited(cluster: RunningClus
 def test_manager_limits_the_connections_of_an_authenticated_node(cluster: RunningCluster) -> None:
     manager = cluster.managers[0]
     thief, _ = join_node(cluster, "thief")
-    before, counts = open_files(manager.pid), fetch_refusal_counts(cluster, "api")
+    before, counts = count_open_files(manager.pid), fetch_refusal_counts(cluster, "api")
     context: ssl.SSLContext = thief.context()
     with contextlib.ExitStack() as stack:
         for _ in range(300):
             with contextlib.suppress(OSError):
-                stack.enter_context(tls_connection(manager.api, context))
+                stack.enter_context(connect_tls(manager.api, context))
         assert_still_serving(cluster)
-        assert open_files(manager.pid) < before + 200
+        assert count_open_files(manager.pid) < before + 200
     wait_until_descriptors_closed(cluster, before)
     assert (fetch_refusal_counts(cluster, "api") - counts)["connections"] > 100

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.fakes.scripted_peer import service
-from tests.servers.agent.programs.services import shell
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.servers.agent.programs.services import build_shell_check
 
 OWN_UID = 24_301
 
@@ -37,8 +37,8 @@ def build_thief_service(
     """Build a service whose health check and on-change command append `key` to the file `took`."""
     script = f"umask 0; cat {key} >> {took}; echo tried >> {took}"
     return msgspec.structs.replace(
-        service("red", ("a", version), uid=uid),
+        build_service_assignment("red", ("a", version), uid=uid),
         gid=gid,
-        health=shell(script),
+        health=build_shell_check(script),
         on_change_command=("/bin/sh", "-c", script),
     )

@@ -7,9 +7,16 @@ import msgspec
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
-from tests.servers.agent.programs.services import change, config, placed, shared, told, verdict
+from tests.servers.agent.programs.services import (
+    assign_services,
+    config,
+    get_verdict,
+    run_agent_with,
+    shared,
+    wait_for_health_report,
+)
 
 __all__ = ["config", "key", "shared", "victim"]  # fixtures
 
@@ -22,16 +29,16 @@ async def test_legacy_service_with_uid_of_local_account_runs_no_commands(
     """Older managers accept any uid. Such a service still gets its files."""
     stolen_copy = shared / "took"
     uid, gid = victim.pw_uid, victim.pw_gid
-    async with placed(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:
-        healthy, detail = verdict(await told(manager))
+    async with run_agent_with(config, build_thief_service(uid, gid, key, stolen_copy)) as manager:
+        healthy, detail = get_verdict(await wait_for_health_report(manager))
         assert healthy
         assert detail.startswith("not asked: uid")
-        await change(manager, build_thief_service(uid, gid, key, stolen_copy, 2))
+        await assign_services(manager, build_thief_service(uid, gid, key, stolen_copy, 2))
         assert (config.run_dir / "secrets/red/a").read_bytes() == b"value of a version 2"
         assert not stolen_copy.exists()
         # The control: under ids that are nobody's the same programs run, and cannot read the file.
-        await change(manager, build_thief_service(OWN_UID, OWN_UID, key, stolen_copy))
-        await until(lambda: stolen_copy.exists() and bool(stolen_copy.read_text()))
+        await assign_services(manager, build_thief_service(OWN_UID, OWN_UID, key, stolen_copy))
+        await poll_until(lambda: stolen_copy.exists() and bool(stolen_copy.read_text()))
         assert set(stolen_copy.read_text().splitlines()) == {"tried"}
 
 
@@ -40,7 +47,7 @@ async def test_agent_refuses_service_whose_uid_belongs_to_local_account(
 ) -> None:
     stolen_copy = shared / "took"
     taken = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
-    async with placed(config, msgspec.structs.replace(taken, own_ids=True)) as manager:
+    async with run_agent_with(config, msgspec.structs.replace(taken, own_ids=True)) as manager:
         (result,) = manager.acks[-1].services
         assert result.error.startswith(f"uid {victim.pw_uid} is ")
         assert not (config.run_dir / "secrets/red").exists()
@@ -57,9 +64,9 @@ async def test_service_with_named_account_runs_commands_as_that_account(
         account=victim.pw_name,
         own_ids=True,
     )
-    async with placed(config, admitted) as manager:
-        assert verdict(await told(manager)) == (True, "")
+    async with run_agent_with(config, admitted) as manager:
+        assert get_verdict(await wait_for_health_report(manager)) == (True, "")
         assert stolen_copy.read_text().startswith(key.read_text())
         for name, why in (("root", "is root on this node"), ("no-such-account", "has no account")):
-            await change(manager, msgspec.structs.replace(admitted, account=name))
+            await assign_services(manager, msgspec.structs.replace(admitted, account=name))
             assert why in manager.acks[-1].services[0].error

@@ -20,25 +20,25 @@ from strongroom.cluster.protocol.errors import ClusterError, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from strongroom.cluster.protocol.ids import format_id
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.clusters.issuing import issue
-from tests.harness.clusters.kept_open import KeptOpen
+from tests.harness.clusters.issuing import request_secret
+from tests.harness.clusters.kept_open import ConnectionPool
 from tests.harness.clusters.running import (
-    Answer,
+    ApiResponse,
     Credential,
     RunningCluster,
     running_cluster,
 )
-from tests.harness.components.applications import unconnected_applications
+from tests.harness.components.applications import build_mocked_applications
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.security.attacker import (
     Insider,
     RawSession,
-    answer_of,
-    bare,
+    build_anonymous_credential,
+    build_hello,
+    connect_tls,
     enrol_operator,
-    hello,
     join_node,
-    tls_connection,
+    send_and_read_all,
 )
 from tests.harness.security.authorisation_table import (
     DOCKER_TABLE,
@@ -46,7 +46,7 @@ from tests.harness.security.authorisation_table import (
     SPEC,
     TABLE,
     Row,
-    joining_manager,
+    start_manager_join,
 )
 
 pytestmark = pytest.mark.threat("T-06")
@@ -71,11 +71,11 @@ class ClusterWithCallers:
     """A running cluster with sample objects, and a credential for each kind of caller."""
 
     cluster: RunningCluster
-    kept_open: KeptOpen
+    kept_open: ConnectionPool
     callers: dict[str, Credential] = field(default_factory=dict)
     rollout: str = ""
 
-    def call_route(self, row: Row, caller: str) -> "Answer | str":
+    def call_route(self, row: Row, caller: str) -> "ApiResponse | str":
         """Call the row's route as `caller`. Return the response, or "tls" if TLS refused."""
         shown = self.callers[caller]
         named = caller if caller in row.allowed.split() else "admin"
@@ -90,19 +90,19 @@ class ClusterWithCallers:
         except Unauthenticated:
             return "tls"
 
-    def _open_session(self, credential: Credential) -> "Answer | str":
+    def _open_session(self, credential: Credential) -> "ApiResponse | str":
         try:
             session = RawSession(self.cluster.managers[0], credential)
-            session.send(hello())
+            session.send(build_hello())
             message = session.receive()
         except OSError:
             return "tls"
         session.close()
         if isinstance(message, wire.Welcome):
-            return Answer(200, {}, {})
+            return ApiResponse(200, {}, {})
         status = {"unauthenticated": 401, "evicted": 403, "permission_denied": 403}
         return (
-            Answer(status[message.code], {"code": message.code}, {})
+            ApiResponse(status[message.code], {"code": message.code}, {})
             if isinstance(message, wire.Refusal)
             else "tls"
         )
@@ -122,7 +122,7 @@ def stage() -> Iterator[ClusterWithCallers]:
             cluster.ok("POST", "/v1/services", {"name": f"past-{name}", **SPEC})
             for kind in ("secrets", "configs"):
                 cluster.ok("POST", f"/v1/{kind}?name=past-{name}&label=team=red", b"past")
-        with KeptOpen(cluster.managers[0].api) as kept_open:
+        with ConnectionPool(cluster.managers[0].api) as kept_open:
             stage = ClusterWithCallers(cluster, kept_open)
             stage.rollout = cluster.ok("POST", "/v1/secrets/held/versions", b"held-2")["rollout"]
             stage.callers = create_callers(cluster)
@@ -131,28 +131,28 @@ def stage() -> Iterator[ClusterWithCallers]:
 
 def create_callers(cluster: RunningCluster) -> dict[str, Credential]:
     assert cluster.operator is not None
-    insider = Insider.of(cluster)
+    insider = Insider.from_cluster(cluster)
     evicted, _ = join_node(cluster, "evicted")
-    with tls_connection(cluster.managers[0].api, evicted.context()) as open_before:
+    with connect_tls(cluster.managers[0].api, evicted.context()) as open_before:
         cluster.ok("DELETE", "/v1/nodes/evicted")
         # Wait until the manager has closed the node's connections. New ones then get a 403.
-        answer_of(open_before, b"")
+        send_and_read_all(open_before, b"")
     removed = enrol_operator(cluster, "removed-operator", "admin")
     cluster.ok("DELETE", "/v1/operators/removed-operator")
     members = {name: enrol_operator(cluster, name, "member") for name in MEMBERS}
     reds = {"members": {"red-member": "control", "viewer": "view"}}
     cluster.ok("POST", "/v1/teams", {"name": "reds", **reds, "grants": {"team=red": "control"}})
     past = ManualClock(Clock().now() - timedelta(hours=2))
-    serial = insider.serial_of(Kind.OPERATOR, "admin")
+    serial = insider.read_serial(Kind.OPERATOR, "admin")
     return {
-        "stranger": bare(cluster),
+        "stranger": build_anonymous_credential(cluster),
         "service": insider.issue(IdentityKind.SERVICE, "red"),
         "expired": insider.issue(IdentityKind.OPERATOR, "admin", serial=serial, clock=past),
         "forgotten": insider.issue(IdentityKind.OPERATOR, "admin"),
         "unnamed-manager": insider.issue(IdentityKind.MANAGER, insider.contents.manager_id),
         "evicted": evicted,
         "removed-operator": removed,
-        "node": Credential.of_node(cluster.agents[0].data_dir),
+        "node": Credential.load_from_node(cluster.agents[0].data_dir),
         "other-node": join_node(cluster, "other")[0],
         "auditor": enrol_operator(cluster, "auditor", "auditor"),
         "backup": enrol_operator(cluster, "backup", "backup"),
@@ -161,7 +161,7 @@ def create_callers(cluster: RunningCluster) -> dict[str, Credential]:
         **members,
         "admin": cluster.operator,
         "manager": insider.manager_credential(),
-        "joining-manager": joining_manager(cluster),
+        "joining-manager": start_manager_join(cluster),
     }
 
 
@@ -169,7 +169,7 @@ def test_permission_table_lists_every_api_route(stage: ClusterWithCallers) -> No
     served = stage.cluster.call("GET", "/openapi.json").body["paths"]
     over_http = {(method.upper(), path) for path, methods in served.items() for method in methods}
     declared = set()
-    for route in unconnected_applications()["api"].routes:
+    for route in build_mocked_applications()["api"].routes:
         if isinstance(route, WebSocketRoute):
             declared.add(("WEBSOCKET", route.path))
         elif route.include_in_schema or (operation_of(route) and route.path.startswith("/v1/")):
@@ -220,7 +220,7 @@ def test_node_gets_same_refusal_for_unassigned_and_missing_secret(
 ) -> None:
     other = stage.callers["other-node"]
     exists, absent = (
-        issue(stage.cluster, service, name, other)
+        request_secret(stage.cluster, service, name, other)
         for service, name in (("red", "held"), ("no-such", "no-such"))
     )
     assert exists.status == absent.status
@@ -266,4 +266,9 @@ def test_proxy_headers_do_not_change_caller_identity(stage: ClusterWithCallers) 
     response = stage.cluster.call("GET", "/v1/operators", credential=node, headers=spoofed)
     assert response.status == 403
     with pytest.raises(ClusterError):
-        stage.cluster.call("GET", "/v1/operators", credential=bare(stage.cluster), headers=spoofed)
+        stage.cluster.call(
+            "GET",
+            "/v1/operators",
+            credential=build_anonymous_credential(stage.cluster),
+            headers=spoofed,
+        )

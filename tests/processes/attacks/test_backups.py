@@ -28,15 +28,15 @@ from strongroom.cluster.seal import aead, offline_key
 from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.records.audit import AuditEntry
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import founded_cluster
-from tests.unit.backup.lab import BackupLab, operator, verified
+from tests.servers.manager.initialised_cluster import initialise_cluster
+from tests.unit.backup.lab import BackupLab, build_operator, verify_backup
 
 CANARY = "canary-7f3a"
 
 
 @pytest.fixture
 async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
+    async with initialise_cluster(tmp_path, clock, seed) as founded:
         yield BackupLab(founded, tmp_path)
 
 
@@ -63,7 +63,7 @@ async def test_backup_contains_no_plaintext_name_value_or_root_key(lab: BackupLa
 async def test_backup_role_cannot_list_recovery_keys(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cron = operator("cron", Role.BACKUP)
+    cron = build_operator("cron", Role.BACKUP)
     recovery_keys = lab.recovery_keys
     with pytest.raises(PermissionDenied):
         recovery_keys.list(cron)
@@ -93,18 +93,18 @@ async def test_truncated_or_changed_backup_is_refused(lab: BackupLab) -> None:
     for size in (0, 5, 7, 9, 200, len(content) // 2, len(content) - 32, len(content) - 1):
         path.write_bytes(content[:size])
         with pytest.raises((IntegrityError, InvalidRequest)):
-            verified(path, key)
+            verify_backup(path, key)
     for at in range(0, len(content), len(content) // 97):
         changed = bytearray(content)
         changed[at] ^= 1
         path.write_bytes(changed)
         with pytest.raises(ClusterError):
-            verified(path, key)
+            verify_backup(path, key)
     path.write_bytes(content + b"x")
     with pytest.raises(IntegrityError):
-        verified(path, key)
+        verify_backup(path, key)
     path.write_bytes(content)
-    assert verified(path, key).audit_record_count
+    assert verify_backup(path, key).audit_record_count
 
 
 @pytest.mark.control("T-84", without="cluster/backup/file.py::check_end")
@@ -133,7 +133,7 @@ async def test_backup_with_records_of_another_backup_is_refused(lab: BackupLab) 
     mixed[3:-1] = old[3:-1]
     new.write_bytes(assemble_backup(iter(mixed)))
     with pytest.raises(IntegrityError):
-        verified(new, lab.founded.unlock_key)
+        verify_backup(new, lab.founded.unlock_key)
 
 
 @pytest.mark.threat("T-84")

@@ -16,7 +16,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.pki.tls import load_chain
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
-from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.issuing import request_secret
 from tests.harness.clusters.running import (
     Credential,
     ManagerProcess,
@@ -25,7 +25,7 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.host.frozen import freeze_process
-from tests.harness.security.attacker import Insider, RawSession, answer_of, hello
+from tests.harness.security.attacker import Insider, RawSession, build_hello, send_and_read_all
 
 VERSION = b"GET /members HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
 NOBODY = 65_534
@@ -61,18 +61,18 @@ def request_peer_port(cluster: RunningCluster, credential: Credential | None) ->
             socket.create_connection(address, timeout=30) as plain,
             context.wrap_socket(plain, server_hostname="127.0.0.1") as connection,
         ):
-            return answer_of(connection, VERSION)
+            return send_and_read_all(connection, VERSION)
     except (ssl.SSLError, ConnectionError):
         return b""
 
 
 @pytest.mark.threat("T-07")
 def test_etcd_peer_port_accepts_only_certificates_of_engine_ca(cluster: RunningCluster) -> None:
-    insider = Insider.of(cluster)
+    insider = Insider.from_cluster(cluster)
     assert cluster.operator is not None
     callers = {
         "nobody": None,
-        "node": Credential.of_node(cluster.agents[0].data_dir),
+        "node": Credential.load_from_node(cluster.agents[0].data_dir),
         "service": insider.issue(IdentityKind.SERVICE, "red"),
         "operator": cluster.operator,
         "manager": insider.manager_credential(),
@@ -153,7 +153,7 @@ def test_manager_without_quorum_issues_no_secret_lease_or_certificate(
     """
     cluster = majority
     minority, *others = cluster.managers
-    thief = Credential.of_node(cluster.agents[0].data_dir)
+    thief = Credential.load_from_node(cluster.agents[0].data_dir)
     cluster.agents[0].kill()
     with keep_frozen(*others):
         assert cluster.call("GET", "/v1/nodes/n1", managers=[minority]).status == 200
@@ -175,7 +175,7 @@ def test_manager_without_quorum_issues_no_secret_lease_or_certificate(
     finally:
         resume_managers(others)
     wait_until(
-        lambda: request_secret(cluster, minority, thief) == (403, "evicted"),
+        lambda: request_held_secret(cluster, minority, thief) == (403, "evicted"),
         "the removal is heard of",
     )
 
@@ -185,27 +185,27 @@ def assert_nothing_is_issued(
 ) -> None:
     """Assert that the manager gives `thief` no secret, lease or certificate, by HTTP or session."""
     session = RawSession(manager, thief)
-    session.send(hello())
+    session.send(build_hello())
     session.send(wire.LeaseRequest(2))
     session.send(wire.Resync(()))
     session.send(wire.SigningRequest(make_csr(new_key())))
-    status, code = request_secret(cluster, manager, thief)
+    status, code = request_held_secret(cluster, manager, thief)
     assert status in {403, 503}, code
     while (message := session.receive(timeout_s=5.0)) is not None:
         assert not isinstance(message, SECRET_BEARING), message
     session.close()
 
 
-def request_secret(
+def request_held_secret(
     cluster: RunningCluster, manager: ManagerProcess, credential: Credential
 ) -> tuple[int, str]:
     """Request the secret from the manager, and return the HTTP status and the error code."""
-    response = issue(cluster, "red", "held", credential, [manager])
+    response = request_secret(cluster, "red", "held", credential, [manager])
     return response.status, str(response.body.get("code", ""))
 
 
 def is_issued(cluster: RunningCluster, manager: ManagerProcess, credential: Credential) -> bool:
-    return request_secret(cluster, manager, credential) == (200, "")
+    return request_held_secret(cluster, manager, credential) == (200, "")
 
 
 def receives_message(session: RawSession, kind: type[wire.FromManager]) -> bool:

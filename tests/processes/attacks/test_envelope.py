@@ -13,11 +13,11 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, ServiceAssignment, VersionKey
 from tests.harness.clusters.running import Credential, RunningCluster, running_cluster
-from tests.harness.components.running_agent import enrol, running, until
-from tests.harness.fakes.scripted_peer import NODE_ID, service, value_of
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
-from tests.harness.security.attacker import RawSession, hello
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.fakes.scripted_peer import NODE_ID, build_service_assignment, make_version_value
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.security.attacker import RawSession, build_hello
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-32")]
 
@@ -36,7 +36,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def node(cluster: RunningCluster) -> Credential:
-    return Credential.of_node(cluster.agents[0].data_dir)
+    return Credential.load_from_node(cluster.agents[0].data_dir)
 
 
 def test_session_messages_contain_no_plaintext_value(
@@ -53,7 +53,7 @@ def test_session_messages_contain_no_plaintext_value(
     stream = b"".join(map(wire.encode, messages))
     assert b"read-along" in stream  # the way of looking works: the manifest names it
     assert CANARY not in stream
-    assert list(session.values_in(messages).values()) == [CANARY]
+    assert list(session.decrypt_values(messages).values()) == [CANARY]
 
 
 def test_session_without_an_envelope_key_is_refused(
@@ -61,8 +61,8 @@ def test_session_without_an_envelope_key_is_refused(
 ) -> None:
     for keys in ((), (EnvelopeKey("plain", b""),), (EnvelopeKey("x25519", b"short"),)):
         session = RawSession(cluster.managers[0], node)
-        session.send(hello(envelope_keys=keys))
-        (refusal,) = session.rest()
+        session.send(build_hello(envelope_keys=keys))
+        (refusal,) = session.receive_until_closed()
         assert isinstance(refusal, wire.Refusal)
         assert refusal.code == "invalid_request"
         assert "envelope key" in refusal.message
@@ -77,7 +77,7 @@ class TamperingManager(TlsPeer):
     """A fake manager that passes each `Values` message through a tampering function."""
 
     def __init__(self, bend: Tampering) -> None:
-        super().__init__(service("red", ("a", 1), ("b", 1), uid=61_001))
+        super().__init__(build_service_assignment("red", ("a", 1), ("b", 1), uid=61_001))
         self.bend = bend
         self.offered: dict[int, tuple[EnvelopeKey, ...]] = {}
 
@@ -93,7 +93,7 @@ class TamperingManager(TlsPeer):
         """Return both secret values, sealed for the given node and session."""
         keys = (VersionKey("a", 1), VersionKey("b", 1))
         recipient = Recipient.choose(self.offered[link], node_id, session_id)
-        return recipient.seal([(k, SecretBytes(value_of(k))) for k in keys], Entropy())
+        return recipient.seal([(k, SecretBytes(make_version_value(k))) for k in keys], Entropy())
 
 
 def swap_ciphertexts(_manager: TamperingManager, _link: int, message: wire.Values) -> wire.Values:
@@ -134,13 +134,13 @@ def seal_correctly(manager: TamperingManager, link: int, _message: wire.Values) 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
 @pytest.fixture
 async def manager(bend: Tampering) -> AsyncIterator[TlsPeer]:
-    async with served(TamperingManager(bend)) as running:
+    async with serve_peer(TamperingManager(bend)) as running:
         yield running
 
 
@@ -151,15 +151,15 @@ async def manager(bend: Tampering) -> AsyncIterator[TlsPeer]:
 async def test_agent_mounts_no_swapped_or_replayed_value(
     config: AgentConfig, manager: TlsPeer, bend: Tampering
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         (result,) = manager.acks[0].services
         path = config.mount_root / "red"
         if bend is seal_correctly:
             assert result.error == ""
             assert len(result.mounted) == 2
-            assert (path / "a").read_bytes() == value_of(VersionKey("a", 1))
+            assert (path / "a").read_bytes() == make_version_value(VersionKey("a", 1))
             return
         assert "not sealed for this node" in result.error
         assert result.mounted == ()

@@ -15,11 +15,11 @@ from tests.harness.clusters.running import Credential, RunningCluster, running_c
 from tests.harness.security.attacker import (
     Insider,
     RawSession,
-    answer_of,
-    bare,
+    build_anonymous_credential,
+    connect_tls,
     enrol_operator,
     join_node,
-    tls_connection,
+    send_and_read_all,
 )
 
 pytestmark = pytest.mark.threat("T-14")
@@ -38,7 +38,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def insider(cluster: RunningCluster) -> Insider:
-    return Insider.of(cluster)
+    return Insider.from_cluster(cluster)
 
 
 def send_repeatedly(connection: ssl.SSLSocket, request: bytes, count: int) -> list[bytes]:
@@ -70,16 +70,16 @@ def test_thousands_of_refused_requests_add_few_store_entries(
     assert cluster.operator is not None
     api = cluster.managers[0].api
     request = build_post("/v1/tokens", b'{"role":"worker"}')
-    before = insider.entries()
-    with tls_connection(api, auditor.context()) as connection:
+    before = insider.count_entries()
+    with connect_tls(api, auditor.context()) as connection:
         refused = send_repeatedly(connection, request, REFUSED)
     assert set(refused) <= {b"403", b"429"}
     assert refused.count(b"403") > REFUSED // 4
-    after = insider.entries()
+    after = insider.count_entries()
     assert after - before < 200
-    with tls_connection(api, cluster.operator.context()) as connection:
+    with connect_tls(api, cluster.operator.context()) as connection:
         assert send_repeatedly(connection, request, 100) == [b"201"] * 100
-    assert insider.entries() - after >= 100
+    assert insider.count_entries() - after >= 100
 
 
 def test_flood_of_invalid_join_tokens_adds_few_store_entries(
@@ -88,19 +88,19 @@ def test_flood_of_invalid_join_tokens_adds_few_store_entries(
     token = "SRTKN-1-" + "a" * 52 + "-" + "a" * 26 + "-" + "a" * 52
     csr = base64.b64encode(make_csr(new_key())).decode()
     body = f'{{"token":"{token}","csr":"{csr}","name":"x"}}'.encode()
-    before = insider.entries()
+    before = insider.count_entries()
     status_codes: list[bytes] = []
     request = build_post("/v1/join", body)
     while b"429" not in status_codes:
         # Pipelined, because sequential requests on a busy machine stay below the rate limit.
-        with tls_connection(
-            cluster.managers[0].join, bare(cluster).context(), "127.0.0.9"
+        with connect_tls(
+            cluster.managers[0].join, build_anonymous_credential(cluster).context(), "127.0.0.9"
         ) as connection:
             status_codes += re.findall(
-                rb"HTTP/1.1 (\d+)", answer_of(connection, request * PIPELINED)
+                rb"HTTP/1.1 (\d+)", send_and_read_all(connection, request * PIPELINED)
             )
     assert set(status_codes) == {b"403", b"429"}
-    assert insider.entries() - before < 60
+    assert insider.count_entries() - before < 60
 
 
 def test_node_gets_limited_number_of_certificates_per_session(
@@ -108,14 +108,18 @@ def test_node_gets_limited_number_of_certificates_per_session(
 ) -> None:
     """Each issued certificate adds an entry to the store."""
     thief, _ = join_node(cluster, "thief")
-    before = insider.entries()
+    before = insider.count_entries()
     session = RawSession(cluster.managers[0], thief)
     session.hello()
     for _ in range(300):
         session.send(wire.SigningRequest(make_csr(new_key())))
-    given = [message for message in session.rest() if isinstance(message, wire.Certificate)]
+    given = [
+        message
+        for message in session.receive_until_closed()
+        if isinstance(message, wire.Certificate)
+    ]
     assert 1 <= len(given) <= 10
-    assert insider.entries() - before < 100
+    assert insider.count_entries() - before < 100
 
 
 def test_new_sessions_of_a_node_are_rate_limited(cluster: RunningCluster) -> None:
@@ -134,12 +138,12 @@ def test_new_sessions_of_a_node_are_rate_limited(cluster: RunningCluster) -> Non
 def test_acks_for_invented_services_create_no_receipts(
     cluster: RunningCluster, insider: Insider
 ) -> None:
-    node = Credential.of_node(cluster.agents[0].data_dir)
-    [delivery] = insider.all(Kind.DELIVERY, DeliveryRecord)
+    node = Credential.load_from_node(cluster.agents[0].data_dir)
+    [delivery] = insider.read_records(Kind.DELIVERY, DeliveryRecord)
     assert [entry.version for entry in delivery.versions] == [1]
     assert len(delivery.states) == 1
     assert delivery.states[0].acked_at is not None
-    before = insider.entries()
+    before = insider.count_entries()
     session = RawSession(cluster.managers[0], node)
     session.hello()
     while not isinstance(message := session.receive(), wire.Snapshot):
@@ -152,5 +156,5 @@ def test_acks_for_invented_services_create_no_receipts(
     while not isinstance(response := session.receive(), wire.Lease):
         assert response is not None
     session.close()
-    assert insider.all(Kind.DELIVERY, DeliveryRecord) == [delivery]
-    assert insider.entries() - before < 30
+    assert insider.read_records(Kind.DELIVERY, DeliveryRecord) == [delivery]
+    assert insider.count_entries() - before < 30

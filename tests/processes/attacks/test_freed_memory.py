@@ -14,7 +14,7 @@ from strongroom.agent.mounts import erasing
 from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-18")]
 
@@ -42,7 +42,7 @@ DROPS = [ServiceMount.revoke, ServiceMount.clear, supersede_and_sweep, supersede
 
 @pytest.fixture
 def root() -> Iterator[Path]:
-    with reachable_directory() as parent, mounts_taken_away(parent / "mounts") as directory:
+    with reachable_directory() as parent, unmount_afterwards(parent / "mounts") as directory:
         yield directory
 
 

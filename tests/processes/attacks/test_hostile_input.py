@@ -24,15 +24,15 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.components.serving import serving
+from tests.harness.components.serving import run_listener
 from tests.harness.security.attacker import (
     RawSession,
-    answer_of,
-    bare,
-    hello,
+    build_anonymous_credential,
+    build_hello,
+    connect_tls,
+    count_open_files,
     join_node,
-    open_files,
-    tls_connection,
+    send_and_read_all,
 )
 
 pytestmark = pytest.mark.threat("T-16")
@@ -69,7 +69,7 @@ def build_connectors(cluster: RunningCluster) -> dict[str, Callable[[], socket.s
     """Return a function that opens a connection for each HTTP listener, by the listener's name."""
     manager = cluster.managers[0]
     assert cluster.operator is not None
-    operator, anonymous = cluster.operator.context(), bare(cluster).context()
+    operator, anonymous = cluster.operator.context(), build_anonymous_credential(cluster).context()
 
     def admin() -> socket.socket:
         connection = socket.socket(socket.AF_UNIX)
@@ -78,8 +78,8 @@ def build_connectors(cluster: RunningCluster) -> dict[str, Callable[[], socket.s
         return connection
 
     return {
-        "api": lambda: tls_connection(manager.api, operator),
-        "join": lambda: tls_connection(manager.join, anonymous, source="127.0.0.9"),
+        "api": lambda: connect_tls(manager.api, operator),
+        "join": lambda: connect_tls(manager.join, anonymous, source="127.0.0.9"),
         "admin": admin,
     }
 
@@ -115,7 +115,7 @@ RAW_REQUESTS = {
 @pytest.mark.parametrize("name", RAW_REQUESTS)
 def test_malformed_request_is_refused(cluster: RunningCluster, listener: str, name: str) -> None:
     with build_connectors(cluster)[listener]() as connection:
-        response = answer_of(connection, RAW_REQUESTS[name])
+        response = send_and_read_all(connection, RAW_REQUESTS[name])
     # The manager may close the connection without a response.
     assert response == b"" or response.startswith(b"HTTP/1.1 4"), response[:200]
 
@@ -125,14 +125,16 @@ def test_well_formed_request_succeeds_on_every_listener(cluster: RunningCluster)
     paths = {"api": b"/openapi.json", "join": b"/healthz", "admin": b"/admin/status"}
     for listener, path in paths.items():
         with build_connectors(cluster)[listener]() as connection:
-            response = answer_of(connection, b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n")
+            response = send_and_read_all(
+                connection, b"GET " + path + b" HTTP/1.1\r\n" + HOST + b"\r\n"
+            )
         assert response.startswith(b"HTTP/1.1 200"), (listener, response[:200])
 
 
 def test_plain_http_to_tls_port_gets_no_http_response(cluster: RunningCluster) -> None:
     for address in (cluster.managers[0].api_port, cluster.managers[0].join_port):
         with socket.create_connection(("127.0.0.1", address), timeout=30) as plain:
-            assert b"HTTP" not in answer_of(plain, b"GET / HTTP/1.1\r\n\r\n")
+            assert b"HTTP" not in send_and_read_all(plain, b"GET / HTTP/1.1\r\n\r\n")
 
 
 @pytest.mark.parametrize("chunked", [False, True], ids=["declared", "chunked"])
@@ -143,7 +145,7 @@ def test_oversized_request_body_is_refused(cluster: RunningCluster, chunked: boo
         head = b"POST " + path + b" HTTP/1.1\r\n" + framing + b"\r\n" + HOST + b"\r\n"
         body = b"a" * size if not chunked else b"%x\r\n%s\r\n0\r\n\r\n" % (size, b"a" * size)
         with build_connectors(cluster)[listener]() as connection:
-            response = answer_of(connection, head + body)
+            response = send_and_read_all(connection, head + body)
         # The manager may close the connection while the client is still sending.
         assert response[:12] in {b"", b"HTTP/1.1 413"}
 
@@ -152,36 +154,40 @@ def test_slow_anonymous_clients_are_dropped_and_do_not_block_others(
     cluster: RunningCluster,
 ) -> None:
     unfinished = b"POST /v1/join HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{"
-    context = bare(cluster).context()
+    context = build_anonymous_credential(cluster).context()
     address = cluster.managers[0].join
-    before = open_files(cluster.managers[0].pid)
+    before = count_open_files(cluster.managers[0].pid)
     held: list[ssl.SSLSocket] = []
     for _ in range(45):  # within the rate of one address
-        connection = tls_connection(address, context, source="127.0.0.8")
+        connection = connect_tls(address, context, source="127.0.0.8")
         connection.sendall(unfinished)
         held.append(connection)
-    with tls_connection(address, context) as other:
+    with connect_tls(address, context) as other:
         ready = b"GET /readyz HTTP/1.1\r\n" + HOST + b"\r\n"
-        assert answer_of(other, ready).startswith(b"HTTP/1.1 200")
-    assert all(answer_of(connection, b"")[:12] in {b"", b"HTTP/1.1 429"} for connection in held)
+        assert send_and_read_all(other, ready).startswith(b"HTTP/1.1 200")
+    assert all(
+        send_and_read_all(connection, b"")[:12] in {b"", b"HTTP/1.1 429"} for connection in held
+    )
     for connection in held:
         connection.close()
     pid = cluster.managers[0].pid
-    wait_until(lambda: open_files(pid) <= before + 5, "the manager closed every descriptor")
+    wait_until(lambda: count_open_files(pid) <= before + 5, "the manager closed every descriptor")
 
 
 def test_anonymous_requests_are_rate_limited_per_address(cluster: RunningCluster) -> None:
-    context, address = bare(cluster).context(), cluster.managers[0].join
+    context, address = build_anonymous_credential(cluster).context(), cluster.managers[0].join
     ask = b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n"
-    with tls_connection(address, context, source="127.0.0.7") as connection:
+    with connect_tls(address, context, source="127.0.0.7") as connection:
         connection.sendall(ask * 80)
         response = b""
         while b"429" not in response:
             response += connection.recv(65_536)
     assert b"200" in response
-    with tls_connection(address, context) as other:
+    with connect_tls(address, context) as other:
         assert (
-            answer_of(other, ask.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n"))[9:12]
+            send_and_read_all(other, ask.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n"))[
+                9:12
+            ]
             == b"200"
         )
 
@@ -190,19 +196,19 @@ def test_anonymous_requests_are_rate_limited_per_address(cluster: RunningCluster
 
 FRAMES: dict[str, list[wire.FromAgent | bytes | str]] = {
     "text": ["hello"],
-    "text-later": [hello(), "hello"],
+    "text-later": [build_hello(), "hello"],
     "empty": [b""],
     "ack-first": [wire.Ack(wire.RevisionPair(0, "", 0), ())],
-    "two-hellos": [hello(), hello()],
+    "two-hellos": [build_hello(), build_hello()],
     "unknown-tag": [msgspec.msgpack.encode({"type": "root"})],
     "not-a-map": [msgspec.msgpack.encode([1, 2, 3])],
     "deep": [b"\x91" * 100_000 + b"\xc0"],
     "announced-length": [b"\xdf\xff\xff\xff\xff"],
-    "bad-utf8": [wire.encode(hello()).replace(b"kernel", b"\xff\xfe\xfd\xfc\xfb\xfa")],
-    "unknown-format": [hello(formats=(99,))],
+    "bad-utf8": [wire.encode(build_hello()).replace(b"kernel", b"\xff\xfe\xfd\xfc\xfb\xfa")],
+    "unknown-format": [build_hello(formats=(99,))],
     "manager's-message": [wire.encode(wire.Wipe("evicted"))],
     "too-large": [b"\xc6" + bytes(2 * wire.MAX_AGENT_MESSAGE_BYTES)],
-    "bad-csr": [hello(), *([wire.SigningRequest(b"\x30\x80" * 1000)] * 6)],
+    "bad-csr": [build_hello(), *([wire.SigningRequest(b"\x30\x80" * 1000)] * 6)],
 }
 
 
@@ -211,7 +217,7 @@ def test_malformed_frame_ends_agent_session(cluster: RunningCluster, name: str) 
     session = RawSession(cluster.managers[0], join_hostile_node(cluster))
     for frame in FRAMES[name]:
         session.send(frame)
-    rest = session.rest()
+    rest = session.receive_until_closed()
     allowed = (wire.Welcome, wire.Refusal, wire.Snapshot, wire.Values)
     assert all(isinstance(message, allowed) for message in rest)
 
@@ -220,7 +226,7 @@ def test_random_frames_end_session_without_harming_manager(
     cluster: RunningCluster, seed: int
 ) -> None:
     draw = random.Random(seed)
-    whole = wire.encode(hello(held=(wire.VersionKey("a" * 26, 1),)))
+    whole = wire.encode(build_hello(held=(wire.VersionKey("a" * 26, 1),)))
     for _ in range(20):
         session = RawSession(cluster.managers[0], join_hostile_node(cluster))
         changed = bytearray(whole)
@@ -228,7 +234,7 @@ def test_random_frames_end_session_without_harming_manager(
             changed[draw.randrange(len(changed))] = draw.randrange(256)
         session.send(bytes(changed))
         session.send(draw.randbytes(draw.randrange(300)))
-        session.rest()
+        session.receive_until_closed()
 
 
 def test_huge_false_ack_does_not_change_task_status(cluster: RunningCluster) -> None:
@@ -385,10 +391,10 @@ def test_default_fastapi_error_handler_echoes_invalid_input() -> None:
     head = b"POST / HTTP/1.1\r\ncontent-type: application/json\r\ncontent-length: %d\r\n"
     sent = head % len(content) + HOST + b"\r\n" + content
     with (
-        serving(app, None) as running,
+        run_listener(app, None) as running,
         socket.create_connection(("127.0.0.1", running.port), timeout=30) as plain,
     ):
-        response = answer_of(plain, sent)
+        response = send_and_read_all(plain, sent)
     assert response.startswith(b"HTTP/1.1 422")
     assert CANARY.encode() in response
 
@@ -405,9 +411,11 @@ def send_request(
     manager = cluster.managers[0]
     if listener == "join":
         source = f"127.0.1.{number + 1}"
-        opened: socket.socket = tls_connection(manager.join, bare(cluster).context(), source)
+        opened: socket.socket = connect_tls(
+            manager.join, build_anonymous_credential(cluster).context(), source
+        )
     else:
         opened = build_connectors(cluster)[listener]()
     with opened as connection:
-        headers, _, response = answer_of(connection, sent).partition(b"\r\n\r\n")
+        headers, _, response = send_and_read_all(connection, sent).partition(b"\r\n\r\n")
     return response, headers

@@ -21,14 +21,14 @@ from strongroom.cluster.seal.aead import HpkeKeyPair, hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.harness.clusters.running import (
     SCRIPTS,
-    Answer,
+    ApiResponse,
     RunningCluster,
-    credential_of,
+    parse_credential,
     running_cluster,
 )
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.serving import Receive, Scope, Send, serving
-from tests.harness.security.attacker import Insider, stranger_call
+from tests.harness.components.serving import Receive, Scope, Send, run_listener
+from tests.harness.security.attacker import Insider, call_join_listener
 
 
 @pytest.fixture(scope="module")
@@ -45,9 +45,11 @@ def build_csr() -> str:
     return base64.b64encode(make_csr(new_key())).decode()
 
 
-def request_join(cluster: RunningCluster, token: str, name: str, path: str = "/v1/join") -> Answer:
+def request_join(
+    cluster: RunningCluster, token: str, name: str, path: str = "/v1/join"
+) -> ApiResponse:
     body = {"token": token, "csr": build_csr(), **({"name": name} if path == "/v1/join" else {})}
-    return stranger_call(cluster, cluster.managers[0], "POST", path, body)
+    return call_join_listener(cluster, cluster.managers[0], "POST", path, body)
 
 
 @pytest.mark.threat("T-11")
@@ -103,7 +105,7 @@ def test_agent_sends_its_token_to_no_other_cluster(cluster: RunningCluster, tmp_
 
     manager = impostor.issue(IdentityKind.MANAGER)
     token = create_token(cluster, "worker")
-    with serving(listen, server_context(manager.chain_pem, manager.key_pem, None)) as false:
+    with run_listener(listen, server_context(manager.chain_pem, manager.key_pem, None)) as false:
         refused = run_agent_join(tmp_path / "false", false.endpoint, token)
     assert refused.returncode != 0
     assert [entry for entry in seen if entry != b"/v1/ca"] == []
@@ -141,13 +143,13 @@ class Joiner:
             "peer_address": "127.0.0.1:3",
         }
 
-    def request_join(self, **changed: str) -> Answer:
+    def request_join(self, **changed: str) -> ApiResponse:
         body = {**self.body, **changed}
-        return stranger_call(
+        return call_join_listener(
             self.cluster, self.cluster.managers[0], "POST", "/v1/join-manager", body
         )
 
-    def decrypt_secrets(self, response: Answer) -> JoinSecrets:
+    def decrypt_secrets(self, response: ApiResponse) -> JoinSecrets:
         sealed = base64.b64decode(response.body["sealed"])
         plain = hpke_open(self.hpke.private_key, JOIN_PURPOSE, self.hpke.public_key, sealed)
         return msgspec.msgpack.decode(plain.reveal(), type=JoinSecrets)
@@ -160,7 +162,7 @@ def b64(content: bytes) -> str:
 @pytest.mark.threat("T-23")
 def test_manager_token_releases_root_key_to_first_joiner_only(cluster: RunningCluster) -> None:
     """A repeated request gets the same response, which only the first joiner can decrypt."""
-    root_key = Insider.of(cluster).contents.root_key.reveal()
+    root_key = Insider.from_cluster(cluster).contents.root_key.reveal()
     token = create_token(cluster, "manager")
     joiner = Joiner(cluster, token, "m-new")
     # Before the token is spent: a wrong unlock key, a key that is none, a token of another role.
@@ -198,7 +200,7 @@ def test_manager_token_releases_root_key_to_first_joiner_only(cluster: RunningCl
 def test_manager_join_logs_no_keys_and_cannot_be_repeated(cluster: RunningCluster) -> None:
     manager = cluster.add_manager()
     cluster.join_manager(manager)
-    contents = Insider.of(cluster).contents
+    contents = Insider.from_cluster(cluster).contents
     tokens = cluster.ok("GET", "/v1/tokens")["tokens"]
     assert all(token["role"] != "manager" or token["uses_left"] > 0 for token in tokens)
     log = b"".join(path.read_bytes() for path in cluster.base.rglob("manager.log"))
@@ -212,7 +214,7 @@ def test_manager_join_logs_no_keys_and_cannot_be_repeated(cluster: RunningCluste
 @pytest.mark.threat("T-23")
 def test_pending_manager_cannot_list_secrets_or_create_tokens(cluster: RunningCluster) -> None:
     joiner = Joiner(cluster, create_token(cluster, "manager"), "m-pending")
-    credential = credential_of(joiner.request_join().body, key_to_pem(joiner.key))
+    credential = parse_credential(joiner.request_join().body, key_to_pem(joiner.key))
     for method, path in (("GET", "/v1/secrets"), ("GET", "/v1/managers"), ("POST", "/v1/tokens")):
         body = {"role": "manager"} if method == "POST" else None
         assert cluster.call(method, path, body, credential=credential).status == 403

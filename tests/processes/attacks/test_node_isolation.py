@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.command_line import Done
-from tests.harness.components.node import PYTHON, Node, finished, running_node
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.components.node import PYTHON, Node, running_node, wait_for_exit
 from tests.harness.host.mounts import reachable_directory
 
 READ = "import sys; print(open(sys.argv[1]).read())"
@@ -69,18 +69,18 @@ async def node() -> AsyncIterator[Node]:
             yield running
 
 
-async def run_outside(uid: int, script: str, *arguments: str) -> Done:
+async def run_outside(uid: int, script: str, *arguments: str) -> CommandResult:
     """Run a Python script with a service's uid, but outside the sandbox."""
     identity = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
     return await run_plain([*identity, PYTHON, "-I", "-c", script, *arguments])
 
 
-async def run_plain(command: list[str], cwd: Path | None = None) -> Done:
+async def run_plain(command: list[str], cwd: Path | None = None) -> CommandResult:
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         *command, stdin=pipe, stdout=pipe, stderr=pipe, cwd=cwd
     )
-    return await finished(process)
+    return await wait_for_exit(process)
 
 
 @pytest.mark.threat("T-19")
@@ -144,7 +144,7 @@ async def test_service_cannot_read_secrets_of_another_through_proc(node: Node) -
         assert "PermissionError" in (await run_outside(node.uids["red"], READ, path)).stderr
         assert (await run_outside(node.uids["blue"], READ, path)).stdout == "blue-value\n"
     finally:
-        await finished(blue)
+        await wait_for_exit(blue)
 
 
 @pytest.mark.threat("T-19")
@@ -197,7 +197,7 @@ async def test_inherited_descriptor_or_cwd_does_not_escape_sandbox(node: Node) -
             process = await asyncio.create_subprocess_exec(
                 *prefix, *arguments, stdin=pipe, stdout=pipe, stderr=pipe, pass_fds=[directory]
             )
-            done = await finished(process)
+            done = await wait_for_exit(process)
             assert ("Bad file descriptor" in done.stderr) is (prefix is command)
             assert ("blue" in done.stdout) is (prefix is not command)
     finally:
@@ -229,7 +229,7 @@ async def test_secret_value_is_in_no_process_environment_or_command_line(node: N
         assert b"planted-value" in everything
         assert b"red-value" not in everything
     finally:
-        await finished(red)
+        await wait_for_exit(red)
 
 
 def _read_environments_and_command_lines() -> bytes:

@@ -15,8 +15,8 @@ from strongroom.cluster.seal.keyring import Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.kinds import Kind
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import founded_cluster
-from tests.servers.manager.root_keys import Manager, settle
+from tests.servers.manager.initialised_cluster import initialise_cluster
+from tests.servers.manager.root_keys import Manager, advance_rotation
 from tests.unit.backup.lab import BackupLab
 
 LATER = b"CANARY-written-later"
@@ -52,16 +52,16 @@ async def test_old_root_key_decrypts_nothing_after_root_key_rotation(
 
     async def attack(name: str) -> bytes:
         (tmp_path / name).mkdir()
-        async with founded_cluster(tmp_path / name, ManualClock(), seed) as founded:
+        async with initialise_cluster(tmp_path / name, ManualClock(), seed) as founded:
             lab, engine = BackupLab(founded, tmp_path), founded.started.engine
             await lab.add_secret("old", b"CANARY-known")
             root_key, keyring = founded.store.root_key, founded.store.keyring
             assert b"CANARY-known" in await decrypt_with_old_keys(engine, root_key, keyring)
             await RootKey(founded.cases.requests).rotate(lab.context(), again=False)
-            manager = Manager.of(
+            manager = Manager.open(
                 founded.config.seal_file, founded.unlock_key, founded.store, founded.cases
             )
-            await settle(manager)
+            await advance_rotation(manager)
             await lab.add_secret("new", LATER)
             return await decrypt_with_old_keys(engine, root_key, keyring)
 

@@ -6,16 +6,16 @@ import pytest
 
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import TeamSignatures
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.clusters.command_line import CommandLine
-from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.issuing import request_secret
 from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.security.attacker import RawSession, enrol_operator, join_node
 
 pytestmark = pytest.mark.needs_root
 
-KEPT, WITHDRAWN, LOST = digest("kept"), digest("withdrawn"), digest("lost")
+KEPT, WITHDRAWN, LOST = make_digest("kept"), make_digest("withdrawn"), make_digest("lost")
 POLICY = "/v1/signing-policies/secret/password"
 
 
@@ -75,7 +75,7 @@ def test_signing_policy_survives_key_rotation_restart_and_restore(tmp_path):  # 
         node, _ = join_node(cluster, "n2")
         complete = (TeamSignatures("release", (KEPT,), (WITHDRAWN,), is_complete=True),)
         assert fetch_assigned_signatures(cluster, node) == complete
-        refused = issue(cluster, "db", "password", node)
+        refused = request_secret(cluster, "db", "password", node)
         assert refused.status == 403
         assert "signing policy" in refused.body["message"]
         shell.ok("key", "rotate")

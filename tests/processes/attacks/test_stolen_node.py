@@ -22,7 +22,7 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
-from tests.harness.clusters.issuing import issue
+from tests.harness.clusters.issuing import request_secret
 from tests.harness.clusters.running import (
     SCRIPTS,
     TRUST_DOMAIN,
@@ -32,14 +32,14 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.components.serving import Receive, Scope, Send, serving
+from tests.harness.components.serving import Receive, Scope, Send, run_listener
 from tests.harness.security.attacker import (
     RawSession,
-    answer_of,
-    hello,
+    build_hello,
+    call_join_listener,
+    connect_tls,
     join_node,
-    stranger_call,
-    tls_connection,
+    send_and_read_all,
 )
 
 OWN, OTHER = b"own-value-5f2c", b"other-value-81ab"
@@ -59,7 +59,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def stolen(cluster: RunningCluster) -> Credential:
-    return Credential.of_node(cluster.agents[0].data_dir)
+    return Credential.load_from_node(cluster.agents[0].data_dir)
 
 
 def receive_until_snapshot(session: RawSession) -> list[wire.FromManager]:
@@ -78,14 +78,14 @@ def test_stolen_node_key_fetches_only_secrets_of_that_node(
 ) -> None:
     """Another node's secret and a missing secret get the same refusal."""
 
-    def request_secret(service: str, secret: str) -> tuple[int, object]:
-        response = issue(cluster, service, secret, stolen)
+    def request_as_thief(service: str, secret: str) -> tuple[int, object]:
+        response = request_secret(cluster, service, secret, stolen)
         return response.status, response.body.get("value", response.body)
 
     blue = cluster.ok("GET", "/v1/secrets/blue-secret")["id"]
-    assert request_secret("red", "red-secret") == (200, OWN)
+    assert request_as_thief("red", "red-secret") == (200, OWN)
     refused = {
-        repr(request_secret(*names))
+        repr(request_as_thief(*names))
         for names in (
             ("blue", "blue-secret"),
             ("red", "blue-secret"),
@@ -123,7 +123,7 @@ def test_forged_session_messages_reveal_no_secret_of_another_node(
     session.send(wire.Resync(()))
     messages += receive_until_snapshot(session)
     session.close()
-    assert set(session.values_in(messages).values()) == {OWN}
+    assert set(session.decrypt_values(messages).values()) == {OWN}
     assert {
         entry.name for m in messages if isinstance(m, wire.Snapshot) for entry in m.services
     } == {"red"}
@@ -148,7 +148,7 @@ def test_node_cannot_rejoin_with_forged_signature(
             "certificate": leaf,
             "signature": base64.b64encode(signature).decode(),
         }
-        response = stranger_call(cluster, cluster.managers[0], "POST", "/v1/return", body)
+        response = call_join_listener(cluster, cluster.managers[0], "POST", "/v1/return", body)
         assert response.status == 403, response.body
 
 
@@ -183,7 +183,7 @@ def test_agent_rejects_false_manager_with_node_certificate(
 ) -> None:
     agent = cluster.agents[1]
     REQUESTED_PATHS.clear()
-    with serving(
+    with run_listener(
         serve_as_false_manager, server_context(stolen.chain_pem, stolen.key_pem, None)
     ) as false:
         agent.stop()
@@ -208,7 +208,7 @@ def test_cli_client_rejects_false_manager_with_node_certificate(
 ) -> None:
     assert cluster.operator is not None
     REQUESTED_PATHS.clear()
-    with serving(
+    with run_listener(
         serve_as_false_manager, server_context(stolen.chain_pem, stolen.key_pem, None)
     ) as false:
         with pytest.raises(ClusterError):
@@ -236,24 +236,24 @@ def test_removed_node_is_disconnected_and_ordered_to_wipe(cluster: RunningCluste
     receive_until_snapshot(session)
     silent.hello()
     with (
-        tls_connection(manager.api, thief.context()) as idle,
-        tls_connection(manager.api, thief.context()) as waiting,
+        connect_tls(manager.api, thief.context()) as idle,
+        connect_tls(manager.api, thief.context()) as waiting,
     ):
         idle.sendall(b"GET /openapi.json HTTP/1.1\r\nhost: x\r\n\r\n")
         assert idle.recv(12) == b"HTTP/1.1 200"
         waiting.sendall(b"POST /v1/issue HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{")
         cluster.ok("DELETE", "/v1/nodes/n3")
-        assert any(isinstance(message, wire.Wipe) for message in session.rest())
-        assert any(isinstance(message, wire.Wipe) for message in silent.rest())
-        answer_of(idle, b"")
-        assert b"200" not in answer_of(waiting, b"")[:15]
+        assert any(isinstance(message, wire.Wipe) for message in session.receive_until_closed())
+        assert any(isinstance(message, wire.Wipe) for message in silent.receive_until_closed())
+        send_and_read_all(idle, b"")
+        assert b"200" not in send_and_read_all(waiting, b"")[:15]
     # A new session learns of the eviction too, so that an agent that was offline also wipes.
     later = RawSession(manager, thief)
-    later.send(hello())
-    (refusal,) = later.rest()
+    later.send(build_hello())
+    (refusal,) = later.receive_until_closed()
     assert isinstance(refusal, wire.Refusal)
     assert refusal.code == "evicted"
-    assert issue(cluster, "red", "red-secret", thief).body["code"] == "evicted"
+    assert request_secret(cluster, "red", "red-secret", thief).body["code"] == "evicted"
 
 
 @pytest.mark.threat("T-10")
@@ -262,10 +262,10 @@ def test_stolen_node_certificate_is_refused_after_two_renewals(cluster: RunningC
     thief, _ = join_node(cluster, "n4")
     renewed = thief
     for turn in range(3):
-        status = issue(cluster, "x", "x", thief).status
+        status = request_secret(cluster, "x", "x", thief).status
         assert status == (401 if turn == 2 else 403)
         renewed = renew_certificate(cluster, renewed)
-    assert issue(cluster, "x", "x", renewed).status == 403
+    assert request_secret(cluster, "x", "x", renewed).status == 403
 
 
 def renew_certificate(cluster: RunningCluster, credential: Credential) -> Credential:
@@ -302,7 +302,7 @@ def test_node_that_floods_manager_with_requests_can_be_removed(cluster: RunningC
             context = thief.context()
             for _ in range(CONNECTIONS_PER_PEER):
                 with contextlib.suppress(OSError):
-                    connection = stack.enter_context(tls_connection(api, context))
+                    connection = stack.enter_context(connect_tls(api, context))
                     connection.sendall(
                         b"POST /v1/issue HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n"
                     )

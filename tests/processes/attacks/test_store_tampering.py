@@ -25,31 +25,35 @@ from strongroom.cluster.store.records.services import TaskRecord, TaskState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
 from tests.harness.components.stores import (
-    StoreLab,
+    StoreFixture,
     UnreliableEngine,
-    node,
-    secret,
-    sqlite_lab,
-    value,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+    open_sqlite_store,
 )
 
 WAIT_S = 30.0
 
-Attack = Callable[[StoreLab, SealedStore], Awaitable[int]]
+Attack = Callable[[StoreFixture, SealedStore], Awaitable[int]]
 
 
 @pytest.fixture
-async def lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
 @pytest.fixture
-async def store(lab: StoreLab) -> SealedStore:
+async def store(lab: StoreFixture) -> SealedStore:
     """A store with two nodes and two secret values to attack, and a few other records."""
     store = await lab.open("victim")
-    records: list[Record] = [node("n1"), node("n2"), secret("s", 1, 2)]
-    records += [value("s", 1, b"one"), value("s", 2, b"two")]
+    records: list[Record] = [
+        build_node_record("n1"),
+        build_node_record("n2"),
+        build_secret_record("s", 1, 2),
+    ]
+    records += [build_value_record("s", 1, b"one"), build_value_record("s", 2, b"two")]
     records += [build_task("n1"), NameRecord(id="node/a", owner="n1"), build_operator("olga")]
     await store.commit(Write(tuple(map(Create, records))))
     return store
@@ -69,7 +73,7 @@ def build_operator(name: str) -> OperatorRecord:
     return OperatorRecord(id=name, role=OperatorRole.ADMIN, created_at=0.0)
 
 
-async def flip_last_bit(lab: StoreLab, key: bytes) -> int:
+async def flip_last_bit(lab: StoreFixture, key: bytes) -> int:
     sealed = bytearray((await lab.entry(key)).value)
     sealed[-1] ^= 1
     return await lab.put_raw(key, bytes(sealed))
@@ -85,37 +89,37 @@ def refuses_nodes(store: SealedStore, damaged: str = "n1") -> bool:
     return {kind for kind, _ in store.view.faults} == {Kind.NODE}
 
 
-async def attack_damage(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_damage(lab: StoreFixture, _store: SealedStore) -> int:
     return await flip_last_bit(lab, lab.key(Kind.NODE, "n1"))
 
 
-async def attack_truncate(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_truncate(lab: StoreFixture, _store: SealedStore) -> int:
     key = lab.key(Kind.NODE, "n1")
     return await lab.put_raw(key, (await lab.entry(key)).value[:20])
 
 
-async def attack_empty(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_empty(lab: StoreFixture, _store: SealedStore) -> int:
     return await lab.put_raw(lab.key(Kind.NODE, "n1"), b"")
 
 
-async def attack_swap(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_swap(lab: StoreFixture, _store: SealedStore) -> int:
     first_key, second_key = lab.key(Kind.NODE, "n1"), lab.key(Kind.NODE, "n2")
     first, second = await lab.entry(first_key), await lab.entry(second_key)
     await lab.put_raw(first_key, second.value)
     return await lab.put_raw(second_key, first.value)
 
 
-async def attack_other_kind(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_other_kind(lab: StoreFixture, _store: SealedStore) -> int:
     sealed = (await lab.entry(lab.key(Kind.SECRET, "s"))).value
     return await lab.put_raw(lab.key(Kind.NODE, "n1"), sealed)
 
 
-async def attack_copy(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_copy(lab: StoreFixture, _store: SealedStore) -> int:
     sealed = (await lab.entry(lab.key(Kind.NODE, "n1"))).value
     return await lab.put_raw(lab.key(Kind.NODE, "n3"), sealed)
 
 
-async def attack_mislabel(lab: StoreLab, _store: SealedStore) -> int:
+async def attack_mislabel(lab: StoreFixture, _store: SealedStore) -> int:
     """Store n2's record as n1, sealed with the real keys, as a bug in a manager might."""
     key = lab.key(Kind.NODE, "n1")
     sealed = seal_record(
@@ -123,7 +127,7 @@ async def attack_mislabel(lab: StoreLab, _store: SealedStore) -> int:
         kind=Kind.NODE.value,
         engine_key=key,
         generation=9,
-        plaintext=encode(node("n2")),
+        plaintext=encode(build_node_record("n2")),
         entropy=lab.entropy,
     )
     return await lab.put_raw(key, sealed)
@@ -144,21 +148,21 @@ ATTACKS = [
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
 async def test_running_manager_refuses_tampered_record(
-    lab: StoreLab, store: SealedStore, attack: Attack
+    lab: StoreFixture, store: SealedStore, attack: Attack
 ) -> None:
     await store.view.wait_for(await attack(lab, store), WAIT_S)
     damaged = "n3" if attack is attack_copy else "n1"
     assert refuses_nodes(store, damaged)
     with pytest.raises(IntegrityError):
-        await store.commit(Write((Create(node(damaged)),)))
-    await store.commit(Write((Create(node("n9")),)))
+        await store.commit(Write((Create(build_node_record(damaged)),)))
+    await store.commit(Write((Create(build_node_record("n9")),)))
     assert store.view.nodes.get("n9") is not None
 
 
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("attack", ATTACKS)
 async def test_starting_manager_refuses_tampered_record(
-    lab: StoreLab, store: SealedStore, attack: Attack
+    lab: StoreFixture, store: SealedStore, attack: Attack
 ) -> None:
     await attack(lab, store)
     assert refuses_nodes(await lab.open("late"), "n3" if attack is attack_copy else "n1")
@@ -167,7 +171,7 @@ async def test_starting_manager_refuses_tampered_record(
 class ForgingEngine(UnreliableEngine):
     """Wraps a real storage engine, and alters every value that is written to the key `victim`."""
 
-    def __init__(self, lab: StoreLab, victim: bytes, forge: Callable[[bytes], bytes]) -> None:
+    def __init__(self, lab: StoreFixture, victim: bytes, forge: Callable[[bytes], bytes]) -> None:
         super().__init__(lab.engine)
         self._victim = victim
         self._forge = forge
@@ -188,7 +192,7 @@ class ForgingEngine(UnreliableEngine):
 @pytest.mark.threat("T-02")
 @pytest.mark.parametrize("place", [0, 12, 20, 50, -1, None])
 async def test_manager_detects_that_engine_changed_its_write(
-    lab: StoreLab, place: int | None
+    lab: StoreFixture, place: int | None
 ) -> None:
     """The store skips decrypting its own write only if the watch returns identical bytes."""
 
@@ -200,7 +204,9 @@ async def test_manager_detects_that_engine_changed_its_write(
 
     engine = ForgingEngine(lab, lab.key(Kind.NODE, "n1"), forge)
     store = await lab.open("victim", engine=engine)  # type: ignore[arg-type]  # a port
-    await store.commit(Write((Create(node("n1")), Create(secret("s", 1)))))
+    await store.commit(
+        Write((Create(build_node_record("n1")), Create(build_secret_record("s", 1))))
+    )
     if place is None:
         assert store.view.nodes.get("n1") is not None, "the control"
         assert not store.view.faults
@@ -210,7 +216,7 @@ async def test_manager_detects_that_engine_changed_its_write(
 
 @pytest.mark.threat("T-02")
 async def test_changing_any_byte_of_stored_record_is_detected(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     victims = [
         (Kind.NODE, "n1"),
@@ -234,7 +240,7 @@ async def test_changing_any_byte_of_stored_record_is_detected(
         assert control.view.faults == ()
 
 
-async def build_empty_store(lab: StoreLab, store: SealedStore) -> SealedStore:
+async def build_empty_store(lab: StoreFixture, store: SealedStore) -> SealedStore:
     """Return a store with the same keys that has loaded no records, for opening single entries."""
     return SealedStore(
         lab.engine,
@@ -251,7 +257,7 @@ async def build_empty_store(lab: StoreLab, store: SealedStore) -> SealedStore:
 
 @pytest.mark.threat("T-02")
 async def test_changing_any_byte_of_sealed_secret_value_is_detected(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
     row = store.view.secret_values.rows[key]
@@ -271,7 +277,7 @@ async def test_changing_any_byte_of_sealed_secret_value_is_detected(
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.threat("T-03")
 async def test_swapped_secret_values_are_not_issued(
-    lab: StoreLab, store: SealedStore, *, late: bool
+    lab: StoreFixture, store: SealedStore, *, late: bool
 ) -> None:
     first_key, second_key = lab.key(Kind.SECRET_VALUE, "s/1"), lab.key(Kind.SECRET_VALUE, "s/2")
     first, second = await lab.entry(first_key), await lab.entry(second_key)
@@ -286,7 +292,7 @@ async def test_swapped_secret_values_are_not_issued(
 
 @pytest.mark.threat("T-03")
 async def test_secret_value_stored_as_another_version_is_refused(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.SECRET_VALUE, "s/1")
     sealed = seal_record(
@@ -294,7 +300,7 @@ async def test_secret_value_stored_as_another_version_is_refused(
         kind=Kind.SECRET_VALUE.value,
         engine_key=key,
         generation=9,
-        plaintext=encode(value("s", 2, b"two")),
+        plaintext=encode(build_value_record("s", 2, b"two")),
         entropy=lab.entropy,
     )
     await store.view.wait_for(await lab.put_raw(key, sealed), WAIT_S)
@@ -315,7 +321,7 @@ async def revoke_node(store: SealedStore) -> None:
 
 
 @pytest.mark.threat("T-04")
-async def test_replayed_older_record_is_refused(lab: StoreLab, store: SealedStore) -> None:
+async def test_replayed_older_record_is_refused(lab: StoreFixture, store: SealedStore) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
     await revoke_node(store)
@@ -325,7 +331,7 @@ async def test_replayed_older_record_is_refused(lab: StoreLab, store: SealedStor
 
 @pytest.mark.threat("T-04")
 async def test_replayed_older_record_is_refused_after_store_reload(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
@@ -340,7 +346,7 @@ async def test_replayed_older_record_is_refused_after_store_reload(
 
 @pytest.mark.threat("T-04")
 async def test_record_removed_and_replayed_while_watch_is_down_is_refused(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     other = await lab.open("other")
     key = lab.key(Kind.NODE, "n1")
@@ -365,7 +371,7 @@ def resume_watch(store: SealedStore) -> None:
 
 
 @pytest.mark.threat("T-04")
-async def test_replay_of_removed_record_is_refused(lab: StoreLab, store: SealedStore) -> None:
+async def test_replay_of_removed_record_is_refused(lab: StoreFixture, store: SealedStore) -> None:
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
     stored = store.view.nodes.get("n1")
@@ -393,7 +399,7 @@ async def remove_record(store: SealedStore, kind: Kind, record_id: str) -> None:
 )
 @pytest.mark.threat("T-04")
 async def test_removed_record_can_be_recreated_but_not_replayed(
-    lab: StoreLab, store: SealedStore, kind: Kind, record: Record
+    lab: StoreFixture, store: SealedStore, kind: Kind, record: Record
 ) -> None:
     key = lab.key(kind, record.id)
     earlier = [(await lab.entry(key)).value]
@@ -414,10 +420,10 @@ async def test_removed_record_can_be_recreated_but_not_replayed(
 
 @pytest.mark.threat("T-04")
 async def test_manager_refuses_store_that_was_rolled_back_entirely(
-    tmp_path: Path, lab: StoreLab, store: SealedStore, seed: int
+    tmp_path: Path, lab: StoreFixture, store: SealedStore, seed: int
 ) -> None:
     (tmp_path / "old").mkdir()
-    async with sqlite_lab(tmp_path / "old", seed) as restored:
+    async with open_sqlite_store(tmp_path / "old", seed) as restored:
         store._ingest._engine = restored.engine
         with pytest.raises(IntegrityError):
             await store._ingest.load()

@@ -19,7 +19,7 @@ from tests.harness.clusters.running import (
 )
 from tests.harness.components.node import PYTHON
 from tests.harness.host.mounts import reachable_directory
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 RED_UID, BLUE_UID = 25_101, 25_102
 OWN, OTHER = b"red-value-6f21", b"blue-value-91c4"
@@ -155,4 +155,4 @@ def build_exec_process(
 
 def find_supervisors(agent: AgentProcess) -> list[int]:
     """Return the pids of the agent's running service commands: its fork server's children."""
-    return [pid for server in children_of(agent.pid) for pid in children_of(server)]
+    return [pid for server in list_children(agent.pid) for pid in list_children(server)]

@@ -31,7 +31,7 @@ from tests.harness.components.authority import (
     ClusterAuthority,
     Credential,
 )
-from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.components.serving import Receive, RunningListener, Scope, Send, run_listener
 from tests.harness.fakes.clock import ManualClock
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
@@ -67,7 +67,9 @@ def build_weak_context(
     return context
 
 
-def call(cluster: ClusterAuthority, server: Serving, credential: Credential | None) -> Response:
+def call(
+    cluster: ClusterAuthority, server: RunningListener, credential: Credential | None
+) -> Response:
     chain, key = (
         (credential.chain_pem, credential.key_pem) if credential is not None else (None, None)
     )
@@ -76,7 +78,7 @@ def call(cluster: ClusterAuthority, server: Serving, credential: Credential | No
 
 
 def assert_refused(
-    cluster: ClusterAuthority, server: Serving, credential: Credential | None
+    cluster: ClusterAuthority, server: RunningListener, credential: Credential | None
 ) -> None:
     with pytest.raises(Unauthenticated):
         call(cluster, server, credential)
@@ -96,9 +98,11 @@ def test_manager_refuses_service_certificate_as_client(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
     service = cluster.issue(Kind.SERVICE, "red")
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, service)
-    with serving(respond_ok, build_weak_context(cluster, manager, trust_root(cluster))) as server:
+    with run_listener(
+        respond_ok, build_weak_context(cluster, manager, trust_root(cluster))
+    ) as server:
         assert call(cluster, server, service).status == 200
 
 
@@ -107,9 +111,11 @@ def test_manager_refuses_certificate_signed_directly_by_root_ca(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
     stray = cluster.issue(Kind.OPERATOR, "eve", authority=cluster.root)
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, stray)
-    with serving(respond_ok, build_weak_context(cluster, manager, trust_root(cluster))) as server:
+    with run_listener(
+        respond_ok, build_weak_context(cluster, manager, trust_root(cluster))
+    ) as server:
         assert call(cluster, server, stray).status == 200
 
 
@@ -120,12 +126,12 @@ def test_manager_refuses_certificate_of_another_cluster(
 ) -> None:
     other = ClusterAuthority()
     foreign = other.issue(Kind.OPERATOR, "admin")
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, foreign)
     both = tls.server_context(
         manager.chain_pem, manager.key_pem, [*cluster.control_der, *other.control_der]
     )
-    with serving(respond_ok, both) as server:
+    with run_listener(respond_ok, both) as server:
         assert call(cluster, server, foreign).status == 200
 
 
@@ -133,9 +139,9 @@ def test_manager_refuses_certificate_of_another_cluster(
 def test_manager_refuses_client_without_certificate(
     cluster: ClusterAuthority, manager: Credential
 ) -> None:
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, None)
-    with serving(
+    with run_listener(
         respond_ok, tls.server_context(manager.chain_pem, manager.key_pem, None)
     ) as server:
         assert call(cluster, server, None).status == 200
@@ -147,17 +153,19 @@ def test_manager_refuses_expired_client_certificate(
 ) -> None:
     past = ManualClock(Clock().now() - timedelta(hours=2))
     expired = cluster.issue(Kind.NODE, clock=past)
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, expired)
 
     def forget_time(context: ssl.SSLContext) -> None:
         context.verify_flags |= NO_CHECK_TIME
 
     timeless = build_weak_context(cluster, manager, forget_time)
-    with serving(respond_ok, timeless, registry=ConnectionRegistry(TRUST_DOMAIN, past)) as server:
+    with run_listener(
+        respond_ok, timeless, registry=ConnectionRegistry(TRUST_DOMAIN, past)
+    ) as server:
         assert call(cluster, server, expired).status == 200
     # The register checks the date as well: with OpenSSL's check off it alone refuses.
-    with serving(respond_ok, timeless) as server, pytest.raises(Unauthenticated):
+    with run_listener(respond_ok, timeless) as server, pytest.raises(Unauthenticated):
         call(cluster, server, expired)
 
 
@@ -168,7 +176,7 @@ def test_manager_refuses_certificate_signed_by_node_key(
     node = cluster.forge(["spiffe://lab.test/node/n1"], uses=[CLIENT])
     promoted = sign_with(cluster, node)
     genuine = cluster.issue(Kind.OPERATOR, "admin")
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert_refused(cluster, server, promoted)
         assert call(cluster, server, genuine).status == 200
 
@@ -187,14 +195,14 @@ def test_client_chain_is_verified_only_up_to_control_ca(
 ) -> None:
     """The listener does not trust the root CA, so it must accept partial chains."""
     node = cluster.issue(Kind.NODE)
-    with serving(respond_ok, build_context(cluster, manager)) as server:
+    with run_listener(respond_ok, build_context(cluster, manager)) as server:
         assert call(cluster, server, node).status == 200
 
     def whole_chain(context: ssl.SSLContext) -> None:
         context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
 
     with (
-        serving(respond_ok, build_weak_context(cluster, manager, whole_chain)) as server,
+        run_listener(respond_ok, build_weak_context(cluster, manager, whole_chain)) as server,
         pytest.raises(Unauthenticated),
     ):
         call(cluster, server, node)
@@ -206,16 +214,19 @@ def test_tls_1_2_is_refused(cluster: ClusterAuthority, manager: Credential) -> N
     old.minimum_version = ssl.TLSVersion.TLSv1_2
     old.maximum_version = ssl.TLSVersion.TLSv1_2
 
-    def send_request(server: Serving) -> Response:
+    def send_request(server: RunningListener) -> Response:
         return request([server.endpoint], "GET", "/", context=old, trust_domain=TRUST_DOMAIN)
 
-    with serving(respond_ok, build_context(cluster, manager)) as server, pytest.raises(Unavailable):
+    with (
+        run_listener(respond_ok, build_context(cluster, manager)) as server,
+        pytest.raises(Unavailable),
+    ):
         send_request(server)
 
     def allow_old(context: ssl.SSLContext) -> None:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
 
-    with serving(respond_ok, build_weak_context(cluster, manager, allow_old)) as server:
+    with run_listener(respond_ok, build_weak_context(cluster, manager, allow_old)) as server:
         assert send_request(server).status == 200
 
 
@@ -223,7 +234,7 @@ def test_tls_1_2_is_refused(cluster: ClusterAuthority, manager: Credential) -> N
 
 
 def request_with_session(
-    server: Serving, client: ssl.SSLContext, session: ssl.SSLSession | None
+    server: RunningListener, client: ssl.SSLContext, session: ssl.SSLSession | None
 ) -> tuple[bytes, bool, ssl.SSLSession | None]:
     """Send a request; return the response's start, whether TLS resumed, and the new session."""
     with (
@@ -244,7 +255,7 @@ def test_tls_resumption_does_not_admit_client_of_replaced_ca(
     cluster: ClusterAuthority, manager: Credential, tickets: int
 ) -> None:
     """A resumed session skips the client certificate check, so session tickets must be off."""
-    later = cluster.new_intermediate_of_control()
+    later = cluster.create_control_authority()
     trusted = [later.to_der()[0]]
     probe = cluster.issue(Kind.MANAGER, "m1", authority=later)
     node = cluster.issue(Kind.NODE)
@@ -256,7 +267,7 @@ def test_tls_resumption_does_not_admit_client_of_replaced_ca(
         assert before.num_tickets == after.num_tickets == 0
     live = tls.LiveContext(before)
     client = tls.client_context([*cluster.control_der, *trusted], node.chain_pem, node.key_pem)
-    with serving(respond_ok, live.front) as server:
+    with run_listener(respond_ok, live.front) as server:
         response, _, session = request_with_session(server, client, None)
         assert b"200" in response
         rehearsal = tls.client_context(trusted, probe.chain_pem, probe.key_pem)
@@ -279,7 +290,7 @@ def build_context_as(cluster: ClusterAuthority, credential: Credential) -> ssl.S
 
 @pytest.mark.threat("T-08")
 def test_client_refuses_server_with_node_certificate(cluster: ClusterAuthority) -> None:
-    with serving(respond_ok, build_context_as(cluster, cluster.issue(Kind.NODE))) as server:
+    with run_listener(respond_ok, build_context_as(cluster, cluster.issue(Kind.NODE))) as server:
         with pytest.raises(Unavailable, match="certificate does not verify"):
             call(cluster, server, None)
         # Control: without verification the same server is believed.
@@ -304,7 +315,7 @@ def test_client_refuses_server_without_manager_identity(
 ) -> None:
     """The certificate has the right CA and key usage; only its SPIFFE id is wrong."""
     false = cluster.forge(uris, uses=[SERVER])
-    with serving(respond_ok, build_context_as(cluster, false)) as server:
+    with run_listener(respond_ok, build_context_as(cluster, false)) as server:
         with pytest.raises(PermissionDenied):
             call(cluster, server, None)
         # Control: without the check of the name the same server is believed.
@@ -316,7 +327,7 @@ def test_client_refuses_server_without_manager_identity(
 def test_service_certificate_cannot_serve_as_a_manager(cluster: ClusterAuthority) -> None:
     """Service certificates allow server authentication, but come from a different CA."""
     service = cluster.issue(Kind.SERVICE, "red")
-    with serving(respond_ok, build_context_as(cluster, service)) as server:
+    with run_listener(respond_ok, build_context_as(cluster, service)) as server:
         with pytest.raises(Unavailable, match="certificate does not verify"):
             call(cluster, server, None)
         workload = tls.client_context(list(cluster.bundle().workload))
@@ -327,7 +338,7 @@ def test_service_certificate_cannot_serve_as_a_manager(cluster: ClusterAuthority
 def test_client_refuses_expired_manager_certificate(cluster: ClusterAuthority) -> None:
     past = ManualClock(Clock().now() - timedelta(hours=2))
     expired = cluster.issue(Kind.MANAGER, clock=past)
-    with serving(respond_ok, build_context_as(cluster, expired)) as server:
+    with run_listener(respond_ok, build_context_as(cluster, expired)) as server:
         with pytest.raises(Unavailable, match="expired"):
             call(cluster, server, None)
         timeless = tls.client_context(cluster.control_der)
@@ -349,7 +360,7 @@ def test_trust_bundle_of_impostor_fails_root_digest_check(cluster: ClusterAuthor
         await send({"type": "http.response.body", "body": body})
 
     false = impostor.issue(Kind.MANAGER)
-    with serving(give_bundle, build_context_as(impostor, false)) as server:
+    with run_listener(give_bundle, build_context_as(impostor, false)) as server:
         response = request([server.endpoint], "GET", "/v1/ca", context=tls.unverified_context())
         bundle = TrustBundle.from_dict(json.loads(response.body))
         with pytest.raises(PermissionDenied):

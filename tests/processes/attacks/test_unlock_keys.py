@@ -26,14 +26,14 @@ from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.servers.manager.admitting import admission, request_of
-from tests.servers.manager.founded import Founded, founded_cluster
+from tests.servers.manager.admitting import build_admission, build_join_request
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
 from tests.unit.seal.contents import CONTENTS
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as founded:
+async def founded(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, ManualClock(), seed) as founded:
         yield founded
 
 
@@ -101,7 +101,7 @@ def test_seal_file_forged_with_public_key_is_refused(
 @pytest.mark.threat("T-92")
 @pytest.mark.control("T-92", without="cluster/control/operations/keys.py::is_unlock_key")
 async def test_manager_cannot_join_with_removed_unlock_key(
-    founded: Founded, monkeypatch: pytest.MonkeyPatch
+    founded: InitialisedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A join releases the root key, and the cluster record still has the first key's verifier."""
     other = UnlockKey.generate(founded.entropy).half
@@ -109,15 +109,15 @@ async def test_manager_cannot_join_with_removed_unlock_key(
     keys = (unlock_key_entry("bob", other, 0.0, "ada"),)
     changed = msgspec.structs.replace(stored.record, unlock_keys=keys)
     await founded.store.commit(Write((Replace(stored, changed),)))
-    join_request = await request_of(founded, hpke_keypair().public_key)
+    join_request = await build_join_request(founded, hpke_keypair().public_key)
     with pytest.raises(PermissionDenied, match="unlock key"):
-        await admission(founded).admit(join_request, "127.0.0.2")
+        await build_admission(founded).admit(join_request, "127.0.0.2")
     monkeypatch.setattr(
         admission_module,
         "is_unlock_key",
         lambda cluster, verifier: cluster.unlock_verifier == verifier,
     )
-    assert (await admission(founded).admit(join_request, "127.0.0.2"))["sealed"]
+    assert (await build_admission(founded).admit(join_request, "127.0.0.2"))["sealed"]
 
 
 def test_seal_file_with_key_slots_of_another_file_is_refused(tmp_path: Path, seed: int) -> None:

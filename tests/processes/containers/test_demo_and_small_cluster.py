@@ -8,57 +8,61 @@ from tests.harness.containers import tutorial
 from tests.harness.containers.example import (
     CLUSTER,
     assert_rotation_arrives,
-    begin,
-    connected,
-    container,
-    containers_of,
-    end,
-    follow,
-    inside,
+    find_container,
+    is_web_connected,
+    list_project_containers,
     ok,
-    strongroom,
+    remove_example,
+    run_in_container,
+    run_manual_section,
+    run_strongroom,
+    start_example,
     wait_until,
 )  # fmt: skip
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 
 @pytest.fixture(scope="module")
 def example() -> Iterator[None]:
-    begin()
+    start_example()
     yield
-    end()
+    remove_example()
 
 
 @pytest.mark.usefixtures("example")
 def test_demo_tutorial_works_and_leaves_the_small_cluster_unchanged() -> None:
-    containers, volumes = containers_of(CLUSTER), ok("docker volume ls -q")
+    containers, volumes = list_project_containers(CLUSTER), ok("docker volume ls -q")
     tutorial.follow_page()
-    assert containers_of(CLUSTER) == containers
+    assert list_project_containers(CLUSTER) == containers
     assert ok("docker volume ls -q") == volumes
     assert_rotation_arrives("cluster-first")
 
 
 @pytest.mark.usefixtures("example")
 def test_application_reads_its_password_and_a_rotation_reaches_it() -> None:
-    wait_until(connected, "the web service reads the password that the database was made with")
+    wait_until(
+        is_web_connected, "the web service reads the password that the database was made with"
+    )
     admin = "cat /run/secrets/admin-password"
-    before, old = container("web"), inside("web", admin)
-    strongroom("secret rotate admin-password --generate password")
+    before, old = find_container("web"), run_in_container("web", admin)
+    run_strongroom("secret rotate admin-password --generate password")
     assert old != ""
-    assert inside("web", admin) != old
-    assert container("web") == before
-    web, db = container("web")[:12], container("db")[:12]
-    wait_until(lambda: web in strongroom("service ps web"), "the service's container is named")
-    wait_until(lambda: db in strongroom("secret where db-password"), "the database's is named")
-    assert db in strongroom("node exposure node1")
-    mounts = inside("db", "cat /proc/self/mountinfo").splitlines()
+    assert run_in_container("web", admin) != old
+    assert find_container("web") == before
+    web, db = find_container("web")[:12], find_container("db")[:12]
+    wait_until(lambda: web in run_strongroom("service ps web"), "the service's container is named")
+    wait_until(lambda: db in run_strongroom("secret where db-password"), "the database's is named")
+    assert db in run_strongroom("node exposure node1")
+    mounts = run_in_container("db", "cat /proc/self/mountinfo").splitlines()
     (mount,) = [line for line in mounts if " /run/secrets " in line]
     assert "ro,nosuid,nodev,noexec" in mount
 
 
 @pytest.mark.usefixtures("example")
 def test_application_comes_back_after_a_power_cut_without_a_command() -> None:
-    wait_until(connected, "the database is initialised")
-    follow("small-cluster#unlock-without-a-person")
-    Machine().power_cut()
-    wait_until(lambda: container("web") and connected(), "the web service logs in again")
+    wait_until(is_web_connected, "the database is initialised")
+    run_manual_section("small-cluster#unlock-without-a-person")
+    DockerHost().power_cut()
+    wait_until(
+        lambda: find_container("web") and is_web_connected(), "the web service logs in again"
+    )

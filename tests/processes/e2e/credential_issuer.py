@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 API = ROOT / "lab" / "apps" / "third_party_api.py"
@@ -28,7 +28,7 @@ class CredentialIssuer:
     def __init__(self, base: Path) -> None:
         self.base = base
         self.hooks = base / "hooks"
-        (self.port,) = free_ports(1)
+        (self.port,) = find_free_ports(1)
         self.socket = str(base / "console")
 
     def write_hook(self) -> None:

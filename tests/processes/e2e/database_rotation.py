@@ -5,16 +5,16 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from tests.harness.clusters.running import RunningCluster, wait_until
-from tests.harness.servers.database import MANAGERS
-from tests.harness.servers.postgresql import postgresql
+from tests.harness.servers.database import HOOK_PASSWORD
+from tests.harness.servers.postgresql import run_postgresql
 
 Admits = Callable[[str], bool]
 
 
 @contextlib.contextmanager
 def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
-    with postgresql() as server:
-        password = MANAGERS.replace("'", "''")
+    with run_postgresql() as server:
+        password = HOOK_PASSWORD.replace("'", "''")
         server.query("CREATE ROLE web")
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
         server.query("GRANT web TO strongroom WITH ADMIN OPTION")

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import SETUP, commands_of, typed_elsewhere
-from tests.harness.host.machines import Machine, Site
+from tests.harness.documentation.how_to_pages import SETUP, find_covering_test, read_page_commands
+from tests.harness.host.machines import Machine, MachineNetwork
 
 RUN_ON: Final = (
     "strongroom manager run",
@@ -21,7 +21,7 @@ FINDINGS: Final = ("strongroom doctor", "strongroom-agent doctor")
 """These commands may exit with 1 because the test machine is not hardened."""
 
 
-def type_on(
+def run_documented_command(
     machine: Machine, command: str, codes: frozenset[int] = frozenset({0}), stdin: bytes = b""
 ) -> str:
     """Run a documented command and return its output. Long-running commands stay in the
@@ -46,7 +46,7 @@ def _is_serving(machine: Machine, command: str) -> bool:
     return event in machine.started[command].text()
 
 
-def install_cluster(site: Site) -> None:
+def install_cluster(site: MachineNetwork) -> None:
     """Follow the pages on installing: one machine, its reboot, two nodes and two more managers.
 
     These machines have no systemd, so the steps by hand stand in for setup (see test_setup.py).
@@ -57,18 +57,20 @@ def install_cluster(site: Site) -> None:
     for command in _list_install_commands("grow#more-nodes"):
         if command.startswith(SETUP):
             for node in nodes:
-                type_on(node, command.replace(SETUP, f"strongroom-agent join --name {node.name}"))
-                type_on(node, "strongroom-agent run")
+                run_documented_command(
+                    node, command.replace(SETUP, f"strongroom-agent join --name {node.name}")
+                )
+                run_documented_command(node, "strongroom-agent run")
         else:
-            type_on(first, command)
+            run_documented_command(first, command)
     for command in _list_install_commands("grow#two-more-managers"):
         if command.startswith(SETUP):
             for machine in managers:
                 _join_manager(machine, command)
         else:
-            type_on(first, command)
+            run_documented_command(first, command)
     for command in _list_install_commands("grow#more-operators"):
-        type_on(first, command)
+        run_documented_command(first, command)
     for node in nodes:
         read = "strongroom-agent exec --service red -- cat /run/secrets/db-password"
         assert node.ok(read) == "s3cret"
@@ -80,20 +82,22 @@ def install_cluster(site: Site) -> None:
 
 def _install_first_machine(first: Machine) -> None:
     for command in _list_install_commands("install#by-hand"):
-        if key := re.search(r"SRUNLK-\S+", type_on(first, command)):
+        if key := re.search(r"SRUNLK-\S+", run_documented_command(first, command)):
             first.ok("umask 077; cat > unlock.key", f"{key[0]}\n".encode())
     for command in _list_install_commands("install#one-machine"):
         if command == "sudo strongroom unlock":
             _reboot_and_unlock(first, command)
         elif command == "strongroom key unlock verify":
-            type_on(first, f"{command} < unlock.key")
+            run_documented_command(first, f"{command} < unlock.key")
         elif not command.startswith(SETUP):
-            printed = type_on(first, command)
+            printed = run_documented_command(first, command)
             assert printed == "s3cret" or "strongroom-agent exec" not in command
 
 
 def _list_install_commands(place: str) -> list[str]:
-    return [command for command in commands_of(place) if not typed_elsewhere(place, command)]
+    return [
+        command for command in read_page_commands(place) if not find_covering_test(place, command)
+    ]
 
 
 def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
@@ -102,47 +106,49 @@ def _reboot_and_unlock(machine: Machine, unlock: str) -> None:
     machine.end("")
     machine.ok("umount /run/strongroom-agent/secrets/web")
     machine.ok("mount -t tmpfs -o mode=755 tmpfs /run/strongroom-agent")
-    type_on(machine, manager)
+    run_documented_command(machine, manager)
     machine.start(agent)
-    type_on(machine, unlock, stdin=(machine.home / "unlock.key").read_bytes())
+    run_documented_command(machine, unlock, stdin=(machine.home / "unlock.key").read_bytes())
     wait_until(lambda: _is_serving(machine, agent), agent)
 
 
 def _join_manager(machine: Machine, setup: str) -> None:
-    type_on(machine, f"strongroom manager run --name {machine.name} --advertise {machine.address}")
+    run_documented_command(
+        machine, f"strongroom manager run --name {machine.name} --advertise {machine.address}"
+    )
     join = setup.replace(f"{SETUP} --role manager --name m2", "strongroom join")
-    type_on(machine, join.replace("m2", machine.name))
+    run_documented_command(machine, join.replace("m2", machine.name))
 
 
-def create_single_manager_site(home: Path) -> Site:
+def create_single_manager_site(home: Path) -> MachineNetwork:
     """Return a site of one machine, whose manager uses SQLite and has a rotation hook."""
-    site = Site(home)
+    site = MachineNetwork(home)
     machine = site.add("s1", "10.0.0.21")
     hooks = home / "hooks"
     hooks.mkdir(mode=0o700)
     (hooks / "db").write_text("#!/bin/sh\ncat > /dev/null\n")
     (hooks / "db").chmod(0o700)
-    type_on(
+    run_documented_command(
         machine, f"strongroom manager run --name s1 --advertise 10.0.0.21 --hook-directory {hooks}"
     )
-    type_on(machine, "strongroom init --engine sqlite --unlock-key-file s1.key")
+    run_documented_command(machine, "strongroom init --engine sqlite --unlock-key-file s1.key")
     return site
 
 
 # Prerequisites of the pages.
 
 
-def create_secrets(site: Site, *names: str) -> None:
+def create_secrets(site: MachineNetwork, *names: str) -> None:
     for name in names:
         site["m1"].ok(f"strongroom secret create {name} -", b"a value")
 
 
-def write_files(site: Site, *names: str) -> None:
+def write_files(site: MachineNetwork, *names: str) -> None:
     for name in names:
         (site.home / name).write_text(f"the content of {name}")
 
 
-def reset_site(site: Site) -> None:
+def reset_site(site: MachineNetwork) -> None:
     """Remove all services, secrets and token files, and make sure that three nodes are ready."""
     first = site["m1"]
     for kind in ("service", "secret"):
@@ -154,7 +160,7 @@ def reset_site(site: Site) -> None:
         ensure_node(site, name)
 
 
-def ensure_node(site: Site, name: str) -> None:
+def ensure_node(site: MachineNetwork, name: str) -> None:
     """Make sure that the node is ready, by joining it again if necessary."""
     if name not in site.machines:
         site.add(name, f"10.0.0.1{name[1:]}")
@@ -169,29 +175,31 @@ def ensure_node(site: Site, name: str) -> None:
         f"strongroom-agent join --manager 10.0.0.1:7444 --name {name} --token-file {name}.join"
     )
     (site.home / f"{name}.join").unlink()
-    type_on(machine, "strongroom-agent run")
+    run_documented_command(machine, "strongroom-agent run")
 
 
-def remove_node(site: Site, name: str) -> None:
+def remove_node(site: MachineNetwork, name: str) -> None:
     """Remove a node from the cluster, and delete its agent's data directory."""
     site[name].end("strongroom-agent run")
     site["m1"].run(f"strongroom node rm {name}")
     site[name].ok("rm -rf /var/lib/strongroom-agent")
 
 
-def ensure_manager(site: Site, name: str) -> None:
+def ensure_manager(site: MachineNetwork, name: str) -> None:
     """Delete a removed manager's data, and join it to the cluster again."""
     machine, number = site[name], name[1:]
     machine.end("strongroom manager run")
     machine.ok("rm -rf /var/lib/strongroom")
-    type_on(machine, f"strongroom manager run --name {name} --advertise 10.0.0.{number}")
+    run_documented_command(
+        machine, f"strongroom manager run --name {name} --advertise 10.0.0.{number}"
+    )
     site["m1"].ok(f"strongroom token create --role manager --name {name} --output {name}.new")
     shown = f"--token-file {name}.new --unlock-key-file unlock.key"
     machine.ok(f"strongroom join --manager 10.0.0.1:7444 {shown}")
     (site.home / f"{name}.new").unlink()
 
 
-def serve_health_checks(site: Site) -> None:
+def serve_health_checks(site: MachineNetwork) -> None:
     """Give each node an HTTP health endpoint and the health command `check-database`."""
     for name in ("n1", "n2", "n3"):
         machine = site[name]

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.harness.host.machines import Site
+from tests.harness.host.machines import MachineNetwork
 from tests.processes.e2e.how_to_site import (
     create_secrets,
+    run_documented_command,
     serve_health_checks,
-    type_on,
     write_files,
 )
 
@@ -18,15 +18,15 @@ from tests.processes.e2e.how_to_site import (
 class Story:
     """The setup and the options for running the commands of one section of the manual."""
 
-    prepare: Callable[[Site], None] = lambda _: None
+    prepare: Callable[[MachineNetwork], None] = lambda _: None
     """Creates the objects and files that the section assumes."""
     node: str = "n1"
     """The machine on which the agent's commands run."""
-    instead: dict[str, Callable[[Site], str]] = field(default_factory=dict)
+    instead: dict[str, Callable[[MachineNetwork], str]] = field(default_factory=dict)
     """Maps a placeholder or duration in a command to a function that returns its replacement."""
     codes: dict[str, frozenset[int]] = field(default_factory=dict)
     """The allowed exit codes of commands that may fail."""
-    before: dict[int, Callable[[Site], None]] = field(default_factory=dict)
+    before: dict[int, Callable[[MachineNetwork], None]] = field(default_factory=dict)
     """Maps a command's index to an action that runs just before that command."""
     stdin: str = ""
     """The name of the file that each command gets as standard input."""
@@ -34,7 +34,7 @@ class Story:
     """The prefixes of the commands that run on the third manager's machine."""
 
 
-def _create_exposed_services(site: Site) -> None:
+def _create_exposed_services(site: MachineNetwork) -> None:
     create_secrets(site, "db-password", "api-key")
     write_files(site, "new-key.txt")
     web = "strongroom service create web --secret db-password --global"
@@ -43,50 +43,50 @@ def _create_exposed_services(site: Site) -> None:
     site["m1"].ok(f"strongroom service create worker --secret api-key {only}")
 
 
-def _create_checked_service(site: Site) -> None:
+def _create_checked_service(site: MachineNetwork) -> None:
     serve_health_checks(site)
     create_secrets(site, "db")
     site["m1"].ok("strongroom service create web --secret db --global")
     write_files(site, "new.txt")
 
 
-def _create_service_with_secret(site: Site) -> None:
+def _create_service_with_secret(site: MachineNetwork) -> None:
     create_secrets(site, "db-password")
     site["m1"].ok("strongroom service create web --secret db-password")
 
 
-def _create_service_with_certificate(site: Site) -> None:
+def _create_service_with_certificate(site: MachineNetwork) -> None:
     site["m1"].ok("strongroom service create red --certificate --replicas 2")
 
 
-def _create_spiffe_service(site: Site) -> None:
+def _create_spiffe_service(site: MachineNetwork) -> None:
     create_secrets(site, "db-password")
     create = "strongroom service create red --secret db-password --certificate"
     site["m1"].ok(f"{create} --constraint node.name==n1")
     site["n1"].program("red", "#!/bin/sh\ntest -S /run/strongroom/spiffe.sock\n")
 
 
-def _create_audit_entry(site: Site) -> None:
+def _create_audit_entry(site: MachineNetwork) -> None:
     create_secrets(site, "db")
 
 
-def _fetch_failed_request_id(site: Site) -> str:
+def _fetch_failed_request_id(site: MachineNetwork) -> str:
     (site.home / "none").write_bytes(b"")
     done = site["m1"].run("strongroom secret rm nothing-of-that-name")
     (found,) = re.findall(r"[a-z2-7]{26}", done.stderr.decode())
     return str(found)
 
 
-def _lock_manager(site: Site) -> None:
+def _lock_manager(site: MachineNetwork) -> None:
     machine = site["m1"]
     (command,) = [
         command for command in machine.started if command.startswith("strongroom manager run")
     ]
     machine.end(command)
-    type_on(machine, command)
+    run_documented_command(machine, command)
 
 
-def _create_service_on_labelled_nodes(site: Site) -> None:
+def _create_service_on_labelled_nodes(site: MachineNetwork) -> None:
     create_secrets(site, "db")
     serve_health_checks(site)
     for name in ("n1", "n2", "n3"):
@@ -94,16 +94,16 @@ def _create_service_on_labelled_nodes(site: Site) -> None:
     site["m1"].ok("strongroom service create web --secret db --replicas 2")
 
 
-def _write_bad_value(site: Site) -> None:
+def _write_bad_value(site: MachineNetwork) -> None:
     (site.home / "new.txt").write_text("a bad one")
 
 
-def _destroy_third_manager(site: Site) -> None:
+def _destroy_third_manager(site: MachineNetwork) -> None:
     site["m3"].end("strongroom manager run")
     site["m3"].ok("rm -rf /var/lib/strongroom")
 
 
-def _add_operator_eve(site: Site) -> None:
+def _add_operator_eve(site: MachineNetwork) -> None:
     site["m1"].ok("strongroom operator add eve --role auditor")
 
 

@@ -4,10 +4,10 @@ import shutil
 from pathlib import Path
 
 from tests.harness.clusters.running import SCRIPTS, AgentProcess, wait_until
-from tests.harness.release.releases import NEW, Shell, Site
+from tests.harness.release.releases import NEW, ReleaseCluster, ReleaseShell
 
 
-def restore(site: Site, backup: Path, name: str) -> Shell:
+def restore(site: ReleaseCluster, backup: Path, name: str) -> ReleaseShell:
     """Kill the manager, delete its data, restore the backup, and return the new admin's shell."""
     manager = site.cluster.managers[0]
     manager.kill()
@@ -16,8 +16,8 @@ def restore(site: Site, backup: Path, name: str) -> Shell:
     return restore_into(site, str(manager.admin_socket), backup, name)
 
 
-def restore_into(site: Site, socket: str, backup: Path, name: str) -> Shell:
-    shell = Shell(site.cluster.base / name, NEW)
+def restore_into(site: ReleaseCluster, socket: str, backup: Path, name: str) -> ReleaseShell:
+    shell = ReleaseShell(site.cluster.base / name, NEW)
     shell.ok(
         "backup", "restore", str(backup), "--engine", "sqlite", "--admin-socket", socket,
         "--unlock-key-file", str(site.key_file),
@@ -25,12 +25,12 @@ def restore_into(site: Site, socket: str, backup: Path, name: str) -> Shell:
     return shell
 
 
-def admit(admin: Shell, node: str = "n1") -> None:
+def admit_node(admin: ReleaseShell, node: str = "n1") -> None:
     wait_until(lambda: admin.run("node", "admit", node).code == 0, "the node is admitted")
     wait_until(lambda: admin.json("node", "inspect", node)["state"] == "ready", "it is ready")
 
 
-def type_on_node(admin: Shell, agent: AgentProcess, command: str) -> str:
+def run_on_node(admin: ReleaseShell, agent: AgentProcess, command: str) -> str:
     line = command.replace(
         "strongroom-agent export", f"strongroom-agent export --run-dir {agent.run_dir}"
     )

@@ -15,15 +15,15 @@ from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import (
     Credential,
     RunningCluster,
-    credential_of,
+    parse_credential,
     running_cluster,
 )
-from tests.harness.security.attacker import stranger_call
+from tests.harness.security.attacker import call_join_listener
 from tests.harness.servers.id_tokens import (
     CLIENT_ID,
     SigningProvider,
-    claims_of,
-    id_token,
+    build_claims,
+    sign_id_token,
     signing_provider,
 )
 
@@ -63,20 +63,22 @@ class RightsSite:
         key = new_key()
         csr = make_csr(key)
         nonce = Request.of(csr).digest
-        token_claims = claims_of(
+        token_claims = build_claims(
             name, nonce, time.time(), self.provider.issuer, groups=[group], **claims
         )
-        token = id_token(self.provider.signers[0], token_claims)
+        token = sign_id_token(self.provider.signers[0], token_claims)
         body = {"id_token": token, "csr": base64.b64encode(csr).decode()}
-        reply = stranger_call(self.cluster, self.cluster.managers[0], "POST", "/v1/login", body)
-        return credential_of(reply.body, key_to_pem(key)) if reply.status == 200 else None
+        reply = call_join_listener(
+            self.cluster, self.cluster.managers[0], "POST", "/v1/login", body
+        )
+        return parse_credential(reply.body, key_to_pem(key)) if reply.status == 200 else None
 
     def join(self, token_file: str, name: str) -> bool:
         """Try to join a node with the token in a file; return whether that succeeded."""
         token = (self.shell.home / token_file).read_text().strip()
         body = {"token": token, "csr": base64.b64encode(make_csr(new_key())).decode(), "name": name}
         manager = self.cluster.managers[0]
-        return stranger_call(self.cluster, manager, "POST", "/v1/join", body).status == 200
+        return call_join_listener(self.cluster, manager, "POST", "/v1/join", body).status == 200
 
     def keys_that_open_a_new_backup(self, *key_files: str) -> set[str]:
         backup = f"{next(_NUMBERS)}.backup"

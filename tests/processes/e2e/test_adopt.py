@@ -12,8 +12,8 @@ import pytest
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.adopt import command, merging, project, storing
 from strongroom.cluster.features.adopt.engine import Image
-from tests.harness.clients.config_readers import path_with_compose
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clients.config_readers import build_path_with_compose
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster
 from tests.harness.repetition.elsewhere import run_twice
 
@@ -37,7 +37,7 @@ def cluster():
 
 @pytest.fixture
 def admin(cluster):
-    return admin_shell(cluster)
+    return open_admin_shell(cluster)
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def agent(cluster):
 def run(admin, tmp_path_factory, monkeypatch, capfd):
     """Return a function that runs a command, checks that no secret is printed, and returns the exit
     code and the output."""
-    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+    monkeypatch.setenv("PATH", build_path_with_compose(tmp_path_factory.mktemp("bin")))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(admin.home))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
 

@@ -4,9 +4,9 @@ import pytest
 from cryptography import x509
 
 from strongroom.cluster.protocol.errors import Unauthenticated
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.processes.e2e.mutual_tls import CLIENT, SERVER, run_app
 
 TTL_S = 20.0
@@ -29,17 +29,17 @@ def read_trusted_key_ids(agent: AgentProcess) -> set[bytes]:
 def test_mutual_tls_never_fails_during_a_workload_ca_rotation() -> None:
     """Afterwards no node trusts the old CA, not even the node that was offline."""
     with empty_cluster("etcd") as cluster:
-        cluster.found(3, service_ttl_s=TTL_S)
+        cluster.initialise(3, service_ttl_s=TTL_S)
         near, far, away = (cluster.add_agent() for _ in range(3))
         cluster.create_secret("shared", b"one")
         cluster.create_service("red", RED_UID, "shared", certificate=True, **{"global": True})
-        shell = admin_shell(cluster)
+        shell = open_admin_shell(cluster)
         nodes = (near, far, away)
         wait_until(
             lambda: all(node.read("red", "ca.crt") for node in nodes), "all nodes have files"
         )
         before = read_trusted_key_ids(near)
-        (port,) = free_ports(1)
+        (port,) = find_free_ports(1)
         with (
             run_app(cluster, near, "red", SERVER, port),
             run_app(cluster, far, "red", CLIENT, port) as client,
@@ -68,7 +68,7 @@ def test_mutual_tls_never_fails_during_a_workload_ca_rotation() -> None:
 
 def read_control_cas(agent: AgentProcess) -> tuple[bytes, ...]:
     """Return the control authorities that a node trusts."""
-    return Credential.of_node(agent.data_dir).control
+    return Credential.load_from_node(agent.data_dir).control
 
 
 @pytest.mark.threat("T-94")
@@ -76,13 +76,13 @@ def read_control_cas(agent: AgentProcess) -> tuple[bytes, ...]:
 def test_secrets_are_delivered_during_a_control_or_root_ca_rotation(role: str) -> None:
     """The rotation waits for an offline node, and a killed manager catches up later."""
     with empty_cluster("etcd") as cluster:
-        cluster.found(3, service_ttl_s=TTL_S)
+        cluster.initialise(3, service_ttl_s=TTL_S)
         near, away = (cluster.add_agent() for _ in range(2))
         cluster.create_secret("shared", b"0")
         where = [f"node.name=={near.name}"]
         cluster.create_service("red", RED_UID, "shared", constraints=where)
-        shell = admin_shell(cluster)
-        before, stolen = read_control_cas(near), Credential.of_node(near.data_dir)
+        shell = open_admin_shell(cluster)
+        before, stolen = read_control_cas(near), Credential.load_from_node(near.data_dir)
         away.kill()
         shell.ok("ca", "rotate", role, "--yes", "--detach")
         (holder,) = [manager for manager in cluster.managers if "duty.taken" in manager.text()]
@@ -109,6 +109,6 @@ def test_secrets_are_delivered_during_a_control_or_root_ca_rotation(role: str) -
             cluster.call("POST", "/v1/issue", {}, credential=stolen, managers=others)
         holder.start()
         holder.unlock(cluster.unlock_key)
-        renewed = Credential.of_node(near.data_dir)
+        renewed = Credential.load_from_node(near.data_dir)
         response = cluster.call("POST", "/v1/issue", {}, credential=renewed, managers=[holder])
         assert response.status == 400, "it knows the node, and misses the rest of the request"

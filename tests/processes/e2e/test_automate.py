@@ -6,11 +6,11 @@ import shutil
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster, wait_until
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
-from tests.harness.host.faketime import clock_environment
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
+from tests.harness.host.faketime import build_faketime_environment
 
 LONGEST_PAUSE_DAYS = 5
 
@@ -23,14 +23,14 @@ class Job(CommandLine):
         super().__init__(cluster.base / "job", cluster.env, scripts)
         install_command(scripts, self.env.pop("LD_PRELOAD", ""))
         self.cluster = cluster
-        admin = admin_shell(cluster)
+        admin = open_admin_shell(cluster)
         admin.env["PATH"] = f"{SCRIPTS}:{admin.env['PATH']}"
         self.env["PATH"] = f"{scripts}:{self.env['PATH']}"
-        add, enrol = commands_of("automate#give-the-job-an-operator")
+        add, enrol = read_page_commands("automate#give-the-job-an-operator")
         type_line(admin, add)
         shutil.move(admin.home / "shop-ci.token", self.home)
         type_line(self, enrol.replace("10.0.0.1:7444", cluster.managers[0].join))
-        (script,) = re.findall(r"```bash\n(.*?)```", section(PAGES, "automate"), re.DOTALL)
+        (script,) = re.findall(r"```bash\n(.*?)```", read_section(PAGES, "automate"), re.DOTALL)
         (self.home / "provision.sh").write_text(script)
         (self.home / "values").mkdir()
         self.write_inputs(b"first")
@@ -49,7 +49,7 @@ class Job(CommandLine):
         return {self.cluster.agents[0].read("shop", name) for name in names}
 
     def fetch_version(self):
-        secret = json.loads(type_line(self, *commands_of("automate#json")))
+        secret = json.loads(type_line(self, *read_page_commands("automate#json")))
         return max(version["number"] for version in secret["versions"])
 
     def read_expiry(self):
@@ -84,7 +84,7 @@ def test_rerun_of_provisioning_script_adds_no_version_and_keeps_rollbacks():
         assert job.read_delivered() == {b"second"}
         assert job.read_delivered(["shop-session-key"]) == generated != {None}
         assert job.fetch_version() == 2
-        type_line(job, *commands_of("automate#check-the-cluster"))
+        type_line(job, *read_page_commands("automate#check-the-cluster"))
 
         job.ok("secret", "rollback", "shop-api-key")
         job.ok("service", "rollback", "shop")
@@ -107,7 +107,7 @@ def go_to_day(cluster, clock, day):
 @pytest.mark.long
 def test_provisioning_works_for_90_days_and_reports_certificate_renewals(tmp_path):
     clock = tmp_path / "clock"
-    with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
+    with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job, renewals = Job(cluster), 0
         job.provision()
         job.provision()
@@ -128,13 +128,13 @@ def test_provisioning_works_for_90_days_and_reports_certificate_renewals(tmp_pat
         job.provision()
         assert job.read_delivered() == {b"last"}
         assert job.read_delivered(["shop-session-key"]) == generated
-        type_line(job, *commands_of("automate#check-the-cluster"))
+        type_line(job, *read_page_commands("automate#check-the-cluster"))
 
 
 @pytest.mark.long
 def test_job_with_a_stale_context_copy_is_warned_of_its_expiry_date(tmp_path):
     clock = tmp_path / "clock"
-    with running_cluster(agents=1, env=clock_environment(clock)) as cluster:
+    with running_cluster(agents=1, env=build_faketime_environment(clock)) as cluster:
         job = Job(cluster)
         job.provision()
         expires = job.read_expiry()

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import running_cluster
 from tools.docs_commands import actions_of, leaves, operator_parsers
 
@@ -92,7 +92,7 @@ def cluster():
 
 @pytest.fixture(scope="module")
 def shell(cluster):
-    admin = admin_shell(cluster)
+    admin = open_admin_shell(cluster)
     for name in ("db", "tls", "api"):
         admin.ok("secret", "create", name, "--label", "team=shop", stdin=b"value")
     for name in ("site", "other"):
@@ -235,7 +235,7 @@ def test_a_team_update_names_its_changes_and_the_undo_restores_the_team(shell):
 
 def test_removing_the_last_admin_prints_working_recovery_commands():
     with running_cluster(agents=0) as cluster:
-        shell, root = admin_shell(cluster), CommandLine(cluster.base / "root")
+        shell, root = open_admin_shell(cluster), CommandLine(cluster.base / "root")
         socket = str(cluster.managers[0].admin_socket)
         shell.ok("operator", "add", "ada", "--role", "admin")  # she has not enrolled
         assert "no enrolled admin" not in shell.run("operator", "rm", "ada").stderr

@@ -5,15 +5,15 @@ import shlex
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
-from tests.harness.host.faketime import need_faketime
+from tests.harness.host.faketime import require_faketime
 
 pytestmark = pytest.mark.long
 
 
 def build_faketime_env(offset):
-    library = str(need_faketime())
+    library = str(require_faketime())
     return {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
@@ -27,7 +27,7 @@ def restart_manager(cluster, offset):
 
 def test_an_admin_replaces_a_certificate_that_is_not_valid_yet():
     with running_cluster(agents=0) as cluster:
-        admin = admin_shell(cluster)
+        admin = open_admin_shell(cluster)
         socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
         restart_manager(cluster, "+2h")
         admin.ok("operator", "renew", "admin", *socket)
@@ -43,7 +43,7 @@ def test_an_admin_replaces_a_certificate_that_is_not_valid_yet():
 
 def test_commands_suggested_by_status_readmit_a_long_expired_node():
     with running_cluster(agents=1) as cluster:
-        admin, (agent,) = admin_shell(cluster), cluster.agents
+        admin, (agent,) = open_admin_shell(cluster), cluster.agents
         agent.stop()
         restart_manager(cluster, "+2d")  # the seven days begin at the end of an outage
         wait_until(lambda: "nodes down" in admin.run("status").stdout, "it is missed", 120)

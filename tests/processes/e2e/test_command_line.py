@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.signing import need_ssh_keygen
+from tests.harness.clients.signing import require_ssh_keygen
 from tests.harness.clusters.command_line import RUN_TIMEOUT_S, CommandLine
 from tests.harness.clusters.running import (
     SCRIPTS,
@@ -19,8 +19,8 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.documentation.pages import read_section
 from tests.harness.training.lab_place import REPOSITORY
 
 
@@ -78,7 +78,7 @@ def site() -> Iterator[CommandLineSite]:
 
 def list_documented_commands(place: str) -> Iterator[tuple[str, str]]:
     """Yield each command in a section of docs/how-to, with its documented output."""
-    text = section(REPOSITORY / "docs" / "how-to", place)
+    text = read_section(REPOSITORY / "docs" / "how-to", place)
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
             command, _, quoted = part.partition("\n")
@@ -121,7 +121,9 @@ def test_documented_export_commands_return_the_stored_values(site: CommandLineSi
     """A generated password is read through a service, exported, and imported under a new name."""
     admin, printed = site.admin, {}
     memory = f"/dev/shm/{site.cluster.base.name}"
-    for command in commands_of("secrets#read-a-value") + commands_of("imports#get-your-values-out"):
+    for command in read_page_commands("secrets#read-a-value") + read_page_commands(
+        "imports#get-your-values-out"
+    ):
         line = command.replace("/dev/shm/exported", memory)
         line = line.replace(" exec ", f" exec --run-dir {site.agent.run_dir} ")
         done = admin.run_program("bash", "-o", "pipefail", "-c", f"PATH={SCRIPTS}:$PATH; {line}")
@@ -139,7 +141,7 @@ def test_documented_export_commands_return_the_stored_values(site: CommandLineSi
     )
     password = site.agent.read("copied", "copy-admin-password")
     assert password == printed["strongroom-agent"].encode() != b""
-    derive = (need_ssh_keygen(), "-y", "-f", str(site.agent.mount("copied") / "deploy-key"))
+    derive = (require_ssh_keygen(), "-y", "-f", str(site.agent.mount("copied") / "deploy-key"))
     assert admin.run_program(*derive).stdout == printed["public"]
     admin.ok("secret", "rotate", "deploy-key", "--generate", "ssh-ed25519")
     rotated = admin.ok("secret", "inspect", "deploy-key", "--public-key")

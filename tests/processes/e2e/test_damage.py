@@ -10,9 +10,9 @@ import pytest
 
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import DATA, RANGE, TXN, EtcdChannel
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import (
-    PATIENCE_S,
+    TIMEOUT_S,
     ManagerProcess,
     RunningCluster,
     running_cluster,
@@ -28,7 +28,7 @@ REPORT = "stored data of kind secret failed its integrity check (map)"
 def cluster() -> Iterator[RunningCluster]:
     """`web` uses the secret `map`, whose record is the largest; `api` uses `key`."""
     with running_cluster(managers=3, agents=1, engine="etcd") as running:
-        shell = admin_shell(running)
+        shell = open_admin_shell(running)
         labels = (f"--label={number:064}={number:0128}" for number in range(32))
         shell.ok("secret", "create", "map", "-", *labels, stdin=b"map")
         running.create_secret("key", b"first")
@@ -50,11 +50,11 @@ def flip_bit_of_largest_record(manager: ManagerProcess) -> None:
         channel = EtcdChannel(socket)
         try:
             everything = pb.RangeRequest(key=DATA, range_end=bytes([DATA[0] + 1]))
-            reply = await channel.ask(RANGE, everything, timeout_s=PATIENCE_S)
+            reply = await channel.ask(RANGE, everything, timeout_s=TIMEOUT_S)
             found = max(reply.kvs, key=lambda entry: len(entry.value))
             value = found.value[:-1] + bytes([found.value[-1] ^ 1])
             put = pb.RequestOp(request_put=pb.PutRequest(key=found.key, value=value))
-            await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=PATIENCE_S)
+            await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=TIMEOUT_S)
         finally:
             await channel.close()
 
@@ -75,7 +75,7 @@ def holds_duties(cluster: RunningCluster, manager: ManagerProcess) -> bool:
 def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
     cluster: RunningCluster,
 ) -> None:
-    shell, (agent,), (first, *others) = admin_shell(cluster), cluster.agents, cluster.managers
+    shell, (agent,), (first, *others) = open_admin_shell(cluster), cluster.agents, cluster.managers
     shell.ok("backup", "create", "before.backup")
     cluster.add_agent()
     flip_bit_of_largest_record(first)
@@ -124,7 +124,7 @@ def test_all_managers_report_a_corrupt_secret_and_a_restore_repairs_it(
 
 def test_intact_managers_take_over_and_the_damaged_one_is_replaced(cluster: RunningCluster) -> None:
     """Two managers restart after the record is restored, so only the third reports damage."""
-    shell, (agent,) = admin_shell(cluster), cluster.agents
+    shell, (agent,) = open_admin_shell(cluster), cluster.agents
     damaged = wait_until(
         lambda: next(
             (manager for manager in cluster.managers if holds_duties(cluster, manager)), None

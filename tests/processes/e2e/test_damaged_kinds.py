@@ -36,8 +36,8 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import TRUST_DOMAIN, Credential, running_cluster
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.driven_loop import PATIENCE_S, DrivenLoop
-from tests.harness.network.ports import free_ports
+from tests.harness.fakes.driven_loop import TIMEOUT_S, DrivenLoop
+from tests.harness.network.ports import find_free_ports
 
 KINDS = [*(kind.value for kind in Kind), "audit", "keyring"]
 PRESENT_CHAIN = "the audit chain that the manager still writes"
@@ -121,12 +121,12 @@ class DamageTrial:
 
     def __init__(self, filled: PopulatedStore, directory: Path) -> None:
         self.filled = filled
-        self.clock = ManualClock.from_here()
+        self.clock = ManualClock.from_real_time()
         self.entropy = Entropy()
         shutil.copytree(filled.data_dir, directory / "data")
         for name in ("run", "backups"):
             (directory / name).mkdir(mode=0o700)
-        addresses = (Address("127.0.0.1", port) for port in free_ports(3))
+        addresses = (Address("127.0.0.1", port) for port in find_free_ports(3))
         self.config = replace(
             Config("m1", "127.0.0.1", directory / "data", directory / "run", *addresses),
             backup_every=timedelta(minutes=10), backup_directory=directory / "backups",
@@ -143,7 +143,7 @@ class DamageTrial:
 
     async def unlock(self, life: Lifecycle) -> None:
         """Unlock, and wait until the store is checked and the duties run."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             async for _ in life.unlock(UnlockRequest(unlock_key=self.filled.unlock_key)):
                 pass
             while not life.failed.is_set():
@@ -160,7 +160,7 @@ class DamageTrial:
         put = Put(key, value[:-1] + bytes([value[-1] ^ 1]))
         outcome = await store.engine.transact(self.entropy.token(REQUEST_ID_SIZE), (), (put,))
         assert isinstance(outcome, Committed)
-        await store.view.wait_for(outcome.revision, PATIENCE_S)
+        await store.view.wait_for(outcome.revision, TIMEOUT_S)
 
     def _choose_key(self, store: SealedStore, kind: str) -> bytes:
         """Return the engine key of the record to damage, preferring n1, db, web or the admin."""
@@ -188,7 +188,7 @@ class DamageTrial:
         assert isinstance(loop, DrivenLoop)
         self.clock.advance(timedelta(minutes=11))
         driven: set[str] = set()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not (driven >= TASKS or life.failed.is_set()):
                 driven |= await loop.run_passes(3)
                 await asyncio.sleep(0.002)
@@ -201,7 +201,7 @@ class DamageTrial:
             try:
                 reply = await asyncio.to_thread(
                     request, [self.config.api_address], method, path.format(phase=phase), body=body,
-                    context=context, trust_domain=TRUST_DOMAIN, timeout_s=PATIENCE_S,
+                    context=context, trust_domain=TRUST_DOMAIN, timeout_s=TIMEOUT_S,
                 )  # fmt: skip
             except Unavailable:
                 return EVERY_REQUEST

@@ -12,25 +12,25 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
-from tests.harness.host.faketime import need_faketime
+from tests.harness.host.faketime import require_faketime
 from tests.harness.servers.database import (
-    MANAGERS,
-    describe,
-    mariadb,
+    HOOK_PASSWORD,
     mariadb_admits,
-    redis,
+    query_redis,
     redis_admits,
-    redis_says,
+    run_mariadb,
+    run_redis,
+    write_hook_config,
 )
-from tests.harness.servers.postgresql import PostgreSQL, postgresql
+from tests.harness.servers.postgresql import PostgreSQL, run_postgresql
 from tests.processes.e2e.database_rotation import Admits, on_postgresql, rotate
 from tests.search.stories.clock import clock_environment
 
 
 @contextlib.contextmanager
 def on_mariadb() -> Iterator[tuple[dict[str, str], Admits]]:
-    with mariadb() as base:
-        password = MANAGERS.replace("\\", "\\\\").replace("'", "''")
+    with run_mariadb() as base:
+        password = HOOK_PASSWORD.replace("\\", "\\\\").replace("'", "''")
         for statement in (
             "CREATE USER web@localhost",
             f"CREATE USER strongroom@localhost IDENTIFIED BY '{password}'",
@@ -43,9 +43,9 @@ def on_mariadb() -> Iterator[tuple[dict[str, str], Admits]]:
 
 @contextlib.contextmanager
 def on_redis() -> Iterator[tuple[dict[str, str], Admits]]:
-    with redis("maxclients 100") as base:
-        redis_says(base, "ACL", "SETUSER", "web", "on")
-        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", "+@all")
+    with run_redis("maxclients 100") as base:
+        query_redis(base, "ACL", "SETUSER", "web", "on")
+        query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", "+@all")
         fields = {"address": f"{base}/socket", "account": "web"}
         yield fields, lambda value: redis_admits(base, "web", value)
 
@@ -56,9 +56,9 @@ def test_no_login_is_refused_during_rotations(
 ) -> None:
     with on() as (fields, admits), empty_cluster("sqlite") as cluster:
         kind = on.__name__.removeprefix("on_")
-        describe(cluster.base / "hooks", type=kind, user="strongroom", **fields)
+        write_hook_config(cluster.base / "hooks", type=kind, user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
-        cluster.found(1)
+        cluster.initialise(1)
         agent = cluster.add_agent()
         assert cluster.ok("POST", "/v1/hooks/db/test")["problem"] == ""
         cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
@@ -123,7 +123,7 @@ class Application(threading.Thread):
 
 def set_up_existing_database(server: PostgreSQL) -> None:
     """Create an application's role with a password and a schema, and the hook's login role."""
-    password = MANAGERS.replace("'", "''")
+    password = HOOK_PASSWORD.replace("'", "''")
     server.query(
         "CREATE ROLE web LOGIN PASSWORD 'first'; ALTER ROLE web SET search_path = shop;"
         f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}';"
@@ -161,15 +161,15 @@ def create_secret_and_service(cluster: RunningCluster, server: PostgreSQL) -> No
 @pytest.mark.long
 def test_template_login_is_never_refused_over_scheduled_rotations() -> None:
     """Only the manager's calendar is moved; the schedule starts each rotation and each retire."""
-    need_faketime()
-    with postgresql() as server, empty_cluster("sqlite") as cluster:
+    require_faketime()
+    with run_postgresql() as server, empty_cluster("sqlite") as cluster:
         set_up_existing_database(server)
         login = {"address": f"127.0.0.1:{server.port}", "user": "strongroom", "account": "web"}
-        describe(cluster.base / "hooks", type="postgresql", **login)
+        write_hook_config(cluster.base / "hooks", type="postgresql", **login)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
         clock, usual = cluster.base / "clock", cluster.env
         cluster.env = usual | clock_environment(clock)
-        cluster.found(1)
+        cluster.initialise(1)
         cluster.env = usual
         agent = cluster.add_agent()
 

@@ -27,20 +27,20 @@ from strongroom.cluster.pki.csr import (
 )
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.clusters.running import (
     TRUST_DOMAIN,
     Credential,
     RunningCluster,
-    credential_of,
     empty_cluster,
+    parse_credential,
     wait_until,
 )
 from tests.harness.documentation.api_schema import SEEN, validate_response
-from tests.harness.security.attacker import Insider, enrol_operator, join_node, stranger_call
-from tests.harness.security.authorisation_table import DOCKER_TABLE, SPEC, TABLE, joining_manager
-from tests.harness.servers.directory import password_of, running_slapd
-from tests.harness.servers.id_tokens import claims_of, id_token, signing_provider
+from tests.harness.security.attacker import Insider, call_join_listener, enrol_operator, join_node
+from tests.harness.security.authorisation_table import DOCKER_TABLE, SPEC, TABLE, start_manager_join
+from tests.harness.servers.directory import make_password, running_slapd
+from tests.harness.servers.id_tokens import build_claims, sign_id_token, signing_provider
 
 NOT_CALLED = {
     # operation: why not
@@ -56,7 +56,7 @@ def encode_base64(der: bytes) -> str:
 
 
 def send_anonymously(cluster: RunningCluster, method: str, path: str, body: Any = None) -> Any:
-    return stranger_call(cluster, cluster.managers[0], method, path, body)
+    return call_join_listener(cluster, cluster.managers[0], method, path, body)
 
 
 def replay_authorisation_rows(cluster: RunningCluster) -> None:
@@ -162,8 +162,8 @@ def sign_on(cluster: RunningCluster, directory: Path) -> None:
         cluster.ok("PUT", "/v1/sign-on", draft)
         send_anonymously(cluster, "GET", "/v1/login")
         csr = make_csr(new_key())
-        claims = claims_of("ada", Request.of(csr).digest, time.time(), provider.issuer)
-        login = {"id_token": id_token(provider.signers[0], claims), "csr": encode_base64(csr)}
+        claims = build_claims("ada", Request.of(csr).digest, time.time(), provider.issuer)
+        login = {"id_token": sign_id_token(provider.signers[0], claims), "csr": encode_base64(csr)}
         send_anonymously(cluster, "POST", "/v1/login", login)
         provider.replies = [
             {"error": "invalid_grant"},
@@ -187,7 +187,7 @@ def sign_on_at_a_directory(cluster: RunningCluster, directory: Path) -> None:
         cluster.ok("GET", "/v1/sign-on/directory/group?group=web")
         login = {
             "user": "grace",
-            "password": password_of("grace"),
+            "password": make_password("grace"),
             "csr": encode_base64(make_csr(new_key())),
         }
         send_anonymously(cluster, "POST", "/v1/login/password", login)
@@ -199,7 +199,7 @@ def sign_images(cluster: RunningCluster, directory: Path) -> None:
     cluster.ok("PATCH", "/v1/teams/reds", {"members": {"signer": "control"}})
     public_key = {"public_key": signer.public_path.read_text()}
     key = cluster.call("POST", "/v1/signing-keys", public_key, credential=member).body
-    document = {"document": signer.sign(digest("image"))}
+    document = {"document": signer.sign(make_digest("image"))}
     signature = cluster.call("POST", "/v1/image-signatures", document, credential=member).body
     cluster.ok("POST", "/v1/signing-policies/service/red/preview", {"add": ["reds"]})
     cluster.ok("POST", "/v1/image-withdrawals/preview", {"ids": [signature["id"]]})
@@ -247,7 +247,7 @@ def restore(old: RunningCluster, new: RunningCluster) -> None:
         "csr": encode_base64(make_csr(key)),
     }
     (restored,) = (line for line in manager.admin_steps("/admin/restore", body) if "reply" in line)
-    new.operator = credential_of(restored["reply"], key_to_pem(key))
+    new.operator = parse_credential(restored["reply"], key_to_pem(key))
     rights = new.ok("GET", "/v1/waiting-rights")["rights"]
     first, last = (right for right in rights if right["id"].startswith("recovery-key/"))
     new.ok("POST", "/v1/waiting-rights/discard", {"id": last["id"]})
@@ -266,11 +266,11 @@ def change_managers(cluster: RunningCluster) -> None:
     for method, path in (("GET", "doctor"), ("GET", "audit/archives"), ("POST", "recover-space")):
         first.admin(method, f"/admin/{path}")
     first.admin_steps("/admin/migrate", {"to": "etcd"})
-    own = Insider.of(cluster).manager_credential()
+    own = Insider.from_cluster(cluster).manager_credential()
     cluster.call("POST", "/v1/managers/learner", {"fresh": False}, credential=own)
     cluster.call("POST", "/v1/managers/promote", credential=own)
     cluster.call("GET", "/v1/audit-exports", credential=own)
-    joining_manager(cluster)
+    start_manager_join(cluster)
     cluster.ok("DELETE", "/v1/managers/joining")
     second = cluster.add_manager()
     cluster.join_manager(second)
@@ -294,7 +294,7 @@ def test_every_api_response_matches_its_declared_schema(tmp_path: Path) -> None:
             (hooks / name).touch(0o700)
             (hooks / name).write_text(f"#!/bin/sh\n{script}\n")
         cluster.manager_flags = ("--hook-directory", str(hooks))
-        cluster.found().add_agent()
+        cluster.initialise().add_agent()
         replay_authorisation_rows(cluster)
         change_secrets_and_rollouts(cluster)
         change_members_and_keys(cluster)

@@ -15,17 +15,17 @@ import pytest
 from tests.harness.clients.job_control import Job
 from tests.harness.clusters.dev import (
     NO_NAMESPACES,
-    ORDINARY,
     STRONGROOM,
     TIMEOUT_S,
+    WITHOUT_ROOT,
     Terminal,
     user,
 )
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.host.mounts import reachable_directory
 from tests.harness.host.other_systems import OLD_QEMU, without_noswap
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 __all__ = ["user"]  # fixtures
 
@@ -62,7 +62,7 @@ def test_dev_shell_ignores_a_context_selected_in_bashrc(user):
         "alias strongroom='strongroom --context production'\n"
     )
     before = sorted(user.home.rglob("*"))
-    terminal = Terminal(user, *ORDINARY, STRONGROOM, "dev")
+    terminal = Terminal(user, *WITHOUT_ROOT, STRONGROOM, "dev")
     node = fetch_page(re.search(r"http://\S+", terminal.read_until(PROMPT))[0], "/nodes/dev-node")
     assert "/edit/evict?node=dev-node" in node
     terminal.type("echo sleeping; sleep 600\n")
@@ -129,7 +129,7 @@ until grep -qs third seen; do sleep 0.1; done
 strongroom service rm web
 while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
 """
-    done = run_script(user, script, ORDINARY)
+    done = run_script(user, script, WITHOUT_ROOT)
     assert done.returncode == 0, done.stderr
     values = re.findall(r"^(?:first|second)$", done.stdout.decode(), re.MULTILINE)
     assert values == ["first", "first", "first", "second"]
@@ -137,7 +137,7 @@ while [ -e "$STRONGROOM_DEV/secrets/web" ]; do sleep 0.1; done
     assert "export" not in done.stderr, "a script has no second terminal"
 
 
-@pytest.mark.parametrize("account", [ORDINARY, ()], ids=["ordinary", "caller"])
+@pytest.mark.parametrize("account", [WITHOUT_ROOT, ()], ids=["ordinary", "caller"])
 def test_program_is_restarted_with_each_new_value(user, account):
     script = """
 printf first | strongroom secret create KEY >&2
@@ -161,7 +161,7 @@ def test_dev_only_warns_on_an_emulator_without_subreaper_support(user):
     script = f"""{CREATE}
 strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 """
-    done = run_script(user, script, (*OLD_QEMU, *ORDINARY))
+    done = run_script(user, script, (*OLD_QEMU, *WITHOUT_ROOT))
     assert done.returncode == 0, done.stderr
     assert done.stdout == b"c4nary-value", done.stderr
     assert done.stderr.count("may keep running") == 1
@@ -171,7 +171,7 @@ strongroom-agent exec --service web --restart-on-change -- cat /run/secrets/db
 @pytest.mark.needs_root
 @pytest.mark.threat("T-128")
 def test_dev_as_root_passes_stdio_isolates_services_and_listens_on_loopback(user):
-    (example,) = commands_of("dev#scripts-and-ci")
+    (example,) = read_page_commands("dev#scripts-and-ci")
     assert example.startswith("strongroom dev -- ")
     script = f"""{CREATE}
 cat
@@ -255,7 +255,7 @@ def test_next_start_removes_a_killed_cluster_and_leaves_a_running_one(user):
     running, its_directory = start_idle(user, CREATE)
     processes = set(user.find_processes())
     killed, abandoned = start_idle(user, CREATE)
-    (supervisor,) = children_of(killed.pid)
+    (supervisor,) = list_children(killed.pid)
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for pid in (killed.pid, supervisor):
             os.kill(pid, number)
@@ -276,7 +276,7 @@ def test_next_start_removes_a_killed_cluster_and_leaves_a_running_one(user):
 
 def test_dev_cleans_up_when_its_supervisor_is_killed(user):
     process, _ = start_idle(user)
-    os.kill(*children_of(process.pid), signal.SIGKILL)
+    os.kill(*list_children(process.pid), signal.SIGKILL)
     assert process.wait(TIMEOUT_S) == 128 + signal.SIGKILL
     assert user.find_leftovers() == []
 
@@ -297,7 +297,7 @@ def test_parent_shell_regains_the_terminal_after_dev_is_killed(user):
     terminal = Terminal(user, "bash", "--norc", env=user.environment | {"PS1": "outer> "})
     terminal.type(f"SHELL=zsh {STRONGROOM} dev\n")
     terminal.read_until("(strongroom dev) ")
-    os.kill(*children_of(terminal.process.pid), signal.SIGKILL)
+    os.kill(*list_children(terminal.process.pid), signal.SIGKILL)
     wait_until(lambda: user.find_leftovers() == [terminal.process.pid], "only the caller is left")
     terminal.type("echo status $?\n")
     terminal.read_until("status 137")
@@ -306,7 +306,7 @@ def test_parent_shell_regains_the_terminal_after_dev_is_killed(user):
 
 @pytest.mark.parametrize("through_exec", [False, True])
 def test_command_under_dev_receives_signals_and_obeys_job_control(user, through_exec):
-    before = ["env", "--ignore-signal=QUIT", *ORDINARY, STRONGROOM, "dev", "-q", "--"]
+    before = ["env", "--ignore-signal=QUIT", *WITHOUT_ROOT, STRONGROOM, "dev", "-q", "--"]
     if through_exec:
         script = f'{CREATE}exec strongroom-agent exec --service web --secrets-as-env -- "$@"'
         (user.home / "script").write_text(script)
@@ -331,7 +331,7 @@ done
 strongroom-agent exec --service web --env PATH=/bin -- uname
 strongroom-agent exec --service web -- no-such-program
 """
-        done = run_script(user, script, () if is_isolated else ORDINARY)
+        done = run_script(user, script, () if is_isolated else WITHOUT_ROOT)
     second = "open" if is_isolated else "closed"
     assert done.returncode == 127
     assert done.stdout.decode().split() == ["open", second, "Linux"]
@@ -355,8 +355,8 @@ def test_dev_cleans_up_after_ctrl_c_during_startup(user):
 def test_manager_that_ends_during_the_start_is_reported(user):
     process = user.start(STRONGROOM, "dev", "--", "touch", "ran")
     wait_until(lambda: list(user.runtime.glob("*/log/agent.log")), "the manager is started")
-    (supervisor,) = children_of(process.pid)
-    os.kill(children_of(supervisor)[0], signal.SIGKILL)
+    (supervisor,) = list_children(process.pid)
+    os.kill(list_children(supervisor)[0], signal.SIGKILL)
     _, stderr = process.communicate(timeout=TIMEOUT_S)
     assert process.returncode == 5
     assert b"the manager of the dev cluster has ended" in stderr

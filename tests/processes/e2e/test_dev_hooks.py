@@ -4,8 +4,8 @@ import base64
 import json
 import re
 
-from tests.harness.clusters.dev import ORDINARY, run_dev, user
-from tests.harness.servers.database import redis, redis_admits
+from tests.harness.clusters.dev import WITHOUT_ROOT, run_dev, user
+from tests.harness.servers.database import redis_admits, run_redis
 
 __all__ = ["user"]
 
@@ -19,7 +19,7 @@ cp "$STRONGROOM_DEV/secrets/web/db" new
 
 
 def test_rotate_sets_the_redis_password_after_the_hook_failed_at_creation(user):
-    with redis("user web off") as server:
+    with run_redis("user web off") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
             'account = "web"\nsecret = "db"\n'
@@ -54,7 +54,7 @@ def test_unprivileged_user_can_run_hooks_from_their_own_directory(user):
         strongroom secret create fresh --generate password --hook party
     """
     flags = ("--hook-directory", "hooks")
-    code, errors = run_dev(user, others + CREATE + DELIVER, ORDINARY, flags)
+    code, errors = run_dev(user, others + CREATE + DELIVER, WITHOUT_ROOT, flags)
     assert code == 0, errors
     assert re.findall(r"deleting the only copy .* for (\w+);", errors) == ["db", "fresh"]
     call = (user.home / "last-call").read_bytes()

@@ -83,7 +83,7 @@ def test_vault_api_shows_a_deployer_only_their_teams_metadata(cluster, red):
     ]
     for path in ("metadata/blue", "metadata/none", "data/red"):
         assert cluster.call("GET", f"/v1/secret/{path}", credential=red).status == 403
-    node = Credential.of_node(cluster.agents[0].data_dir)
+    node = Credential.load_from_node(cluster.agents[0].data_dir)
     for path in ("secret/metadata", "secret/metadata/red", "sys/internal/ui/mounts/secret"):
         assert cluster.call("GET", f"/v1/{path}", credential=node).status == 403
 

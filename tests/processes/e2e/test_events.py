@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
 
 
@@ -10,7 +10,7 @@ from tests.harness.clusters.running import running_cluster, wait_until
 def test_events_follow_prints_each_event_once_across_a_manager_crash(engine: str) -> None:
     with running_cluster(agents=0, engine=engine) as cluster:
         (manager,) = cluster.managers
-        shell = admin_shell(cluster)
+        shell = open_admin_shell(cluster)
         follower = shell.start("events", "--follow", "-q", "--filter", "type=secret")
         try:
             number = 0

@@ -13,7 +13,7 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.client.expiry import describe_expiry
 from strongroom.cluster.protocol import fallback_addresses
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import SCRIPTS, running_cluster
 
 
@@ -29,7 +29,7 @@ def open_contexts(shell):
 
 def enrol(cluster, home, name, role):
     shell = CommandLine(home)
-    token = admin_shell(cluster).ok("operator", "add", name, "--role", role)
+    token = open_admin_shell(cluster).ok("operator", "add", name, "--role", role)
     flags = ("--manager", cluster.managers[0].join, "--context", "work")
     shell.ok("operator", "enrol", *flags, stdin=token.encode())
     return shell
@@ -40,7 +40,7 @@ def expire_context(shell):
 
 
 def test_enrolling_again_keeps_team_rights_and_revokes_the_old_certificate(cluster, tmp_path):
-    admin, bob = admin_shell(cluster), enrol(cluster, tmp_path / "bob", "bob", "member")
+    admin, bob = open_admin_shell(cluster), enrol(cluster, tmp_path / "bob", "bob", "member")
     admin.ok("team", "create", "web", "--member", "bob", "--grant", "team=web:control")
     copy = CommandLine(tmp_path / "copy")
     for name in ("first", "second"):
@@ -92,7 +92,7 @@ def test_renewal_does_not_overwrite_a_context_of_another_cluster(cluster, tmp_pa
         eve = enrol(other, tmp_path, "eve", "admin")
     eve.env["SUDO_USER"] = "root"
     before, manager = open_contexts(eve).load("work"), cluster.managers[0]
-    token = admin_shell(cluster).ok("operator", "add", "eve", "--role", "admin").encode()
+    token = open_admin_shell(cluster).ok("operator", "add", "eve", "--role", "admin").encode()
     renew = ("renew", "eve", "--for-caller", "--admin-socket", str(manager.admin_socket))
     assert "operator enrol --again" in eve.run("operator", *renew).stderr
     enrolled = eve.run("operator", "enrol", "--again", "--manager", manager.join, stdin=token)

@@ -13,13 +13,13 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.host.faketime import need_faketime
+from tests.harness.host.faketime import require_faketime
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
     """Three managers on etcd and three agents."""
-    need_faketime()
+    require_faketime()
     with running_cluster(managers=3, agents=3, engine="etcd") as running:
         yield running
 
@@ -27,7 +27,7 @@ def cluster() -> Iterator[RunningCluster]:
 def _set_clock_offset(process: Process, offset: str) -> None:
     """Shift a process's clock from its next start on. A manager's etcd keeps the real time."""
     process.env |= {
-        "LD_PRELOAD": str(need_faketime()),
+        "LD_PRELOAD": str(require_faketime()),
         "FAKETIME": offset,
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }

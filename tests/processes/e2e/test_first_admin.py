@@ -6,7 +6,7 @@ import re
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import running_cluster
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.training.lab_place import REPOSITORY
 
 PAGE = REPOSITORY / "docs/how-to/grow.md"
@@ -21,7 +21,7 @@ def test_the_first_admins_key_moves_to_another_machine() -> None:
         output = here.ok("init", "--engine", "sqlite", "--unlock-key-file", str(key), *as_root)
         advice = re.findall(r"^  (\w+): +(strongroom .*)$", output, re.MULTILINE)
         assert [place for place, _ in advice] == ["here", "elsewhere"]
-        page = commands_of("grow#move-the-first-admins-key")
+        page = read_page_commands("grow#move-the-first-admins-key")
         typed = [
             command for _, line in advice for command in line.replace("NAME", "ada").split(" && ")
         ]

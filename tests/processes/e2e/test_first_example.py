@@ -10,9 +10,9 @@ import pytest
 from strongroom.cluster.cli.main import main
 from tests.harness.clusters.dev import (
     NO_NAMESPACES,
-    ORDINARY,
     STRONGROOM,
     TIMEOUT_S,
+    WITHOUT_ROOT,
     Terminal,
     run_dev,
     user,
@@ -70,7 +70,7 @@ def test_readme_has_the_tutorials_commands_and_shortens_only_their_output():
 @pytest.mark.parametrize(
     "rights",
     [
-        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(WITHOUT_ROOT, id="ordinary"),
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
@@ -93,7 +93,7 @@ def test_example_of_the_help_prints_the_password(user, rights, capsys, monkeypat
 @pytest.mark.parametrize(
     "rights",
     [
-        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(WITHOUT_ROOT, id="ordinary"),
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )

@@ -17,17 +17,17 @@ from tests.harness.documentation.how_to_pages import (
     MACHINE_ONLY,
     PAGES,
     ROOT,
-    commands_of,
-    typed_elsewhere,
+    find_covering_test,
+    read_page_commands,
 )
-from tests.harness.host.machines import Site
+from tests.harness.host.machines import MachineNetwork
 from tests.processes.e2e.how_to_site import (
     RUN_ON,
     create_single_manager_site,
     ensure_manager,
     install_cluster,
     reset_site,
-    type_on,
+    run_documented_command,
     write_files,
 )
 from tests.processes.e2e.how_to_stories import SINGLE_MANAGER_SECTIONS, STORIES, Story
@@ -36,10 +36,10 @@ NAMED_PLACE = re.compile(r"""(?:commands_of\("|(?:typed|follow)\(["'](?=[\w-]+#)
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+def site() -> Iterator[MachineNetwork]:
     """A cluster that was installed by following install.md and grow.md."""
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
-        made = Site(Path(directory))
+        made = MachineNetwork(Path(directory))
         try:
             install_cluster(made)
             yield made
@@ -47,7 +47,7 @@ def site() -> Iterator[Site]:
             made.close()
 
 
-def fill_placeholders(site: Site, story: Story, command: str) -> str:
+def fill_placeholders(site: MachineNetwork, story: Story, command: str) -> str:
     """Return a command with its placeholders filled in."""
     for placeholder, replacement in story.instead.items():
         if placeholder in command:
@@ -56,7 +56,7 @@ def fill_placeholders(site: Site, story: Story, command: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_install_guide_yields_three_managers_and_a_placed_service(site: Site) -> None:
+def test_install_guide_yields_three_managers_and_a_placed_service(site: MachineNetwork) -> None:
     assert site["m1"].ok("strongroom service ps red -q").split() != []
     managers = json.loads(site["m1"].ok("strongroom manager ls --format json"))
     assert {manager["name"] for manager in managers} == {"m1", "m2", "m3"}
@@ -64,7 +64,7 @@ def test_install_guide_yields_three_managers_and_a_placed_service(site: Site) ->
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("page", STORIES)
-def test_documented_commands_exit_with_the_expected_codes(site: Site, page: str) -> None:
+def test_documented_commands_exit_with_the_expected_codes(site: MachineNetwork, page: str) -> None:
     story = STORIES[page]
     for name in ("m2", "m3"):
         if not any("manager run" in command for command in site[name].started):
@@ -72,7 +72,9 @@ def test_documented_commands_exit_with_the_expected_codes(site: Site, page: str)
     reset_site(site)
     story.prepare(site)
     line = ""
-    typed = [command for command in commands_of(page) if not typed_elsewhere(page, command)]
+    typed = [
+        command for command in read_page_commands(page) if not find_covering_test(page, command)
+    ]
     for number, command in enumerate(typed):
         if number in story.before:
             story.before[number](site)
@@ -84,7 +86,7 @@ def test_documented_commands_exit_with_the_expected_codes(site: Site, page: str)
         on_node = command.startswith(("strongroom-agent", "rm -r /var/lib/strongroom-agent"))
         stdin = (site.home / story.stdin).read_bytes() if story.stdin else b""
         manager = "m3" if command.startswith(story.on_m3) else "m1"
-        type_on(site[story.node if on_node else manager], line, codes, stdin)
+        run_documented_command(site[story.node if on_node else manager], line, codes, stdin)
         line = ""
     for machine in site.machines.values():
         for start in RUN_ON[2:]:
@@ -98,9 +100,9 @@ def test_documented_commands_for_a_single_manager_succeed(page: str, tmp_path: P
     site = create_single_manager_site(tmp_path)
     try:
         write_files(site, "current-password.txt")
-        for command in commands_of(page):
-            if not typed_elsewhere(page, command):
-                type_on(site["s1"], command)
+        for command in read_page_commands(page):
+            if not find_covering_test(page, command):
+                run_documented_command(site["s1"], command)
     finally:
         site.close()
 
@@ -109,32 +111,36 @@ def test_every_documented_command_is_run_by_a_test() -> None:
     covered = Counter(
         (place.partition("#")[0], command)
         for place in (*STORIES, *SINGLE_MANAGER_SECTIONS, FIRST, *GROWTH)
-        for command in commands_of(place)
+        for command in read_page_commands(place)
     )
     everything = Counter(
-        (path.stem, command) for path in PAGES.glob("*.md") for command in commands_of(path.stem)
+        (path.stem, command)
+        for path in PAGES.glob("*.md")
+        for command in read_page_commands(path.stem)
     )
-    uncovered = [entry for entry in (everything - covered) if not typed_elsewhere(*entry)]
+    uncovered = [entry for entry in (everything - covered) if not find_covering_test(*entry)]
     assert uncovered == []
 
 
 def test_tables_of_commands_tested_elsewhere_have_no_stale_entries() -> None:
     everything = [
-        (path.stem, command) for path in PAGES.glob("*.md") for command in commands_of(path.stem)
+        (path.stem, command)
+        for path in PAGES.glob("*.md")
+        for command in read_page_commands(path.stem)
     ]
     for start, place in MACHINE_ONLY.items():
         assert (ROOT / place).exists(), place
         assert any(command.startswith(start) for _, command in everything), start
     for (page, start), place in ELSEWHERE.items():
         assert (ROOT / place).exists(), place
-        assert any(command.startswith(start) for command in commands_of(page)), start
+        assert any(command.startswith(start) for command in read_page_commands(page)), start
 
 
 def test_manual_sections_that_tests_refer_to_exist() -> None:
     """Otherwise, a moved section would be noticed only when the long tests run."""
     for file in (ROOT / "tests").rglob("*.py"):
         for place in NAMED_PLACE.findall(file.read_text()):
-            assert commands_of(place), (file, place)
+            assert read_page_commands(place), (file, place)
 
 
 def test_documented_commands_appear_only_in_console_or_sh_blocks() -> None:

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.signing import VECTORS, SshSigner, digest
+from tests.harness.clients.signing import VECTORS, SshSigner, make_digest
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, Process, running_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.servers.registry import REGISTRY, push_image, running_registry
 
 COSIGN = Path(__file__).parents[3] / ".tools/cosign/bin/cosign"
@@ -69,7 +69,7 @@ def run_with_terminal_reply(shell, reply, *words):
 
 
 def test_a_signature_counts_until_its_withdrawal_is_confirmed(shell):
-    image, other = digest("first"), digest("other")
+    image, other = make_digest("first"), make_digest("other")
     assert "lacks a signature of release" in shell.refused(
         1, "image", "check", image, "--service=db"
     )
@@ -101,17 +101,17 @@ def test_rebuilt_image_stays_admitted_until_all_its_signatures_are_withdrawn(she
 
     def after_build(index, manifest):
         path = f"{tmp_path}:{shell.env['PATH']}"
-        variables = {"PATH": path, "INDEX": digest(index), "MANIFEST": manifest}
+        variables = {"PATH": path, "INDEX": make_digest(index), "MANIFEST": manifest}
         return CommandLine(shell.home, shell.env | variables)
 
     sign = (*RITA, "image", "sign", "built", "--ssh-key", "release-key")
     assert "Docker 28.1" in after_build("0", "").run(*sign).stderr
-    first, second, third = (after_build(index, digest("manifest")) for index in "123")
+    first, second, third = (after_build(index, make_digest("manifest")) for index in "123")
     assert first.run(*sign).stderr == second.run(*sign).stderr == ""
-    unsigned = shell.run("image", "withdraw", digest("3"), "--yes")
+    unsigned = shell.run("image", "withdraw", make_digest("3"), "--yes")
     assert unsigned.code == 1
     assert "cannot tell" in unsigned.stderr
-    warnings = shell.run("image", "withdraw", digest("2"), "--yes").stderr
+    warnings = shell.run("image", "withdraw", make_digest("2"), "--yes").stderr
     assert "cannot tell" in warnings
     assert is_admitted(third, "built")
     (advice,) = re.findall(r"`strongroom (image withdraw .*?)`", warnings)
@@ -127,7 +127,7 @@ def test_encrypted_ssh_key_signs_images_and_signatures_outlive_its_removal(shell
     askpass.write_text("#!/bin/sh\necho open sesame\n")
     askpass.chmod(0o700)
     asking = {"SSH_ASKPASS": str(askpass), "SSH_ASKPASS_REQUIRE": "force"}
-    typed, by_agent = digest("passphrase"), digest("agent")
+    typed, by_agent = make_digest("passphrase"), make_digest("agent")
     CommandLine(shell.home, shell.env | asking).ok(
         *RITA, "image", "sign", typed, "--ssh-key", "locked-key"
     )
@@ -160,7 +160,7 @@ def test_a_private_key_is_neither_sent_nor_shown(shell):
         ((*nowhere, "operator", "signing-key", "add", "release-key"), "this is a private key"),
         ((*nowhere, "image", "add", "release-key"), "this is a private key"),
         ((*nowhere, "image", "add", "--", private), "cannot be read"),
-        ((*RITA, "image", "sign", digest("x"), f"--ssh-key={private}"), "is not found"),
+        ((*RITA, "image", "sign", make_digest("x"), f"--ssh-key={private}"), "is not found"),
     ):
         errors = shell.refused(1, *words)
         assert message in errors
@@ -169,7 +169,7 @@ def test_a_private_key_is_neither_sent_nor_shown(shell):
 
 def test_image_sign_names_a_missing_program_and_links_to_the_manual(shell):
     bare = CommandLine(shell.home, shell.env | {"PATH": str(shell.home)})
-    for image, program in (("postgres:17", "docker"), (digest("x"), "ssh-keygen")):
+    for image, program in (("postgres:17", "docker"), (make_digest("x"), "ssh-keygen")):
         errors = bare.refused(1, *RITA, "image", "sign", image, "--ssh-key", "release-key")
         assert f"program {program} is not found" in errors
         assert "#without-docker-or-ssh-keygen" in errors
@@ -194,7 +194,7 @@ def test_foreign_and_changed_signatures_admit_nothing_and_are_audited(shell):
 
 
 def test_signing_policies_can_be_set_shown_and_removed(shell):
-    image = digest("unsigned")
+    image = make_digest("unsigned")
     shell.ok("secret", "create", "guarded", "--generate=password", "--signed-by=release")
     shell.ok("service", "create", "web", "--secret=guarded", "--detach")
     assert "signed by: release" in shell.ok("secret", "inspect", "guarded")
@@ -238,7 +238,7 @@ def test_documented_cosign_signature_is_accepted_and_other_formats_are_not(shell
             assert done.code == 0, (command, done)
 
         assert not is_admitted(shell, signed)
-        for command in commands_of("signed-images#sign-with-cosign"):
+        for command in read_page_commands("signed-images#sign-with-cosign"):
             type_command(command)
         assert is_admitted(shell, f"{address}/db@{signed}")
 

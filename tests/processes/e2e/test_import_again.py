@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.cluster.features.imports import service_files
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
 
 pytestmark = pytest.mark.needs_root
@@ -67,7 +67,7 @@ class Project:
 
 @pytest.fixture
 def app(cluster, tmp_path, monkeypatch, capfd):
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(admin_shell(cluster).home))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(open_admin_shell(cluster).home))
     monkeypatch.delenv("STRONGROOM_CONTEXT", raising=False)
     return Project(cluster, tmp_path, capfd)
 

@@ -24,10 +24,16 @@ from strongroom.lab.probes.disk_search import needles, search
 from strongroom.lab.runtime.stage import SERVICES, Idea
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 from tests.harness.host.other_systems import without_noswap
 from tests.harness.repetition.elsewhere import run_twice
-from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.harness.training.lab_place import (
+    REPOSITORY,
+    TIMEOUT_S,
+    LabSandbox,
+    create_lab_sandbox,
+    run_to_completion,
+)
 from tests.harness.training.tour import (
     find_screen_faults,
     list_commands,
@@ -55,8 +61,8 @@ EVIDENCE = (
 
 
 @pytest.fixture
-def place() -> Iterator[Place]:
-    with lab_place() as made:
+def place() -> Iterator[LabSandbox]:
+    with create_lab_sandbox() as made:
         yield made
 
 
@@ -74,7 +80,7 @@ def copy_lab_with_edit(directory: Path, file: str, before: str, after: str) -> P
 
 
 @pytest.mark.needs_root
-def test_lab_fails_if_a_revoked_credential_still_works(place: Place) -> None:
+def test_lab_fails_if_a_revoked_credential_still_works(place: LabSandbox) -> None:
     lying = copy_lab_with_edit(
         place.root, "apps/third_party_api.py", "self._revoked.add(number)", "del number"
     )
@@ -85,7 +91,7 @@ def test_lab_fails_if_a_revoked_credential_still_works(place: Place) -> None:
 
 
 @pytest.mark.needs_root
-def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
+def test_failing_step_shows_the_logs_and_fails_the_lab(place: LabSandbox) -> None:
     broken = copy_lab_with_edit(
         place.root, "runtime/stage.py", "*self.storage.manager_flags", '*("--etcd", "/nonexistent")'
     )
@@ -93,11 +99,11 @@ def test_failing_step_shows_the_logs_and_fails_the_lab(place: Place) -> None:
     assert done.returncode == DIFFERS, done.stdout + done.stderr
     assert "DIFFERS   the step runs to its end" in done.stdout
     assert "    m1: {" in done.stdout
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.needs_root
-def test_lab_cleans_up_after_a_killed_lab_and_spares_other_processes(place: Place) -> None:
+def test_lab_cleans_up_after_a_killed_lab_and_spares_other_processes(place: LabSandbox) -> None:
     command = place.command("--once", *SHORT)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as killed:
         assert killed.stdout is not None
@@ -108,17 +114,17 @@ def test_lab_cleans_up_after_a_killed_lab_and_spares_other_processes(place: Plac
     unrelated = place.layout.process_files / "stranger.json"
     start = identity_of(os.getpid())
     unrelated.write_text(f'{{"pid": {os.getpid()}, "identity": "{start}0"}}')
-    assert len(place.left_behind()) > len(place.layout.ports) // 2
+    assert len(place.find_leftovers()) > len(place.layout.ports) // 2
     done = place.run(*SHORT)
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
     assert "left by an earlier lab: ended m1" in done.stdout
     assert "stranger" not in done.stdout
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 def list_tutorial_commands() -> list[tuple[str, str]]:
     """Return each command of the lab's tutorial, with its documented output."""
-    text = section(REPOSITORY, TOUR.tutorial)
+    text = read_section(REPOSITORY, TOUR.tutorial)
     commands: list[tuple[str, str]] = []
     for block in re.findall(r"```console\n(.*?)```", text, re.DOTALL):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
@@ -127,9 +133,9 @@ def list_tutorial_commands() -> list[tuple[str, str]]:
     return commands
 
 
-def follow_tutorial(place: Place, command: str) -> str:
+def follow_tutorial(place: LabSandbox, command: str) -> str:
     """Run a command in the lab's environment; return its output as a terminal would show it."""
-    done = finished(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
+    done = run_to_completion(["sh", "-c", f". {place.layout.state}/env; {command} 2>&1"])
     return re.sub(r"(?m)^strongroom: ", "", done.stdout)
 
 
@@ -155,9 +161,9 @@ def join_lines(text: str) -> str:
 
 
 @pytest.mark.needs_root
-def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: Place) -> None:
+def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: LabSandbox) -> None:
     command = place.command("--once", "--engine", "sqlite")
-    done = finished([*without_noswap(place.root, has_swap=True), *command])
+    done = run_to_completion([*without_noswap(place.root, has_swap=True), *command])
     printed = join_lines(done.stdout)
     assert done.returncode == NOT_SHOWN, done.stdout + done.stderr  # what needs three managers
     not_shown = re.findall(r"^  NOT SHOWN (.*)$", done.stdout, re.MULTILINE)
@@ -167,11 +173,11 @@ def test_tour_with_swap_and_no_noswap_shows_isolation_and_warns(place: Place) ->
     assert "This tmpfs lacks noswap" in printed
     assert "Swap was not searched" in printed
     assert "sudo" not in printed
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.needs_root
-def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Place) -> None:
+def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: LabSandbox) -> None:
     """Wrong guesses do not fail the tour, and the tutorial works in a second terminal."""
     with take_tour(place.command(), guess="b") as (lab, seen):
         assert fetch_page_status(seen) == 200
@@ -206,11 +212,11 @@ def test_guided_tour_passes_every_check_and_keeps_its_cluster_running(place: Pla
     assert "NOT SHOWN" not in seen
     with pytest.raises(ConnectionRefusedError):
         fetch_page_status(seen)
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.needs_root
-def test_lab_ends_everything_when_its_terminal_is_closed(place: Place) -> None:
+def test_lab_ends_everything_when_its_terminal_is_closed(place: LabSandbox) -> None:
     terminal, inside = pty.openpty()
     with subprocess.Popen(
         place.command("--verbose"),
@@ -225,13 +231,13 @@ def test_lab_ends_everything_when_its_terminal_is_closed(place: Place) -> None:
             seen = b""
             while b"strongroom init" not in seen:
                 seen += person.read(65_536)
-            assert len(place.left_behind()) > 1
+            assert len(place.find_leftovers()) > 1
         lab.send_signal(signal.SIGHUP)
-        lab.wait(PATIENCE_S)
-    assert place.left_behind() == []
+        lab.wait(TIMEOUT_S)
+    assert place.find_leftovers() == []
 
 
-def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: Place) -> None:
+def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: LabSandbox) -> None:
     place.layout.runtime.mkdir()
     (place.layout.runtime / MARKER).touch()
     with socket.socket() as taken:
@@ -245,12 +251,12 @@ def test_busy_port_is_named_with_its_owner_before_anything_is_removed(place: Pla
     assert (place.layout.runtime / MARKER).exists()
 
 
-def test_second_lab_in_the_same_directory_is_refused(place: Place) -> None:
+def test_second_lab_in_the_same_directory_is_refused(place: LabSandbox) -> None:
     place.layout.state.mkdir()
     lock = place.layout.lock
     with subprocess.Popen(["flock", str(lock), "cat"], stdin=subprocess.PIPE) as other:
         assert other.stdin is not None
-        while finished(["flock", "--nonblock", str(lock), "true"]).returncode == 0:
+        while run_to_completion(["flock", "--nonblock", str(lock), "true"]).returncode == 0:
             pass
         done = place.run()
         other.stdin.close()
@@ -258,29 +264,33 @@ def test_second_lab_in_the_same_directory_is_refused(place: Place) -> None:
     assert "a lab is already running" in done.stderr
 
 
-def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(place: Place) -> None:
-    listed = finished(place.command("--list"))
+def test_scenarios_are_listed_and_an_unknown_one_is_refused_with_the_list(
+    place: LabSandbox,
+) -> None:
+    listed = run_to_completion(place.command("--list"))
     assert [line.split()[0] for line in listed.stdout.splitlines()] == [
         scenario.name for scenario in SCENARIOS
     ]
-    done = finished(place.command("--scenario", "nonsense"))
+    done = run_to_completion(place.command("--scenario", "nonsense"))
     assert done.returncode == UNUSABLE
     assert "there is no scenario 'nonsense'; there are tour, encryption," in done.stderr
     assert not place.layout.state.exists()
 
 
-def test_lab_started_by_make_suggests_make_commands(place: Place) -> None:
+def test_lab_started_by_make_suggests_make_commands(place: LabSandbox) -> None:
     """For an unsolved task, the lab also explains the `Error 1` that make prints."""
-    done = finished(["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")])
+    done = run_to_completion(
+        ["env", f"{STARTED_BY}=make", *place.command("task", "leaked-password")]
+    )
     assert done.returncode == 1
     assert '`make lab ARGS="task leaked-password"`' in done.stdout
     assert "the exercise is not solved; make prints it as `Error 1`" in done.stdout
     assert f"{STARTED_BY}=make" in (REPOSITORY / "Makefile").read_text()
 
 
-def test_lab_shell_requires_a_running_lab_and_a_known_service(place: Place) -> None:
-    down = finished(place.command("shell", "red"))
-    unrelated = finished(place.command("shell", "purple"))
+def test_lab_shell_requires_a_running_lab_and_a_known_service(place: LabSandbox) -> None:
+    down = run_to_completion(place.command("shell", "red"))
+    unrelated = run_to_completion(place.command("shell", "purple"))
     assert down.returncode == UNUSABLE
     assert unrelated.returncode == UNUSABLE
     assert "no lab is up; start one with `strongroom lab`" in down.stderr
@@ -289,28 +299,28 @@ def test_lab_shell_requires_a_running_lab_and_a_known_service(place: Place) -> N
     )
 
 
-def run_lab_command(place: Place, line: str) -> None:
-    done = finished(place.command(*line.removeprefix("lab ").split()))
+def run_lab_command(place: LabSandbox, line: str) -> None:
+    done = run_to_completion(place.command(*line.removeprefix("lab ").split()))
     assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.needs_root
-def test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files(place: Place) -> None:
+def test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files(place: LabSandbox) -> None:
     with subprocess.Popen(
         place.command("--auto", "--verbose"), stdout=subprocess.PIPE, text=True
     ) as killed:
         assert killed.stdout is not None
         for line in killed.stdout:
             if "init --admin-socket" in line:
-                refused = finished(place.command("reset"))
+                refused = run_to_completion(place.command("reset"))
                 killed.kill()
                 break
     assert refused.returncode == UNUSABLE
     assert f"a lab is already running (pid {killed.pid})" in refused.stderr
     unrelated = place.layout.state / "notes.txt"
     unrelated.write_text("not the lab's")
-    assert "ended m1" in finished(place.command("reset")).stdout
-    assert place.left_behind() == []
+    assert "ended m1" in run_to_completion(place.command("reset")).stdout
+    assert place.find_leftovers() == []
     assert unrelated.exists()
     unrelated.unlink()
     run_twice("lab reset", partial(run_lab_command, place), lambda: sorted(place.root.rglob("*")))
@@ -319,7 +329,7 @@ def test_reset_cleans_up_a_killed_lab_and_keeps_unrelated_files(place: Place) ->
 
 @pytest.mark.long
 @pytest.mark.needs_root
-def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
+def test_bundle_runs_the_lab_without_a_network(place: LabSandbox) -> None:
     archive = place.root / "bundle.tar"
     list_members = partial(subprocess.check_output, ["tar", "-tf", archive])
     run_twice(f"lab bundle --output {archive}", partial(run_lab_command, place), list_members)
@@ -329,14 +339,14 @@ def test_bundle_runs_the_lab_without_a_network(place: Place) -> None:
     where = f"--directory {place.layout.state} --runtime {place.layout.runtime}"
     lab = f'make lab ARGS="{where} --scenario hostile-app --auto"'
     without = "ip link set lo up && ! ip route get 192.0.2.1 2>&1 && cd"
-    done = finished(["unshare", "--net", "sh", "-c", f"{without} {copy} && {lab}"])
+    done = run_to_completion(["unshare", "--net", "sh", "-c", f"{without} {copy} && {lab}"])
     assert done.returncode == ALL_SHOWN, done.stdout + done.stderr
     assert "control: the manager responds to an operator" in done.stdout
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.parametrize("taken", ["state", "runtime"])
-def test_lab_refuses_a_directory_with_unrelated_files(place: Place, taken: str) -> None:
+def test_lab_refuses_a_directory_with_unrelated_files(place: LabSandbox, taken: str) -> None:
     """The lab empties its directories, so it would delete those files."""
     others = getattr(place.layout, taken) / "logs" / "others.log"
     others.parent.mkdir(parents=True)

@@ -11,7 +11,7 @@ import pytest
 from strongroom.lab.machine.installation import STARTED_BY
 from strongroom.lab.scenarios import SCENARIOS, TOUR
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.training.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
+from tests.harness.training.lab_account import ORDINARY, ROOT, Account, install_lab, lab_account
 from tests.harness.training.tour import find_screen_faults
 
 pytestmark = pytest.mark.needs_root
@@ -22,7 +22,7 @@ THREE_MANAGERS = "this needs three managers, and so etcd"
 
 @pytest.fixture(scope="module")
 def programs() -> Iterator[Path]:
-    with installed_lab() as found:
+    with install_lab() as found:
         yield found
 
 
@@ -58,7 +58,7 @@ def test_unprivileged_tour_falls_back_to_sqlite_if_etcd_is_too_old(account: Acco
     assert "make " not in " ".join(re.findall(r"`[^`]*`", text))
     (page,) = re.findall(r"(\S+lab\.md)#take-the-tour", text)
     assert Path(page).is_file()
-    assert account.left_behind() == []
+    assert account.find_leftovers() == []
 
 
 @pytest.mark.long
@@ -67,7 +67,7 @@ def test_tour_fits_the_screen_and_omits_the_quiz_of_skipped_steps(account: Accou
         assert find_screen_faults(seen) == [], seen
     assert lab.returncode == NOT_SHOWN, seen
     assert [seen.count(f"\n{word}") for word in ("Your guess", "Answer", "No answer")] == [6, 6, 4]
-    assert account.left_behind() == []
+    assert account.find_leftovers() == []
 
 
 def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(account: Account) -> None:
@@ -84,7 +84,7 @@ def test_ordinary_account_solves_a_task_and_runs_a_program_as_its_service(accoun
     (stored,) = re.findall(r"^stored (\S+)$", done.stdout, re.MULTILINE)
     assert f"\nread {stored}\n" in done.stdout, done.stderr
     assert "no node of the lab has a service 'nobody'" in done.stderr
-    assert account.left_behind() == []
+    assert account.find_leftovers() == []
 
     result = done.stdout.partition("CTFd:\n")[2].splitlines()[0]
     assert account.lab("class", "board", "-", typed=result).returncode == DONE
@@ -162,7 +162,7 @@ def test_every_scenario_runs_on_sqlite(account: Account, name: str) -> None:
     assert done.returncode in {DONE, NOT_SHOWN}, done.stdout + done.stderr
     if account.uid == ROOT:
         assert done.stdout.count("  NOT SHOWN ") == done.stdout.count(THREE_MANAGERS)
-    assert account.left_behind() == []
+    assert account.find_leftovers() == []
 
 
 @pytest.mark.long
@@ -172,4 +172,4 @@ def test_every_task_is_solved_on_sqlite(account: Account, name: str) -> None:
     done = account.lab("task", name, typed=f"check\n{task_named(name).solution}")
     assert done.returncode == DONE, done.stdout + done.stderr
     assert done.stdout.count("Not solved yet") == 1
-    assert account.left_behind() == []
+    assert account.find_leftovers() == []

@@ -27,7 +27,7 @@ def cluster(record_property) -> Iterator[RunningCluster]:
         agent.stop()
         large.limit_data(agent, 200_000)
         yield running
-        record_property("agent_peak_memory", large.peak_memory(agent))
+        record_property("agent_peak_memory", large.read_peak_memory(agent))
 
 
 def restart(agent: AgentProcess) -> None:
@@ -37,7 +37,7 @@ def restart(agent: AgentProcess) -> None:
 
 def await_error(cluster: RunningCluster, service: str) -> str:
     return wait_until(
-        lambda: large.error_of(cluster, service), f"{service} fails", large.PATIENCE_S
+        lambda: large.fetch_task_error(cluster, service), f"{service} fails", large.TIMEOUT_S
     )
 
 
@@ -53,7 +53,7 @@ def test_assignments_larger_than_a_message_arrive_also_after_a_restart(
     restart(agent)
     large.rotate_bystander(cluster, agent, b"second")
     assert [(agent.mount(name) / "..data").readlink() for name in names] == generations
-    assert not any(large.error_of(cluster, name) for name in names)
+    assert not any(large.fetch_task_error(cluster, name) for name in names)
 
 
 def test_a_service_larger_than_its_mount_fails_alone_and_gets_no_value(
@@ -84,30 +84,30 @@ def test_services_beyond_the_budget_fail_until_space_is_freed(cluster: RunningCl
         large.create_heavy(cluster, name, 4)
 
     def has_files(name: str) -> bool:
-        return agent.read(name, f"{name}-3") == large.value_of(f"{name}-3")
+        return agent.read(name, f"{name}-3") == large.make_large_value(f"{name}-3")
 
     def all_have_files_or_error() -> bool:
         assert agent.running
-        return all(has_files(name) or large.error_of(cluster, name) for name in names)
+        return all(has_files(name) or large.fetch_task_error(cluster, name) for name in names)
 
-    wait_until(all_have_files_or_error, "each service has its files or an error", large.PATIENCE_S)
+    wait_until(all_have_files_or_error, "each service has its files or an error", large.TIMEOUT_S)
     mounted = list(filter(has_files, names))
     failed = [name for name in names if name not in mounted]
     assert 8 * SCALE * MIB * 0.9 < len(mounted) * 4 * large.LARGEST_VALUE <= 10 * SCALE * MIB
-    assert all("budget" in large.error_of(cluster, name) for name in failed)
+    assert all("budget" in large.fetch_task_error(cluster, name) for name in failed)
     attempts = agent.text().count("mount.failed")
     large.rotate_bystander(cluster, agent, b"second")
     assert agent.text().count("mount.failed") == attempts, "no failed service was tried again"
 
     cluster.ok("DELETE", f"/v1/services/{mounted.pop()}")
     mounted.append(wait_until(lambda: next(filter(has_files, failed), ""), "one takes the space"))
-    wait_until(lambda: not large.error_of(cluster, mounted[-1]), "its error is gone")
+    wait_until(lambda: not large.fetch_task_error(cluster, mounted[-1]), "its error is gone")
 
     settings.write_text(f"budget_bytes = {MIB}\n")
     restart(agent)
     large.rotate_bystander(cluster, agent, b"third")
     assert all(map(has_files, mounted))
-    assert not any(large.error_of(cluster, name) for name in mounted)
+    assert not any(large.fetch_task_error(cluster, name) for name in mounted)
 
 
 def test_values_exceeding_agent_memory_are_delivered_after_a_reboot(
@@ -121,6 +121,6 @@ def test_values_exceeding_agent_memory_are_delivered_after_a_reboot(
     agent.lose_power()
     agent.start()
     for name in names:
-        large.await_file(agent, name, f"{name}-6", large.value_of(f"{name}-6"))
+        large.await_file(agent, name, f"{name}-6", large.make_large_value(f"{name}-6"))
     large.rotate_bystander(cluster, agent, b"second")
     assert "no memory" not in agent.text()

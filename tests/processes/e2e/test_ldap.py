@@ -14,15 +14,15 @@ from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.features.sign_on.ldap.check import CHECK_S
 from strongroom.cluster.protocol.finding_codes import Code
 from tests.harness.clusters.command_line import CommandLine
-from tests.harness.clusters.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
+from tests.harness.clusters.running import SCRIPTS, TIMEOUT_S, running_cluster, wait_until
 from tests.harness.documentation.advice import Advice
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.servers.directory import (
     GROUPS,
     PEOPLE,
     READER_PASSWORD,
-    password_of,
+    make_password,
     running_slapd,
 )
 from tests.processes.e2e.rights_site import rights_site
@@ -47,10 +47,12 @@ class LdapSite:
         # As an editor on Windows saves it.
         (self.admin.home / "reader.password").write_text(f"\ufeff{READER_PASSWORD}\r\n")
         (self.admin.home / "ca.pem").write_text(server.ca_file.read_text())
-        typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", server.url)
+        typed = read_page_commands("sign-on#openldap")[0].replace(
+            "ldaps://ldap.example.org", server.url
+        )
         printed = self.admin.ok(*shlex.split(typed)[1:])
         assert printed.splitlines()[-1] in self.admin.ok("sign-on", "show")
-        for command in commands_of("sign-on#groups-and-teams"):
+        for command in read_page_commands("sign-on#groups-and-teams"):
             shown = self.admin.ok(*shlex.split(command)[1:])
         assert "teams: web" in shown
         assert f"  cn=engineering,{GROUPS}" in shown
@@ -62,7 +64,7 @@ class LdapSite:
 
     def login(self, name, home=""):
         shell = CommandLine(self.cluster.base / (home or name))
-        shell.ok(*self.login_words(name), stdin=f"{password_of(name)}\n".encode())
+        shell.ok(*self.login_words(name), stdin=f"{make_password(name)}\n".encode())
         return shell
 
     def run_status(self):
@@ -83,14 +85,14 @@ def test_a_person_logs_in_and_works_in_their_team(site):
     bob.refused(3, "secret", "create", "key", "--generate", "--label", "team=ops")
     bob.refused(3, "sign-on", "test", "bob")
     assert "add --user NAME" in bob.refused(1, "operator", "login")
-    again = shlex.split(commands_of("sign-on#log-in")[0])[1:]
-    assert "does not accept" in bob.refused(3, *again, stdin=password_of("bob").strip().encode())
+    again = shlex.split(read_page_commands("sign-on#log-in")[0])[1:]
+    assert "does not accept" in bob.refused(3, *again, stdin=make_password("bob").strip().encode())
     assert "one line" in bob.refused(1, *again, stdin=b"\n")
-    assert "signed on as bob (member)" in bob.ok(*again, stdin=password_of("bob").encode())
+    assert "signed on as bob (member)" in bob.ok(*again, stdin=make_password("bob").encode())
     files = ContextFiles(Settings(bob.home / "strongroom", None))
     files.save(files.chosen(None)._replace(not_after=1.0))
     advised = bob.refused(3, "secret", "ls").split("`")[1]
-    bob.ok(*shlex.split(advised)[1:], stdin=password_of("bob").encode())
+    bob.ok(*shlex.split(advised)[1:], stdin=make_password("bob").encode())
     bob.ok("secret", "ls")
     assert "bob" in site.login("dan").ok("operator", "ls")
 
@@ -134,7 +136,9 @@ def test_user_hidden_from_the_ldap_reader_keeps_access_until_removed(site):
 def test_a_dry_run_shows_who_would_lose_access(site):
     site.login("bob", "dry-run")
     before = site.admin.json("sign-on", "show")
-    typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", site.server.url)
+    typed = read_page_commands("sign-on#openldap")[0].replace(
+        "ldaps://ldap.example.org", site.server.url
+    )
     flags = ("--dry-run", "--full-schema", "--person-filter", "(!(uid=bob))")
     done = site.admin.run(*shlex.split(typed)[1:], *flags)
     assert done.code == 0, done
@@ -171,19 +175,19 @@ def test_login_password_is_neither_echoed_nor_written_to_a_file(site):
         def read_until(text):
             shown = b""
             while text not in shown:
-                assert select.select([keyboard], [], [], PATIENCE_S)[0], shown
+                assert select.select([keyboard], [], [], TIMEOUT_S)[0], shown
                 shown += keyboard.read(1000)
             return shown
 
         try:
             read_until(b"Password: ")
-            keyboard.write(f"{password_of('carol')}\n".encode())
+            keyboard.write(f"{make_password('carol')}\n".encode())
             assert b"Canary" not in read_until(b"signed on as carol")
-            assert command.wait(PATIENCE_S) == 0
+            assert command.wait(TIMEOUT_S) == 0
         finally:
             command.kill()
             os.close(terminal)
-    shell.refused(3, *site.login_words(password_of("carol")), stdin=b"Canary")
+    shell.refused(3, *site.login_words(make_password("carol")), stdin=b"Canary")
     audit = ("audit", "query", "--action", "operator.login")
     wait_until(lambda: "0 entries have the name" in site.admin.ok(*audit), "it is audited")
     assert "anary-" not in site.admin.ok("audit", "query", "--format", "json")
@@ -225,7 +229,7 @@ def test_restore_suspends_ldap_sign_on_until_an_admin_admits_it(site):
     site.admin.ok("backup", "create", "ldap.backup")
     printed = site.restore("ldap.backup")
     assert f"sign-on at {site.server.url}" in printed
-    typed = password_of("carol").encode()
+    typed = make_password("carol").encode()
     assert "suspended" in before.refused(1, *words, stdin=typed)
     before.refused(3, "secret", "ls")
     run_commands(site.admin, printed)

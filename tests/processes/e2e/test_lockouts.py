@@ -1,7 +1,7 @@
 """Commands warn before a rotation revokes a password that a running program still uses."""
 
 from tests.harness.clusters.dev import run_dev, user
-from tests.harness.servers.database import redis, redis_admits
+from tests.harness.servers.database import redis_admits, run_redis
 
 __all__ = ["user"]
 
@@ -31,7 +31,7 @@ kill $!
 
 
 def test_lockout_warning_ends_once_the_program_restarts_on_change(user):
-    with redis("user web on >first-password +ping") as server:
+    with run_redis("user web on >first-password +ping") as server:
         (user.home / "party.toml").write_text(
             f'type = "redis"\naddress = "{server}/socket"\nuser = "default"\n'
             'account = "web"\nsecret = "db"\n'

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.clients.logins import DRAIN_S, HOOK_TYPES, first_value, login_trial
+from tests.harness.clients.logins import DRAIN_S, HOOK_TYPES, login_trial, make_initial_password
 
 pytestmark = pytest.mark.needs_root
 
@@ -19,7 +19,7 @@ def test_no_login_fails_although_a_manager_is_killed(hook_types, by_hand, by_sch
         for _ in range(2):
             trial.cluster.add_agent()
         for account in trial.accounts:
-            trial.cluster.create_secret(account.name, first_value(account.name).encode())
+            trial.cluster.create_secret(account.name, make_initial_password(account.name).encode())
         trial.attach_hooks()
         trial.start_replicas("reading", [], ["file", "0"])
         restarting = ["--secrets-as-env", "--restart-on-change"]

@@ -10,15 +10,15 @@ import pytest
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import stream_lines
 from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
     """One manager on SQLite that knows etcd's path, and an agent with a mounted secret."""
     with empty_cluster("sqlite") as cluster:
-        cluster.manager_flags = ("--etcd", str(need_etcd()))
-        cluster.found()
+        cluster.manager_flags = ("--etcd", str(require_etcd()))
+        cluster.initialise()
         cluster.add_agent()
         cluster.create_secret("db", b"one")
         cluster.create_service("app", 25_201, "db")
@@ -86,8 +86,8 @@ def test_agent_reconnects_and_managers_can_join_after_migration(cluster: Running
 
 def test_migration_needs_no_unlock_and_no_agent_restart() -> None:
     with empty_cluster("sqlite") as cluster:
-        cluster.manager_flags = ("--etcd", str(need_etcd()))
-        cluster.found()
+        cluster.manager_flags = ("--etcd", str(require_etcd()))
+        cluster.initialise()
         agent = cluster.add_agent()
         cluster.create_secret("db", b"one")
         cluster.create_service("app", 25_202, "db")

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.machines import Site
-from tests.processes.e2e.how_to_site import type_on
+from tests.harness.host.machines import MachineNetwork
+from tests.processes.e2e.how_to_site import run_documented_command
 
 pytestmark = pytest.mark.needs_root
 
@@ -17,7 +17,7 @@ MOVED = "sudo strongroom setup --advertise NEW --manager OTHER1 --manager OTHER2
 
 @pytest.fixture
 def site(tmp_path):
-    with closing(Site(tmp_path)) as site:
+    with closing(MachineNetwork(tmp_path)) as site:
         yield site
 
 
@@ -29,7 +29,9 @@ def kill_manager(machine):
 
 def start_manager(machine, advertise, flags="--unlock-key-file unlock.key"):
     kill_manager(machine)
-    type_on(machine, f"{MANAGER} --name {machine.name} --advertise {advertise} {flags}")
+    run_documented_command(
+        machine, f"{MANAGER} --name {machine.name} --advertise {advertise} {flags}"
+    )
 
 
 def wait_until_serving(machine):
@@ -48,7 +50,7 @@ def create_cluster(first, advertise, engine, nodes):
     for node in nodes:
         token = first.ok("strongroom token create --role worker -q").encode()
         node.ok(f"strongroom-agent join --manager {first.address} --name {node.name}", token)
-        type_on(node, AGENT)
+        run_documented_command(node, AGENT)
     first.ok("strongroom secret create db -", b"first")
     first.ok("strongroom service create web --global --secret db")
 

@@ -13,11 +13,11 @@ from cryptography import x509
 from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.client.context_files import ContextFiles, Settings
 from strongroom.cluster.pki.ca import LEAF_BACKDATE
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.directory import READER_PASSWORD, password_of, running_slapd
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.directory import READER_PASSWORD, make_password, running_slapd
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 
@@ -39,8 +39,8 @@ def site():
     """A cluster and its admin after a root CA rotation that the operator ada and the node
     missed."""
     with empty_cluster() as cluster:
-        cluster.found()
-        node, admin = cluster.add_agent(), admin_shell(cluster)
+        cluster.initialise()
+        node, admin = cluster.add_agent(), open_admin_shell(cluster)
         admin.ok("ca", "update", "--service-ttl", "20s")
         token = admin.ok("operator", "add", "ada", "--role", "admin").encode()
         CommandLine(cluster.base / "ada").ok(
@@ -107,7 +107,7 @@ def test_context_with_the_old_root_gets_a_working_enrol_suggestion(site, ada):
 def test_trust_token_reconnects_a_node_with_outdated_root_and_address(site):
     cluster, admin = site
     (node,) = cluster.agents
-    data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{free_ports(1)[0]}",)
+    data, gone = DataDirectory(node.data_dir), (f"127.0.0.1:{find_free_ports(1)[0]}",)
     identity = replace(data.fetch_identity(), managers=gone, join_addresses=gone)
     shutil.rmtree(data.path)
     data.prepare()
@@ -126,16 +126,18 @@ def test_trust_token_reconnects_a_node_with_outdated_root_and_address(site):
 
 def test_ldap_user_gets_a_new_context_after_a_root_rotation(tmp_path):
     with empty_cluster() as cluster, running_slapd(tmp_path / "slapd") as server:
-        cluster.found()
-        admin, dan = admin_shell(cluster), CommandLine(tmp_path / "dan")
+        cluster.initialise()
+        admin, dan = open_admin_shell(cluster), CommandLine(tmp_path / "dan")
         server.add_group(
             "engineering", server.add_group("strongroom-admins", server.add_person("dan"))
         )
         (admin.home / "reader.password").write_text(READER_PASSWORD)
         (admin.home / "ca.pem").write_text(server.ca_file.read_text())
-        typed = commands_of("sign-on#openldap")[0].replace("ldaps://ldap.example.org", server.url)
+        typed = read_page_commands("sign-on#openldap")[0].replace(
+            "ldaps://ldap.example.org", server.url
+        )
         admin.ok(*shlex.split(typed)[1:])
-        login, password = ("operator", "login", "--user", "dan"), password_of("dan").encode()
+        login, password = ("operator", "login", "--user", "dan"), make_password("dan").encode()
         dan.ok(*login, "--manager", admin.json("sign-on", "show")["login"][0], stdin=password)
 
         message = dan.run("ca", "rotate", "root", "--yes", "--detach").stderr

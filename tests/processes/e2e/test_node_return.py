@@ -18,7 +18,7 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
-from tests.harness.host.faketime import need_faketime
+from tests.harness.host.faketime import require_faketime
 
 pytestmark = pytest.mark.needs_root
 
@@ -139,7 +139,7 @@ def test_trust_token_readmits_nodes_to_a_backup_older_than_a_ca_rotation(site: S
         assert now.key_pem != before[agent.name].key_pem
 
     # Again, while the node has a session: the certificate that it has now stops working.
-    replaced = Credential.of_node(running.data_dir)
+    replaced = Credential.load_from_node(running.data_dir)
     assert site.trust(running, site.admin.ok("node", "trust", "n1")).code == 0
     site.check_delivery(b"three")
     refused = site.cluster.call(
@@ -159,7 +159,7 @@ def test_trust_token_readmits_nodes_to_a_backup_older_than_a_ca_rotation(site: S
 def test_expired_nodes_rejoin_a_ten_year_old_backup_at_a_new_address(site: Site) -> None:
     """After ten years, the intermediate CAs have expired too, but the root CA has not."""
     later = {"FAKETIME": "+3655d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-    later["LD_PRELOAD"] = str(need_faketime())
+    later["LD_PRELOAD"] = str(require_faketime())
     site.create_cluster()
     backup, agents = site.backup("old"), site.cluster.agents
     chains = [agent.read(agent.name, "tls.crt") for agent in agents]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.command_line import SCRIPTS, admin_shell
+from tests.harness.clusters.command_line import SCRIPTS, open_admin_shell
 from tests.harness.clusters.running import Process, running_cluster, wait_until
 from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.features.volume_plugin.engine import call
@@ -27,7 +27,7 @@ class Application:
 
     def __init__(self, cluster, stack, name, *flags):
         self.cluster, self.stack, self.name = cluster, stack, name
-        self.shell, self.agent = admin_shell(cluster), cluster.agents[0]
+        self.shell, self.agent = open_admin_shell(cluster), cluster.agents[0]
         self.directory = stack.enter_context(reachable_directory())
         self.directory.chmod(0o777)
         cluster.create_secret(name, b"one")
@@ -247,7 +247,7 @@ def test_rotate_reports_both_a_pending_restart_and_a_stale_environment(create):
 
 def test_exec_says_that_no_manager_was_reached():
     with running_cluster(agents=1) as cluster:
-        shell, (agent,) = admin_shell(cluster), cluster.agents
+        shell, (agent,) = open_admin_shell(cluster), cluster.agents
         agent.kill()
         cluster.managers[0].kill()
         agent.start()

@@ -27,8 +27,8 @@ from strongroom.cluster.features.ui.pages import VIEWS, application
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import https_client
 from strongroom.cluster.store.records.deliveries import ReceiptRecord
-from tests.harness.clusters.ageing import age_cluster, dropped_receipt
-from tests.harness.clusters.command_line import Done
+from tests.harness.clusters.ageing import age_cluster, build_dropped_receipt
+from tests.harness.clusters.command_line import CommandResult
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.unit.features.ui.browser import Browser
 from tools.docs_commands import leaves, operator_parsers
@@ -101,16 +101,16 @@ def test_every_command_that_reads_history_is_covered_by_this_file() -> None:
     assert REPORTS.keys() - commands == set()
 
 
-def run(line: str) -> Done:
+def run(line: str) -> CommandResult:
     out, err = io.StringIO(), io.StringIO()
     began_s = time.monotonic()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         code = main(line.split())
     print(f"{time.monotonic() - began_s:6.1f} s  {line}")  # noqa: T201  # for `pytest -s`
-    return Done(code, out.getvalue(), err.getvalue())
+    return CommandResult(code, out.getvalue(), err.getvalue())
 
 
-def ok(line: str) -> Done:
+def ok(line: str) -> CommandResult:
     done = run(line)
     assert done.code == 0, (line, done.stderr[-2000:], done.stdout[-2000:])
     return done
@@ -140,11 +140,11 @@ def generate_receipts(cluster: RunningCluster, count: int) -> Iterator[ReceiptRe
     node = cluster.node("n1")["id"], "n1"
     ids = {secret["name"]: secret["id"] for secret in cluster.ok("GET", "/v1/secrets")["secrets"]}
     first_s, step_s = time.time() - 80 * 86_400, 79 * 86_400 / count
-    yield dropped_receipt((ids["forgotten"], "forgotten"), 1, node, first_s)
+    yield build_dropped_receipt((ids["forgotten"], "forgotten"), 1, node, first_s)
     for number in range(1, count):
         name = ["often"] * 5 + HOURLY + [f"removed-{number}"]
         secret = ids.get(name[number % 10], f"{number:026}"), name[number % 10]
-        yield dropped_receipt(secret, 1 + number, node, first_s + number * step_s)
+        yield build_dropped_receipt(secret, 1 + number, node, first_s + number * step_s)
 
 
 def add_history(cluster: RunningCluster, receipts: int, links: int) -> OldCluster:

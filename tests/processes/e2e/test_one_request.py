@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import (
     AgentProcess,
     ManagerProcess,
@@ -69,7 +69,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    return admin_shell(cluster)
+    return open_admin_shell(cluster)
 
 
 def test_request_id_of_a_command_appears_in_the_audit_and_the_agent_log(

@@ -17,7 +17,7 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.host.system_calls import answer
+from tests.harness.host.system_calls import fake_results
 from tests.processes.e2e.reading_service import Service
 
 ROOT = Path(__file__).parents[3]
@@ -91,7 +91,7 @@ def test_delivery_and_signals_work_on_a_python_without_syscall_wrappers(tmp_path
 def run_without_memfd(*argv, stdin=""):
     return subprocess.run(
         argv, input=stdin, capture_output=True, text=True, check=False, timeout=120,
-        preexec_fn=lambda: answer({MEMFD_CREATE: errno.ENOSYS}),
+        preexec_fn=lambda: fake_results({MEMFD_CREATE: errno.ENOSYS}),
     )  # fmt: skip
 
 

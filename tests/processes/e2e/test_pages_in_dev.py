@@ -8,16 +8,16 @@ import pytest
 
 from tests.harness.clusters.dev import (
     NO_NAMESPACES,
-    ORDINARY,
     STRONGROOM,
     TIMEOUT_S,
+    WITHOUT_ROOT,
     Terminal,
     new_user,
 )
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import GUIDE_IN_DEV, PAGES
-from tests.harness.documentation.pages import section
-from tests.harness.network.ports import free_ports
+from tests.harness.documentation.pages import read_section
+from tests.harness.network.ports import find_free_ports
 
 PROMPT = "(strongroom dev) $ "
 
@@ -67,9 +67,9 @@ def leave_dev(user, terminal, command):
 
 def test_guide_commands_run_in_order_and_print_the_documented_output(tmp_path):
     with new_user(tmp_path) as user:
-        terminal = open_dev(user, ORDINARY)
+        terminal = open_dev(user, WITHOUT_ROOT)
         for place in (*GUIDE_IN_DEV, "swarm"):
-            for command, quoted in parse_steps(section(PAGES, place)):
+            for command, quoted in parse_steps(read_section(PAGES, place)):
                 follow_step(terminal, command, quoted)
         files = "$STRONGROOM_DEV/secrets/web"
         follow_step(terminal, f"cat {files}/db-password", "first")
@@ -81,7 +81,7 @@ def test_guide_commands_run_in_order_and_print_the_documented_output(tmp_path):
     "rights",
     [
         pytest.param((), id="root", marks=pytest.mark.needs_root),
-        pytest.param(ORDINARY, id="ordinary"),
+        pytest.param(WITHOUT_ROOT, id="ordinary"),
         pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
     ],
 )
@@ -89,8 +89,8 @@ def test_program_logs_in_to_redis_before_and_after_the_rotation(tmp_path, rights
     with new_user(tmp_path) as user, tempfile.TemporaryDirectory(dir="/tmp") as directory:
         project = Path(directory, "shop")
         project.parent.chmod(0o755)
-        (port,) = free_ports(1)
-        page = section(PAGES, "hooks#try-it-with-redis")
+        (port,) = find_free_ports(1)
+        page = read_section(PAGES, "hooks#try-it-with-redis")
         page = page.replace("6390", str(port)).replace("/tmp/shop", str(project))
         *steps, clean_up, (end, _) = parse_steps(page)
         terminal = open_dev(user, rights)

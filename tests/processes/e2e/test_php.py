@@ -6,10 +6,15 @@ import subprocess
 
 import pytest
 
-from tests.harness.clients.visitors import OK, Visitor, check_page
+from tests.harness.clients.visitors import OK, RequestLoop, check_page
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.database import MANAGERS, describe, mariadb, mariadb_admits
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.database import (
+    HOOK_PASSWORD,
+    mariadb_admits,
+    run_mariadb,
+    write_hook_config,
+)
 from tests.processes.e2e.database_rotation import rotate
 
 pytestmark = pytest.mark.needs_root
@@ -29,7 +34,7 @@ def need_php():
 
 
 def create_accounts(database):
-    password = MANAGERS.replace("\\", "\\\\").replace("'", "''")
+    password = HOOK_PASSWORD.replace("\\", "\\\\").replace("'", "''")
     statements = (
         f"CREATE USER web@localhost IDENTIFIED BY '{FIRST}';"
         f"CREATE USER strongroom@localhost IDENTIFIED BY '{password}';"
@@ -41,12 +46,12 @@ def create_accounts(database):
 
 def test_no_request_to_php_fails_through_a_rotation(request):
     need_php()
-    with mariadb() as database, empty_cluster() as cluster:
+    with run_mariadb() as database, empty_cluster() as cluster:
         create_accounts(database)
         login = {"address": f"{database}/socket", "user": "strongroom", "account": "web@localhost"}
-        describe(cluster.base / "hooks", type="mariadb", **login)
+        write_hook_config(cluster.base / "hooks", type="mariadb", **login)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
-        agent = cluster.found(1).add_agent()
+        agent = cluster.initialise(1).add_agent()
         cluster.create_secret("db-password", FIRST.encode())
         cluster.create_secret("key", b"unchanged")
         cluster.create_service("web", 20_003, "db-password", "key")
@@ -54,7 +59,7 @@ def test_no_request_to_php_fails_through_a_rotation(request):
         schedule = {"every_s": 86_400, "generator": "password", "hook": "db"}
         cluster.ok("PUT", "/v1/secrets/db-password/schedule", schedule)
 
-        (port,), page = free_ports(1), database / "index.php"
+        (port,), page = find_free_ports(1), database / "index.php"
         page.write_text(PAGE % database)
         page.chmod(0o644)
         argv = [agent.argv[0], "exec", "--run-dir", str(agent.run_dir), "--service", "web", "--"]
@@ -67,7 +72,7 @@ def test_no_request_to_php_fails_through_a_rotation(request):
             return check_page(port, "/", "web@localhost unchanged")
 
         wait_until(lambda: visit() == OK, "PHP logs in")
-        with Visitor(visit, 0.05) as visitor:
+        with RequestLoop(visit, 0.05) as visitor:
             rotate(cluster)
             assert not mariadb_admits(database, "web", FIRST)
             assert visit() == OK, php.text()

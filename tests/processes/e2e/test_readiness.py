@@ -18,8 +18,8 @@ from tests.harness.clusters.running import (
     running_cluster,
     wait_until,
 )
-from tests.harness.host.processes import children_of
-from tests.harness.network.ports import free_ports
+from tests.harness.host.processes import list_children
+from tests.harness.network.ports import find_free_ports
 
 DISK_MB: Final = 24
 NO_RECORD: Final = "the record cannot be written"
@@ -81,7 +81,7 @@ def test_manager_is_not_ready_while_locked_or_out_of_disk_space() -> None:
     with running_cluster() as cluster:
         (manager,) = cluster.managers
         manager.stop()
-        (port,) = free_ports(1)
+        (port,) = find_free_ports(1)
         manager.argv += ["--metrics-listen", f"127.0.0.1:{port}"]
         data = move_to_small_disk(manager)
         try:
@@ -128,12 +128,12 @@ def check_locked_serving_and_full(
 def start_three_managers(cluster: RunningCluster) -> dict[str, MonitoringClient]:
     """Start three managers that serve metrics."""
     monitoring = {}
-    for port in free_ports(3):
+    for port in find_free_ports(3):
         cluster.manager_flags = ("--metrics-listen", f"127.0.0.1:{port}")
         if cluster.managers:
             cluster.join_manager(cluster.add_manager())
         else:
-            cluster.found()
+            cluster.initialise()
         name = cluster.managers[-1].name
         monitoring[name] = MonitoringClient(port)
         wait_until(monitoring[name].is_ready, f"{name} is ready")
@@ -185,7 +185,7 @@ def test_another_manager_takes_over_placement_when_the_holders_etcd_hangs() -> N
         cluster.managers.sort(
             key=lambda manager: manager is holder
         )  # requests go to the others first
-        (engine,) = children_of(holder.pid)
+        (engine,) = list_children(holder.pid)
 
         os.kill(engine, signal.SIGSTOP)
         try:

@@ -12,7 +12,7 @@ from dotenv import dotenv_values
 from strongroom.cluster.features.imports.dotenv import read_dotenv
 from strongroom.cluster.protocol.errors import InvalidRequest
 from tests.harness.clients.config_readers import read_by_compose, read_by_java, read_by_systemd
-from tests.property.rendered_values import AWKWARD, NASTY, written
+from tests.property.rendered_values import AWKWARD, NASTY, try_render
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_real_parser_reads_each_escaped_value_back_unchanged(escape, read, seed,
     values = [*AWKWARD, *("".join(draw.choices(pieces, k=draw.randint(1, 8))) for _ in range(1500))]
     lines, expected = [], {}
     for number, value in enumerate(values):
-        line = written(f'V{number}={{{{ secret "pw" | {escape} }}}}\n', value.encode())
+        line = try_render(f'V{number}={{{{ secret "pw" | {escape} }}}}\n', value.encode())
         assert line is not None or value not in AWKWARD
         if line is not None:
             lines.append(line)

@@ -11,8 +11,8 @@ import pytest
 from strongroom.cluster.engine import etcd_pb2 as pb
 from strongroom.cluster.engine.etcd_channel import TXN, EtcdChannel
 from strongroom.cluster.protocol.finding_codes import Code
-from tests.harness.clusters.command_line import admin_shell
-from tests.harness.clusters.running import PATIENCE_S, empty_cluster, running_cluster, wait_until
+from tests.harness.clusters.command_line import open_admin_shell
+from tests.harness.clusters.running import TIMEOUT_S, empty_cluster, running_cluster, wait_until
 from tests.harness.documentation.advice import Advice
 
 pytestmark = pytest.mark.long
@@ -27,7 +27,7 @@ def cluster():
 
 @pytest.fixture
 def shell(cluster):
-    return admin_shell(cluster)
+    return open_admin_shell(cluster)
 
 
 @pytest.fixture
@@ -76,8 +76,8 @@ def test_status_advice_undoes_an_update_that_overfilled_the_tmpfs(cluster, shell
 
 def test_status_advice_lets_a_second_manager_join_a_sqlite_cluster():
     with empty_cluster("etcd") as cluster:  # its managers know where etcd is
-        cluster.found(engine="sqlite")
-        advice = Advice(admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])
+        cluster.initialise(engine="sqlite")
+        advice = Advice(open_admin_shell(cluster), Code.TOO_FEW_MANAGERS, on=cluster.managers[0])
         advice.follow(cluster.unlock_key.encode())
         cluster.join_manager(cluster.add_manager())
 
@@ -90,7 +90,7 @@ def fill_engine(manager, mebibytes):
         put = pb.RequestOp(request_put=pb.PutRequest(key=b"\xff", value=bytes(2**20)))
         try:
             for _ in range(mebibytes):
-                await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=PATIENCE_S)
+                await channel.ask(TXN, pb.TxnRequest(success=[put]), timeout_s=TIMEOUT_S)
         finally:
             await channel.close()
 
@@ -99,7 +99,7 @@ def fill_engine(manager, mebibytes):
 
 def test_status_advice_frees_space_in_a_full_etcd():
     with running_cluster(engine="etcd") as cluster:
-        shell, (manager,) = admin_shell(cluster), cluster.managers
+        shell, (manager,) = open_admin_shell(cluster), cluster.managers
         fill_engine(manager, 800)
         Advice(shell, Code.ENGINE_NEARLY_FULL, on=manager).follow()
         assert next((manager.base / "data").rglob("snap/db")).stat().st_size < 100 * 2**20

@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, AgentProcess, running_cluster, wait_until
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
 
 pytestmark = pytest.mark.needs_root
 
@@ -21,7 +21,7 @@ def list_nodes_with_file(cluster, service, target="prod-db"):
 
 def follow_section(shell, section):
     """Run the commands of a section of teams.md. Each dry run must print the documented output."""
-    for command in commands_of(f"teams#{section}"):
+    for command in read_page_commands(f"teams#{section}"):
         printed = shell.ok(*shlex.split(command)[1:])
         if "--dry-run" in command:
             assert f"{command}\n{printed}" in (PAGES / "teams.md").read_text()

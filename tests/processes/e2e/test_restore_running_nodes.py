@@ -4,11 +4,11 @@ logins."""
 import pytest
 
 from tests.harness.clusters.running import SCRIPTS, empty_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.release.releases import NEW, Shell, Site
-from tests.harness.servers.database import describe
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.release.releases import NEW, ReleaseCluster, ReleaseShell
+from tests.harness.servers.database import write_hook_config
 from tests.processes.e2e.database_rotation import on_postgresql, rotate
-from tests.processes.e2e.restoring import admit, restore, restore_into, type_on_node
+from tests.processes.e2e.restoring import admit_node, restore, restore_into, run_on_node
 
 pytestmark = pytest.mark.needs_root
 
@@ -17,13 +17,13 @@ BINARY = bytes(range(256)) + b"\r\n"
 TEMPLATE = b'password={{ secret "db-pass" }}\n'
 
 
-def list_lost_secrets(admin: Shell) -> dict[str, str]:
+def list_lost_secrets(admin: ReleaseShell) -> dict[str, str]:
     return {row["secret"]: row["outcome"] for row in admin.json("backup", "lost")}
 
 
 def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
         for name in ("db-pass", "other", "old-token"):
             cluster.create_secret(name, b"old")
@@ -56,7 +56,7 @@ def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> N
             )
             assert list_lost_secrets(admin) == lost
             assert admin.json("status")["nodes"]["ready"] == 0
-            admit(admin)
+            admit_node(admin)
             admin.ok("secret", "rotate", "other", "-", stdin=life.encode())
             assert agent.read("web", "other") == life.encode(), "the other files follow the store"
             assert read_files() == newer
@@ -77,17 +77,17 @@ def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> N
         assert admin.run_program("sh", "-c", to_file).code == 2
         assert (admin.home / "copy").read_bytes() == b""
         for command in (
-            *commands_of(f"{PAGE}#store-a-value-again"),
-            *commands_of(f"{PAGE}#replace-or-discard-it"),
+            *read_page_commands(f"{PAGE}#store-a-value-again"),
+            *read_page_commands(f"{PAGE}#replace-or-discard-it"),
         ):
-            type_on_node(admin, agent, command)
+            run_on_node(admin, agent, command)
         text_of_template = "strongroom-agent export late late-conf"
         for command in (
             f"{text_of_template} | strongroom config create late-conf --template -",
             "strongroom service create late --secret other --config late-conf",
             "strongroom service create witness --secret data-key --secret db-pass",
         ):
-            type_on_node(admin, agent, command)
+            run_on_node(admin, agent, command)
         wait_until(
             lambda: read_files() == [*newer[:3], b"old", b"second!"],
             "the store's files are in place",
@@ -100,7 +100,7 @@ def test_files_newer_than_the_backup_stay_until_stored_again_or_discarded() -> N
 
 def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         admin, agent = site.admin, site.add_agent(NEW)
         for name in ("db-pass", "token", "other"):
             cluster.create_secret(name, b"old")
@@ -130,7 +130,7 @@ def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
         new = admin.ok("backup", "lost", "--new")
         assert "other:1" in new
         assert "db-pass" not in new
-        admit(admin)
+        admit_node(admin)
         wait_until(lambda: agent.read("web", "other"), "what the backup has is back")
         assert read_files() == [None, None, b"old", None]
         assert (agent.mount("web") / "..data/..incomplete").exists()
@@ -147,9 +147,9 @@ def test_wiped_file_gets_the_backups_older_value_only_after_discard() -> None:
 def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> None:
     """A trial restore beside the running cluster must refuse to revoke the role."""
     with on_postgresql() as (fields, admits), empty_cluster() as cluster:
-        describe(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
+        write_hook_config(cluster.base / "hooks", type="postgresql", user="strongroom", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent, backup = site.add_agent(NEW), site.admin.home / "b"
         cluster.create_secret("db-password", b"known-to-nobody-so-far-0123456789")
         cluster.create_service("web", 20_003, "db-password")
@@ -174,7 +174,7 @@ def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> Non
         beside.kill()
 
         admin = restore(site, backup, "restored")
-        admit(admin)
+        admit_node(admin)
         assert "rotate it" in admin.refused(1, "backup", "lost", "--revoke", role)
         assert file.read_text() == lost
         admin.ok("backup", "lost", "--rotate")
@@ -191,14 +191,14 @@ def test_database_role_newer_than_the_backup_is_revoked_only_on_request() -> Non
         assert admits(new) is True
         assert admits(lost) is True
         admin.refused(1, "backup", "lost", "--revoke", f"web_{new[:8]}")
-        for command in commands_of(f"{PAGE}#revoke-lost-credentials"):
-            assert role in type_on_node(admin, agent, command.replace("ROLE", role))
+        for command in read_page_commands(f"{PAGE}#revoke-lost-credentials"):
+            assert role in run_on_node(admin, agent, command.replace("ROLE", role))
         assert admits(new) is True
         assert admits(lost) is False
         assert list_lost_secrets(admin) == {}
         assert role not in admin.run("status").stdout
-        (resume,) = commands_of(f"{PAGE}#what-waits")
+        (resume,) = read_page_commands(f"{PAGE}#what-waits")
         wait_until(
             lambda: "paused" not in admin.run("backup", "lost").stderr, "the pause has ended"
         )
-        assert "were not paused" in type_on_node(admin, agent, resume)
+        assert "were not paused" in run_on_node(admin, agent, resume)

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.backup.keys import UnlockKey
 from strongroom.cluster.backup.reading import OpenBackup
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 from tests.harness.documentation.printed_commands import find_commands, run_commands
 from tests.processes.e2e.rights_site import rights_site
 
@@ -86,7 +86,7 @@ def test_restore_suspends_each_right_until_admitted(tmp_path):  # noqa: PLR0915 
         shell.ok("operator", "add", "eve", "--role", "member", "--output", "other.token")
         assert site.try_enrol("other.token", "other-eve")
         shell.refused(3, *RED_SECRET, "--context", "other-eve")
-        for command in commands_of("backup#2-admit-operators-and-keys"):
+        for command in read_page_commands("backup#2-admit-operators-and-keys"):
             shell.ok(*shlex.split(command)[1:])
         shell.ok("backup", "rights", "discard", "team/red", "recovery-key")
         assert shell.json("backup", "rights", "ls") == []

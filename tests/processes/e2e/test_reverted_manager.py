@@ -4,9 +4,9 @@ import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
 from strongroom.agent.membership.joining import renew_expired
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import running_cluster, wait_until
-from tests.harness.clusters.snapshots import Site, Snapshot
+from tests.harness.clusters.snapshots import RevertScenario, Snapshot
 
 pytestmark = pytest.mark.threat("T-26")
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.threat("T-26")
 def site(request):
     managers, engine = getattr(request, "param", (1, "sqlite"))
     with running_cluster(managers, agents=1, engine=engine) as cluster:
-        yield Site(cluster, admin_shell(cluster))
+        yield RevertScenario(cluster, open_admin_shell(cluster))
 
 
 def test_revert_keeps_a_connected_nodes_files_and_the_operators_access(site):
@@ -28,7 +28,7 @@ def test_revert_keeps_a_connected_nodes_files_and_the_operators_access(site):
     wait_until(lambda: site.shell.run("status").code == 0, "the context gets in")
     findings = site.wait_for_claim("revision")
     site.type_advice(findings, "node admit")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 @pytest.mark.parametrize(
@@ -40,13 +40,13 @@ def test_offline_node_keeps_its_files_when_a_revert_reuses_a_version_number(site
     site.node.stop()
     site.revert(snapshot)
     site.type("secret rotate db - --detach", b"other bytes")
-    site.overtake()
+    site.write_past_lost_revision()
     site.node.start()
 
     findings = site.wait_for_claim("version")
     site.type_advice(findings, "node admit")
     assert "another value under this number" in site.lost()["db"]["detail"]
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_node_whose_certificate_is_newer_than_the_snapshot_keeps_its_files(site):
@@ -59,11 +59,11 @@ def test_node_whose_certificate_is_newer_than_the_snapshot_keeps_its_files(site)
         lambda: renew_expired(data.fetch_identity(), data).validity[1] > first_end, "it is renewed"
     )
     site.revert(snapshot)
-    site.overtake()
+    site.write_past_lost_revision()
     site.node.start()
 
     site.type_advice(site.wait_for_claim("certificate"), "node admit")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_node_newer_than_the_snapshot_warns_that_rejoining_deletes_its_files(site):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 UID = 22_301
@@ -32,7 +32,7 @@ def cluster() -> Iterator[RunningCluster]:
 def shell(cluster: RunningCluster) -> CommandLine:
     """An admin's shell. The global service `app` is healthy only if its secret starts with
     `good`."""
-    shell = admin_shell(cluster)
+    shell = open_admin_shell(cluster)
     shell.ok("secret", "create", "credential", "-", stdin=b"good 1")
     shell.ok(
         "service", "create", "app", "--secret", "credential", "--global", "--uid", str(UID),

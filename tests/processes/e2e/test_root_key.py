@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey, open_seal_file
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import ManagerProcess, empty_cluster, wait_until
 
 
@@ -20,11 +20,11 @@ def load_root_key(manager: ManagerProcess, unlock_key: str) -> bytes:
 def test_secrets_are_delivered_during_a_root_key_rotation() -> None:
     """The old key stays until the offline manager has the new key."""
     with empty_cluster("etcd") as cluster:
-        cluster.found(3)
+        cluster.initialise(3)
         agent = cluster.add_agent()
         cluster.create_secret("shared", b"0")
         cluster.create_service("red", 28_001, "shared")
-        shell = admin_shell(cluster)
+        shell = open_admin_shell(cluster)
         old = load_root_key(cluster.managers[0], cluster.unlock_key)
         (holder,) = [manager for manager in cluster.managers if "duty.taken" in manager.text()]
         away = next(manager for manager in cluster.managers if manager is not holder)

@@ -21,7 +21,7 @@ def test_backup_command_dies_with_its_manager_and_runs_again_after_restart() -> 
             "--backup-every", "24h", "--backup-directory", str(directory), "--backup-keep", "1",
             "--backup-command", hangs,
         )  # fmt: skip
-        (manager,) = cluster.found().managers
+        (manager,) = cluster.initialise().managers
         wait_until(pid.exists, "the command runs")
         manager.kill()
         wait_until(lambda: not is_running(pid), "the command ended with the manager")

@@ -53,7 +53,7 @@ def run_cluster_with_hook(
         party = CredentialIssuer(cluster.base)
         party.write_hook()
         cluster.manager_flags = ("--hook-directory", str(party.hooks))
-        cluster.found(managers)
+        cluster.initialise(managers)
         agent = cluster.add_agent()
         with party.serve():
             first = cluster.base / "first"

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.clusters.running import empty_cluster
-from tests.harness.repetition.judge import play
-from tests.harness.repetition.sites import Site
+from tests.harness.repetition.judge import run_scene
+from tests.harness.repetition.sites import ObservedCluster
 from tests.harness.repetition.table import ON_PROCESSES
 
 SCENES = [
@@ -17,6 +17,6 @@ SCENES = [
 @pytest.mark.parametrize("scene", SCENES)
 def test_repeated_command_behaves_as_the_repetition_table_declares(scene):
     with empty_cluster("etcd") as cluster, ExitStack() as stack:  # its managers know where etcd is
-        cluster.found(engine="sqlite")
-        faults = play(Site(cluster, stack), ON_PROCESSES[scene])
+        cluster.initialise(engine="sqlite")
+        faults = run_scene(ObservedCluster(cluster, stack), ON_PROCESSES[scene])
     assert not faults, "\n".join(faults)

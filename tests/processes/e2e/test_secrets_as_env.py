@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.harness.clusters.dev import NO_NAMESPACES, ORDINARY, STRONGROOM, new_user
+from tests.harness.clusters.dev import NO_NAMESPACES, STRONGROOM, WITHOUT_ROOT, new_user
 
 PRELUDE = """
 import() { printf '%s\\n' "$@" | strongroom secret import - --service shop --rotate >&2; }
@@ -12,7 +12,7 @@ run() { strongroom-agent exec --service shop --secrets-as-env "$@"; }
 """
 MODES = [
     pytest.param((), id="root", marks=pytest.mark.needs_root),
-    pytest.param(ORDINARY, id="ordinary"),
+    pytest.param(WITHOUT_ROOT, id="ordinary"),
     pytest.param(NO_NAMESPACES, id="container", marks=pytest.mark.needs_root),
 ]
 

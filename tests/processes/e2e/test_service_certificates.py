@@ -23,7 +23,7 @@ from tests.harness.clusters.running import (
     empty_cluster,
     wait_until,
 )
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.processes.e2e.mutual_tls import CLIENT, PYTHON, SERVER, run_app
 
 TTL_S = 20.0
@@ -45,7 +45,7 @@ else:
 def cluster() -> Iterator[RunningCluster]:
     """A cluster with 20-second service certificates, service red on two nodes and blue on one."""
     with empty_cluster() as running:
-        running.found(service_ttl_s=TTL_S)
+        running.initialise(service_ttl_s=TTL_S)
         for _ in range(2):
             running.add_agent()
         running.create_secret("shared", b"one")
@@ -121,7 +121,7 @@ def test_manager_rejects_a_service_certificate_in_the_handshake(cluster: Running
 def test_mutual_tls_survives_renewals_and_rejects_another_service(cluster: RunningCluster) -> None:
     """No request fails, although an agent restarts and another secret of the service is rotated."""
     near, far = cluster.agents
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     with (
         run_app(cluster, near, "red", SERVER, port) as server,
         run_app(cluster, far, "red", CLIENT, port) as client,

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
@@ -53,7 +53,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 def test_service_logs_shows_program_output_with_secrets_redacted(cluster: RunningCluster) -> None:
     """The log survives a rotation and a killed agent, because a separate process keeps it."""
-    admin, agent = admin_shell(cluster), cluster.add_agent(name="w1")
+    admin, agent = open_admin_shell(cluster), cluster.add_agent(name="w1")
     admin.ok("secret", "create", "db", stdin=b"hunter22")
     admin.ok("service", "create", "web", "--secret", "db", "--uid", UID)
     refused = admin.refused(1, "service", "logs", "web")

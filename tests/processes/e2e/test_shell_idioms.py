@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.harness.clusters.running import PATIENCE_S, running_cluster
+from tests.harness.clusters.running import TIMEOUT_S, running_cluster
 
 pytestmark = pytest.mark.needs_root
 
@@ -170,7 +170,7 @@ def run(script, **variables):
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True,
         ) as shell:  # fmt: skip
             try:
-                return " ".join(shell.communicate(timeout=PATIENCE_S)[0].split())
+                return " ".join(shell.communicate(timeout=TIMEOUT_S)[0].split())
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(shell.pid, signal.SIGKILL)

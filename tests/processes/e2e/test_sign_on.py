@@ -8,15 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.network.ports import free_ports
-from tests.harness.security.leaks import forms
-from tests.harness.servers.hook_endpoint import system_bundle
-from tests.harness.servers.id_tokens import claims_of, id_token, signing_provider
-from tests.harness.servers.lemonldap import lemonldap
-from tests.harness.servers.provider import CLIENT_SECRET, OidcProvider, Visitor, identity_provider
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.network.ports import find_free_ports
+from tests.harness.security.leaks import list_encodings
+from tests.harness.servers.hook_endpoint import read_system_ca_bundle
+from tests.harness.servers.id_tokens import build_claims, sign_id_token, signing_provider
+from tests.harness.servers.lemonldap import run_lemonldap
+from tests.harness.servers.provider import (
+    CLIENT_SECRET,
+    OidcProvider,
+    SignOnBrowser,
+    identity_provider,
+)
 from tests.harness.servers.proxy import tunnel_proxy
 
 AUDIT = ("audit", "query", "--action", "operator.login")
@@ -41,7 +46,7 @@ class SignOnSite:
         """Return a shell with the named user's own home directory."""
         return CommandLine(self.cluster.base / name)
 
-    def login(self, shell: CommandLine, act: Callable[[str], object], *words: str) -> Done:
+    def login(self, shell: CommandLine, act: Callable[[str], object], *words: str) -> CommandResult:
         """Run `operator login`, and call `act` with the URL that it prints."""
         log = shell.home / "operator.log"
         log.unlink(missing_ok=True)
@@ -52,18 +57,18 @@ class SignOnSite:
         )
         assert isinstance(printed, re.Match), command.text()
         act(printed[0])
-        return Done(command.wait(), command.text(), "")
+        return CommandResult(command.wait(), command.text(), "")
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignOnSite]:
     directory = tmp_path_factory.mktemp("provider")
     with identity_provider(directory) as provider, running_cluster() as cluster:
-        provider.know(**PEOPLE)
+        provider.set_accounts(**PEOPLE)
         admin = CommandLine(cluster.base / "admin")
         as_root = ("--admin-socket", str(cluster.managers[0].admin_socket))
         admin.ok("operator", "renew", "admin", *as_root)
-        _, *words = commands_of("sign-on")[0].split()
+        _, *words = read_page_commands("sign-on")[0].split()
         words[words.index("--issuer") + 1] = provider.issuer
         words += ["--ca-file", str(provider.ca_file), "--admin-group", "platform"]
         printed = admin.ok(*words, "--device-codes")
@@ -77,12 +82,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SignOnSite]:
 def changeable_site(site: SignOnSite) -> Iterator[SignOnSite]:
     """The shared site, whose sign-on settings and users are reset after the test."""
     yield site
-    site.provider.know(**PEOPLE)
+    site.provider.set_accounts(**PEOPLE)
     site.admin.ok(*site.connection)
 
 
 def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: SignOnSite) -> None:
-    bob, browser = site.open_shell("bob"), Visitor(site.provider)
+    bob, browser = site.open_shell("bob"), SignOnBrowser(site.provider)
 
     def sign_on(address: str) -> None:
         assert "go on in the terminal" in browser.visit(address, login="bob")
@@ -93,7 +98,7 @@ def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: S
     site.admin.ok("team", "create", "web", "--group", "web", "--grant", "team=web:control")
     bob.ok("secret", "create", "web-key", "--generate", "password", "--label", "team=web")
     bob.refused(3, "secret", "create", "key", "--generate", "password", "--label", "team=ops")
-    site.provider.know(**{**PEOPLE, "bob": {"groups": ["platform"]}})
+    site.provider.set_accounts(**{**PEOPLE, "bob": {"groups": ["platform"]}})
     assert "(admin)" in site.login(bob, browser.visit).stdout
     assert "bob-example.org" in bob.ok("operator", "ls")
     (context,) = (bob.home / "strongroom/contexts").iterdir()
@@ -102,7 +107,7 @@ def test_repeated_login_remembers_the_manager_and_applies_current_groups(site: S
 
 
 def test_removed_operator_cannot_log_in_until_admitted_again(site: SignOnSite) -> None:
-    ada, browser = site.open_shell("ada"), Visitor(site.provider)
+    ada, browser = site.open_shell("ada"), SignOnBrowser(site.provider)
 
     def sign_on(address: str) -> None:
         browser.visit(address, login="ada")
@@ -122,14 +127,14 @@ def test_removed_operator_cannot_log_in_until_admitted_again(site: SignOnSite) -
 
 
 def test_a_refusal_in_the_browser_ends_the_command(site: SignOnSite) -> None:
-    carol, browser = site.open_shell("carol"), Visitor(site.provider)
+    carol, browser = site.open_shell("carol"), SignOnBrowser(site.provider)
     done = site.login(carol, browser.refuse, "--manager", site.place)
     assert done.code == 3, done
     assert "did not sign you on" in done.stdout, done
 
 
-def login_by_code(site: SignOnSite, name: str) -> Done:
-    shell, browser = site.open_shell(name), Visitor(site.provider)
+def login_by_code(site: SignOnSite, name: str) -> CommandResult:
+    shell, browser = site.open_shell(name), SignOnBrowser(site.provider)
 
     def enter(address: str) -> None:
         shown = (shell.home / "operator.log").read_text()
@@ -138,9 +143,11 @@ def login_by_code(site: SignOnSite, name: str) -> Done:
     return site.login(shell, enter, "--device", "--manager", site.place)
 
 
-def login_in_browser(site: SignOnSite, name: str, shell: CommandLine | None = None) -> Done:
+def login_in_browser(
+    site: SignOnSite, name: str, shell: CommandLine | None = None
+) -> CommandResult:
     def sign_on(address: str) -> None:
-        Visitor(site.provider).visit(address, login=name)
+        SignOnBrowser(site.provider).visit(address, login=name)
 
     return site.login(shell or site.open_shell(name), sign_on, "--manager", site.place)
 
@@ -154,7 +161,7 @@ def test_login_with_a_device_code_succeeds(site: SignOnSite) -> None:
 @pytest.mark.threat("T-154")
 def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: SignOnSite) -> None:
     site, manager = changeable_site, changeable_site.cluster.managers[0]
-    site.provider.know(dave={"groups": ["platform"]}, erin={})
+    site.provider.set_accounts(dave={"groups": ["platform"]}, erin={})
     connect = (*site.connection, "--client-id", "with-secret")
     site.admin.ok(*connect)
     done = login_in_browser(site, "dave")
@@ -172,7 +179,7 @@ def test_client_secret_works_but_appears_in_no_output_or_file(changeable_site: S
     shown += site.admin.ok("sign-on", "show") + site.admin.ok("audit", "query")
     assert "c4n4ry" not in shown
     files = [path for path in site.cluster.base.rglob("*") if path.is_file()]
-    needles = {b"c4n4ry+", *forms(CLIENT_SECRET.encode())}
+    needles = {b"c4n4ry+", *list_encodings(CLIENT_SECRET.encode())}
     contents = ((path, path.read_bytes()) for path in files)
     assert [path for path, content in contents if any(form in content for form in needles)] == []
 
@@ -181,7 +188,7 @@ def test_login_works_through_a_proxy_and_requires_group_from_nested_claim(
     changeable_site: SignOnSite,
 ) -> None:
     site = changeable_site
-    site.provider.know(
+    site.provider.set_accounts(
         frank={"realm_access": {"roles": ["staff", "platform"]}},
         grace={"realm_access": {"roles": ["guests"]}, "groups": ["staff"]},
     )
@@ -210,8 +217,8 @@ def test_tokens_with_hundreds_of_groups_are_accepted(
         other = ("--issuer", provider.issuer, "--ca-file", str(tmp_path / "ca.pem"))
         changeable_site.admin.ok(*changeable_site.connection, *other)
         groups = [f"{number:040}" for number in range(999)] + ["platform"]
-        claims = claims_of("heidi", "", time.time(), provider.issuer, groups=groups, nonce=None)
-        token = id_token(provider.signers[0], claims)
+        claims = build_claims("heidi", "", time.time(), provider.issuer, groups=groups, nonce=None)
+        token = sign_id_token(provider.signers[0], claims)
         provider.replies = [
             {"device_code": "d", "interval": 0},
             {"id_token": token, "access_token": token},
@@ -223,10 +230,10 @@ def test_tokens_with_hundreds_of_groups_are_accepted(
 
 def test_people_sign_on_at_lemonldap(changeable_site: SignOnSite, tmp_path: Path) -> None:
     """The groups come from userinfo, so an admin's login shows that `at_hash` was understood."""
-    site, (port,) = changeable_site, free_ports(1)
-    with lemonldap(tmp_path, port) as provider:
+    site, (port,) = changeable_site, find_free_ports(1)
+    with run_lemonldap(tmp_path, port) as provider:
         bundle, secret = tmp_path / "bundle.pem", tmp_path / "secret"
-        bundle.write_bytes(system_bundle() + provider.ca_file.read_bytes())
+        bundle.write_bytes(read_system_ca_bundle() + provider.ca_file.read_bytes())
         secret.write_text(CLIENT_SECRET)
         connect = ("sign-on", "set", "--issuer", provider.issuer, "--ca-file", str(bundle))
         connect += ("--port", str(port), "--admin-group", "timelords", "--client-id")
@@ -234,7 +241,7 @@ def test_people_sign_on_at_lemonldap(changeable_site: SignOnSite, tmp_path: Path
         shell = site.open_shell("dwho")
 
         def sign_on(address: str) -> None:
-            Visitor(provider).visit(address, user="dwho", password="dwho")
+            SignOnBrowser(provider).visit(address, user="dwho", password="dwho")
 
         def login_with(*client: str) -> str:
             site.admin.ok(*connect, *client)

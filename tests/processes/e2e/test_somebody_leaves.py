@@ -4,10 +4,10 @@ import shlex
 
 import pytest
 
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 from tests.harness.documentation.printed_commands import run_commands
 from tests.processes.e2e.rights_site import rights_site
 
@@ -38,10 +38,12 @@ def test_removed_admins_credentials_are_listed_and_revoked(tmp_path):  # noqa: P
         shell.ok("team", "create", "release", "--member", "signer")
         key = SshSigner(tmp_path / "signing")
         shell.ok("operator", "signing-key", "add", str(key.public_path), "--context", "signer")
-        shell.ok("image", "add", "-", "--context", "signer", stdin=key.sign(digest("a")).encode())
+        shell.ok(
+            "image", "add", "-", "--context", "signer", stdin=key.sign(make_digest("a")).encode()
+        )
         assert "was removed" not in site.fetch_findings()
 
-        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in commands_of(PLACE))
+        removal, _, accept, *rotation = (shlex.split(c)[1:] for c in read_page_commands(PLACE))
         first_list = shell.ok(*removal)
         assert "carol" in first_list
         # bob's token and provider still work, and the node and user they admit are listed too.
@@ -88,7 +90,7 @@ def test_documented_offboarding_finds_and_rotates_a_members_secrets(tmp_path):
         shell = site.shell
 
         def follow(command):
-            assert f"strongroom {command}" in section(PAGES, PLACE)
+            assert f"strongroom {command}" in read_section(PAGES, PLACE)
             return shell.ok(*command.replace("NAME FILE", "db new.txt").split())
 
         site.add_operator("bob", "member")

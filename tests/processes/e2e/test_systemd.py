@@ -11,14 +11,14 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 from tests.harness.host.systemd import UserSystemd, user_systemd
 from tests.harness.servers.tpm import software_tpm
 from tests.processes.e2e.under_systemd import (
     MANAGER,
     UNITS,
     base,
-    live_within_units,
+    check_cluster_under_units,
     systemd,
     write_manager_settings,
 )
@@ -27,14 +27,14 @@ __all__ = ["base", "systemd"]  # fixtures
 
 
 def test_cluster_works_under_the_shipped_systemd_units(systemd: UserSystemd) -> None:
-    live_within_units(systemd)
+    check_cluster_under_units(systemd)
 
 
 @pytest.mark.threat("T-95")
 def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> None:
     """`status` distinguishes a TPM from a host key, and another TPM cannot decrypt the
     credential."""
-    page = section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
+    page = read_section(UNITS.parents[1] / "docs" / "how-to", "managers#unlock-without-a-person")
     (settings,) = re.findall(r"^```ini\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (encrypt,) = re.findall(r"^# (systemd-creds .*)$", page, re.MULTILINE)
     file, sealed, key = (
@@ -66,7 +66,9 @@ def test_a_manager_unlocks_with_a_credential_that_its_tpm_seals(base: Path) -> N
                 if opener == "tpm2":
                     shutil.copy(sealed, base / "stolen")
                 systemd.ok("systemctl", "--user", "restart", MANAGER)
-                wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves")
+                wait_until(
+                    lambda: systemd.read_property(MANAGER, "StatusText") == "serving", "it serves"
+                )
                 status = json.loads(
                     shell.ok("status", "--format", "json", "--admin-socket", socket)
                 )

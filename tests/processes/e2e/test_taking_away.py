@@ -3,8 +3,8 @@ large."""
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
-from tests.harness.clusters.large_services import error_of
+from tests.harness.clusters.command_line import open_admin_shell
+from tests.harness.clusters.large_services import fetch_task_error
 from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.host.mounts import file_lease, find_value, release_lease
 
@@ -40,7 +40,11 @@ def test_secret_is_erased_by_an_update_that_is_too_large_to_be_sent(cluster):
         cluster.create_secret(name, value)
     cluster.create_service("green", 20_003, "old", "other")
     added = [f"--secret-add=source=large,target=large{number}" for number in range(20)]
-    admin_shell(cluster).ok("service", "update", "green", "--detach", "--secret-rm", "old", *added)
-    assert "size_bytes of this node" in wait_until(lambda: error_of(cluster, "green"), "it fails")
+    open_admin_shell(cluster).ok(
+        "service", "update", "green", "--detach", "--secret-rm", "old", *added
+    )
+    assert "size_bytes of this node" in wait_until(
+        lambda: fetch_task_error(cluster, "green"), "it fails"
+    )
     assert find_value(agent.mount("green"), b"hunter2") == set()
     assert agent.read("green", "other") == b"stays"

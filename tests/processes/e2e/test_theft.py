@@ -23,7 +23,7 @@ from tests.harness.clusters.running import (
     wait_until,
 )
 from tests.harness.documentation.how_to_pages import PAGES
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.needs_root
 
@@ -42,7 +42,7 @@ def _create_cluster(
     cluster: RunningCluster, admin: CommandLine
 ) -> tuple[AgentProcess, StolenCredentials]:
     """Create a cluster with a team and a service, and a backup of it."""
-    cluster.found()
+    cluster.initialise()
     assert cluster.operator is not None
     socket = ("--admin-socket", str(cluster.managers[0].admin_socket))
     agent = cluster.add_agent({"rack": "7"})
@@ -57,12 +57,12 @@ def _create_cluster(
     admin.ok("backup", "create", "FILE", *socket)
     chain = wait_until(lambda: agent.read("web", "tls.crt"), "the service has a certificate")
     return agent, StolenCredentials(
-        token, Credential.of_node(agent.data_dir), cluster.operator, chain
+        token, Credential.load_from_node(agent.data_dir), cluster.operator, chain
     )
 
 
 def _list_documented_commands() -> list[str]:
-    text = re.sub(r"\\\n\s*", "", section(PAGES, "disasters#restore-after-a-theft"))
+    text = re.sub(r"\\\n\s*", "", read_section(PAGES, "disasters#restore-after-a-theft"))
     return re.findall(r"^ +# (strongroom.*)$", text, re.MULTILINE)
 
 
@@ -124,7 +124,10 @@ def _assert_credentials_refused(
     cluster: RunningCluster, admin: CommandLine, credentials: StolenCredentials
 ) -> None:
     """Assert that the stolen certificates, join token and unlock key no longer work."""
-    new, control = cluster.managers[1], Credential.of_node(cluster.agents[0].data_dir).control
+    new, control = (
+        cluster.managers[1],
+        Credential.load_from_node(cluster.agents[0].data_dir).control,
+    )
     for old in (credentials.node, credentials.operator):
         with pytest.raises((ClusterError, ssl.SSLError)):
             cluster.call(

@@ -15,11 +15,11 @@ import pytest
 
 from strongroom.cluster.features.setup import units
 from tests.harness.clusters.running import Process, wait_until
-from tests.harness.documentation.how_to_pages import PAGES, ROOT, commands_of
-from tests.harness.documentation.pages import section
-from tests.harness.host.faketime import need_faketime
-from tests.harness.host.machines import Machine, Site
-from tests.processes.e2e.how_to_site import type_on
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
+from tests.harness.documentation.pages import read_section
+from tests.harness.host.faketime import require_faketime
+from tests.harness.host.machines import Machine, MachineNetwork
+from tests.processes.e2e.how_to_site import run_documented_command
 
 MANAGER: Final = "strongroom manager run --name m1 --advertise 10.0.0.1 --hook-directory $PWD/hooks"
 AGENT: Final = "strongroom-agent run"
@@ -35,7 +35,7 @@ grep -q '"test"' || test ! -e "$(dirname "$0")/../database-is-down"
 
 def require_quote(anchor: str, text: str) -> str:
     """Assert that a section of troubleshoot.md has `text` in backticks, and return `text`."""
-    assert f"`{text}`" in " ".join(section(PAGES, f"troubleshoot#{anchor}").split())
+    assert f"`{text}`" in " ".join(read_section(PAGES, f"troubleshoot#{anchor}").split())
     return text
 
 
@@ -61,17 +61,17 @@ def wait_for_log(process: Process, text: str) -> None:
 @contextmanager
 def run_single_machine() -> Iterator[Machine]:
     with tempfile.TemporaryDirectory(prefix="sr-") as directory:
-        site = Site(Path(directory))
+        site = MachineNetwork(Path(directory))
         try:
             machine = site.add("m1", "10.0.0.1")
             machine.ok("mkdir -m 700 hooks && cat >hooks/db && chmod 700 hooks/db", HOOK.encode())
-            type_on(machine, MANAGER)
+            run_documented_command(machine, MANAGER)
             machine.ok("strongroom init --engine sqlite --unlock-key-file unlock.key")
             machine.ok(
                 "strongroom token create --role worker"
                 " | strongroom-agent join --manager 10.0.0.1:7444 --name n1"
             )
-            type_on(machine, AGENT)
+            run_documented_command(machine, AGENT)
             yield machine
         finally:
             site.close()
@@ -99,7 +99,10 @@ def test_documented_steps_fix_a_missing_secret_file(machine: Machine) -> None:
         lambda: require_quote(here, "is not placed on this node") in capture_output(machine, READ),
         here,
     )
-    status, tasks, *_ = (type_on(machine, command) for command in commands_of("troubleshoot")[:4])
+    status, tasks, *_ = (
+        run_documented_command(machine, command)
+        for command in read_page_commands("troubleshoot")[:4]
+    )
     assert "no node satisfies node.name==n2" in status
     assert "no node satisfies node.name==n2" in tasks
 
@@ -142,7 +145,7 @@ def test_permission_errors_match_the_troubleshooting_page(machine: Machine) -> N
 
 @pytest.mark.needs_root
 def test_documented_command_changes_a_services_uid_and_gid(machine: Machine) -> None:
-    (command,) = commands_of("troubleshoot#resolve-uid-conflicts")
+    (command,) = read_page_commands("troubleshoot#resolve-uid-conflicts")
     machine.ok(command)
     assert machine.ok(f"{EXEC} -- sh -c 'id -u; id -g'").split() == re.findall(r"\d+", command)
     assert machine.ok(READ) == "one"
@@ -176,7 +179,7 @@ def test_documented_steps_fix_a_program_with_an_old_value(machine: Machine) -> N
 @pytest.mark.needs_root
 def test_documented_steps_fix_a_failed_login_after_a_rotation(machine: Machine) -> None:
     here = "a-login-fails-after-a-rotation"
-    (show_rotation,) = commands_of(f"troubleshoot#{here}")
+    (show_rotation,) = read_page_commands(f"troubleshoot#{here}")
     warning = require_quote(here, "the value ends with a newline")
     assert warning in capture_output(machine, "echo two | strongroom secret rotate db")
     assert "schedule: -" in machine.ok(show_rotation)
@@ -197,7 +200,7 @@ def test_documented_steps_fix_a_failed_login_after_a_rotation(machine: Machine) 
 
 @pytest.mark.needs_root
 def test_documented_steps_unlock_a_manager_after_a_reboot(machine: Machine) -> None:
-    status, unlock = commands_of(f"troubleshoot#{LOCKED}")
+    status, unlock = read_page_commands(f"troubleshoot#{LOCKED}")
     machine.end("")
     machine.ok(f"umount {Path(FILE).parent}")
     assert require_quote("no-file-in-runsecrets", "no agent responds") in capture_output(
@@ -205,7 +208,7 @@ def test_documented_steps_unlock_a_manager_after_a_reboot(machine: Machine) -> N
     )
     assert require_quote(LOCKED, "no manager answers on") in capture_output(machine, status)
 
-    type_on(machine, MANAGER)
+    run_documented_command(machine, MANAGER)
     agent = machine.start(AGENT)
     wait_for_log(agent, require_quote("node-down", "link.not_opened"))
     assert require_quote("node-down", "connection refused") in agent.text()
@@ -232,7 +235,7 @@ def test_stopped_node_is_reported_down_and_catches_up_after_restart(machine: Mac
     assert file["version_desired"] == 2
     assert file["version_mounted"] == 1
     assert machine.ok(f"cat {FILE}") == "one"
-    type_on(machine, AGENT)
+    run_documented_command(machine, AGENT)
     wait_until(lambda: machine.run(READ).stdout == b"two", "the node has the new version")
 
 
@@ -242,7 +245,7 @@ def test_documented_steps_restore_access_after_the_last_admin_is_removed(machine
     machine.ok("strongroom operator rm admin")
     refusal = require_quote(here, "the certificate is missing or not accepted")
     assert refusal in capture_output(machine, "strongroom status")
-    for command in commands_of(f"troubleshoot#{here}"):
+    for command in read_page_commands(f"troubleshoot#{here}"):
         machine.ok(command)
     machine.ok("strongroom secret rotate db", b"two")
     assert machine.ok(READ) == "two"
@@ -250,7 +253,7 @@ def test_documented_steps_restore_access_after_the_last_admin_is_removed(machine
 
 def restart_later(machine: Machine, days: int) -> str:
     """Restart and unlock the manager `days` ahead; return a command prefix that fakes that date."""
-    later = f"env LD_PRELOAD={need_faketime()} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
+    later = f"env LD_PRELOAD={require_faketime()} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1"
     machine.end("")
     machine.start(f"{later} {MANAGER}")
     wait_until(
@@ -265,7 +268,7 @@ def restart_later(machine: Machine, days: int) -> str:
 def test_documented_steps_renew_expired_operator_and_node_certificates() -> None:
     """The test uses a separate cluster, because faking the date slows every process down."""
     down, expired = "node-down", "certificate-expired"
-    need_faketime()
+    require_faketime()
     with run_single_machine() as machine:
         later = restart_later(machine, days=100)
         wait_for_log(machine.start(AGENT), require_quote(down, "check the clocks"))
@@ -278,13 +281,13 @@ def test_documented_steps_renew_expired_operator_and_node_certificates() -> None
         agent = machine.start(f"{later} {AGENT}")
         wait_for_log(agent, require_quote(down, "cannot return with its old key"))
         assert require_quote(expired, "identity.expired") in agent.text()
-        for command in commands_of("nodes#use-a-trust-token"):
+        for command in read_page_commands("nodes#use-a-trust-token"):
             machine.ok(f"{later} {command}")
         wait_for_log(agent, "session.opened")
 
 
 def test_units_and_containers_named_by_the_troubleshooting_page_exist() -> None:
-    text = section(PAGES, "troubleshoot")
+    text = read_section(PAGES, "troubleshoot")
     named = set(re.findall(r"(?:journalctl -u|systemctl start) (strongroom-\w+)", text))
     assert {f"{name}.service" for name in named} == {units.MANAGER, units.AGENT}
     for command, file in (

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.harness.browser.chromium import Tab
-from tests.harness.browser.opened_page import MAIN, opened_page
+from tests.harness.browser.opened_page import MAIN, open_web_ui
 from tests.harness.clusters.running import RunningCluster, running_cluster
 
 VIEWS = {
@@ -37,7 +37,7 @@ def check_rotation_animation(cluster: RunningCluster, tab: Tab, origin: str) -> 
     tab.wait_for("window.dots > 0")
     tab.wait_for("document.querySelector('.picture .version')?.textContent === 'v2'")
     tab.wait_for("document.querySelector('.dot') === null")
-    tab.prefer("prefers-reduced-motion", "reduce")
+    tab.emulate_media("prefers-reduced-motion", "reduce")
     tab.evaluate("window.dots = 0")
     cluster.rotate("new-secret", b"third")
     tab.wait_for("document.querySelector('.picture .version')?.textContent === 'v3'")
@@ -52,7 +52,7 @@ def check_rotation_animation(cluster: RunningCluster, tab: Tab, origin: str) -> 
 def test_ui_updates_live_survives_a_manager_crash_and_loads_nothing_external(
     tmp_path: Path,
 ) -> None:
-    with running_cluster(agents=1) as cluster, opened_page(cluster, tmp_path) as (tab, origin):
+    with running_cluster(agents=1) as cluster, open_web_ui(cluster, tmp_path) as (tab, origin):
         tab.wait_for("document.getElementById('live')?.textContent === 'live'")
         assert tab.evaluate("location.pathname") == "/"
         assert tab.evaluate("document.querySelectorAll('[data-copy] + button').length > 0")
@@ -67,7 +67,7 @@ def test_ui_updates_live_survives_a_manager_crash_and_loads_nothing_external(
             if path != "/audit":  # which does not update itself
                 tab.wait_for("document.getElementById('live')?.textContent === 'live'")
             assert shown in tab.evaluate(MAIN), path
-            assert tab.barriers() == [], path
+            assert tab.find_accessibility_violations() == [], path
             assert tab.evaluate("document.documentElement.scrollWidth <= innerWidth"), path
         check_rotation_animation(cluster, tab, origin)
         tab.open(f"{origin}/")

@@ -13,7 +13,7 @@ from strongroom.cluster.cli.main import command_module
 from strongroom.cluster.cli.shared.arguments import Parser
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock
-from tests.harness.browser.opened_page import MAIN, opened_page
+from tests.harness.browser.opened_page import MAIN, open_web_ui
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 from tests.unit.features.ui.browser import Browser
@@ -90,7 +90,7 @@ def test_each_role_can_open_every_link_and_shown_commands_parse(
 def test_header_says_live_only_while_the_page_is_updating(
     cluster: RunningCluster, tmp_path
 ) -> None:
-    with opened_page(cluster, tmp_path) as (tab, origin):
+    with open_web_ui(cluster, tmp_path) as (tab, origin):
         tab.wait_for(f"{LIVE} === 'live'")
         tab.open(f"{origin}/deliveries?name=STRIPE")
         tab.wait_for(f"location.pathname === '/deliveries' && {LIVE} === 'live'")
@@ -127,14 +127,14 @@ def test_views_fit_the_screen_and_pass_accessibility_checks(
     paths = ["/deliveries", "/cluster", "/audit"]
     paths += [path for kind, name in details.items() for path in (f"/{kind}", f"/{kind}/{name}")]
     scrolls = "(element) => element.scrollWidth > element.clientWidth"
-    with opened_page(cluster, tmp_path) as (tab, origin):
+    with open_web_ui(cluster, tmp_path) as (tab, origin):
         tab.wait_for(f"{LIVE} === 'live'")
-        tab.prefer("prefers-color-scheme", scheme)
-        tab.picture(width)
+        tab.emulate_media("prefers-color-scheme", scheme)
+        tab.take_screenshot(width)
         for path in (*paths, "/"):
             tab.open(origin + path)
             tab.wait_for(f"location.pathname === {path!r} && document.readyState === 'complete'")
-            assert tab.barriers() == [], path
+            assert tab.find_accessibility_violations() == [], path
             assert not tab.evaluate(
                 f"[...document.querySelectorAll('html, .table')].some({scrolls})"
             ), path

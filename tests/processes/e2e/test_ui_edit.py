@@ -9,8 +9,8 @@ import pytest
 
 from strongroom.cluster.features.ui.listing import ROWS
 from tests.harness.browser.chromium import chromium_tab
-from tests.harness.browser.web_forms import Person
-from tests.harness.browser.web_page import served_page
+from tests.harness.browser.web_forms import BrowserUser
+from tests.harness.browser.web_page import serve_web_ui
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
@@ -24,13 +24,15 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 @pytest.fixture(scope="module")
-def person(cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
+def person(
+    cluster: RunningCluster, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[BrowserUser]:
     """An admin in a browser. The teardown asserts that no file or URL contains the typed secret."""
     profile = tmp_path_factory.mktemp("browser") / "profile"
-    with served_page(cluster, "--edit") as (command, address), chromium_tab(profile) as tab:
+    with serve_web_ui(cluster, "--edit") as (command, address), chromium_tab(profile) as tab:
         tab.open(address)
         tab.wait_for("location.pathname === '/' && document.readyState === 'complete'")
-        yield Person(tab, address.partition("/enter/")[0])
+        yield BrowserUser(tab, address.partition("/enter/")[0])
         assert tab.errors == []
         assert [url for url in tab.requested if CANARY in url] == []
         assert command.text().strip() == address
@@ -44,11 +46,11 @@ def find_files_with_canary(*directories: Path) -> list[Path]:
     return [path for path in files if any(form in path.read_bytes() for form in forms)]
 
 
-def assert_usable(person: Person) -> None:
+def assert_usable(person: BrowserUser) -> None:
     """Assert that the page is accessible, does not echo the secret, and fits a phone's screen."""
-    assert person.tab.barriers() == []
+    assert person.tab.find_accessibility_violations() == []
     assert CANARY not in person.tab.evaluate("document.documentElement.outerHTML")
-    person.tab.picture(375)
+    person.tab.take_screenshot(375)
     assert person.tab.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
 
@@ -57,16 +59,16 @@ def assert_file(cluster: RunningCluster, service: str, name: str, content: bytes
 
 
 @pytest.mark.threat("T-165")
-def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: Person) -> None:
+def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: BrowserUser) -> None:
     value = f" {CANARY} \u00e9\u20ac\t<b>&amp;\n\nlast line\n"
     person.open("/secrets")
     person.follow("New secret")
     person.fill(name="typed", labels="team=shop", value=value)
-    person.sees("strongroom secret create typed FILE --label team=shop", "#same")
+    person.wait_for_text("strongroom secret create typed FILE --label team=shop", "#same")
     assert person.text("#live").startswith("paused")  # no update replaces what is typed
     assert_usable(person)
     person.follow("Create secret")
-    person.sees("the line ends of the value are stored as LF")
+    person.wait_for_text("the line ends of the value are stored as LF")
     assert_usable(person)
     person.back()
     assert person.tab.evaluate("document.getElementById('value').value") == ""
@@ -75,14 +77,14 @@ def test_a_typed_secret_reaches_a_new_service(cluster: RunningCluster, person: P
     person.choose(secret="typed")
     assert_usable(person)
     person.follow("Create service")
-    person.sees("arrived on 1 of 1 node")
+    person.wait_for_text("arrived on 1 of 1 node")
     assert cluster.agents[0].read("shop", "typed") == value.encode()
     assert cluster.ok("GET", "/v1/secrets/typed")["labels"] == {"team": "shop"}
     assert cluster.ok("GET", "/v1/services/shop")["spec"]["constraints"] == ["node.name==n1"]
 
 
 def test_form_search_finds_a_secret_that_the_truncated_list_omits(
-    cluster: RunningCluster, person: Person
+    cluster: RunningCluster, person: BrowserUser
 ) -> None:
     for name in (*(f"many-{number:02}" for number in range(ROWS)), "wanted"):
         cluster.create_secret(name, b"x")
@@ -90,15 +92,15 @@ def test_form_search_finds_a_secret_that_the_truncated_list_omits(
     assert "wanted" not in person.text(".many")
     person.choose(secret="many-07")
     person.tab.paste("#find", "ANT")
-    person.sees("wanted", ".many")
+    person.wait_for_text("wanted", ".many")
     assert person.text(".many").split() == ["many-07", "wanted"]
     person.choose(secret="wanted")
-    person.sees("--secret many-07 --secret wanted", "#same")
+    person.wait_for_text("--secret many-07 --secret wanted", "#same")
     assert_usable(person)
 
 
 def test_forms_upload_attach_detach_and_reattach_a_secret(
-    cluster: RunningCluster, person: Person, tmp_path: Path
+    cluster: RunningCluster, person: BrowserUser, tmp_path: Path
 ) -> None:
     content = b"\r\n--\n\r" + os.urandom(511_999 - 8) + b"\r\n"
     (tmp_path / "key").write_bytes(content)
@@ -112,14 +114,14 @@ def test_forms_upload_attach_detach_and_reattach_a_secret(
     person.fill(service="keys", target="server.key")
     assert_usable(person)
     person.follow("Attach")
-    person.sees("arrived on 1 of 1 node")
+    person.wait_for_text("arrived on 1 of 1 node")
     assert cluster.agents[0].read("keys", "server.key") == content
     person.follow("Open the service")
     person.follow("Detach a secret")
     person.choose(target="server.key")
     assert_usable(person)
     person.follow("Detach")
-    person.sees("the file is removed from 1 of 1 node")
+    person.wait_for_text("the file is removed from 1 of 1 node")
     assert_file(cluster, "keys", "server.key", None)
     person.follow("Open the service")
     person.follow("Roll back")
@@ -132,7 +134,7 @@ def test_forms_upload_attach_detach_and_reattach_a_secret(
 
 
 def test_forms_rotate_a_secret_show_progress_and_roll_it_back(
-    cluster: RunningCluster, person: Person
+    cluster: RunningCluster, person: BrowserUser
 ) -> None:
     (agent,) = cluster.agents
     person.open("/edit/new-secret")
@@ -156,10 +158,10 @@ def test_forms_rotate_a_secret_show_progress_and_roll_it_back(
     agent.pause()
     try:
         person.follow("Rotate")
-        person.sees("on 0 of 1 node so far")
+        person.wait_for_text("on 0 of 1 node so far")
     finally:
         agent.resume()
-    person.sees("arrived on 1 of 1 node")
+    person.wait_for_text("arrived on 1 of 1 node")
     assert len(agent.read("api", "made")) == 32
     assert_usable(person)
     person.follow("Open the secret")
@@ -174,7 +176,7 @@ def test_forms_rotate_a_secret_show_progress_and_roll_it_back(
 
 @pytest.mark.threat("T-196")
 def test_forms_remove_secrets_and_services_after_confirmation(
-    cluster: RunningCluster, person: Person
+    cluster: RunningCluster, person: BrowserUser
 ) -> None:
     cluster.create_secret("typo", b"one")
     cluster.create_secret("stays", b"two")
@@ -185,7 +187,7 @@ def test_forms_remove_secrets_and_services_after_confirmation(
     person.open("/edit/detach?service=brief")
     person.choose(target="typo")
     person.follow("Detach")
-    person.sees("the file is removed from 1 of 1 node", ".is-good")
+    person.wait_for_text("the file is removed from 1 of 1 node", ".is-good")
     person.open("/edit/remove-secret?secret=typo")
     person.fill(confirm="typo")
     person.follow("Remove secret")
@@ -207,7 +209,7 @@ def test_forms_remove_secrets_and_services_after_confirmation(
 
 
 @pytest.mark.threat("T-165")
-def test_forms_work_without_javascript(cluster: RunningCluster, person: Person) -> None:
+def test_forms_work_without_javascript(cluster: RunningCluster, person: BrowserUser) -> None:
     cluster.create_secret("plain", b"first")
     cluster.create_service("old", 20004, "plain")
     person.tab.allow_scripts(False)
@@ -235,7 +237,7 @@ def test_forms_work_without_javascript(cluster: RunningCluster, person: Person) 
 
 
 def test_evict_form_previews_exposed_secrets_and_requires_the_node_name(
-    cluster: RunningCluster, person: Person
+    cluster: RunningCluster, person: BrowserUser
 ) -> None:
     agent = cluster.add_agent()
     cluster.create_secret("stolen", b"known")
@@ -250,7 +252,7 @@ def test_evict_form_previews_exposed_secrets_and_requires_the_node_name(
     assert_usable(person)
     person.fill(confirm=agent.name)
     person.follow("Evict node")
-    person.sees("its agent reported that it wiped all files")
+    person.wait_for_text("its agent reported that it wiped all files")
     assert agent.read("edge", "stolen") is None
     assert_usable(person)
     person.follow("Rotate")

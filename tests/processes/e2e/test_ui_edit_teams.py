@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.harness.browser.web_forms import Sender, error_of
-from tests.harness.browser.web_page import served_page
+from tests.harness.browser.web_forms import FormClient, find_field_error
+from tests.harness.browser.web_page import serve_web_ui
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
 from tests.processes.e2e.credential_issuer import CredentialIssuer
@@ -21,26 +21,30 @@ def cluster() -> Iterator[RunningCluster]:
         party = CredentialIssuer(running.base)
         party.write_hook()
         running.manager_flags = ("--hook-directory", str(party.hooks))
-        running.found().add_agent()
+        running.initialise().add_agent()
         with party.serve():
             yield running
 
 
 @pytest.fixture(scope="module")
-def admin(cluster: RunningCluster) -> Iterator[Sender]:
-    with served_page(cluster, "--edit") as (_, address):
-        yield Sender(address)
+def admin(cluster: RunningCluster) -> Iterator[FormClient]:
+    with serve_web_ui(cluster, "--edit") as (_, address):
+        yield FormClient(address)
 
 
 @contextmanager
-def open_ui_as_new_operator(cluster: RunningCluster, name: str, *flags: str) -> Iterator[Sender]:
+def open_ui_as_new_operator(
+    cluster: RunningCluster, name: str, *flags: str
+) -> Iterator[FormClient]:
     """Enrol a new operator, start `ui --edit` as them, and yield a client for it."""
     token = CommandLine(cluster.base / "shell").ok("operator", "add", name, *flags)
     shell = CommandLine(cluster.base / name)
     shell.ok("operator", "enrol", "--manager", cluster.managers[0].join, stdin=token.encode())
     command = shell.start("ui", "--edit", "--quiet")
     try:
-        yield Sender(wait_until(lambda: command.text().strip(), "the command prints its address"))
+        yield FormClient(
+            wait_until(lambda: command.text().strip(), "the command prints its address")
+        )
     finally:
         command.kill()
 
@@ -51,7 +55,9 @@ def list_attached_secrets(cluster: RunningCluster, service: str) -> list[str]:
 
 
 @pytest.mark.threat("T-164")
-def test_a_double_click_is_one_change_in_the_audit(cluster: RunningCluster, admin: Sender) -> None:
+def test_a_double_click_is_one_change_in_the_audit(
+    cluster: RunningCluster, admin: FormClient
+) -> None:
     cluster.create_secret("twice", b"first")
     fields = {**admin.form("/edit/rotate?secret=twice"), "value": "second"}
     with ThreadPoolExecutor(4) as clicks:
@@ -65,7 +71,7 @@ def test_a_double_click_is_one_change_in_the_audit(cluster: RunningCluster, admi
 
 @pytest.mark.threat("T-166")
 def test_stale_form_does_not_overwrite_a_concurrent_change(
-    cluster: RunningCluster, admin: Sender
+    cluster: RunningCluster, admin: FormClient
 ) -> None:
     for name in ("a", "b", "c"):
         cluster.create_secret(name, name.encode())
@@ -92,16 +98,16 @@ def test_stale_form_does_not_overwrite_a_concurrent_change(
     assert cluster.agents[0].read("web", "a") == b"third"
 
 
-def test_manager_errors_are_shown_beside_their_form_fields(admin: Sender) -> None:
+def test_manager_errors_are_shown_beside_their_form_fields(admin: FormClient) -> None:
     for name, text in {"constraints": "zone=a", "replicas": "999999", "secret": "absent"}.items():
         fields = admin.form("/edit/new-service") | {"name": "new", name: text}
-        assert error_of(admin.submit("/edit/new-service", fields), name), name
+        assert find_field_error(admin.submit("/edit/new-service", fields), name), name
     fields = admin.form("/edit/attach") | {"service": "absent", "secret": "absent"}
-    assert "no service" in error_of(admin.submit("/edit/attach", fields), "service")
+    assert "no service" in find_field_error(admin.submit("/edit/attach", fields), "service")
 
 
 def test_rotate_form_calls_the_hook_or_says_that_it_did_not(
-    cluster: RunningCluster, admin: Sender
+    cluster: RunningCluster, admin: FormClient
 ) -> None:
     party = CredentialIssuer(cluster.base)
     party.run_console("issue", str(cluster.base / "first"))
@@ -115,7 +121,7 @@ def test_rotate_form_calls_the_hook_or_says_that_it_did_not(
     assert "hook party was not called" in admin.submit(path, admin.form(path) | {"value": "mine"})
 
 
-def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sender) -> None:
+def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: FormClient) -> None:
     for name in ("own", "used", "seen", "other"):
         cluster.ok("POST", f"/v1/secrets?name={name}&label=team={name}", b"first")
     with open_ui_as_new_operator(cluster, "alice", "--role", "member") as alice:
@@ -134,7 +140,9 @@ def test_forms_follow_the_rights_of_a_member(cluster: RunningCluster, admin: Sen
         assert 'value="seen"' not in new
         assert ">team=own</textarea>" in new
         unlabelled = alice.form("/edit/new-secret") | {"name": "mine", "value": "x"}
-        assert "team=own" in error_of(alice.submit("/edit/new-secret", unlabelled), "labels")
+        assert "team=own" in find_field_error(
+            alice.submit("/edit/new-secret", unlabelled), "labels"
+        )
         # The manager decides, whatever the page has offered.
         seen = admin.form("/edit/rotate?secret=used")["seen"]
         fields = alice.form("/edit/new-secret") | {"secret": "used", "seen": seen, "value": "x"}

@@ -10,17 +10,17 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import RunningCluster, empty_cluster, wait_until
 from tests.harness.servers.database import (
-    MANAGERS,
+    HOOK_PASSWORD,
     SECRET,
-    describe,
-    redis,
+    query_redis,
     redis_admits,
-    redis_says,
+    run_redis,
+    write_hook_config,
 )
-from tests.harness.servers.postgresql import postgresql
+from tests.harness.servers.postgresql import run_postgresql
 
 LONG_TIMEOUT = ("--timeout", "120s")
 Admits = Callable[[str], bool]
@@ -29,17 +29,17 @@ Server = Callable[[], contextlib.AbstractContextManager[tuple[dict[str, str], Ad
 
 @contextlib.contextmanager
 def on_redis() -> Iterator[tuple[dict[str, str], Admits]]:
-    with redis("maxclients 100") as base:
-        redis_says(base, "ACL", "SETUSER", "web", "on", "+@all")
-        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", "+@all")
+    with run_redis("maxclients 100") as base:
+        query_redis(base, "ACL", "SETUSER", "web", "on", "+@all")
+        query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", "+@all")
         fields = {"type": "redis", "address": f"{base}/socket"}
         yield fields, lambda value: redis_admits(base, "web", value)
 
 
 @contextlib.contextmanager
 def on_postgresql() -> Iterator[tuple[dict[str, str], Admits]]:
-    with postgresql() as server:
-        password = MANAGERS.replace("'", "''")
+    with run_postgresql() as server:
+        password = HOOK_PASSWORD.replace("'", "''")
         server.query("CREATE ROLE web")
         server.query(f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}'")
         server.query("GRANT web TO strongroom WITH ADMIN OPTION")
@@ -67,16 +67,16 @@ class Overlap:
 @contextlib.contextmanager
 def start_overlap(server: Server) -> Iterator[Overlap]:
     with server() as (fields, admits), empty_cluster("sqlite") as cluster:
-        describe(cluster.base / "hooks", user="strongroom", account="web", **fields)
+        write_hook_config(cluster.base / "hooks", user="strongroom", account="web", **fields)
         cluster.manager_flags = ("--hook-directory", str(cluster.base / "hooks"))
-        cluster.found(1)
+        cluster.initialise(1)
         cluster.add_agent()
         cluster.add_agent()
         cluster.create_secret(SECRET, b"known-to-nobody-so-far-0123456789")
         cluster.ok("PATCH", f"/v1/secrets/{SECRET}", {"overlap_s": 7 * 86_400, "keep": 0})
         cluster.ok("PUT", f"/v1/secrets/{SECRET}/schedule", {"generator": "password", "hook": "db"})
         cluster.create_service("web", 20_003, SECRET, replicas=2)
-        shell = admin_shell(cluster)
+        shell = open_admin_shell(cluster)
         overlap = Overlap(cluster, shell, admits)
         shell.ok("secret", "rotate", SECRET, "--generate", "--overlap", "0s", *LONG_TIMEOUT)
         overlap.first = overlap.read_password()

@@ -13,10 +13,16 @@ from contextlib import ExitStack
 import pytest
 
 from strongroom.agent.programs.restart import PROBATION_S
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.clusters.verdicts import CHANGES, CRASH_AFTER_S, Row, Trial, monitoring_agrees
-from tests.harness.host.faketime import clock_environment
+from tests.harness.clusters.verdicts import (
+    CHANGES,
+    CRASH_AFTER_S,
+    ChangeTrial,
+    Row,
+    monitoring_agrees,
+)
+from tests.harness.host.faketime import build_faketime_environment
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_root]
 
@@ -39,7 +45,7 @@ ROWS = (
 AHEAD_S = 2 * 3_600
 
 
-class RealTrial(Trial):
+class RealTrial(ChangeTrial):
     launcher = ()
 
     def start_program(self):
@@ -93,14 +99,14 @@ def cluster():
         hook.write_text(f'#!/bin/sh\necho "$(cat)" >>{cluster.base}/calls\n')
         hook.chmod(0o700)
         cluster.manager_flags = ("--hook-directory", str(hook.parent))
-        yield cluster.found()
+        yield cluster.initialise()
 
 
 @pytest.fixture(scope="module")
 def results(cluster):
-    shell, shared = admin_shell(cluster), cluster.add_agent()
+    shell, shared = open_admin_shell(cluster), cluster.add_agent()
     nodes = {"node-down": cluster.add_agent()}
-    cluster.env = {**cluster.env, **clock_environment(shell.home / "clock")}
+    cluster.env = {**cluster.env, **build_faketime_environment(shell.home / "clock")}
     nodes["certificate"] = cluster.add_agent()
     with ExitStack() as programs:
         trials = []
@@ -122,7 +128,7 @@ def test_reported_outcome_of_a_change_matches_the_programs_real_state(results, r
 
 @pytest.mark.usefixtures("results")
 def test_metrics_count_the_same_findings_as_status(cluster):
-    shell = admin_shell(cluster)
+    shell = open_admin_shell(cluster)
     # The process check of a program that keeps crashing comes and goes, and the gauge is cached.
     shell.ok("service", "rm", *(f"s{n}" for n, row in enumerate(ROWS) if "crash process" in row))
     wait_until(lambda: monitoring_agrees(cluster, shell), "the gauge counts the findings", 70)
@@ -130,7 +136,7 @@ def test_metrics_count_the_same_findings_as_status(cluster):
 
 def test_service_update_fails_until_a_crashed_exec_is_started_again(cluster, request, tmp_path):
     row, update = Row("update", "none", "unchecked"), CHANGES["update"]
-    trial = RealTrial(row, admin_shell(cluster), cluster.add_agent(), "redeployed")
+    trial = RealTrial(row, open_admin_shell(cluster), cluster.add_agent(), "redeployed")
     trial.launcher = ("env", "--chdir", str(tmp_path))
     trial.prepare()
     request.addfinalizer(trial.program.stop)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import RunningCluster, running_cluster, wait_until
 
 
@@ -20,7 +20,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def shell(cluster: RunningCluster) -> CommandLine:
-    return admin_shell(cluster)
+    return open_admin_shell(cluster)
 
 
 def test_rotate_returns_only_when_every_node_has_the_new_value(

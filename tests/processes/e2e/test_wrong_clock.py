@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.host.faketime import clock_environment
+from tests.harness.host.faketime import build_faketime_environment
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_root]
 
@@ -17,9 +17,11 @@ HOURS_S, WEEKS_S = 2 * 3_600, 14 * 86_400
 @pytest.fixture(scope="module")
 def cluster():
     with empty_cluster(engine="etcd") as running:
-        running.found(3, service_ttl_s=60.0)  # a rotation of an authority pauses for a share of it
+        running.initialise(
+            3, service_ttl_s=60.0
+        )  # a rotation of an authority pauses for a share of it
         wrong = running.managers[2]
-        wrong.env |= clock_environment(running.base / "clock")
+        wrong.env |= build_faketime_environment(running.base / "clock")
         restart(running, wrong)
         yield running
 
@@ -49,7 +51,7 @@ def test_manager_with_a_wrong_clock_issues_valid_tokens_and_certificates(
     cluster, ahead_s, from_start
 ):
     right, _, wrong = cluster.managers
-    shell, name = admin_shell(cluster), f"n{len(cluster.agents) + 1}"
+    shell, name = open_admin_shell(cluster), f"n{len(cluster.agents) + 1}"
     as_root = "--admin-socket", str(wrong.admin_socket)
     (cluster.base / "clock").write_text(f"{ahead_s:+d}")
     if from_start:

@@ -12,11 +12,11 @@ import pytest
 
 from tests.harness.clusters.command_line import CommandLine
 from tests.harness.clusters.running import SCRIPTS, wait_until
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 from tests.harness.host.systemd import UserSystemd, user_systemd
-from tests.harness.host.tracing import is_open_to_its_user
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.host.tracing import is_traceable_by_same_user
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.etcd_cluster import require_etcd
 
 UNITS = Path(__file__).parents[3] / "packaging" / "systemd"
 MANAGER, AGENT = "strongroom-manager.service", "strongroom-agent.service"
@@ -59,14 +59,14 @@ def systemd(base: Path) -> Iterator[UserSystemd]:
 
 def write_manager_settings(base: Path) -> Path:
     """Write a manager's settings, and return the file."""
-    api, join, peer = free_ports(3)
+    api, join, peer = find_free_ports(3)
     for name in ("data", "sockets"):
         (base / name).mkdir(mode=0o700)
     settings = {
         "name": "m1", "advertise": "127.0.0.1", "data_dir": f"{base}/data",
         "run_dir": f"{base}/sockets", "api_listen": f"127.0.0.1:{api}",
         "join_listen": f"127.0.0.1:{join}", "peer_listen": f"127.0.0.1:{peer}",
-        "etcd": str(need_etcd()),
+        "etcd": str(require_etcd()),
     }  # fmt: skip
     file = base / "manager.toml"
     file.write_text("".join(f'{key} = "{value}"\n' for key, value in settings.items()))
@@ -74,7 +74,7 @@ def write_manager_settings(base: Path) -> Path:
     return file
 
 
-def live_within_units(systemd: UserSystemd) -> None:
+def check_cluster_under_units(systemd: UserSystemd) -> None:
     """Check `init` on etcd, a join, a delivery, a rotation and both daemons' restarts under
     systemd."""
     base = systemd.base
@@ -85,10 +85,10 @@ def live_within_units(systemd: UserSystemd) -> None:
     systemd.install(UNITS / AGENT, {"strongroom-agent run": f"strongroom-agent {flags}"}, base)
     try:
         systemd.ok("systemctl", "--user", "start", MANAGER)
-        assert systemd.shown(MANAGER, "StatusText") == "empty"
+        assert systemd.read_property(MANAGER, "StatusText") == "empty"
         key = str(base / "key")
         shell.ok("init", "--engine", "etcd", "--unlock-key-file", key, "--admin-socket", socket)
-        wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves")
+        wait_until(lambda: systemd.read_property(MANAGER, "StatusText") == "serving", "it serves")
         token = shell.ok("token", "create", "--role", "worker").encode()
         shell.ok(
             "join", "--name", "n1", "--manager", (base / "join").read_text(),
@@ -96,21 +96,29 @@ def live_within_units(systemd: UserSystemd) -> None:
         )  # fmt: skip
         systemd.ok("systemctl", "--user", "start", AGENT)
         wait_until(
-            lambda: systemd.shown(AGENT, "StatusText") == "in session with a manager",
+            lambda: systemd.read_property(AGENT, "StatusText") == "in session with a manager",
             "the agent is in session",
         )
         for unit in (MANAGER, AGENT):
-            pid = int(systemd.shown(unit, "MainPID"))
-            assert not is_open_to_its_user(pid)
-        engine = Path(f"/proc/{children_of(int(systemd.shown(MANAGER, 'MainPID')))[0]}/limits")
+            pid = int(systemd.read_property(unit, "MainPID"))
+            assert not is_traceable_by_same_user(pid)
+        engine = Path(
+            f"/proc/{list_children(int(systemd.read_property(MANAGER, 'MainPID')))[0]}/limits"
+        )
         assert re.search(r"^Max core file size +1 +1 ", engine.read_text(), re.MULTILINE)
         check_delivery(systemd, shell)
         check_documented_service_unit(systemd)
         systemd.ok("systemctl", "--user", "restart", MANAGER)
-        assert systemd.shown(MANAGER, "StatusText").startswith("locked")
+        assert systemd.read_property(MANAGER, "StatusText").startswith("locked")
         shell.ok("unlock", "--admin-socket", socket, stdin=Path(key).read_bytes())
-        wait_until(lambda: systemd.shown(MANAGER, "StatusText") == "serving", "it serves again")
-        assert systemd.shown(MANAGER, "NRestarts") == systemd.shown(AGENT, "NRestarts") == "0"
+        wait_until(
+            lambda: systemd.read_property(MANAGER, "StatusText") == "serving", "it serves again"
+        )
+        assert (
+            systemd.read_property(MANAGER, "NRestarts")
+            == systemd.read_property(AGENT, "NRestarts")
+            == "0"
+        )
     finally:
         systemd.run("systemctl", "--user", "stop", SERVICE, AGENT, MANAGER)
 
@@ -142,7 +150,7 @@ def check_documented_service_unit(systemd: UserSystemd) -> None:
     wait_until(lambda: not signal_log.read_text(), "the program runs")
     systemd.ok("systemctl", "--user", "stop", SERVICE)
     assert signal_log.read_bytes() == bytes([signal.SIGTERM])
-    assert systemd.shown(SERVICE, "Result") == "success"
+    assert systemd.read_property(SERVICE, "Result") == "success"
 
 
 def check_delivery(systemd: UserSystemd, shell: CommandLine) -> None:

@@ -8,11 +8,23 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from tests.harness.clusters.running import RunningCluster, empty_cluster
-from tests.harness.release.releases import NEW, OLDER, V1, V2, V3, V4, V5, V6, V7, Release, Site
-from tests.harness.release.story import Told, tell
+from tests.harness.release.releases import (
+    NEW,
+    OLDER,
+    V1,
+    V2,
+    V3,
+    V4,
+    V5,
+    V6,
+    V7,
+    Release,
+    ReleaseCluster,
+)
+from tests.harness.release.story import LineResult, run_stories
 from tests.harness.release.third_party import CredentialServer
 
-FilledCluster = tuple[Site, list[Told]]
+FilledCluster = tuple[ReleaseCluster, list[LineResult]]
 ClusterFactory = Callable[..., FilledCluster]
 
 _STORIES = {
@@ -102,8 +114,8 @@ def _fill_cluster(cluster: RunningCluster, manager: Release, commands: Release) 
         cluster.manager_flags = CredentialServer(cluster.base).install()
     # The commands of 0.2.0 and later meet today's manager during an upgrade, on their own format.
     founder = manager if commands in {V1, NEW} else commands
-    site = Site.found(cluster, founder, commands)
+    site = ReleaseCluster.initialise(cluster, founder, commands)
     site.add_agent(commands)
     if founder is not manager:
         site.restart(cluster.managers[0], manager)
-    return site, tell(site, *stories, only_changes=cluster.engine == "etcd")
+    return site, run_stories(site, *stories, only_changes=cluster.engine == "etcd")

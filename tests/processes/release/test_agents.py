@@ -8,7 +8,14 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import AgentProcess, Credential, empty_cluster, wait_until
-from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, with_today
+from tests.harness.release.releases import (
+    NEW,
+    RELEASED,
+    V1,
+    Release,
+    ReleaseCluster,
+    pair_with_current,
+)
 from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
@@ -16,7 +23,7 @@ pytestmark = pytest.mark.needs_root
 UID = 23_201
 
 
-@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED), ids=str)
+@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED), ids=str)
 def test_secret_is_delivered_and_rotated_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -62,7 +69,7 @@ def _create_shared_directory(path: Path) -> Path:
     return path
 
 
-def _build_zipapp(site: Site, release: Release) -> Path:
+def _build_zipapp(site: ReleaseCluster, release: Release) -> Path:
     """Build the release's `strongroom-agent.pyz`, and return its path."""
     archive = site.cluster.base / "strongroom-agent.pyz"
     package = "agent" if release is V1 else "strongroom.agent"
@@ -82,7 +89,7 @@ def _run_as_service(node: AgentProcess, *words: str) -> bytes:
     return done.stdout
 
 
-@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[1:]), ids=str)
+@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[1:]), ids=str)
 def test_a_template_is_rendered_again_at_a_rotation(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -93,7 +100,7 @@ def test_a_template_is_rendered_again_at_a_rotation(
     assert node.read("blue-web", "blue-conf") == b'password = "a\\\\b"\n'
 
 
-@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[2:]), ids=str)
+@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[2:]), ids=str)
 def test_confinement_and_signing_policy_apply_across_releases(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -108,7 +115,7 @@ def test_confinement_and_signing_policy_apply_across_releases(
     wait_until(lambda: node.read("confined", "confined.toml") == rendered, "the file is back")
 
 
-@pytest.mark.parametrize(("manager", "agent"), with_today(RELEASED[3:]), ids=str)
+@pytest.mark.parametrize(("manager", "agent"), pair_with_current(RELEASED[3:]), ids=str)
 def test_a_rotation_restarts_a_program_with_its_new_environment(
     filled_cluster: ClusterFactory, manager: Release, agent: Release
 ) -> None:
@@ -138,7 +145,7 @@ def test_a_rotation_restarts_a_program_with_its_new_environment(
 def test_agent_0_1_0_never_writes_unrendered_template() -> None:
     """The agent keeps the service's existing files, and `service ps` advises an upgrade."""
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         site.add_agent(V1)
         admin, (node,) = site.admin, cluster.agents
         admin.ok("secret", "create", "pw", "-", stdin=b"one")
@@ -157,11 +164,13 @@ def test_agent_0_1_0_never_writes_unrendered_template() -> None:
 def test_agent_0_1_0_keeps_working_through_rotation_of_both_cas() -> None:
     """Agent 0.1.0 renews certificates only when they are due, so the managers must wait for it."""
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s")
+        site = ReleaseCluster.initialise(
+            cluster, NEW, NEW, "--node-ttl", "60s", "--service-ttl", "20s"
+        )
         node = site.add_agent(V1)
         site.admin.ok("secret", "create", "pw", "-", stdin=b"one")
         site.admin.ok("service", "create", "served", "--secret", "pw", "--certificate")
-        before = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
+        before = node.read("served", "ca.crt"), Credential.load_from_node(node.data_dir).control
         both = [site.admin.start("ca", "rotate", role) for role in ("workload", "control")]
         number = 0
         while any(rotation.running for rotation in both):
@@ -173,7 +182,7 @@ def test_agent_0_1_0_keeps_working_through_rotation_of_both_cas() -> None:
         assert [rotation.wait() for rotation in both] == [0, 0], [
             rotation.text() for rotation in both
         ]
-        after = node.read("served", "ca.crt"), Credential.of_node(node.data_dir).control
+        after = node.read("served", "ca.crt"), Credential.load_from_node(node.data_dir).control
         assert number > 1
         assert after[0] != before[0]
         assert len(after[1]) == 1

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V6, Shell, Site, of_release
+from tests.harness.release.releases import NEW, V6, ReleaseCluster, ReleaseShell, switch_release
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 
@@ -14,7 +14,7 @@ UPDATE = ("ca", "update", "--service-ttl", "2h")
 
 def test_starting_root_ca_rotation_needs_upgraded_manager_and_agents():
     with empty_cluster() as cluster:
-        site = Site.found(cluster, V6, NEW, "--service-ttl", "20s")
+        site = ReleaseCluster.initialise(cluster, V6, NEW, "--service-ttl", "20s")
         admin, (manager,), node = site.admin, cluster.managers, site.add_agent(V6)
         admin.ok("service", "create", "red", "--certificate")
         load_identity = DataDirectory(node.data_dir).fetch_identity
@@ -27,7 +27,7 @@ def test_starting_root_ca_rotation_needs_upgraded_manager_and_agents():
 
         def start_agent(release):
             node.stop()
-            of_release(node, release)
+            switch_release(node, release)
             node.start()
 
         start_agent(NEW)
@@ -42,7 +42,7 @@ def test_starting_root_ca_rotation_needs_upgraded_manager_and_agents():
         start_agent(NEW)
 
         site.restart(manager, V6)
-        released = Shell(admin.home, V6)
+        released = ReleaseShell(admin.home, V6)
         released.ok("ca", "rotate", "control")
         wait_until(lambda: not any(row["step"] for row in released.json("ca", "ls")), "both end")
         assert load_identity().bundle.roots != old_roots

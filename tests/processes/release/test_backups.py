@@ -7,8 +7,8 @@ import pytest
 
 from tests.harness.clusters.running import empty_cluster
 from tests.harness.documentation.printed_commands import run_commands
-from tests.harness.release.comparison import lost
-from tests.harness.release.releases import NEW, RELEASED, Release, Shell, Site
+from tests.harness.release.comparison import find_regressions
+from tests.harness.release.releases import NEW, RELEASED, Release, ReleaseCluster, ReleaseShell
 from tests.processes.release.fixtures import ClusterFactory
 
 pytestmark = pytest.mark.needs_root
@@ -33,16 +33,19 @@ def test_backup_of_earlier_release_restores_identical_values(
     (source_agent,) = source.cluster.agents
     home = source.admin.home
     expected, actual = (
-        Shell(home, release).json("backup", "verify", *files, key) for release in (earlier, NEW)
+        ReleaseShell(home, release).json("backup", "verify", *files, key)
+        for release in (earlier, NEW)
     )
-    assert list(lost(expected, actual)) == []
+    assert list(find_regressions(expected, actual)) == []
 
     with empty_cluster() as cluster:
-        admin = Shell(cluster.base / "admin", NEW)
+        admin = ReleaseShell(cluster.base / "admin", NEW)
         for name in (*files, key.partition("=")[2]):
             _copy_private(home / name, admin.home / name)
         by_recovery_key = "recovery" in key
-        site = Site(cluster, admin, admin.home / ("new.key" if by_recovery_key else "bob.key"))
+        site = ReleaseCluster(
+            cluster, admin, admin.home / ("new.key" if by_recovery_key else "bob.key")
+        )
         manager = site.add_manager(NEW)
         printed = admin.ok(
             "backup", "restore", *files, key, "--engine", "sqlite",
@@ -83,13 +86,13 @@ def test_old_backup_can_be_exported_and_restored_with_new_cas(
     source, _ = filled_cluster(earlier, earlier)
     files, key, value = CASES["incremental, by the recovery key"]
     with empty_cluster() as cluster, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
-        admin = Shell(cluster.base / "admin", NEW)
+        admin = ReleaseShell(cluster.base / "admin", NEW)
         for name in (*files, key.partition("=")[2]):
             _copy_private(source.admin.home / name, admin.home / name)
         admin.ok("backup", "export", *files, key, "--output", memory)
         assert Path(memory, "backed-up").read_bytes() == value
 
-        manager = Site(cluster, admin, admin.home / "new.key").add_manager(NEW)
+        manager = ReleaseCluster(cluster, admin, admin.home / "new.key").add_manager(NEW)
         admin.ok(
             "backup", "restore", *files, key, "--engine", "sqlite", "--new-authorities",
             "--new-unlock-key-file", "new.key", "--admin-socket", str(manager.admin_socket),
@@ -117,10 +120,10 @@ def test_restrictions_and_signatures_of_format_3_are_restored(
         creator, restorer if creator is NEW else creator
     )  # the release's format
     # Other tests have changed this cluster since its story's backup.
-    Shell(source.admin.home, creator).ok("backup", "create", "present.backup")
+    ReleaseShell(source.admin.home, creator).ok("backup", "create", "present.backup")
     with empty_cluster() as cluster:
-        admin = Shell(cluster.base / "admin", restorer)
-        manager = Site(cluster, admin, source.key_file).add_manager(restorer)
+        admin = ReleaseShell(cluster.base / "admin", restorer)
+        manager = ReleaseCluster(cluster, admin, source.key_file).add_manager(restorer)
         printed = admin.ok(
             "backup", "restore", str(source.admin.home / "present.backup"), "--engine", "sqlite",
             "--unlock-key-file", str(source.key_file), "--admin-socket", str(manager.admin_socket),
@@ -137,7 +140,14 @@ def test_restrictions_and_signatures_of_format_3_are_restored(
         ):
             before, now = (shell.json(*question.split()) for shell in (source.admin, admin))
             assert before
-            assert list(lost(before, now) if restorer is NEW else lost(now, before)) == []
+            assert (
+                list(
+                    find_regressions(before, now)
+                    if restorer is NEW
+                    else find_regressions(now, before)
+                )
+                == []
+            )
             assert len(now) == len(before)
         confinement = source.admin.json("secret", "inspect", "confined")["confined_to"]
         assert "node.name==n1" in confinement

@@ -10,9 +10,14 @@ from typing import Any
 
 import pytest
 
-from tests.harness.release.comparison import COUNTS, WORDS, lost, without_own
+from tests.harness.release.comparison import (
+    PROSE_FIELDS,
+    TIMING_FIELDS,
+    find_regressions,
+    mask_cluster_specifics,
+)
 from tests.harness.release.releases import NEW, RELEASED, V1, V2, V3, V4, V5, V6, V7, Release
-from tests.harness.release.story import Told, lines
+from tests.harness.release.story import LineResult, read_story
 from tests.processes.release.fixtures import ClusterFactory
 
 
@@ -41,7 +46,7 @@ def test_commands_keep_exit_codes_and_json_fields_of_earlier_release(
 def test_only_intended_commands_fail_in_script_of_0_2_0(filled_cluster: ClusterFactory) -> None:
     """A mistyped line would fail with every release, and so compare as equal."""
     _, expected = filled_cluster(V2, V2)
-    refused = [result for result in expected[len(lines(V1)) :] if result.code]
+    refused = [result for result in expected[len(read_story(V1)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("--context alice secret create unlabelled --generate password", 3),
         ("--context alice secret create over-the-limit --generate hex --label team=blue", 1),
@@ -55,7 +60,7 @@ def test_only_intended_commands_fail_in_script_of_0_2_0(filled_cluster: ClusterF
 @pytest.mark.long
 def test_only_intended_commands_fail_in_script_of_0_3_0(filled_cluster: ClusterFactory) -> None:
     _, expected = filled_cluster(V3, V3)
-    refused = [result for result in expected[-len(lines(V3)) :] if result.code]
+    refused = [result for result in expected[-len(read_story(V3)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("--context alice node update reserved --reserve team=blue --yes", 3),
         ("secret update confined --confine node.labels.env==prod", 1),
@@ -67,7 +72,7 @@ def test_only_intended_commands_fail_in_script_of_0_3_0(filled_cluster: ClusterF
 @pytest.mark.long
 def test_only_intended_commands_fail_in_script_of_0_4_0(filled_cluster: ClusterFactory) -> None:
     _, expected = filled_cluster(V4, V4)
-    refused = [result for result in expected[-len(lines(V4)) :] if result.code]
+    refused = [result for result in expected[-len(read_story(V4)) :] if result.code]
     assert [(result.line, result.code) for result in refused] == [
         ("strongroom secret rm detached", 1)
     ]
@@ -76,7 +81,7 @@ def test_only_intended_commands_fail_in_script_of_0_4_0(filled_cluster: ClusterF
 @pytest.mark.long
 def test_only_intended_commands_fail_in_script_of_0_5_0(filled_cluster: ClusterFactory) -> None:
     _, expected = filled_cluster(V5, V5)
-    refused = [result for result in expected[-len(lines(V5)) :] if result.code]
+    refused = [result for result in expected[-len(read_story(V5)) :] if result.code]
     assert [(result.line.removeprefix("strongroom "), result.code) for result in refused] == [
         ("service rollback linked --dry-run", 1),
         ("--context returning secret ls -q", 3),
@@ -86,30 +91,32 @@ def test_only_intended_commands_fail_in_script_of_0_5_0(filled_cluster: ClusterF
 @pytest.mark.long
 def test_script_of_0_6_0_succeeds_and_prints_repair_field(filled_cluster: ClusterFactory) -> None:
     _, expected = filled_cluster(V6, V6)
-    assert [result for result in expected[-len(lines(V6)) :] if result.code] == []
-    assert any('"repair"' in result.stdout for result in expected[-len(lines(V6)) :])
+    assert [result for result in expected[-len(read_story(V6)) :] if result.code] == []
+    assert any('"repair"' in result.stdout for result in expected[-len(read_story(V6)) :])
 
 
 def test_only_intended_commands_fail_in_script_of_0_7_0(filled_cluster: ClusterFactory) -> None:
     _, expected = filled_cluster(V7, V7)
-    refused = [result for result in expected[-len(lines(V7)) :] if result.code]
+    refused = [result for result in expected[-len(read_story(V7)) :] if result.code]
     assert [result.line for result in refused] == ["strongroom ca rotate root --detach"], refused
     assert "--yes" in refused[0].stderr
 
 
-def _list_breaking_changes(expected: Told, actual: Told) -> list[str]:
+def _list_breaking_changes(expected: LineResult, actual: LineResult) -> list[str]:
     """List the differences between two results of a command that would break a script."""
     if expected.code != actual.code:
         return [f"{actual.line}: exit {actual.code} and not {expected.code}: {actual.stderr}"]
     return [
         f"{actual.line}: {what}"
-        for what in lost(_parse_output(expected), _parse_output(actual), WORDS | COUNTS)
+        for what in find_regressions(
+            _parse_output(expected), _parse_output(actual), PROSE_FIELDS | TIMING_FIELDS
+        )
     ]
 
 
-def _parse_output(result: Told) -> Any:
+def _parse_output(result: LineResult) -> Any:
     """Return a command's machine-readable output (JSON, JSON lines or bare text), or None."""
-    text = without_own(result.stdout)
+    text = mask_cluster_specifics(result.stdout)
     typed = re.sub(r"\$\(.*?\)", "", result.line).split()
     if "json" in typed:
         try:

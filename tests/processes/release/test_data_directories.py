@@ -7,9 +7,17 @@ import pytest
 
 from strongroom.cluster.manager.storage.engine_start import SQLITE_FILE
 from tests.harness.clusters.running import ManagerProcess, wait_until
-from tests.harness.release.comparison import lost
-from tests.harness.release.everything import OF_THE_MOMENT, everything
-from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release, up_to
+from tests.harness.release.comparison import find_regressions
+from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.releases import (
+    NEW,
+    RELEASED,
+    V1,
+    Release,
+    ReleaseCluster,
+    list_releases_up_to,
+    switch_release,
+)
 from tests.harness.release.third_party import CredentialServer
 from tests.processes.release.fixtures import ClusterFactory
 
@@ -22,13 +30,15 @@ def test_upgrade_keeps_all_data_of_sqlite_store(
 ) -> None:
     """After `upgrade finish`, a release with an older store format must neither serve nor write."""
     site, _ = filled_cluster(earlier, earlier)
-    stories = up_to(earlier)
+    stories = list_releases_up_to(earlier)
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     # 0.1.0 gives it uid 65534, which no new service gets.
     admin.ok("service", "create", "nobody", "--secret", "db-password")
-    before = everything(site, *stories)
+    before = inspect_all_objects(site, *stories)
     site.restart(manager, NEW)
-    assert list(lost(before, everything(site, *stories), OF_THE_MOMENT)) == []
+    assert (
+        list(find_regressions(before, inspect_all_objects(site, *stories), VOLATILE_FIELDS)) == []
+    )
     assert admin.json("audit", "verify")["whole"]
 
     admin.ok("secret", "rotate", "db-password", "-", stdin=b"after the upgrade")
@@ -38,7 +48,7 @@ def test_upgrade_keeps_all_data_of_sqlite_store(
     admin.ok("service", "create", "plain", "--secret", "db-password")
     assert agent.read("plain", "db-password") == b"after the upgrade"
     agent.stop()
-    of_release(agent, NEW)
+    switch_release(agent, NEW)
     agent.start()
     admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"both")
     assert agent.read("web", "db-password") == b"both"
@@ -56,17 +66,17 @@ def test_upgrade_keeps_all_data_of_sqlite_store(
         assert CredentialServer(site.cluster.base).accepted() == {agent.read("hooked", "hooked")}
 
 
-def _finish_and_shut_out(site: Site, earlier: Release) -> None:
+def _finish_and_shut_out(site: ReleaseCluster, earlier: Release) -> None:
     admin, (manager,) = site.admin, site.cluster.managers
-    before = everything(site, earlier)
+    before = inspect_all_objects(site, earlier)
     admin.release = NEW
     assert admin.json("upgrade", "finish") == {"format": NEW.store_format, "changed": True}
     admin.release = earlier
-    changed = set(lost(before, everything(site, earlier), OF_THE_MOMENT))
+    changed = set(find_regressions(before, inspect_all_objects(site, earlier), VOLATILE_FIELDS))
     assert changed <= {f".status.format is {NEW.store_format} and was {earlier.store_format}"}
     admin.release = NEW
     manager.stop()
-    of_release(manager, earlier)
+    switch_release(manager, earlier)
     manager.start()
     held = _load_records(manager)
     assert site.unlock(manager, earlier).code != 0
@@ -85,10 +95,10 @@ def test_downgrade_before_upgrade_finish_keeps_all_data(
     admin, (manager,), (agent,) = site.admin, site.cluster.managers, site.cluster.agents
     party = CredentialServer(site.cluster.base)
     in_overlap = {b"initial", agent.read("hooked", "hooked")}
-    before = everything(site, *up_to(earlier))
+    before = inspect_all_objects(site, *list_releases_up_to(earlier))
     site.restart(manager, earlier)
-    now = everything(site, *up_to(earlier))
-    assert list(lost(now, before, OF_THE_MOMENT | {"audit query"})) == []
+    now = inspect_all_objects(site, *list_releases_up_to(earlier))
+    assert list(find_regressions(now, before, VOLATILE_FIELDS | {"audit query"})) == []
     assert admin.json("audit", "verify")["whole"]
 
     admin.ok(

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V5, V6, V7, Site, with_today
+from tests.harness.release.releases import NEW, V5, V6, V7, ReleaseCluster, pair_with_current
 from tests.harness.release.third_party import CredentialServer
 
 pytestmark = pytest.mark.needs_root
@@ -16,12 +16,12 @@ def list_lockouts(site):
     return [finding["why"] for finding in findings if finding["code"] == "lockout_expected"]
 
 
-@pytest.mark.parametrize(("writer", "reader"), with_today([V5, V6, V7]), ids=str)
+@pytest.mark.parametrize(("writer", "reader"), pair_with_current([V5, V6, V7]), ids=str)
 def test_lockout_warning_survives_upgrade_and_downgrade(writer, reader):
     with empty_cluster() as cluster:
         cluster.manager_flags = CredentialServer(cluster.base).install()
         earlier = reader if writer is NEW else writer
-        site = Site.found(cluster, earlier, earlier)
+        site = ReleaseCluster.initialise(cluster, earlier, earlier)
         admin, (manager,), agent = site.admin, cluster.managers, site.add_agent(reader)
         if writer is NEW:
             site.restart(manager, NEW)

@@ -4,18 +4,18 @@ import pytest
 
 from strongroom.agent.membership.identity import DataDirectory
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import V7, Site, with_today
+from tests.harness.release.releases import V7, ReleaseCluster, pair_with_current
 
 pytestmark = [
     pytest.mark.needs_root,
-    pytest.mark.parametrize(("writer", "reader"), with_today([V7]), ids=str),
+    pytest.mark.parametrize(("writer", "reader"), pair_with_current([V7]), ids=str),
 ]
 
 
 def test_expiry_of_longer_lived_certificates_survives_release_change(writer, reader):
     reduce = ("ca", "update", "--service-ttl", "10m")
     with empty_cluster() as cluster:
-        site = Site.found(cluster, V7, V7)
+        site = ReleaseCluster.initialise(cluster, V7, V7)
         admin, (manager,) = site.admin, cluster.managers
         site.add_agent(V7)
         site.restart(manager, writer)
@@ -29,7 +29,7 @@ def test_expiry_of_longer_lived_certificates_survives_release_change(writer, rea
 def test_root_ca_rotation_finishes_after_upgrade_or_downgrade(writer, reader):
     rotate = ("ca", "rotate", "root", "--yes")
     with empty_cluster() as cluster:
-        site = Site.found(cluster, V7, V7, "--service-ttl", "20s")
+        site = ReleaseCluster.initialise(cluster, V7, V7, "--service-ttl", "20s")
         admin, (manager,), node = site.admin, cluster.managers, site.add_agent(writer)
         load_identity = DataDirectory(node.data_dir).fetch_identity
         old_roots = load_identity().bundle.roots

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.clusters.running import Process, empty_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.release.releases import NEW, V5, V6, V7, Site, of_release
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.release.releases import NEW, V5, V6, V7, ReleaseCluster, switch_release
 
 pytestmark = pytest.mark.needs_root
 
@@ -41,7 +41,7 @@ def start_reader(stack, node, service, *flags):
 
 def convert_files(node):
     """Run the manual's downgrade command in a mount namespace with only this node's mounts."""
-    (command,) = [line for line in commands_of("upgrade#go-back") if "/proc/mounts" in line]
+    (command,) = [line for line in read_page_commands("upgrade#go-back") if "/proc/mounts" in line]
     others = f'grep ^strongroom: /proc/mounts | cut -d" " -f2 | grep -v ^{node.run_dir}/'
     script = f"{others} | xargs -r umount -l; {command}"
     subprocess.run(["unshare", "--mount", "sh", "-c", script], check=True)
@@ -50,7 +50,7 @@ def convert_files(node):
 @pytest.mark.parametrize("earlier", [V5, V6, V7], ids=str)
 def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
     with empty_cluster() as cluster, ExitStack() as stack:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         node, admin = site.add_agent(earlier), site.admin
         cluster.create_secret("db", b"1")
         cluster.create_secret("key", b"same")
@@ -64,7 +64,7 @@ def test_agent_upgrade_and_downgrade_do_not_signal_or_restart_programs(earlier):
 
         def start_agent(release):
             """Start the release's agent, and wait until it has applied an assignment."""
-            of_release(node, release)
+            switch_release(node, release)
             node.start()
             wait_until(lambda: site.node("n1")["state"] == "ready", "the agent is back")
             admin.ok("service", "create", f"after-{release.name[0]}", "--secret", "key")

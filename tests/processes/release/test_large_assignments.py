@@ -4,12 +4,12 @@ import pytest
 
 from tests.harness.clusters import large_services as large
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, RELEASED, V1, V2, Site
+from tests.harness.release.releases import NEW, RELEASED, V1, V2, ReleaseCluster
 
 pytestmark = pytest.mark.needs_root
 
 
-def add_bystander(site: Site) -> None:
+def add_bystander(site: ReleaseCluster) -> None:
     site.cluster.create_secret("key", b"first")
     site.cluster.create_service("pay", 23_301, "key")
 
@@ -17,7 +17,7 @@ def add_bystander(site: Site) -> None:
 @pytest.mark.long
 def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V2)
         add_bystander(site)
         names = large.create_wide(cluster, 25)
@@ -29,7 +29,7 @@ def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
         cluster.ok("POST", "/v1/secrets/wide/versions", b"y")
         large.await_wide(agent, names, b"y")
         assert [agent.mount(name).stat().st_dev for name in names] == devices
-        assert not any(large.error_of(cluster, name) for name in names)
+        assert not any(large.fetch_task_error(cluster, name) for name in names)
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_agent_0_2_0_receives_assignments_above_message_size_limit() -> None:
 def test_large_values_are_delivered_again_after_node_reboot(manager, release) -> None:
     """A service that is too large for its mount fails without affecting the others."""
     with empty_cluster() as cluster:
-        site = Site.found(cluster, manager, manager)
+        site = ReleaseCluster.initialise(cluster, manager, manager)
         agent = site.add_agent(release)
         add_bystander(site)
         names = [f"heavy{number}" for number in range(4)]
@@ -50,9 +50,9 @@ def test_large_values_are_delivered_again_after_node_reboot(manager, release) ->
         agent.lose_power()
         agent.start()
         for name in names:
-            large.await_file(agent, name, f"{name}-3", large.value_of(f"{name}-3"))
+            large.await_file(agent, name, f"{name}-3", large.make_large_value(f"{name}-3"))
         # Where both ends know the size of a mount, the manager refuses the service.
         reason = "its files need" if release in RELEASED[2:] else "is full"
-        wait_until(lambda: reason in large.error_of(cluster, "huge"), "huge fails")
+        wait_until(lambda: reason in large.fetch_task_error(cluster, "huge"), "huge fails")
         large.rotate_bystander(cluster, agent, b"second")
-        assert not any(large.error_of(cluster, name) for name in names)
+        assert not any(large.fetch_task_error(cluster, name) for name in names)

@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.release.releases import NEW, V6, Site, of_release
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.release.releases import NEW, V6, ReleaseCluster, switch_release
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.long]
 
@@ -15,9 +15,9 @@ OWNER, GROUP, NOBODY = 33, 34, 65_534
 
 
 def test_only_named_owner_and_group_can_read_file_after_upgrade():
-    find, name_group = commands_of("../../CHANGELOG#upgrade-to-070")
+    find, name_group = read_page_commands("../../CHANGELOG#upgrade-to-070")
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         node = site.add_agent(V6)
         cluster.create_secret("db", b"value")
         site.admin.ok("service", "create", "shop", "--secret", "source=db,uid=33,mode=0444")
@@ -39,7 +39,7 @@ def test_only_named_owner_and_group_can_read_file_after_upgrade():
         assert can_read(NOBODY)
 
         node.stop()
-        of_release(node, NEW)
+        switch_release(node, NEW)
         node.start()
         wait_until(lambda: not list_open(), "the agent has adopted the mount")
         assert list(filter(can_read, (OWNER, GROUP, NOBODY))) == [OWNER, GROUP]

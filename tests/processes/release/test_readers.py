@@ -12,7 +12,7 @@ import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
 from tests.harness.components.node import PYTHON
-from tests.harness.release.releases import NEW, RELEASED, V1, V3, Site
+from tests.harness.release.releases import NEW, RELEASED, V1, V3, ReleaseCluster
 from tests.harness.training.lab_place import REPOSITORY
 
 pytestmark = pytest.mark.needs_root
@@ -126,7 +126,7 @@ class Nodes:
 @pytest.fixture(scope="module")
 def nodes():
     with empty_cluster() as cluster:
-        yield Nodes(Site.found(cluster, NEW, NEW))
+        yield Nodes(ReleaseCluster.initialise(cluster, NEW, NEW))
 
 
 @pytest.fixture(scope="module")

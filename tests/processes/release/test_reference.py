@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
-from tests.harness.release.offered import OFFERED, Offered
-from tests.harness.release.releases import NEW, RELEASED, V1, V5, up_to
+from tests.harness.release.offered import OFFERED, InterfaceItem
+from tests.harness.release.releases import NEW, RELEASED, V1, V5, list_releases_up_to
 
 _ROWS: Final = {
     # page of docs/reference: its rows, with a group for what a row belongs to, if it says so
@@ -40,10 +40,10 @@ def test_no_flag_field_or_setting_became_required_since_0_1_0(page: str) -> None
 
 
 @pytest.fixture(scope="module", params=RELEASED[1:], ids=str)
-def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
+def offered(request: pytest.FixtureRequest) -> dict[str, dict[InterfaceItem, bool]]:
     """A release's flags, routes, settings and errors by reference page, and if each is required."""
     release = request.param
-    module = "tests.release" if release in up_to(V5) else "tests.harness.release"
+    module = "tests.release" if release in list_releases_up_to(V5) else "tests.harness.release"
     program = (
         # It imports pytest, which only today's environment has; the release's packages come first.
         f"import sys; sys.path.append({str(Path(pytest.__file__).parents[1])!r}); "
@@ -58,12 +58,15 @@ def offered(request: pytest.FixtureRequest) -> dict[str, dict[Offered, bool]]:
     )
     source, pages = json.loads(done.stdout)
     assert source.startswith(str(release.source))
-    return {page: {Offered(*item): needed for item, needed in rows} for page, rows in pages.items()}
+    return {
+        page: {InterfaceItem(*item): needed for item, needed in rows}
+        for page, rows in pages.items()
+    }
 
 
 @pytest.mark.parametrize("page", OFFERED)
 def test_no_released_option_is_removed_or_newly_required(
-    offered: dict[str, dict[Offered, bool]], page: str
+    offered: dict[str, dict[InterfaceItem, bool]], page: str
 ) -> None:
     before, now = offered[page], dict(OFFERED[page]())
     places = {item.place for item in before}
@@ -79,7 +82,7 @@ def test_stored_openapi_copy_matches_latest_release() -> None:
     assert (NEW.source / "tests/harness/release/openapi.json").read_bytes() == released.read_bytes()
 
 
-def _parse_reference(page: str, word: str = "") -> Iterator[Offered]:
+def _parse_reference(page: str, word: str = "") -> Iterator[InterfaceItem]:
     """Yield the items of a reference page of 0.1.0, from the table rows that contain `word`."""
     heading = ""
     for line in (V1.source / "docs" / "reference" / page).read_text().splitlines():
@@ -90,15 +93,15 @@ def _parse_reference(page: str, word: str = "") -> Iterator[Offered]:
             continue
         place = row[1] or heading
         if page != "cli.md":
-            yield Offered(place, row[2])
+            yield InterfaceItem(place, row[2])
         elif heading:
             yield from _parse_flags(heading, row[2])
 
 
-def _parse_flags(place: str, text: str) -> Iterator[Offered]:
+def _parse_flags(place: str, text: str) -> Iterator[InterfaceItem]:
     """Yield each flag in a table row, alone and with each of its allowed values."""
     flags, _, choices = text.partition(" {")
     for flag in re.findall(r"(?<![\w-])--?[a-z][a-z-]*", flags):
-        yield Offered(place, flag)
+        yield InterfaceItem(place, flag)
         for choice in filter(None, choices.strip("}").split(",")):
-            yield Offered(place, f"{flag} {choice}")
+            yield InterfaceItem(place, f"{flag} {choice}")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, RELEASED, Site
+from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
 
 pytestmark = pytest.mark.needs_root
 
@@ -29,7 +29,7 @@ def test_waiting_exec_starts_its_program_after_the_package_is_upgraded(tmp_path)
     package, output = tmp_path / "strongroom", tmp_path / "output"
     package.symlink_to(release.source / "strongroom")
     with empty_cluster("sqlite") as cluster, output.open("wb") as output_file:
-        site = Site.found(cluster, release, release)
+        site = ReleaseCluster.initialise(cluster, release, release)
         node = site.add_agent(release)
         site.admin.ok("secret", "create", "db", "-", stdin=b"old ")
         site.admin.ok("service", "create", "web", "--secret", "db", "--uid", "23301")

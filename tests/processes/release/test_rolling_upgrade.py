@@ -9,9 +9,17 @@ import pytest
 
 from strongroom.cluster.protocol.errors import Unavailable
 from tests.harness.clusters.running import wait_until
-from tests.harness.release.comparison import lost
-from tests.harness.release.everything import OF_THE_MOMENT, everything
-from tests.harness.release.releases import NEW, RELEASED, V1, Release, Shell, Site, of_release
+from tests.harness.release.comparison import find_regressions
+from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.releases import (
+    NEW,
+    RELEASED,
+    V1,
+    Release,
+    ReleaseCluster,
+    ReleaseShell,
+    switch_release,
+)
 from tests.harness.release.third_party import CredentialServer
 from tests.processes.release.fixtures import ClusterFactory
 
@@ -25,7 +33,7 @@ def earlier(request: pytest.FixtureRequest) -> Release:
 
 
 @pytest.fixture(scope="module")
-def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[Site]:
+def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[ReleaseCluster]:
     """A cluster with sample data, and one manager and one agent of the earlier release."""
     site, _ = filled_cluster(earlier, earlier, "etcd")
     if earlier is not V1:  # The first story was not typed here.
@@ -37,20 +45,29 @@ def site(filled_cluster: ClusterFactory, earlier: Release) -> Iterator[Site]:
 
 
 def test_etcd_store_keeps_all_data_through_upgrade_and_downgrade(
-    site: Site, earlier: Release
+    site: ReleaseCluster, earlier: Release
 ) -> None:
     (manager,) = site.cluster.managers
-    before = everything(site, earlier)
+    before = inspect_all_objects(site, earlier)
     site.restart(manager, NEW)
-    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT)) == []
+    assert list(find_regressions(before, inspect_all_objects(site, earlier), VOLATILE_FIELDS)) == []
     assert site.admin.json("audit", "verify")["whole"]
     site.cluster.create_secret("written-by-today", b"x")
     site.restart(manager, earlier)
-    assert list(lost(before, everything(site, earlier), OF_THE_MOMENT | {"secrets"})) == []
+    assert (
+        list(
+            find_regressions(
+                before, inspect_all_objects(site, earlier), VOLATILE_FIELDS | {"secrets"}
+            )
+        )
+        == []
+    )
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def test_old_and_new_managers_serve_the_same_cluster(site: Site, earlier: Release) -> None:
+def test_old_and_new_managers_serve_the_same_cluster(
+    site: ReleaseCluster, earlier: Release
+) -> None:
     first = site.cluster.managers[0]
     site.join_manager(NEW)
     site.join_manager(earlier)
@@ -63,7 +80,7 @@ def test_old_and_new_managers_serve_the_same_cluster(site: Site, earlier: Releas
 
 
 def test_upgrade_finish_succeeds_only_when_all_managers_are_upgraded(
-    site: Site, earlier: Release
+    site: ReleaseCluster, earlier: Release
 ) -> None:
     first, second, last = site.cluster.managers
     site.admin.release = NEW
@@ -87,11 +104,13 @@ def test_upgrade_finish_succeeds_only_when_all_managers_are_upgraded(
         _use_format_2(site, earlier, "finished")
 
 
-def test_downgraded_manager_refuses_store_with_newer_format(site: Site, earlier: Release) -> None:
+def test_downgraded_manager_refuses_store_with_newer_format(
+    site: ReleaseCluster, earlier: Release
+) -> None:
     """The old release would omit newer fields from its responses. The others keep serving."""
     last = site.cluster.managers[-1]
     last.stop()
-    of_release(last, earlier)
+    switch_release(last, earlier)
     last.start()
     if earlier.store_format < NEW.store_format:
         assert site.unlock(last, earlier).code != 0
@@ -107,7 +126,7 @@ def test_downgraded_manager_refuses_store_with_newer_format(site: Site, earlier:
     assert site.admin.json("audit", "verify")["whole"]
 
 
-def _use_format_2(site: Site, earlier: Release, stage: str) -> None:
+def _use_format_2(site: ReleaseCluster, earlier: Release, stage: str) -> None:
     """Use the features of format 2 on the first manager, and read the result on every manager."""
     admin, cluster = site.admin, site.cluster
     first, (agent,) = cluster.managers[0], cluster.agents
@@ -138,7 +157,9 @@ def _use_format_2(site: Site, earlier: Release, stage: str) -> None:
     admin.ok("backup", "create", f"{stage}.backup")
     for key in (f"--unlock-key-file={stage}.key", f"--recovery-key-file={stage}-recovery.key"):
         admin.ok("backup", "verify", f"{stage}.backup", key)
-    readable = Shell(admin.home, earlier).run("backup", "verify", f"{stage}.backup", key).code == 0
+    readable = (
+        ReleaseShell(admin.home, earlier).run("backup", "verify", f"{stage}.backup", key).code == 0
+    )
     assert readable == (stage == "mixed" or earlier.store_format == NEW.store_format)
 
     cluster.create_secret(f"{stage}-last", b"x")  # Later requests wait for its revision.
@@ -147,10 +168,10 @@ def _use_format_2(site: Site, earlier: Release, stage: str) -> None:
             cluster.call("GET", path, managers=[manager]) for manager in cluster.managers
         )
         assert last.status == 200, last.body
-        assert [what for other in others for what in lost(last.body, other.body)] == []
+        assert [what for other in others for what in find_regressions(last.body, other.body)] == []
 
 
-def _assert_managers_cooperate(site: Site, stage: str) -> None:
+def _assert_managers_cooperate(site: ReleaseCluster, stage: str) -> None:
     """Assert that a write through any manager reaches all other managers and the node."""
     cluster = site.cluster
     for manager in cluster.managers:

@@ -3,13 +3,13 @@
 import pytest
 
 from tests.harness.clusters.running import empty_cluster
-from tests.harness.release.releases import NEW, RELEASED, Site
+from tests.harness.release.releases import NEW, RELEASED, ReleaseCluster
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)
 def test_a_dry_run_changes_nothing_and_the_undo_restores_the_spec(release) -> None:
     with empty_cluster() as cluster:
-        admin = Site.found(cluster, release, NEW).admin
+        admin = ReleaseCluster.initialise(cluster, release, NEW).admin
         admin.ok("secret", "create", "db", "-", stdin=b"one")
         admin.ok("service", "create", "web", "--secret=db", "--label=a=b", "--global", "--detach")
         before = admin.json("service", "inspect", "web")

@@ -11,8 +11,8 @@ from strongroom.cluster.store.records.secrets import VersionState
 from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
-    credential_of,
     empty_cluster,
+    parse_credential,
 )
 from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
 
@@ -73,4 +73,4 @@ def _renew_operator(cluster: RunningCluster, manager: ManagerProcess) -> None:
     csr = base64.b64encode(make_csr(key)).decode()
     reply = manager.admin("POST", "/admin/operator-renew", {"name": "ada", "csr": csr})
     assert reply.status == 200, reply.body
-    cluster.operator = credential_of(reply.body, key_to_pem(key))
+    cluster.operator = parse_credential(reply.body, key_to_pem(key))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_root
 def test_cluster_runs_under_systemd_units_of_earlier_release(systemd, release, monkeypatch):  # noqa: F811  # the fixture
     monkeypatch.setattr(under_systemd, "UNITS", release.source / "packaging" / "systemd")
     monkeypatch.setattr(under_systemd, "UID", 23_401)  # the original may run at the same time
-    under_systemd.live_within_units(systemd)
+    under_systemd.check_cluster_under_units(systemd)
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=str)

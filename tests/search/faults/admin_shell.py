@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
-from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import Credential, ManagerProcess
 from tests.search.faults.cluster import FaultCluster
 
@@ -50,12 +50,12 @@ class AdminShell:
         with self._lock:
             self.cluster.operator = load_credential(self.shell)
 
-    def run(self, *words: str, stdin: bytes = b"") -> Done:
+    def run(self, *words: str, stdin: bytes = b"") -> CommandResult:
         """Run a `strongroom` command and log its result; a failure does not raise."""
         try:
             done = self.shell.run(*words, stdin=stdin)
         except subprocess.TimeoutExpired:
-            done = Done(TIMED_OUT, "", "no end within the timeout")
+            done = CommandResult(TIMED_OUT, "", "no end within the timeout")
         self.share_credential()
         error = f": {done.stderr.strip()}" if done.code else ""
         self.log.append(f"strongroom {' '.join(words)}  # exit {done.code}{error}")

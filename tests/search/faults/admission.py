@@ -33,7 +33,7 @@ def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
     cluster might not trust each other. The node then gets a trust token. The method used is counted
     in `counts`.
     """
-    node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
+    node, operator = Credential.load_from_node(agent.data_dir), admin.cluster.operator
     assert operator is not None
     is_trusted = trust_each_other(node, operator)
     how = _admit_by_certificate if is_trusted else _admit_by_token

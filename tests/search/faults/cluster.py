@@ -27,7 +27,7 @@ from tests.harness.clusters.running import (
     RunningCluster,
     wait_until,
 )
-from tests.harness.host.faketime import clock_environment
+from tests.harness.host.faketime import build_faketime_environment
 from tests.harness.network.netns import Network
 from tests.search.faults.disks import LoopDisk
 
@@ -59,7 +59,7 @@ class FaultManager(ManagerProcess):
         self.disk = LoopDisk(base / "disk.img", base / "disk")
         self.disk.create()
         self.clock = base / "clock"
-        self.env |= clock_environment(self.clock)
+        self.env |= build_faketime_environment(self.clock)
         self.wanted = True
         """Whether this manager is restarted and unlocked automatically."""
         self.busy = threading.Lock()
@@ -107,7 +107,7 @@ class FaultAgent(AgentProcess):
     def __init__(self, name: str, base: Path, env: Mapping[str, str], network: Network) -> None:
         super().__init__(name, base, env)
         self.clock = base / "clock"
-        self.env |= clock_environment(self.clock)
+        self.env |= build_faketime_environment(self.clock)
         self.host = network.hosts[name]
         self.argv = _kill_with_parent(self.host.command(self.argv))
 
@@ -135,14 +135,14 @@ class FaultCluster(RunningCluster):
         base = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
         base.chmod(0o711)
         names = [f"m{n}" for n in range(1, managers + 1)] + [f"n{n}" for n in range(1, agents + 1)]
-        return cls(base, "etcd", dict(os.environ), network=Network.of([*names, *others]))
+        return cls(base, "etcd", dict(os.environ), network=Network.create([*names, *others]))
 
     def add_manager(self) -> ManagerProcess:
         """Start a new, uninitialised manager in its own network namespace."""
-        from tests.harness.servers.etcd_cluster import need_etcd
+        from tests.harness.servers.etcd_cluster import require_etcd
 
         name = f"m{len(self.managers) + 1}"
-        manager = FaultManager(name, self.base / name, self.env, need_etcd(), self.network)
+        manager = FaultManager(name, self.base / name, self.env, require_etcd(), self.network)
         manager.argv += self.manager_flags
         self.managers.append(manager)
         manager.start()

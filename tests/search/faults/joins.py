@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from strongroom.cluster.protocol.errors import ClusterError
 from tests.harness.clusters.running import SCRIPTS, Process
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.search.faults.cluster import FaultAgent, FaultManager
 from tests.search.faults.workload import BOTH, EVERYWHERE
 
@@ -73,7 +73,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
         yield "nobody left"
         return
     token = _create_token(nemesis, "manager")
-    newcomer = FaultManager(name, cluster.base / name, cluster.env, need_etcd(), cluster.network)
+    newcomer = FaultManager(name, cluster.base / name, cluster.env, require_etcd(), cluster.network)
     newcomer.argv += cluster.manager_flags
     newcomer.wanted = False
     newcomer.start()

@@ -7,7 +7,7 @@ import shutil
 import time
 from typing import Final
 
-from tests.harness.clusters.running import PATIENCE_S
+from tests.harness.clusters.running import TIMEOUT_S
 from tests.search.faults.admin_shell import UNLOCK_KEY_FILE, AdminShell
 from tests.search.faults.backups import Backup
 from tests.search.faults.cluster import FaultCluster, FaultManager
@@ -75,7 +75,7 @@ def _interrupt(nemesis: Nemesis, admin: AdminShell, words: list[str], manager: F
     step, loses_power = nemesis.random.choice(STEPS), nemesis.random.random() < 0.5
     (admin.shell.home / "backup.log").unlink(missing_ok=True)
     command = admin.shell.start(*words)
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while step not in command.text():
         is_under_way = command.running and time.monotonic() < deadline
         assert is_under_way or step in command.text(), f"restore: {command.text()}"

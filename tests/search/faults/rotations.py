@@ -213,13 +213,13 @@ class Rotations:
         """
         agent = client.random.choice(self.workload.cluster.agents)
         caller = self.workload.issue_caller(agent.name)
-        body = caller.body(HOOKED_SERVICE, HOOKED)
+        body = caller.build_request(HOOKED_SERVICE, HOOKED)
         node = replace_context(client, self.workload, agent.name)
         start = time.monotonic()
         response = node.send_unrecorded("POST", "/v1/issue", body, writes=False)
         if response is None or response.status >= 300:
             return None
-        value = caller.opened(response.content, response.headers["strongroom-envelope"])
+        value = caller.decrypt_value(response.content, response.headers["strongroom-envelope"])
         self.issued.append(Issued(start, time.monotonic(), hash_credential(value)))
         return value
 

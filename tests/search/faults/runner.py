@@ -93,7 +93,7 @@ def _build(options: Options, cluster: FaultCluster) -> tuple[Observers, Maintena
     Returns the clients and observers (`Observers`), and the simulated admin (`Maintenance`).
     """
     cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
-    cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
+    cluster.initialise(options.managers, service_ttl_s=SERVICE_TTL_S)
     for _ in range(options.agents):
         cluster.add_agent()
     wait_ready(cluster)

@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.records.secrets import SecretRecord
-from tests.harness.components.stores import node, secret
+from tests.harness.components.stores import build_node_record, build_secret_record
 from tests.harness.fakes.entropy import SeededEntropy
 from tests.search.faults.chronicle import decrypt_events, recover_destroyed_epochs
 from tests.search.faults.duties import AUDIT_RECORD, DUTY, DUTY_KEY
@@ -46,8 +46,8 @@ def test_logged_etcd_changes_are_decrypted_in_revision_order() -> None:
         other = keyring.engine_key(Kind.REQUEST.value, "r").hex()
         return json.dumps([0.5, revision, [[key.hex(), value], [other, "AAAA"]]])
 
-    stored = secret("s", 1)
-    lines = [line(9, stored, gone=True), line(4, stored), line(5, node("n"))]
+    stored = build_secret_record("s", 1)
+    lines = [line(9, stored, gone=True), line(4, stored), line(5, build_node_record("n"))]
     events = list(decrypt_events(lines, keyring))
     assert [(revision, kind, body is None) for revision, _, ((kind, _, body),) in events] == [
         (4, "secret", False),
@@ -133,7 +133,7 @@ def test_to_plain_converts_records_to_json_compatible_values() -> None:
         {"kind": "node", "data": "01"},
         {"a": None},
     ]
-    json.dumps(to_plain(secret("s", 1, 2)))
+    json.dumps(to_plain(build_secret_record("s", 1, 2)))
 
 
 def test_simultaneous_faults_come_from_different_categories() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.host.mounts import require_mounting, run_in_private_mounts
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 
 MEMBER = """
 import asyncio, os, sys
@@ -16,12 +16,12 @@ from strongroom.cluster.engine.interface import Committed, Put
 from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.faults.log_disk import LogDisk
 from tests.harness.servers.etcd_cluster import (
-    PeerCa, free_address, member_settings, need_etcd, start_member, wait_until_serving
+    PeerCa, find_free_address, build_member_settings, require_etcd, start_member, wait_until_serving
 )
 
 base = Path(sys.argv[1])
-address = free_address()
-settings = member_settings(base, PeerCa(), need_etcd(), "m1", address)
+address = find_free_address()
+settings = build_member_settings(base, PeerCa(), require_etcd(), "m1", address)
 log = LogDisk(settings.data_dir / "member" / "wal", base / "log.img")
 
 async def start_etcd():
@@ -56,7 +56,7 @@ asyncio.run(main())
 
 @pytest.mark.needs_root
 def test_etcd_exits_on_wal_failure_and_restarts_with_only_acknowledged_writes(tmp_path: Path):
-    need_etcd()
+    require_etcd()
     require_mounting()
     done = run_in_private_mounts(MEMBER, str(tmp_path))
     assert done.returncode == 0, done.stderr[-3000:]

@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from tests.harness.host.faketime import need_faketime
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.host.faketime import require_faketime
+from tests.harness.servers.etcd_cluster import require_etcd
 
 FAULTS = {
     "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",
@@ -25,8 +25,8 @@ TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 
 @pytest.mark.needs_root
 def test_short_fault_injection_run_violates_no_guarantee(tmp_path):
-    need_etcd()
-    need_faketime()
+    require_etcd()
+    require_faketime()
     argv = [sys.executable, "-m", "tests.search.faults", "--managers", "3", "--clients", "3"]
     argv += ["--minutes", "1", "--seed", "11", "--overlap", "0", "--output", str(tmp_path)]
     argv += ["--only", ",".join(sorted(FAULTS | TASKS))]

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from tests.harness.clusters.issuing import IssueCaller
-from tests.harness.clusters.running import Credential, node_id_of
+from tests.harness.clusters.running import Credential, parse_node_id
 from tests.search.faults.client import ApiResponse, Client, NewestRevision, UnresolvedWrite
 from tests.search.faults.cluster import FaultCluster
 from tests.search.faults.history import History, Operation
@@ -197,7 +197,7 @@ class Workload:
         written = (agent.data_dir / "identity.json").stat().st_mtime_ns
         found = self._nodes.get(name)
         if found is None or found[0] != written:
-            found = (written, Credential.of_node(agent.data_dir).context())
+            found = (written, Credential.load_from_node(agent.data_dir).context())
             self._nodes[name] = found
         return found[1]
 
@@ -205,7 +205,7 @@ class Workload:
         """Return the `IssueCaller` that requests and decrypts secrets for the node `name`."""
         if name not in self._issue_callers:
             agent = next(agent for agent in self.cluster.agents if agent.name == name)
-            node_id = node_id_of(Credential.of_node(agent.data_dir))
+            node_id = parse_node_id(Credential.load_from_node(agent.data_dir))
             self._issue_callers[name] = IssueCaller(node_id)
         return self._issue_callers[name]
 
@@ -326,7 +326,13 @@ class Actions:
         operation = Operation(0, "", build_key("secret", secret), "issue", agent.name)
         node = replace_context(self.client, self.workload, agent.name)
         caller = self.workload.issue_caller(agent.name)
-        node.run(operation, "POST", "/v1/issue", caller.body(service, secret), _issued_to(caller))
+        node.run(
+            operation,
+            "POST",
+            "/v1/issue",
+            caller.build_request(service, secret),
+            _issued_to(caller),
+        )
 
     # --- services ---
 
@@ -476,7 +482,7 @@ def _label(response: ApiResponse) -> Operation:
 
 def _issued_to(caller: IssueCaller) -> Callable[[ApiResponse], Operation]:
     def issued(response: ApiResponse) -> Operation:
-        value = caller.opened(response.content, response.headers["strongroom-envelope"])
+        value = caller.decrypt_value(response.content, response.headers["strongroom-envelope"])
         return _result(int(response.headers["strongroom-version"]), extract_mark(value))
 
     return issued

@@ -30,7 +30,7 @@ def _pack_branch(*children: int) -> bytes:
     return _pack_page(1, len(children), b"".join(struct.pack("=8xQ", child) for child in children))
 
 
-def database(members_root: int = 8) -> bytes:
+def build_database(members_root: int = 8) -> bytes:
     """Build a minimal etcd database file, and return its bytes.
 
     The file has two transactions. The older has cluster version 3.4, and the newer has 3.5.
@@ -56,7 +56,7 @@ TARGETS: Final = (
     Target(
         "etcd-database",
         lambda data: read_stored_cluster(io.BytesIO(data)),
-        (database(),),
+        (build_database(),),
         declared=(ValueError,),
     ),
 )

@@ -42,7 +42,7 @@ def _apply_edit(draw: st.DrawFn, target: Target, data: bytes) -> bytes:
             return data[:at] + bytes((draw(st.integers(0, 255)),)) + data[at + 1 :]
 
 
-def inputs(target: Target) -> st.SearchStrategy[bytes]:
+def build_input_strategy(target: Target) -> st.SearchStrategy[bytes]:
     """Return the strategy for a target's inputs: edited seeds, random bytes and random text."""
     noise = st.binary(max_size=300)
     text = st.text(max_size=120).map(lambda letters: letters.encode("utf-8", "surrogatepass"))

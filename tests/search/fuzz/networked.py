@@ -47,12 +47,17 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open, hpke_seal
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.node import Held
+from tests.harness.components.node import InMemoryLocalApi
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
+from tests.harness.servers.id_tokens import (
+    build_claims,
+    build_sign_on_record,
+    new_signer,
+    sign_id_token,
+)
 from tests.search.fuzz.messages import encode_example
 from tests.search.fuzz.target import CANARY, Target
-from tests.unit.features.docker_api.present_service import PRESENT, shown
+from tests.unit.features.docker_api.present_service import PRESENT, build_docker_spec
 
 ENTROPY: Final = SeededEntropy(5)
 AUTHORITY: Final = ClusterAuthority()
@@ -173,7 +178,7 @@ def _fuzz_local_connection(data: bytes) -> None:
 
 
 def _fuzz_vault_path(data: bytes) -> None:
-    held = Held({"red": {"db": b"value"}})
+    held = InMemoryLocalApi({"red": {"db": b"value"}})
     status, _ = kv.handle_request(held, "red", "GET", data.decode("ascii", "replace"))
     assert status in {200, 400, 404}
 
@@ -224,21 +229,21 @@ _LEAVES: Final = (
     AUTHORITY.issue(Kind.SERVICE, "web", ttl=timedelta(minutes=1)).der,
 )
 _SIGNER: Final = new_signer()
-_ID_TOKEN: Final = id_token(_SIGNER, claims_of("c4n4ry77", "a" * 64, 1.8e9)).encode()
+_ID_TOKEN: Final = sign_id_token(_SIGNER, build_claims("c4n4ry77", "a" * 64, 1.8e9)).encode()
 _USERINFO: Final = b'{"sub":"s","email":"c4n4ry77@x","email_verified":true,"a":{"b":["g"]}}'
 _KEYS: Final = msgspec.json.encode([_SIGNER.as_dict(private=False), {"kty": CANARY.decode()}])
 
 
 def _fuzz_id_token(data: bytes) -> None:
     text = data.decode("utf-8", "replace")
-    read_id_token(text, KeySet([_SIGNER]), sign_on_record(), "a" * 64, 1.8e9)
+    read_id_token(text, KeySet([_SIGNER]), build_sign_on_record(), "a" * 64, 1.8e9)
 
 
 def _fuzz_userinfo(data: bytes) -> None:
     token = claims.with_userinfo(
         claims.IdToken({"sub": "s"}, "", 0.0), provider._read(data, dict[str, object])
     )
-    claims.read_person(token, sign_on_record(groups_claim="a.b"))
+    claims.read_person(token, build_sign_on_record(groups_claim="a.b"))
 
 
 def _fuzz_provider_keys(data: bytes) -> None:
@@ -335,7 +340,7 @@ TARGETS: Final = (
         "docker-service-spec",
         lambda sent: changed_spec(PRESENT, decode_body(sent, DockerServiceUpdate), lambda *_: None),
         (
-            json.dumps(shown()).encode(),
+            json.dumps(build_docker_spec()).encode(),
             b'{"TaskTemplate": {"ContainerSpec": {"Env": ["A=c4n4ry77"]}}}',
         ),
     ),

@@ -15,7 +15,7 @@ from strongroom.agent.host import linux
 from strongroom.agent.session.client import Closed, Connected, Event, Received
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.addresses import short_address
-from tests.harness.components.running_agent import enrol
+from tests.harness.components.running_agent import enrol_agent
 from tests.harness.host.mounts import reachable_directory
 from tests.search.node_model import agent_process, witnesses
 from tests.search.node_model.catalogue import SERVICES, Catalogue
@@ -62,7 +62,7 @@ class Node:
         cleanup.callback(lambda: self.agent and self.agent.kill())
         self.config.run_dir.mkdir()
         self.config.run_dir.chmod(0o711)  # only the mounts themselves may keep accounts out
-        enrol(self.config, self.manager)
+        enrol_agent(self.config, self.manager)
         self.start_agent()
         for service in SERVICES:
             self._add_mount(service)

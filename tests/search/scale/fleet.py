@@ -255,7 +255,7 @@ class SimulatedFleet:
 
     def credential(self, name: str) -> Credential:
         """Return an agent's certificate and key."""
-        return Credential.of_node(self._members[name].base / "data")
+        return Credential.load_from_node(self._members[name].base / "data")
 
     def count_mounts(self) -> int:
         """Return the total number of services that the running agents have mounted."""

@@ -10,7 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.running import RunningCluster, node_id_of, running_cluster, wait_until
+from tests.harness.clusters.running import (
+    RunningCluster,
+    parse_node_id,
+    running_cluster,
+    wait_until,
+)
 from tests.search.scale.directories import PREFIX, remove_abandoned
 from tests.search.scale.fleet import SimulatedFleet
 from tests.search.scale.simulated_agent import VersionLog
@@ -163,7 +168,7 @@ def test_fleet_spread_over_two_processes_joins_gets_rotation_and_reconnects(
 
 def test_each_simulated_agent_has_certificate_with_distinct_node_id(fleet: SimulatedFleet) -> None:
     credentials = [fleet.credential(name) for name in fleet.names]
-    assert len({node_id_of(credential) for credential in credentials}) == len(fleet.names)
+    assert len({parse_node_id(credential) for credential in credentials}) == len(fleet.names)
 
 
 def test_remove_abandoned_deletes_only_directories_of_dead_fleet_processes(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ from websockets.exceptions import WebSocketException
 from strongroom.cluster.manager.duties import DUTY
 from strongroom.cluster.protocol import dev_paths, wire
 from tests.harness.clusters.running import Credential
-from tests.harness.security.attacker import hello
+from tests.harness.security.attacker import build_hello
 from tests.harness.simulation.blocking import SimulatedWaits
 from tests.harness.simulation.cluster import Cluster
 from tests.harness.simulation.processes import InProcessCommandLine, blocking_cluster
@@ -231,7 +231,7 @@ class SimulatedStage(Stage):
             address = f"wss://{self.addresses[self.observed][0]}/v1/session"
             with contextlib.suppress(OSError, WebSocketException):
                 async with connect(address, ssl=credential.context(), proxy=None) as session:
-                    await session.send(wire.encode(hello()))
+                    await session.send(wire.encode(build_hello()))
                     return isinstance(wire.decode_from_manager(await session.recv()), wire.Welcome)
             return False
 

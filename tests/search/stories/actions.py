@@ -365,7 +365,7 @@ def evict(story: Story, node: str) -> None:
     require(model.nodes[node].missed <= model.nodes[node].had)
     for secret in model.secrets.values():
         _require_delivered(story, secret)
-    story.stage.stolen[node] = Credential.of_node(story.stage.base / node / "data")
+    story.stage.stolen[node] = Credential.load_from_node(story.stage.base / node / "data")
     line = f"node evict {node} --rotate --format json"
     if model.redis_runs:
         done = story.run_and_wait(line)

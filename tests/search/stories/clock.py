@@ -5,7 +5,7 @@ import select
 import time
 from pathlib import Path
 
-from tests.harness.host.faketime import need_faketime
+from tests.harness.host.faketime import require_faketime
 
 _FILE = "FAKETIME_TIMESTAMP_FILE"
 
@@ -17,7 +17,7 @@ def clock_environment(file: Path) -> dict[str, str]:
     """
     file.write_text("+0")
     return {
-        "LD_PRELOAD": str(need_faketime()),
+        "LD_PRELOAD": str(require_faketime()),
         _FILE: str(file),
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",

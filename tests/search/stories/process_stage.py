@@ -14,7 +14,7 @@ from typing import Any
 
 from strongroom.agent.membership.identity import DataDirectory
 from strongroom.cluster.protocol import wire
-from tests.harness.clusters.command_line import CommandLine, Done
+from tests.harness.clusters.command_line import CommandLine, CommandResult
 from tests.harness.clusters.running import (
     SCRIPTS,
     AgentProcess,
@@ -22,10 +22,10 @@ from tests.harness.clusters.running import (
     ManagerProcess,
     RunningCluster,
     empty_cluster,
-    node_id_of,
+    parse_node_id,
     wait_until,
 )
-from tests.harness.security.attacker import RawSession, hello
+from tests.harness.security.attacker import RawSession, build_hello
 from tests.search.faults.certificates import trust_each_other
 from tests.search.stories.clock import set_offset
 from tests.search.stories.model import (
@@ -96,12 +96,12 @@ class ProcessStage(Stage):
             shutil.rmtree(manager.base / "data")
             manager.start()
 
-    def run_as_root(self, line: str) -> Done:
+    def run_as_root(self, line: str) -> CommandResult:
         """Run the `strongroom` command `line` through the first manager's admin socket."""
         self.record(f"sudo strongroom {line}")
         return self._shell.run(*shlex.split(line), "--admin-socket", str(self.manager.admin_socket))
 
-    def run_on_node(self, node: str, line: str) -> Done:
+    def run_on_node(self, node: str, line: str) -> CommandResult:
         """Run the `strongroom-agent` command `line` for `node`.
 
         The placeholders `{data}` and `{run}` are replaced by the agent's data and run directories.
@@ -159,7 +159,7 @@ class ProcessStage(Stage):
         set_offset(self.offset_s + seconds)
 
     def node_ids(self) -> dict[str, str]:
-        return {name: node_id_of(self._node_credential(name)) for name in self.agents}
+        return {name: parse_node_id(self._node_credential(name)) for name in self.agents}
 
     def is_trusted(self, node: str) -> bool:
         """Return whether `node` and the manager each trust the CA of the other's certificate."""
@@ -190,7 +190,7 @@ class ProcessStage(Stage):
             contextlib.suppress(ConnectionError, ssl.SSLError),
             contextlib.closing(RawSession(self.manager, self._trusting(credential))) as session,
         ):
-            session.send(hello())
+            session.send(build_hello())
             return isinstance(session.receive(), wire.Welcome)
         return False
 

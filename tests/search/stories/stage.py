@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.protocol.ids import Revision
-from tests.harness.clusters.command_line import CommandLine, Done
-from tests.harness.clusters.kept_open import KeptOpen
+from tests.harness.clusters.command_line import CommandLine, CommandResult
+from tests.harness.clusters.kept_open import ConnectionPool
 from tests.harness.clusters.running import (
     Credential,
 )
@@ -97,7 +97,7 @@ class Stage(abc.ABC):
         self.transcript: list[str] = []
         self.offset_s = 0.0
         self._shell = shell
-        self._connections: dict[str, KeptOpen] = {}
+        self._connections: dict[str, ConnectionPool] = {}
         self._credentials: dict[str, Credential] = {}
         self._revision = ""
         """The newest store revision that any command has seen.
@@ -145,8 +145,8 @@ class Stage(abc.ABC):
         healthy = self.list_healthy()
         return healthy[self._rests % len(healthy)]
 
-    def connect(self, manager: str) -> KeptOpen:
-        return self._connections.setdefault(manager, KeptOpen(self.addresses[manager][0]))
+    def connect(self, manager: str) -> ConnectionPool:
+        return self._connections.setdefault(manager, ConnectionPool(self.addresses[manager][0]))
 
     def disconnect(self) -> None:
         while self._connections:
@@ -166,7 +166,7 @@ class Stage(abc.ABC):
             words = line.split()
             self._shell.ok("--context", "admin", *words, stdin=f"first-{words[2]}".encode())
 
-    def run(self, line: str, *, by: str = "admin", stdin: str = "") -> Done:
+    def run(self, line: str, *, by: str = "admin", stdin: str = "") -> CommandResult:
         """Run the `strongroom` command `line` as the operator `by`, and log it in `transcript`."""
         words = shlex.split(line)
         done = self._shell.run("--context", by, *words, stdin=stdin.encode())

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.harness.clusters.command_line import Done
+from tests.harness.clusters.command_line import CommandResult
 from tests.search.stories.model import MINUTE, Model, Observation, Violation, note_refused_passwords
 from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage
@@ -131,7 +131,7 @@ class Story:
         self._numbers += 1
         return self._numbers
 
-    def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+    def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> CommandResult:
         """Run the command `line`, and check that its exit code is in `codes` (by default, 0)."""
         if by != "admin" and self.model.turn is None:
             self.model.begin_turn(by, self.seen.files)
@@ -147,7 +147,9 @@ class Story:
         expect(done.code in codes, kind, f"exit code {done.code}, expected {codes}: {output}")
         return done
 
-    def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
+    def run_and_wait(
+        self, line: str, *codes: int, by: str = "admin", stdin: str = ""
+    ) -> CommandResult:
         """Like `run`, for a command that waits until its change has reached the nodes.
 
         `--timeout` is added to the command. If any node is unreachable, the command is allowed to

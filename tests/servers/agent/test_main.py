@@ -15,27 +15,27 @@ from strongroom.agent.workload import call
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import AlreadyExists, NotFound
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
 
 RED = "id-red"
-ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001)
+ASSIGNED = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001)
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
 @pytest.fixture
 async def manager() -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer(ASSIGNED)) as running:
+    async with serve_peer(TlsPeer(ASSIGNED)) as running:
         yield running
 
 
@@ -49,9 +49,9 @@ def read_secret(config: AgentConfig, target: str, name: str = "red") -> bytes | 
 async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         assert read_secret(config, "a") == b"value of a version 1"
         found = (config.mount_root / "red" / "a").stat()
         assert found.st_uid == 61001
@@ -64,22 +64,22 @@ async def test_assigned_secret_reaches_the_file_and_is_acknowledged(
 async def test_rotation_updates_one_secret_and_keeps_the_other(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
-        await manager.push(service("red", ("a", 2), ("b", 1), uid=61001))
-        await until(lambda: len(manager.acks) == 2)
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
+        await manager.push(build_service_assignment("red", ("a", 2), ("b", 1), uid=61001))
+        await poll_until(lambda: len(manager.acks) == 2)
         assert read_secret(config, "a") == b"value of a version 2"
         assert read_secret(config, "b") == b"value of b version 1"
 
 
 async def test_removed_service_loses_its_files(config: AgentConfig, manager: TlsPeer) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         # The value of a is in red's mount only, and red goes as blue comes.
-        await manager.push(service("blue", ("a", 1), uid=61002))
-        await until(lambda: len(manager.acks) == 2)
+        await manager.push(build_service_assignment("blue", ("a", 1), uid=61002))
+        await poll_until(lambda: len(manager.acks) == 2)
         assert read_secret(config, "a") is None
         assert read_secret(config, "a", "blue") == b"value of a version 1"
         assert manager.acks[-1].dropped == (RED,)
@@ -88,13 +88,13 @@ async def test_removed_service_loses_its_files(config: AgentConfig, manager: Tls
 async def test_restarted_agent_adopts_its_mounts_and_asks_for_no_value(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
     before = (config.mount_root / "red" / "a").stat()
     manager.sent.clear()
-    async with running(config):
-        await until(lambda: len(manager.acks) == 2)
+    async with run_agent(config):
+        await poll_until(lambda: len(manager.acks) == 2)
         after = (config.mount_root / "red" / "a").stat()
     assert before.st_ino == after.st_ino
     assert before.st_dev == after.st_dev
@@ -102,20 +102,20 @@ async def test_restarted_agent_adopts_its_mounts_and_asks_for_no_value(
 
 
 async def test_files_stay_when_manager_connection_is_lost(config: AgentConfig, manager: TlsPeer):
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         await manager.cut()
-        await until(lambda: len(manager.peers) == 2)
+        await poll_until(lambda: len(manager.peers) == 2)
         assert read_secret(config, "a") == b"value of a version 1"
 
 
 async def test_eviction_wipes_files_before_it_is_acknowledged(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config) as messages:
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config) as messages:
+        await poll_until(lambda: bool(manager.acks))
         left: list[bool] = []
         receive = manager.receive
 
@@ -125,8 +125,8 @@ async def test_eviction_wipes_files_before_it_is_acknowledged(
             return receive(link, message)
 
         manager.receive = note  # type: ignore[method-assign]
-        await manager.tell(wire.Wipe("evicted"))
-        await until(lambda: bool(left))
+        await manager.broadcast(wire.Wipe("evicted"))
+        await poll_until(lambda: bool(left))
         assert left == [False]
         (advice,) = messages
         assert f"delete {config.data_dir}, run `strongroom-agent join`" in advice
@@ -137,13 +137,13 @@ async def test_renewal_moves_to_a_second_session_with_the_new_certificate(
 ) -> None:
     clock = ManualClock(Clock().now())
     manager.lease_s = 86_400.0  # the clock's jump is for the certificate alone
-    enrol(config, manager)
+    enrol_agent(config, manager)
     old = DataDirectory(config.data_dir).fetch_identity()
-    async with running(config, clock):
-        await until(lambda: bool(manager.acks))
+    async with run_agent(config, clock):
+        await poll_until(lambda: bool(manager.acks))
         clock.advance(timedelta(minutes=55))
-        await until(lambda: len(manager.sessions) == 1 and len(manager.peers) == 2)
-        await until(lambda: len(manager.acks) >= 2)
+        await poll_until(lambda: len(manager.sessions) == 1 and len(manager.peers) == 2)
+        await poll_until(lambda: len(manager.acks) >= 2)
     new = DataDirectory(config.data_dir).fetch_identity()
     assert manager.renewals == 1
     assert manager.peers[0] != manager.peers[1]
@@ -155,10 +155,10 @@ async def test_node_with_expired_certificate_rejoins_using_its_old_key(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
-    enrol(config, manager)
+    enrol_agent(config, manager)
     manager.issues_at = Clock()
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
     assert [sorted(joined) for joined in manager.joins] == [["certificate", "csr", "signature"]]
 
 
@@ -167,97 +167,97 @@ async def test_removed_node_wipes_although_its_certificate_has_expired(
 ) -> None:
     """The node was offline for longer than its certificate lasts, as a stolen machine might be."""
     clock = ManualClock(Clock().now())
-    enrol(config, manager)
-    async with running(config, clock):
-        await until(lambda: read_secret(config, "a") is not None)
+    enrol_agent(config, manager)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config, "a") is not None)
     assert read_secret(config, "a") is not None
     manager.has_removed = True
     clock.advance(timedelta(days=9))
-    async with running(config, clock):
-        await until(lambda: read_secret(config, "a") is None)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config, "a") is None)
 
 
 async def test_node_posing_as_a_manager_gets_no_session(config: AgentConfig) -> None:
     manager = TlsPeer(ASSIGNED)
     impostor = manager.authority.forge([f"spiffe://{manager.authority.trust_domain}/node/n2"])
-    async with served(manager, impostor):
-        enrol(config, manager)
-        async with running(config):
-            await until(lambda: len(manager.peers) >= 3)
+    async with serve_peer(manager, impostor):
+        enrol_agent(config, manager)
+        async with run_agent(config):
+            await poll_until(lambda: len(manager.peers) >= 3)
             assert not manager.acks
             assert read_secret(config, "a") is None
 
 
 async def test_expired_lease_wipes_file_and_new_lease_restores_it(config: AgentConfig) -> None:
-    assigned = service("red", ("a", 1), uid=61001, wipe=True)
+    assigned = build_service_assignment("red", ("a", 1), uid=61001, wipe=True)
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
-            await until(lambda: read_secret(config, "a") is not None)
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
+            await poll_until(lambda: read_secret(config, "a") is not None)
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: read_secret(config, "a") is None)
+            await poll_until(lambda: read_secret(config, "a") is None)
             manager.grants_leases = True
             clock.advance(25.0)
-            await until(lambda: read_secret(config, "a") == b"value of a version 1")
+            await poll_until(lambda: read_secret(config, "a") == b"value of a version 1")
 
 
 @pytest.mark.threat("T-33")
 async def test_wall_clock_jump_does_not_change_lease_expiry(config: AgentConfig) -> None:
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": 30.0})
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": 30.0})
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
-            await until(lambda: read_secret(config, "a") is not None)
-            await until((config.run_dir / "lease.json").exists)
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
+            await poll_until(lambda: read_secret(config, "a") is not None)
+            await poll_until((config.run_dir / "lease.json").exists)
             manager.grants_leases = False
             clock.jump(clock.now() - timedelta(days=365))
             clock.advance(29.0)
             await asyncio.sleep(2 * TICK_S)
             assert read_secret(config, "a") is not None
             clock.advance(1.0)
-            await until(lambda: read_secret(config, "a") is None)
+            await poll_until(lambda: read_secret(config, "a") is None)
             assert read_secret(config, "b") is not None
 
 
 @pytest.mark.threat("T-33")
 async def test_restarted_agent_wipes_only_files_whose_lease_expired(config: AgentConfig) -> None:
     leases = {"a": 30.0, "b": 120.0}
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases=leases)
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases=leases)
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
-            await until(lambda: read_secret(config, "a") is not None)
-            await until((config.run_dir / "lease.json").exists)
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
+            await poll_until(lambda: read_secret(config, "a") is not None)
+            await poll_until((config.run_dir / "lease.json").exists)
     assert read_secret(config, "a") is not None
     clock.advance(60.0, asleep=True)
-    async with running(config, clock):
-        await until(lambda: read_secret(config, "a") is None)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config, "a") is None)
         assert read_secret(config, "b") == b"value of b version 1"
 
 
 async def test_agent_started_after_lease_expiry_wipes_files_without_manager(config: AgentConfig):
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001, wipe=True)
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, wipe=True)
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
-            await until(lambda: read_secret(config, "a") is not None)
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
+            await poll_until(lambda: read_secret(config, "a") is not None)
     assert read_secret(config, "a") is not None
     clock.advance(3600.0, asleep=True)
-    async with running(config, clock):
-        await until(lambda: read_secret(config, "a") is None)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config, "a") is None)
 
 
 async def test_control_socket_reports_service_and_agent_status(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         control = config.run_dir / "control.sock"
         response = await asyncio.to_thread(call.call, control, "service", "red")
         assert b'"mounted": true' in response
@@ -273,8 +273,8 @@ async def test_agent_that_never_joined_advises_join_command(config: AgentConfig)
 async def test_second_agent_on_the_same_data_directory_is_refused(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    enrol(config, manager)
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    enrol_agent(config, manager)
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         with pytest.raises(AlreadyExists):
             await Agent(config, Clock(), Entropy()).run(asyncio.Event())

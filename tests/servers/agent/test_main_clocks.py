@@ -15,9 +15,9 @@ from strongroom.agent.session.client import Closed, Connected, ManagerConnection
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 
 
 def build_clock_ahead(hours):
@@ -41,7 +41,10 @@ def config(monkeypatch):
 
 @pytest.fixture
 async def managers():
-    async with served(TlsPeer()) as first, served(TlsPeer(authority=first.authority)) as second:
+    async with (
+        serve_peer(TlsPeer()) as first,
+        serve_peer(TlsPeer(authority=first.authority)) as second,
+    ):
         yield first, second
 
 
@@ -63,15 +66,15 @@ async def test_node_renews_certificate_at_second_manager_if_first_has_wrong_cloc
     config, managers, hours
 ):
     config = replace(config, managers=tuple(manager.address for manager in managers))
-    enrol(config, managers[0])
+    enrol_agent(config, managers[0])
     data = DataDirectory(config.data_dir)
     before = data.fetch_identity().chain
-    async with running(config):
-        await until(lambda: any(manager.acks for manager in managers))
+    async with run_agent(config):
+        await poll_until(lambda: any(manager.acks for manager in managers))
         right, wrong = sorted(managers, key=lambda manager: len(manager.acks))
         wrong.issues_at = build_clock_ahead(hours)
-        await wrong.tell(wire.RenewEarly((), node=True))
-        await until(lambda: data.fetch_identity().chain != before)
+        await wrong.broadcast(wire.RenewEarly((), node=True))
+        await poll_until(lambda: data.fetch_identity().chain != before)
     assert wrong.renewals == 1
     assert right.renewals == 1
     assert wrong.joins == []
@@ -82,10 +85,10 @@ async def test_node_with_slow_clock_renews_certificate_early_on_request(config, 
     manager, data = managers[0], DataDirectory(config.data_dir)
     data.prepare()
     data.save_identity(before := issue_identity(manager, -0.3))
-    async with running(config, build_clock_ahead(-0.2)):
-        await until(lambda: bool(manager.acks))
-        await manager.tell(wire.RenewEarly((), node=True))
-        await until(lambda: data.fetch_identity().chain != before.chain)
+    async with run_agent(config, build_clock_ahead(-0.2)):
+        await poll_until(lambda: bool(manager.acks))
+        await manager.broadcast(wire.RenewEarly((), node=True))
+        await poll_until(lambda: data.fetch_identity().chain != before.chain)
     assert manager.renewals == 1
 
 
@@ -119,7 +122,7 @@ async def test_node_rejects_backdated_certificate_and_backs_off(managers, tmp_pa
 async def test_node_with_slow_clock_logs_validity_of_manager_certificate(tmp_path, own_hours):
     manager = TlsPeer()
     shown = manager.authority.issue(Kind.MANAGER, "m1", clock=build_clock_ahead(48))
-    async with served(manager, shown):
+    async with serve_peer(manager, shown):
         _, connections = await connect(issue_identity(manager, own_hours), tmp_path, Clock())
     assert f"valid from {shown.certificate.not_valid_before_utc:%FT%TZ}" in connections.failure
     assert connections.failure.endswith("check the clocks of both machines")
@@ -138,7 +141,7 @@ async def test_node_refused_by_manager_with_slow_clock_logs_own_certificate_date
 class ManagerWeeksAhead(TlsPeer):
     """A manager whose clock is so far ahead that it refuses to renew any expired certificate."""
 
-    async def answer_http(self, reader, writer):
+    async def handle_http(self, reader, writer):
         await reader.readuntil(b"}")
         writer.write(b'HTTP/1.1 403 No\r\n\r\n{"code": "permission_denied", "message": "too old"}')
         writer.close()
@@ -146,7 +149,7 @@ class ManagerWeeksAhead(TlsPeer):
 
 async def test_expired_node_tries_next_manager_after_refusal(managers, tmp_path):
     right = managers[0]
-    async with served(ManagerWeeksAhead(authority=right.authority)) as wrong:
+    async with serve_peer(ManagerWeeksAhead(authority=right.authority)) as wrong:
         identity = replace(
             issue_identity(right, -3),
             managers=(wrong.address, right.address),

@@ -15,18 +15,18 @@ from strongroom.agent.session.pending_writes import RETRY_S
 from strongroom.agent.workload.call import call
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import mount_filesystem, reachable_directory, unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
 
 
 @pytest.fixture
 def config():
-    with reachable_directory() as base, mounts_taken_away(base):
+    with reachable_directory() as base, unmount_afterwards(base):
         data_dir = mount_filesystem(base / "data", "tmpfs", "size=64k,mode=700")
         run_dir = mount_filesystem(base / "run", "tmpfs", "size=64k,mode=711")
         yield AgentConfig(data_dir=data_dir, run_dir=run_dir)
@@ -34,9 +34,9 @@ def config():
 
 @pytest.fixture
 async def manager(config):
-    async with served(TlsPeer(service("red", ("a", 1), uid=61001))) as peer:
+    async with serve_peer(TlsPeer(build_service_assignment("red", ("a", 1), uid=61001))) as peer:
         peer.lease_s = 86_400.0  # the clock's jumps end no lease
-        enrol(config, peer)
+        enrol_agent(config, peer)
         yield peer
 
 
@@ -85,12 +85,12 @@ async def test_secrets_are_delivered_and_removed_while_disk_is_full(
     config, manager, clock, directory
 ):
     filler = fill_disk(getattr(config, directory))
-    async with running(config, clock):
-        await until(lambda: read_secret(config) == b"value of a version 1")
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: read_secret(config) == b"value of a version 2")
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config) == b"value of a version 1")
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: read_secret(config) == b"value of a version 2")
         await manager.push()
-        await until(lambda: read_secret(config) is None)
+        await poll_until(lambda: read_secret(config) is None)
         await wait_for_status(config, "write_failure", f"{filler.parent} is full")
         await free_space(config, filler, clock)
     assert DataDirectory(config.data_dir).load_highest() == manager.acks[-1].revision
@@ -98,19 +98,19 @@ async def test_secrets_are_delivered_and_removed_while_disk_is_full(
 
 
 async def test_highest_revision_is_saved_although_disk_is_full(config, manager, data):
-    async with running(config):
-        await until(lambda: len(manager.acks) == 1)
+    async with run_agent(config):
+        await poll_until(lambda: len(manager.acks) == 1)
         fill_disk(config.data_dir)
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: len(manager.acks) == 2)
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: len(manager.acks) == 2)
     assert data.load_highest() == manager.acks[1].revision != manager.acks[0].revision
 
 
 async def test_new_manager_addresses_are_saved_once_disk_has_space(config, manager, clock, data):
-    async with running(config, clock):
-        await until(lambda: bool(manager.acks))
+    async with run_agent(config, clock):
+        await poll_until(lambda: bool(manager.acks))
         filler = fill_disk(config.data_dir)
-        await manager.tell(wire.Managers(("127.0.0.2:7443",), ("127.0.0.2:7444",)))
+        await manager.broadcast(wire.Managers(("127.0.0.2:7443",), ("127.0.0.2:7444",)))
         await wait_for_status(config, "write_failure", "is full")
         await free_space(config, filler, clock)
     assert data.fetch_identity().managers == ("127.0.0.2:7443",)
@@ -121,29 +121,29 @@ async def test_certificate_renewal_waits_for_disk_space(
     config, manager, clock, data, spare_bytes, issued
 ):
     old = data.fetch_identity().chain
-    async with running(config, clock):
-        await until(lambda: bool(manager.acks))
+    async with run_agent(config, clock):
+        await poll_until(lambda: bool(manager.acks))
         filler = fill_disk(config.data_dir, spare_bytes=spare_bytes)
         clock.advance(timedelta(minutes=55))
         await wait_for_status(config, "write_failure", "is full")
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: read_secret(config) == b"value of a version 2")
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: read_secret(config) == b"value of a version 2")
         assert manager.renewals == issued
         assert data.fetch_identity().chain == old
         await free_space(config, filler, clock)
-        await until(lambda: data.fetch_identity().chain != old)
+        await poll_until(lambda: data.fetch_identity().chain != old)
     assert manager.renewals == 1
 
 
 async def test_expired_node_reports_full_disk_and_rejoins_once_space_is_freed(config, manager):
     manager.issues_at = ManualClock(Clock().now() - timedelta(hours=2))
-    enrol(config, manager)
+    enrol_agent(config, manager)
     manager.issues_at = Clock()
     filler = fill_disk(config.data_dir)
-    async with running(config):
+    async with run_agent(config):
         await wait_for_status(config, "last_error", f"{config.data_dir} is full")
         filler.unlink()
-        await until(lambda: read_secret(config) is not None)
+        await poll_until(lambda: read_secret(config) is not None)
 
 
 async def test_identity_from_trust_command_is_installed_once_disk_has_space(
@@ -154,8 +154,8 @@ async def test_identity_from_trust_command_is_installed_once_disk_has_space(
     handover.save_highest(wire.RevisionPair(0, "", 0))
     handover.save_identity(trusted)
     filler = fill_disk(config.data_dir)
-    async with running(config, clock):
-        await until(lambda: read_secret(config) is not None)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read_secret(config) is not None)
         assert TrustHandover(data).is_pending
         await free_space(config, filler, clock)
     assert data.fetch_identity().chain == trusted.chain

@@ -10,30 +10,32 @@ import pytest
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.output import TIMED_OUT
 from strongroom.cluster.host.system import Clock
-from tests.harness.components.node import finished, start_agent_command
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.node import start_agent_command, wait_for_exit
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import mount_filesystem, reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
 
 WHEN_READY = Path(__file__).parents[3] / "lab/compose/when_ready.sh"
-ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
+ASSIGNED = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
 
 
 @pytest.fixture
 def run_dir() -> Iterator[Path]:
-    with reachable_directory() as directory, mounts_taken_away(directory):
+    with reachable_directory() as directory, unmount_afterwards(directory):
         yield directory
 
 
 async def try_exec(run_dir: Path, name: str = "red", wait: str = "0") -> str:
     """Return the files that a program starts with, or why it does not start."""
     flags = ("--run-dir", str(run_dir), "--service", name, "--timeout", wait)
-    done = await finished(await start_agent_command("exec", *flags, "--", "ls", "/run/secrets"))
+    done = await wait_for_exit(
+        await start_agent_command("exec", *flags, "--", "ls", "/run/secrets")
+    )
     assert (done.code, bool(done.stdout)) in ((0, True), (TIMED_OUT, False))
     return done.stdout or done.stderr
 
@@ -50,37 +52,37 @@ async def test_exec_and_swarm_get_nothing_until_the_files_are_there(run_dir, tmp
         data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
     )
     clock, leased = ManualClock(Clock().now()), config.mount_root / "red" / "a"
-    async with served(TlsPeer(ASSIGNED)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
-            await until(leased.exists)
+    async with serve_peer(TlsPeer(ASSIGNED)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
+            await poll_until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
             assert "see `strongroom service ps " in await try_exec(run_dir, "rde")
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: not leased.exists())
+            await poll_until(lambda: not leased.exists())
             assert "lease has ended" in await try_exec(run_dir)
             assert await fetch_swarm_error(config, "a")
         # The next agent finds a mount with `b` alone, and a manager that still grants no lease.
         acknowledged = len(manager.acks)
-        async with running(config, clock):
-            await until(lambda: len(manager.acks) > acknowledged)
+        async with run_agent(config, clock):
+            await poll_until(lambda: len(manager.acks) > acknowledged)
             assert "lease has ended" in await try_exec(run_dir)
             manager.grants_leases = True
             clock.advance(25.0)
-            await until(leased.exists)
+            await poll_until(leased.exists)
             assert await try_exec(run_dir) == "a\nb\n"
             assert not await fetch_swarm_error(config, "a")
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: not leased.exists())
-    async with running(config, clock):  # without any manager
-        await until((run_dir / "control.sock").exists)
+            await poll_until(lambda: not leased.exists())
+    async with run_agent(config, clock):  # without any manager
+        await poll_until((run_dir / "control.sock").exists)
         stderr = await try_exec(run_dir, wait="0.3")
         assert stderr.count("lease has ended") == 2, "when the wait begins, and when it ends"
     subprocess.run(["umount", leased.parent], check=True)  # noqa: ASYNC221  # a reboot
-    async with running(config, clock):
-        await until((run_dir / "control.sock").exists)
+    async with run_agent(config, clock):
+        await poll_until((run_dir / "control.sock").exists)
         assert "see `strongroom service ps " in await try_exec(run_dir)
         assert await fetch_swarm_error(config, "b")
 
@@ -93,10 +95,10 @@ async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run
         inodes=4,
         docker_plugin=tmp_path / "plugin.sock",
     )
-    async with served(TlsPeer(ASSIGNED)) as manager:
-        enrol(config, manager)
-        async with running(config):
-            await until(lambda: any(ack.services[0].error for ack in manager.acks))
+    async with serve_peer(TlsPeer(ASSIGNED)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config):
+            await poll_until(lambda: any(ack.services[0].error for ack in manager.acks))
             assert not (config.mount_root / "red").exists()
             failure = manager.acks[-1].services[0].error
             stderr = await try_exec(run_dir, wait="0.3")
@@ -105,7 +107,7 @@ async def test_service_that_fails_to_mount_has_no_directory_and_cannot_start(run
             assert "is not placed" in await try_exec(run_dir, "rde")
             assert failure in await fetch_swarm_error(config, "a")
             export = await start_agent_command("export", "red", "--run-dir", str(run_dir))
-            done = await finished(export)
+            done = await wait_for_exit(export)
             assert done.code == 3
             assert failure in done.stderr
 
@@ -132,18 +134,18 @@ async def test_when_ready_script_waits_for_all_files_of_given_volume(run_dir, tm
     waiting = [await start_waiting(volume / "b", volume), await start_waiting(volume, volume)]
     try:
         (volume / "b").unlink()
-        async with served(TlsPeer(ASSIGNED)) as manager:
-            enrol(config, manager)
-            async with running(config, clock):
+        async with serve_peer(TlsPeer(ASSIGNED)) as manager:
+            enrol_agent(config, manager)
+            async with run_agent(config, clock):
                 for process in waiting:
-                    assert (await finished(process)).stdout == "a\nb\n"
+                    assert (await wait_for_exit(process)).stdout == "a\nb\n"
                 manager.grants_leases = False
                 clock.advance(120.0)
-                await until(lambda: not (volume / "a").exists())
+                await poll_until(lambda: not (volume / "a").exists())
                 waiting.append(await start_waiting(volume / "b", volume))
                 manager.grants_leases = True
                 clock.advance(25.0)
-                assert (await finished(waiting[-1])).stdout == "a\nb\n"
+                assert (await wait_for_exit(waiting[-1])).stdout == "a\nb\n"
     finally:
         for process in waiting:
             if process.returncode is None:

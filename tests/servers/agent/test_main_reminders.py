@@ -17,10 +17,10 @@ from strongroom.agent.features.volume_plugin import plugin
 from strongroom.agent.main import TICK_S
 from strongroom.agent.programs.restart import QUIET_S
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.components.running_agent import enrol, running, until
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.mounted_volumes import mount_volume
 
 pytestmark = pytest.mark.needs_root
@@ -38,7 +38,7 @@ AT_CHANGE = ["red signalled", "blue started", "command", "signal signalled", "co
 @pytest.fixture
 def config(tmp_path: Path, monkeypatch) -> Iterator[AgentConfig]:
     monkeypatch.setattr(plugin, "ENGINE_STOP_S", 0.05)
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         sockets = {"docker_plugin": run_dir / "plugin", "engine_socket": run_dir / "engine"}
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, **sockets)
 
@@ -57,9 +57,13 @@ def build_services(version: int, log: Path) -> list[ServiceAssignment]:
     files = ("a", version), ("b", version)
     command = ("sh", "-c", 'echo command >>"$0"', str(log))
     return [
-        msgspec.structs.replace(service("red", *files, uid=61_041), on_change_signal="USR1"),
-        service("blue", *files, uid=61_042),
-        msgspec.structs.replace(service("green", *files, uid=61_043), on_change_command=command),
+        msgspec.structs.replace(
+            build_service_assignment("red", *files, uid=61_041), on_change_signal="USR1"
+        ),
+        build_service_assignment("blue", *files, uid=61_042),
+        msgspec.structs.replace(
+            build_service_assignment("green", *files, uid=61_043), on_change_command=command
+        ),
     ]
 
 
@@ -107,17 +111,17 @@ async def test_file_watcher_reminder_repeats_no_signal_command_or_restart(config
     def load_lines() -> list[str]:
         return sorted(log.read_text().splitlines())
 
-    async with served(TlsPeer(*build_services(1, log))) as manager, AsyncExitStack() as stack:
-        enrol(config, manager)
+    async with serve_peer(TlsPeer(*build_services(1, log))) as manager, AsyncExitStack() as stack:
+        enrol_agent(config, manager)
         await stack.enter_async_context(await serve_engine(config.engine_socket, log))
-        await stack.enter_async_context(running(config))
-        await until(lambda: bool(manager.acks))
+        await stack.enter_async_context(run_agent(config))
+        await poll_until(lambda: bool(manager.acks))
         mounts = [*await start_programs(stack, config, log), *config.mount_root.iterdir()]
-        await until(lambda: load_lines() == sorted(AT_START))
+        await poll_until(lambda: load_lines() == sorted(AT_START))
 
         await manager.push(*build_services(2, log))
-        await until(lambda: len(load_lines()) >= len(AT_START + AT_CHANGE))
-        await until(lambda: all(map(was_reminded, mounts)))
+        await poll_until(lambda: len(load_lines()) >= len(AT_START + AT_CHANGE))
+        await poll_until(lambda: all(map(was_reminded, mounts)))
         await asyncio.sleep(QUIET_S + 2 * TICK_S)  # in which a repetition would begin
         assert load_lines() == sorted(AT_START + AT_CHANGE)
 

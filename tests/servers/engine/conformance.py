@@ -526,7 +526,9 @@ class EngineConformance:
         assert await engine.holders() == {"duty": "next"}
         await held.resign()
 
-    async def test_reached_quota_is_told_and_recovered(self, small_engine: Engine) -> None:
+    async def test_full_store_accepts_writes_again_after_recover_space(
+        self, small_engine: Engine
+    ) -> None:
         engine = small_engine
         acknowledged = await _fill_quota(engine, b"k")
         assert (await read_existing(engine, b"k")).value == acknowledged

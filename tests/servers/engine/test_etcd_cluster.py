@@ -20,10 +20,10 @@ from strongroom.cluster.protocol.errors import Conflict, NoQuorum, Unavailable
 from tests.harness.servers.etcd_cluster import (
     PeerCa,
     RunningMember,
+    build_member_settings,
     etcd_cluster,
-    free_address,
-    leader_of,
-    member_settings,
+    find_free_address,
+    find_leader,
     start_member,
     wait_until_serving,
 )
@@ -51,7 +51,7 @@ def list_other_members(
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
     members: list[RunningMember],
 ) -> None:
-    leader = await leader_of(members)
+    leader = await find_leader(members)
     survivors = list_other_members(members, leader)
     start = await leader.engine.barrier()
     revisions: dict[int, bytes] = {}
@@ -82,7 +82,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
 async def test_no_increment_is_lost_or_repeated_when_leader_is_killed(
     members: list[RunningMember],
 ) -> None:
-    leader = await leader_of(members)
+    leader = await find_leader(members)
     survivors = list_other_members(members, leader)
 
     async def count(member: RunningMember) -> None:
@@ -173,13 +173,13 @@ async def test_members_join_as_learners_and_leave(tmp_path: Path, program: Path)
     async with etcd_cluster(tmp_path, 1, program=program, ca=ca) as members:
         first = members[0]
         await commit(first.engine, Put(b"k", b"v"))
-        address = free_address()
+        address = find_free_address()
         known = await first.engine.membership.add_learner(address)
         assert await first.engine.membership.add_learner(address) == known
         joining = next(member for member in known if member.peer_address == address)
         assert joining.is_learner
         await commit(first.engine, Put(b"meanwhile", b"v"))
-        settings = member_settings(tmp_path, ca, program, "m2", address)
+        settings = build_member_settings(tmp_path, ca, program, "m2", address)
         initial = {member.name or "m2": member.peer_address for member in known}
         second = await start_member(settings, initial, "existing")
         members.append(second)
@@ -201,7 +201,7 @@ async def test_a_member_that_moved_is_found_at_its_new_address(
 ) -> None:
     membership = members[0].engine.membership
     old, taken = (member.member.settings.peer_advertise for member in members[1:])
-    new = free_address()
+    new = find_free_address()
     for _ in range(2):  # repeated after a crash, it is no error
         await membership.move(old, new)
     assert {new, taken} < {member.peer_address for member in await membership.members()}
@@ -215,9 +215,9 @@ async def test_member_with_wrong_certificate_name_is_rejected(
     ca = PeerCa()
     async with etcd_cluster(tmp_path, 1, program=program, ca=ca) as members:
         first = members[0]
-        address = free_address()
+        address = find_free_address()
         known = await first.engine.membership.add_learner(address)
-        settings = member_settings(tmp_path, ca, program, "m2", address)
+        settings = build_member_settings(tmp_path, ca, program, "m2", address)
         ca.write_leaf(settings.peer_pem, "some-worker")
         initial = {member.name or "m2": member.peer_address for member in known}
         intruder = await start_member(settings, initial, "existing")

@@ -20,9 +20,9 @@ from strongroom.cluster.engine.etcd_member import EtcdMember, check_version
 from strongroom.cluster.engine.etcd_version import Minor, parse_version
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.servers.etcd_cluster import RunningMember, binary_params, etcd_cluster
-from tests.harness.servers.etcd_versions import etcd_reporting, hash_files, need_etcd_of
-from tests.search.fuzz.etcd_database import PAGE_BYTES, database
+from tests.harness.servers.etcd_cluster import RunningMember, build_etcd_params, etcd_cluster
+from tests.harness.servers.etcd_versions import hash_files, require_etcd_version, write_etcd_wrapper
+from tests.search.fuzz.etcd_database import PAGE_BYTES, build_database
 from tests.servers.engine.conformance import commit, read_existing
 
 
@@ -32,7 +32,7 @@ async def wait_for_version(member: RunningMember, minor: Minor) -> None:
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize("program", binary_params())
+@pytest.mark.parametrize("program", build_etcd_params())
 async def test_stored_values_are_not_mistaken_for_cluster_version(
     tmp_path: Path, program: Path
 ) -> None:
@@ -46,7 +46,7 @@ async def test_stored_values_are_not_mistaken_for_cluster_version(
 
 
 def test_version_is_read_from_last_complete_transaction() -> None:
-    content = bytearray(database())
+    content = bytearray(build_database())
     assert read_stored_cluster(io.BytesIO(content)) == StoredCluster((3, 5), {"m1": "c4n4ry77:1"})
     content[PAGE_BYTES + 40] ^= 1
     assert read_stored_cluster(io.BytesIO(content)).version == (3, 4)
@@ -54,7 +54,13 @@ def test_version_is_read_from_last_complete_transaction() -> None:
 
 @pytest.mark.parametrize(
     "content",
-    [b"", bytes(16_384), database()[:700], database(members_root=7), database(1 << 60)],
+    [
+        b"",
+        bytes(16_384),
+        build_database()[:700],
+        build_database(members_root=7),
+        build_database(1 << 60),
+    ],
     ids=["empty", "zeros", "truncated", "loop", "beyond the end"],
 )
 def test_damaged_database_yields_no_version_and_no_error(tmp_path: Path, content: bytes) -> None:
@@ -66,12 +72,12 @@ def test_damaged_database_yields_no_version_and_no_error(tmp_path: Path, content
 async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: Path) -> None:
     """A package upgrade replaces the etcd binary while the manager runs, and then etcd crashes."""
     program = tmp_path / "etcd"
-    program.symlink_to(need_etcd_of("3.4"))
+    program.symlink_to(require_etcd_version("3.4"))
     async with etcd_cluster(tmp_path, program=program) as (member,):
         settings = member.member.settings
         await commit(member.engine, Put(b"k", b"v"))
         await wait_for_version(member, (3, 4))
-        etcd_reporting("3.6.14", tmp_path / "new").replace(program)
+        write_etcd_wrapper("3.6.14", tmp_path / "new").replace(program)
         member.freeze()
         before = hash_files(settings.data_dir)
         assert member.member.pid is not None
@@ -82,13 +88,13 @@ async def test_replaced_etcd_binary_is_version_checked_before_restart(tmp_path: 
         assert "3.5 must not be skipped" in settings.log_path.read_text()
         assert hash_files(settings.data_dir) == before
         program.unlink()
-        program.symlink_to(need_etcd_of("3.5"))
+        program.symlink_to(require_etcd_version("3.5"))
         assert (await read_existing(member.engine, b"k")).value == b"v"
 
 
 async def test_old_etcd_is_refused_when_peers_report_newer_version(tmp_path: Path) -> None:
     """Local data cannot show the cluster's version if they predate the upgrade or do not exist."""
-    old, new = need_etcd_of("3.4"), need_etcd_of("3.5")
+    old, new = require_etcd_version("3.4"), require_etcd_version("3.5")
     async with etcd_cluster(tmp_path, size=2, program=old) as members:
         late, settings = members[0], members[0].member.settings
         await wait_for_version(late, (3, 4))

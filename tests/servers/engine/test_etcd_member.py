@@ -36,11 +36,11 @@ from strongroom.cluster.protocol.errors import Unavailable
 from tests.harness.servers.etcd_cluster import (
     PeerCa,
     RunningMember,
-    binary_params,
+    build_etcd_params,
+    build_member_settings,
     etcd_cluster,
-    free_address,
-    member_settings,
-    need_etcd,
+    find_free_address,
+    require_etcd,
     start_member,
     wait_until_serving,
 )
@@ -71,7 +71,7 @@ async def member(tmp_path: Path) -> AsyncIterator[RunningMember]:
         yield members[0]
 
 
-@pytest.mark.parametrize("program", binary_params())
+@pytest.mark.parametrize("program", build_etcd_params())
 async def test_version_is_read_from_the_program(program: Path) -> None:
     assert (await check_version(program)).startswith("3.")
 
@@ -107,7 +107,7 @@ def test_etcd_is_found_at_configured_path_or_on_path(
 def test_etcd_command_line_has_security_options(
     tmp_path: Path, minor: tuple[int, int], prefix: str
 ) -> None:
-    settings = member_settings(tmp_path, PeerCa(), Path("/bin/etcd"), "m1", "127.0.0.1:2380")
+    settings = build_member_settings(tmp_path, PeerCa(), Path("/bin/etcd"), "m1", "127.0.0.1:2380")
     members = {"m1": "127.0.0.1:2380", "m2": "127.0.0.1:2381"}
     command = command_line(settings, members, "existing", minor)
     assert [option for option in command if "skip-client-san" in option] == [
@@ -125,7 +125,7 @@ def test_etcd_command_line_has_security_options(
     assert not any("auto-tls" in option for option in command)
 
 
-@pytest.mark.parametrize("program", binary_params())
+@pytest.mark.parametrize("program", build_etcd_params())
 async def test_members_may_connect_from_another_address_than_the_advertised_one(
     tmp_path: Path, program: Path
 ) -> None:
@@ -137,7 +137,7 @@ async def test_members_may_connect_from_another_address_than_the_advertised_one(
         await commit(members[1].engine, Put(b"k", b"v"))
 
 
-@pytest.mark.parametrize("program", binary_params())
+@pytest.mark.parametrize("program", build_etcd_params())
 async def test_peer_certificate_needs_engine_ca_and_manager_name(
     tmp_path: Path, program: Path
 ) -> None:
@@ -266,7 +266,7 @@ async def test_a_member_can_be_started_again_on_its_data(member: RunningMember) 
 
 async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> None:
     """The path is longer than the limit for the address of a Unix socket."""
-    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    settings = build_member_settings(tmp_path, PeerCa(), require_etcd(), "m1", find_free_address())
     settings = replace(settings, run_dir=tmp_path / ("r" * 120))
     member = await start_member(settings, {"m1": settings.peer_advertise})
     try:
@@ -277,7 +277,7 @@ async def test_a_run_directory_with_a_long_path_is_usable(tmp_path: Path) -> Non
 
 
 async def test_etcd_reads_its_certificate_from_inherited_memory_file(tmp_path: Path) -> None:
-    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    settings = build_member_settings(tmp_path, PeerCa(), require_etcd(), "m1", find_free_address())
     memory = create_memory_file("engine-identity")
     os.write(memory, settings.peer_pem.read_bytes())
     settings.peer_pem.unlink()
@@ -292,7 +292,7 @@ async def test_etcd_reads_its_certificate_from_inherited_memory_file(tmp_path: P
 
 
 async def test_the_member_dies_with_its_manager(tmp_path: Path) -> None:
-    settings = member_settings(tmp_path, PeerCa(), need_etcd(), "m1", free_address())
+    settings = build_member_settings(tmp_path, PeerCa(), require_etcd(), "m1", find_free_address())
     arguments = (
         settings.name, settings.program, settings.data_dir, settings.run_dir,
         settings.peer_listen, settings.peer_pem, settings.peer_ca_pem,

@@ -17,7 +17,7 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import SealFileContents
-from tests.harness.servers.etcd_cluster import free_address, need_etcd
+from tests.harness.servers.etcd_cluster import find_free_address, require_etcd
 
 
 @pytest.fixture
@@ -42,7 +42,13 @@ async def start(tmp_path_factory):
             await running.pop(name).stop()
         base, listen = directory / name, Address.parse(address, 0)
         config = Config(
-            name, listen.host, base, base / "run", peer_listen=listen, peers=peers, etcd=need_etcd()
+            name,
+            listen.host,
+            base,
+            base / "run",
+            peer_listen=listen,
+            peers=peers,
+            etcd=require_etcd(),
         )
         running[name] = await engine_start.start_engine(
             config, "etcd", contents, Clock(), Entropy()
@@ -75,7 +81,7 @@ async def fetch_names(settings, address, *, has_certificate=True):
 
 
 async def test_relay_reaches_moved_member_not_new_owner_of_its_address(start):
-    old, new = free_address(), free_address()
+    old, new = find_free_address(), find_free_address()
     await start("m1", old)
     moved = await start("m1", new, old, new)
     await start("m2", old)
@@ -87,7 +93,7 @@ async def test_relay_reaches_moved_member_not_new_owner_of_its_address(start):
 @pytest.mark.threat("T-199")
 @pytest.mark.control("T-199", without="cluster/pki/tls.py::server_context")
 async def test_a_local_user_does_not_reach_etcd_through_the_relay(start, monkeypatch):
-    old, new = free_address(), free_address()
+    old, new = find_free_address(), find_free_address()
     await start("m1", old)
     moved = await start("m1", new, new)
     assert await fetch_names(moved, old) == ["m1"]

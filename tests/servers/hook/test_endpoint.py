@@ -13,7 +13,12 @@ from strongroom.cluster.hook.endpoint import post, read_endpoint
 from strongroom.cluster.protocol.errors import HookFailed
 from strongroom.cluster.protocol.ids import VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.servers.hook_endpoint import Authority, Received, endpoint, system_bundle
+from tests.harness.servers.hook_endpoint import (
+    Authority,
+    ReceivedRequests,
+    read_system_ca_bundle,
+    serve_hook_endpoint,
+)
 
 CALL = HookCall(
     operation="op1",
@@ -33,7 +38,7 @@ class HookServer:
         self.status = 204
         self.delay_s = 0.0
         self.url = ""
-        self.received = Received()
+        self.received = ReceivedRequests()
 
     def respond(self) -> int:
         time.sleep(self.delay_s)
@@ -59,7 +64,7 @@ def server(tmp_path: Path) -> Iterator[HookServer]:
     directory = tmp_path / "hooks"
     directory.mkdir()
     server = HookServer(directory, Authority())
-    with endpoint(directory, server.authority, server.respond) as (url, received):
+    with serve_hook_endpoint(directory, server.authority, server.respond) as (url, received):
         server.url, server.received = url, received
         yield server
 
@@ -148,7 +153,7 @@ async def test_text_outside_pem_blocks_in_ca_file_is_ignored(server: HookServer)
 
 async def test_ca_file_may_be_der_or_a_system_bundle(server: HookServer) -> None:
     bundle = server.directory / "bundle.pem"
-    bundle.write_bytes(system_bundle() + (server.directory / "ca.crt").read_bytes())
+    bundle.write_bytes(read_system_ca_bundle() + (server.directory / "ca.crt").read_bytes())
     for file in (bundle, server.authority.write_der(server.directory)):
         await server.write_hook(ca_file=file.name).call("party", CALL)
     assert len(server.received.bodies) == 2

@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.lab.compose import bootstrap
 from strongroom.lab.compose.bootstrap import START_OVER, BootstrapError, Cluster
-from tests.harness.clusters.running import PATIENCE_S, SCRIPTS, running_cluster, wait_until
+from tests.harness.clusters.running import SCRIPTS, TIMEOUT_S, running_cluster, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +39,7 @@ def _volumes(cluster, tmp_path, monkeypatch):
         manager.unlock(cluster.unlock_key)
 
 
-def describe_cluster(*managers, timeout_s=PATIENCE_S):
+def describe_cluster(*managers, timeout_s=TIMEOUT_S):
     return Cluster(managers, (), "etcd", timeout_s, is_small=False)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.config_readers import compose_program
+from tests.harness.clients.config_readers import require_compose
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 ANY_ENGINE = "lab/compose/any_engine.sh"
@@ -44,7 +44,7 @@ def clone(tmp_path: Path) -> Path:
     for name in ("docker-compose.yml", "Dockerfile"):
         shutil.copy(REPOSITORY / name, clone)
     (clone / SETTINGS).mkdir(parents=True)
-    (tmp_path / "docker-compose").symlink_to(compose_program().resolve())
+    (tmp_path / "docker-compose").symlink_to(require_compose().resolve())
     add_program(clone, "docker", DOCKER)
     return clone
 

@@ -13,10 +13,10 @@ from strongroom.cluster.protocol.api.enrolment import ManagerJoinRequest
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
-from tests.servers.manager.founded import Founded
+from tests.servers.manager.initialised_cluster import InitialisedCluster
 
 
-def admission(cluster: Founded) -> ManagerAdmission:
+def build_admission(cluster: InitialisedCluster) -> ManagerAdmission:
     """Return the handler of managers' join requests. SQLite suffices, as `admit` adds no member."""
     engine = cast("EtcdEngine", cluster.started.engine)
     return ManagerAdmission(
@@ -28,8 +28,8 @@ def admission(cluster: Founded) -> ManagerAdmission:
     )
 
 
-async def request_of(
-    cluster: Founded, hpke_key: bytes, unlock_key: UnlockKey | None = None
+async def build_join_request(
+    cluster: InitialisedCluster, hpke_key: bytes, unlock_key: UnlockKey | None = None
 ) -> ManagerJoinRequest:
     context = RequestContext(build_admin(cluster), cluster.entropy.id(), "digest")
     made: Any = await cluster.cases.tokens.create(
@@ -47,13 +47,13 @@ async def request_of(
     )
 
 
-def build_admin(cluster: Founded) -> Principal:
+def build_admin(cluster: InitialisedCluster) -> Principal:
     """Return the principal of ada, the cluster's first admin."""
     identity = SpiffeId(cluster.founding.contents.trust_domain, Kind.OPERATOR, "ada")
     return Principal(identity, str(identity), Role.ADMIN)
 
 
-def build_certificate(cluster: Founded) -> ManagerCertificate:
+def build_certificate(cluster: InitialisedCluster) -> ManagerCertificate:
     return ManagerCertificate(
         cluster.config,
         SealFile(

@@ -12,12 +12,12 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import InitRequest
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     data_dir, run_dir = tmp_path / "data", tmp_path / "run"
     for directory in (data_dir, run_dir):
         directory.mkdir(mode=0o700)

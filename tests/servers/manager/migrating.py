@@ -16,9 +16,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import secret, value
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.components.stores import build_secret_record, build_value_record
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.servers.manager.lifecycles import run_manager
 
 TIMEOUT_S = 60.0
@@ -26,11 +26,11 @@ TIMEOUT_S = 60.0
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     data_dir, run_dir = tmp_path / "data", tmp_path / "run"
     for directory in (data_dir, run_dir):
         directory.mkdir(mode=0o700)
-    return Config("m1", "127.0.0.1", data_dir, run_dir, api, join, peer, etcd=need_etcd())
+    return Config("m1", "127.0.0.1", data_dir, run_dir, api, join, peer, etcd=require_etcd())
 
 
 @asynccontextmanager
@@ -49,7 +49,11 @@ async def init_on_sqlite(config: Config) -> AsyncIterator[tuple[Lifecycle, str]]
             )
         )
         store = manager.serving().store
-        await store.commit(Write((Create(secret("s", 1)), Create(value("s", 1, b"kept")))))
+        await store.commit(
+            Write(
+                (Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, b"kept")))
+            )
+        )
         yield manager, key
 
 

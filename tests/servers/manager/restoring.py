@@ -14,7 +14,7 @@ from strongroom.cluster.pki.csr import make_csr, new_key
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import Restored, RestoreRequest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 TIMEOUT_S = 60.0
 VECTORS = Path(__file__).parents[2] / "vectors"
@@ -28,7 +28,7 @@ def resize_disk(directory: Path, mebibytes: int) -> None:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     data_dir, run_dir = tmp_path / "data", tmp_path / "run"
     for directory in (data_dir, run_dir):
         directory.mkdir(mode=0o700)

@@ -30,7 +30,7 @@ class Manager:
     cases: UseCases
 
     @classmethod
-    def of(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
+    def open(cls, seal: Path, key: UnlockKey, store: SealedStore, cases: UseCases) -> "Manager":
         """Open the seal file, and build a manager on the given store."""
         contents, seal_key = open_seal_file(seal, key)
         clock = cases.requests.clock
@@ -45,13 +45,13 @@ class Manager:
         archives = AuditArchives(cases.requests, exports, cases.manager_id)
         return cls(seal, store, shares, duty, audit, archives, cases)
 
-    async def rotation(self) -> dict[str, Any]:
+    async def fetch_rotation(self) -> dict[str, Any]:
         """Return the current progress of the root key rotation."""
         await self.store.barrier()
         return dict(self.cases.root_key.show(ADA))
 
 
-async def settle(*managers: Manager, rounds: int = 8) -> None:
+async def advance_rotation(*managers: Manager, rounds: int = 8) -> None:
     """Run rounds of the root key rotation. The first manager runs the cluster-wide duties."""
     for _ in range(rounds):
         for manager in managers:

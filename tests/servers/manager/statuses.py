@@ -19,14 +19,14 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from tests.servers.manager.founded import Founded
+from tests.servers.manager.initialised_cluster import InitialisedCluster
 from tests.unit.control.lab import operator
 
 ADMIN = operator("ada", Role.ADMIN)
 RED = operator("dan", Role.DEPLOYER, team="red")
 
 
-def status_of(cluster: Founded, provider: Path | None = None) -> ClusterStatus:
+def build_status(cluster: InitialisedCluster, provider: Path | None = None) -> ClusterStatus:
     return ClusterStatus(
         replace(cluster.config, unlock_key_file=provider),
         cluster.store,
@@ -36,17 +36,17 @@ def status_of(cluster: Founded, provider: Path | None = None) -> ClusterStatus:
     )
 
 
-async def write(cluster: Founded, *records: Record) -> None:
+async def write_records(cluster: InitialisedCluster, *records: Record) -> None:
     await cluster.store.commit(Write(tuple(Create(record) for record in records)))
 
 
-def manager(name: str, state: ManagerState = ManagerState.ACTIVE) -> ManagerRecord:
+def build_manager(name: str, state: ManagerState = ManagerState.ACTIVE) -> ManagerRecord:
     return ManagerRecord(
         id=name, name=name, state=state, api_address="a:1", join_address="a:2", joined_at=0.0
     )
 
 
-def standing(name: str, state: NodeState, strength: str = "secure") -> NodeStatusRecord:
+def build_node_status(name: str, state: NodeState, strength: str = "secure") -> NodeStatusRecord:
     return NodeStatusRecord(
         id=name,
         state=state,
@@ -58,17 +58,19 @@ def standing(name: str, state: NodeState, strength: str = "secure") -> NodeStatu
 
 
 async def run_service(
-    cluster: Founded, name: str, team: str, *nodes: str, **reported: Any
+    cluster: InitialisedCluster, name: str, team: str, *nodes: str, **reported: Any
 ) -> ServiceRecord:
     """Store a service with a task on each node, and what their agents reported."""
     spec = ServiceSpec(replicas=len(nodes), labels={"team": team})
     service = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
-    await write(cluster, service)
+    await write_records(cluster, service)
     for node_id in map(NodeId, nodes):
         task = task_id(ServiceId(name), node_id)
         placed = TaskRecord(
             id=task, service_id=ServiceId(name), node_id=node_id, state=TaskState.RUNNING,
             created_at=0.0,
         )  # fmt: skip
-        await write(cluster, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported))
+        await write_records(
+            cluster, placed, TaskStatusRecord(id=task, spec_number=1, at=0.0, **reported)
+        )
     return service

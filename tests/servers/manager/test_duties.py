@@ -24,7 +24,7 @@ from strongroom.cluster.store.records.audit import AuditEntry, RequestRecord
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
 TIMEOUT_S = 30.0
@@ -51,13 +51,13 @@ class EngineWithoutHolders:
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> ControlLab:
+async def lab(stores: StoreFixture) -> ControlLab:
     lab = ControlLab(stores, await stores.open("m1"))
     await lab.initialise()
     return lab
@@ -82,7 +82,7 @@ async def cancel_on_exit(*tasks: asyncio.Task[None]) -> AsyncIterator[None]:
 
 async def wait_until_placed(lab: ControlLab, service: str) -> None:
     async with asyncio.timeout(TIMEOUT_S):
-        while not lab.placed(service):  # noqa: ASYNC110  # polled, as a person would
+        while not lab.get_placed_nodes(service):  # noqa: ASYNC110  # polled, as a person would
             await asyncio.sleep(0.01)
 
 
@@ -93,31 +93,33 @@ def get_node_state(lab: ControlLab, node_id: NodeId) -> NodeState:
 
 
 async def test_duty_holder_places_services_and_resigns_when_stopped(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.join("one")
     duties = build_duties(lab, stores.engine)
     async with cancel_on_exit(asyncio.create_task(duties.run())):
-        await lab.service("red")
+        await lab.create_service("red")
         await wait_until_placed(lab, "red")
         assert (await stores.engine.holders())["placement"] == "m1"
     assert "placement" not in await stores.engine.holders()
 
 
-async def test_duties_are_acquired_again_after_failure(lab: ControlLab, stores: StoreLab) -> None:
+async def test_duties_are_acquired_again_after_failure(
+    lab: ControlLab, stores: StoreFixture
+) -> None:
     """If a failed manager kept the duties, no manager would place services any more."""
     engine = EngineWithoutHolders(stores.engine)
     engine.fail_next = 1
     await lab.join("one")
     duties = build_duties(lab, cast("Engine", engine))
     async with cancel_on_exit(asyncio.create_task(duties.run())):
-        await lab.service("red")
+        await lab.create_service("red")
         await wait_until_placed(lab, "red")
     assert engine.calls > 1
 
 
 async def test_manager_resigns_duties_while_it_cannot_write(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     able = True
     duties = replace(build_duties(lab, stores.engine), is_able=lambda: able)
@@ -137,7 +139,9 @@ async def test_manager_resigns_duties_while_it_cannot_write(
         await held("m1")
 
 
-async def test_running_manager_holds_its_liveness_lease(lab: ControlLab, stores: StoreLab) -> None:
+async def test_running_manager_holds_its_liveness_lease(
+    lab: ControlLab, stores: StoreFixture
+) -> None:
     duties = build_duties(lab, stores.engine)
     async with cancel_on_exit(asyncio.create_task(duties.stay_alive())), asyncio.timeout(TIMEOUT_S):
         while ALIVE_PREFIX + "m1" not in await stores.engine.holders():  # noqa: ASYNC110  # polled
@@ -145,7 +149,7 @@ async def test_running_manager_holds_its_liveness_lease(lab: ControlLab, stores:
 
 
 async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     name = ALIVE_PREFIX + "m1"
     former = await stores.engine.campaign(name, "former", 60.0)
@@ -158,15 +162,15 @@ async def test_restarted_manager_stays_alive_when_its_former_lease_ends(
 
 
 async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     lost, back = await lab.join("lost", ready=False), await lab.join("back", ready=False)
     for node_id in (lost, back):
-        await lab.state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
+        await lab.set_node_state(node_id, NodeState.READY, manager_id=ManagerId("dead"))
     guard = (await stores.engine.campaign("placement", "m1", 5.0)).guard
     duties = build_duties(lab, stores.engine)
     await duties._look_for_orphans(guard)
-    await lab.state(back, NodeState.READY, manager_id=ManagerId("m1"))
+    await lab.set_node_state(back, NodeState.READY, manager_id=ManagerId("m1"))
     lab.clock.advance(ORPHAN_AFTER_S - 1)
     await duties._look_for_orphans(guard)
     assert get_node_state(lab, lost) is NodeState.READY
@@ -176,7 +180,9 @@ async def test_nodes_of_a_dead_manager_are_down_unless_they_come_back(
     assert get_node_state(lab, back) == NodeState.READY
 
 
-async def test_former_duty_holder_cannot_mark_node_down(lab: ControlLab, stores: StoreLab) -> None:
+async def test_former_duty_holder_cannot_mark_node_down(
+    lab: ControlLab, stores: StoreFixture
+) -> None:
     node_id = await lab.join("one")
     status = lab.view.node_statuses.get(node_id)
     assert status is not None
@@ -191,7 +197,7 @@ async def test_former_duty_holder_cannot_mark_node_down(lab: ControlLab, stores:
 class FailingEngine:
     """A real engine whose writes and alarms a test can replace."""
 
-    def __init__(self, lab: StoreLab) -> None:
+    def __init__(self, lab: StoreFixture) -> None:
         self._engine = lab.engine
         self.outcome: Any = None
         self.alarms: tuple[str, ...] = ()
@@ -206,18 +212,18 @@ class FailingEngine:
 
 
 @pytest.fixture
-async def store(stores: StoreLab) -> SealedStore:
+async def store(stores: StoreFixture) -> SealedStore:
     return await stores.open("m1")
 
 
 @pytest.fixture
-def engine(stores: StoreLab) -> FailingEngine:
+def engine(stores: StoreFixture) -> FailingEngine:
     return FailingEngine(stores)
 
 
 @pytest.fixture
 def probe(
-    stores: StoreLab, store: SealedStore, engine: FailingEngine, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, engine: FailingEngine, tmp_path: Path
 ) -> Writability:
     port = cast("Engine", engine)
     return Writability(port, store, ManagerId("m1"), stores.clock, stores.entropy, tmp_path)
@@ -237,7 +243,7 @@ def high_slow_write_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("high_slow_write_limit")
-async def test_idle_manager_writes_rarely(stores: StoreLab, probe: Writability) -> None:
+async def test_idle_manager_writes_rarely(stores: StoreFixture, probe: Writability) -> None:
     assert await does_probe_write(probe)
     stores.clock.advance(writability.IDLE_WRITE_S - 1)
     assert not await does_probe_write(probe)
@@ -257,7 +263,7 @@ async def test_every_probe_writes_while_disk_is_nearly_full(
 
 @pytest.mark.usefixtures("high_slow_write_limit")
 async def test_failed_commit_makes_next_probe_write(
-    stores: StoreLab, store: SealedStore, probe: Writability
+    stores: StoreFixture, store: SealedStore, probe: Writability
 ) -> None:
     """A quota or a disk error does not show in the free space."""
     await probe.check_once()
@@ -318,7 +324,7 @@ async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, probe, monkeyp
 
 
 async def test_duties_are_resigned_only_after_prolonged_write_failure(
-    stores: StoreLab, engine: FailingEngine, probe: Writability
+    stores: StoreFixture, engine: FailingEngine, probe: Writability
 ) -> None:
     await probe.check_once()
     stores.clock.advance(writability.IDLE_WRITE_S)

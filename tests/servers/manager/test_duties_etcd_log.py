@@ -3,7 +3,7 @@
 from strongroom.cluster.manager import writability
 from strongroom.cluster.manager.storage import space_estimates
 from strongroom.cluster.protocol.ids import ManagerId
-from tests.harness.components.stores import initialised
+from tests.harness.components.stores import initialise_store
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
 
@@ -17,7 +17,7 @@ def measure_wal(root):
 async def test_idle_probes_write_as_many_wal_bytes_in_fewer_writes(tmp_path, seed, monkeypatch):
     monkeypatch.setattr(writability, "SLOW_WRITE_S", 60.0)  # tolerate a stall of the machine
     async with etcd_cluster(tmp_path) as (member,):
-        lab = await initialised(member.engine, seed)
+        lab = await initialise_store(member.engine, seed)
         store = await lab.open("m1")
         tester = writability.Writability(
             member.engine, store, ManagerId("m1"), lab.clock, lab.entropy, tmp_path

@@ -13,9 +13,9 @@ from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.components.applications import applications_of
-from tests.unit.api.lab import ask
-from tests.unit.settings import LEAST
+from tests.harness.components.applications import build_applications
+from tests.unit.api.lab import send_request
+from tests.unit.settings import MINIMAL_SETTINGS
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def build_example_path(route):
 
 @pytest.mark.parametrize("feature", FEATURES.routes, ids=lambda feature: feature.paths)
 def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
-    loaded = feature.load(applications_of(cases).parts)
+    loaded = feature.load(build_applications(cases).parts)
     assert bool(loaded.join) == bool(feature.join_paths)
     for paths, routers in (
         (feature.paths, [*loaded.api, *loaded.local]),
@@ -41,7 +41,7 @@ def test_each_route_is_within_the_paths_of_its_feature(cases, feature):
 
 @pytest.mark.parametrize("create", ["create_api", "create_join_api", "create_local_api"])
 def test_routes_of_the_core_neither_load_nor_hide_a_feature(cases, create):
-    app = getattr(applications_of(cases), create)()
+    app = getattr(build_applications(cases), create)()
     core = list(app.routes)
     for route in core:
         app.load_deferred(build_example_path(route))
@@ -53,27 +53,27 @@ def test_routes_of_the_core_neither_load_nor_hide_a_feature(cases, create):
 
 
 async def test_feature_routes_are_loaded_once_at_first_request(cases):
-    app = applications_of(cases).create_join_api()
-    assert (await ask(app, "PUT", "/v1/login")).headers["allow"] == "GET, POST"
+    app = build_applications(cases).create_join_api()
+    assert (await send_request(app, "PUT", "/v1/login")).headers["allow"] == "GET, POST"
     count = len(app.routes)
-    await ask(app, "PUT", "/v1/login")
+    await send_request(app, "PUT", "/v1/login")
     assert len(app.routes) == count
 
 
 def test_openapi_schema_includes_routes_not_yet_loaded(cases):
-    assert "/v1/login" in applications_of(cases).create_join_api().openapi()["paths"]
+    assert "/v1/login" in build_applications(cases).create_join_api().openapi()["paths"]
 
 
 def test_create_once_shares_object_within_but_not_between_managers(cases):
-    first, second = (applications_of(cases).parts for _ in range(2))
+    first, second = (build_applications(cases).parts for _ in range(2))
     assert first.create_once(event_places) is first.create_once(event_places)
     assert first.create_once(event_places) is not second.create_once(event_places)
 
 
 def test_metrics_address_is_refused_without_the_feature():
-    config = load(None, {**LEAST, "metrics_listen": "127.0.0.1:7446"})
+    config = load(None, {**MINIMAL_SETTINGS, "metrics_listen": "127.0.0.1:7446"})
     FEATURES.check_settings(config)
-    Features().check_settings(load(None, LEAST))
+    Features().check_settings(load(None, MINIMAL_SETTINGS))
     with pytest.raises(InvalidRequest):
         Features().check_settings(config)
 

@@ -34,7 +34,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.servers.manager.lifecycles import (
     build_init_request,
     config,
@@ -287,7 +287,7 @@ def assert_ports_reserved(*addresses: Address) -> None:
 
 
 async def test_ports_are_held_while_the_manager_is_empty_paused_or_locked(config: Config) -> None:
-    config = replace(config, etcd=need_etcd())
+    config = replace(config, etcd=require_etcd())
     async with run_manager(config) as manager:
         assert_ports_reserved(config.api_listen, config.join_listen)
         with pytest.raises(Unavailable, match=f"{config.api_listen} cannot be used"):

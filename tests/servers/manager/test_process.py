@@ -16,14 +16,14 @@ NOBODY = 65_534
 HARDENING = """
 import ctypes, json, os, resource, sys
 from strongroom.cluster.manager.process import harden
-from tests.harness.host.system_calls import MLOCKALL, answer
+from tests.harness.host.system_calls import MLOCKALL, fake_results
 PR_GET_DUMPABLE = 3
 if sys.argv[1] == "restricted":
     resource.setrlimit(resource.RLIMIT_MEMLOCK, (65_536, 65_536))
     os.setresuid(65_534, 65_534, 65_534)
     ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)
     # With a higher limit mlockall succeeds, and later allocations fail.
-    answer({MLOCKALL: 0})
+    fake_results({MLOCKALL: 0})
 def state():
     status = open("/proc/self/status").read()
     return [

@@ -28,21 +28,21 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import secret, value
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.etcd_cluster import need_etcd
-from tests.harness.servers.id_tokens import sign_on_record
+from tests.harness.components.stores import build_secret_record, build_value_record
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.etcd_cluster import require_etcd
+from tests.harness.servers.id_tokens import build_sign_on_record
 from tests.servers.manager.lifecycles import run_manager
 
 YES = RecoverRequest(data_may_be_lost=True)
 
 
 def create_manager_config(base: Path, name: str) -> Config:
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     data_dir, run_dir = base / name / "data", base / name / "run"
     for directory in (data_dir, run_dir):
         directory.mkdir(mode=0o700, parents=True)
-    return Config(name, "127.0.0.1", data_dir, run_dir, api, join, peer, etcd=need_etcd())
+    return Config(name, "127.0.0.1", data_dir, run_dir, api, join, peer, etcd=require_etcd())
 
 
 @dataclass
@@ -67,7 +67,7 @@ class TwoManagers:
 def _build_records(lost: Config) -> tuple[Record, ...]:
     """Return the second manager's records, join tokens, and rights that may be removed later."""
     return (
-        sign_on_record(),
+        build_sign_on_record(),
         TeamRecord(id="red", members={}, groups={"dev": Level.USE}, grants={}, created_at=0.0),
         RecoveryKeyRecord(
             id="k", public_key=b"k" * 32, proof_key=SecretBytes(b"p" * 32), created_at=0.0,
@@ -107,7 +107,11 @@ async def two(tmp_path: Path) -> TwoManagers:
         )
         serving = manager.serving()
         two.contents, two.before = serving.contents, serving.store.incarnation
-        creations = (secret("s", 1), value("s", 1, b"kept"), *_build_records(two.lost))
+        creations = (
+            build_secret_record("s", 1),
+            build_value_record("s", 1, b"kept"),
+            *_build_records(two.lost),
+        )
         await serving.store.commit(Write(tuple(map(Create, creations))))
         context = RequestContext(Principal(None, "ada", Role.ADMIN), Entropy().id(), "")
         await UnlockKeys(serving.cases.requests).add(

@@ -26,7 +26,7 @@ from strongroom.cluster.store.records.members import NameRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
-from tests.harness.components.stores import StoreLab, initialised, node
+from tests.harness.components.stores import StoreFixture, build_node_record, initialise_store
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
 MANAGER = ManagerId("m1")
@@ -38,23 +38,23 @@ def build_entry(detail: str) -> AuditEntry:
     )
 
 
-def build_trimmer(lab: StoreLab, store: SealedStore, directory: Path) -> AuditTrim:
+def build_trimmer(lab: StoreFixture, store: SealedStore, directory: Path) -> AuditTrim:
     return AuditTrim(store, lab.clock, lab.entropy, directory / "audit", MANAGER)
 
 
-async def trim(lab: StoreLab, store: SealedStore, directory: Path) -> AuditCheckpointRecord:
+async def trim(lab: StoreFixture, store: SealedStore, directory: Path) -> AuditCheckpointRecord:
     return await build_trimmer(lab, store, directory).trim((), build_entry)
 
 
 async def create_nodes(store: SealedStore, *names: str) -> None:
     for name in names:
-        await store.commit(Write((Create(node(name)),)))
+        await store.commit(Write((Create(build_node_record(name)),)))
 
 
 async def rename(store: SealedStore, name: str) -> None:
     stored = store.view.nodes.get(name)
     assert stored is not None
-    await store.commit(Write((Replace(stored, node(name, name="renamed")),)))
+    await store.commit(Write((Replace(stored, build_node_record(name, name="renamed")),)))
 
 
 async def remove(store: SealedStore, name: str) -> None:
@@ -63,7 +63,7 @@ async def remove(store: SealedStore, name: str) -> None:
     await store.commit(Write((Remove(stored),)))
 
 
-async def read_audit(lab: StoreLab, store: SealedStore) -> dict[tuple[str, int], AuditRecord]:
+async def read_audit(lab: StoreFixture, store: SealedStore) -> dict[tuple[str, int], AuditRecord]:
     """Return every audit record in the store, by stream and sequence number."""
     await store.barrier()
     return {
@@ -73,7 +73,7 @@ async def read_audit(lab: StoreLab, store: SealedStore) -> dict[tuple[str, int],
     }
 
 
-def read_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
+def read_exports(lab: StoreFixture, directory: Path) -> dict[tuple[str, int], AuditRecord]:
     """Return every audit record in the export files, after verifying the files' order."""
     found = {}
     behind = None
@@ -85,7 +85,7 @@ def read_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditR
     return found
 
 
-async def find_faults(lab: StoreLab) -> set[str]:
+async def find_faults(lab: StoreFixture) -> set[str]:
     """Run a manager's startup integrity check, and return the kinds of records that fail it."""
     store = await lab.open("m9", "fresh")
     await check_against_chains(store)
@@ -94,7 +94,7 @@ async def find_faults(lab: StoreLab) -> set[str]:
 
 
 async def test_trim_moves_audit_records_from_store_to_export(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, *(f"n{number}" for number in range(20)))
     before = await read_audit(lab, store)
@@ -108,7 +108,7 @@ async def test_trim_moves_audit_records_from_store_to_export(
 
 
 async def test_each_trim_continues_from_previous_checkpoint(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     seen: dict[tuple[str, int], AuditRecord] = {}
     for round_number in range(4):
@@ -126,10 +126,10 @@ async def test_each_trim_continues_from_previous_checkpoint(
 
 
 async def test_export_is_encrypted_and_readable_only_by_owner(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     entry = AuditEntry(at=0.0, caller="CANARY", action="a", resource="r", allowed=True)
-    await store.commit(Write((Create(node("n1")),), (entry,)))
+    await store.commit(Write((Create(build_node_record("n1")),), (entry,)))
     await trim(lab, store, tmp_path)
     (path,) = (tmp_path / "audit").iterdir()
     assert path.stat().st_mode & 0o777 == 0o600
@@ -142,7 +142,7 @@ async def test_export_is_encrypted_and_readable_only_by_owner(
 
 @pytest.mark.parametrize("damage", ["cut", "flipped", "grown"])
 async def test_damaged_export_fails_verification(
-    lab: StoreLab, store: SealedStore, tmp_path: Path, damage: str
+    lab: StoreFixture, store: SealedStore, tmp_path: Path, damage: str
 ) -> None:
     await create_nodes(store, "n1", "n2", "n3")
     await trim(lab, store, tmp_path)
@@ -163,7 +163,7 @@ async def test_damaged_export_fails_verification(
 
 
 async def write_trimmed_history(
-    lab: StoreLab, store: SealedStore, directory: Path
+    lab: StoreFixture, store: SealedStore, directory: Path
 ) -> dict[str, bytes]:
     """Change nodes before and after a trim; return their original ciphertexts, by name."""
     await create_nodes(store, "old", "gone", "kept", "later")
@@ -180,7 +180,7 @@ async def write_trimmed_history(
 
 @pytest.mark.parametrize("name", ["old", "gone", "later"])
 async def test_replayed_old_record_is_detected_after_trim(
-    lab: StoreLab, store: SealedStore, tmp_path: Path, name: str
+    lab: StoreFixture, store: SealedStore, tmp_path: Path, name: str
 ) -> None:
     states = await write_trimmed_history(lab, store, tmp_path)
     assert await find_faults(lab) == set()
@@ -190,7 +190,7 @@ async def test_replayed_old_record_is_detected_after_trim(
 
 @pytest.mark.parametrize("name", ["old", "kept", "later"])
 async def test_deleted_record_is_detected_after_trim(
-    lab: StoreLab, store: SealedStore, tmp_path: Path, name: str
+    lab: StoreFixture, store: SealedStore, tmp_path: Path, name: str
 ) -> None:
     await write_trimmed_history(lab, store, tmp_path)
     await lab.write_raw(Delete(lab.key(Kind.NODE, name)))
@@ -198,7 +198,7 @@ async def test_deleted_record_is_detected_after_trim(
 
 
 async def test_deleted_audit_record_after_checkpoint_is_detected(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1", "n2")
     await trim(lab, store, tmp_path)
@@ -210,7 +210,7 @@ async def test_deleted_audit_record_after_checkpoint_is_detected(
 
 
 async def test_deleting_newest_audit_records_but_not_their_changes_is_detected(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
@@ -222,7 +222,7 @@ async def test_deleting_newest_audit_records_but_not_their_changes_is_detected(
 
 
 async def test_replayed_old_checkpoint_is_detected(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
@@ -237,7 +237,7 @@ async def test_replayed_old_checkpoint_is_detected(
 
 @pytest.mark.parametrize("kind", [Kind.AUDIT_CHECKPOINT, Kind.AUDIT_SUMMARY])
 async def test_deleted_checkpoint_or_summary_is_detected(
-    lab: StoreLab, store: SealedStore, tmp_path: Path, kind: Kind
+    lab: StoreFixture, store: SealedStore, tmp_path: Path, kind: Kind
 ) -> None:
     await create_nodes(store, "n1")
     await trim(lab, store, tmp_path)
@@ -248,7 +248,7 @@ async def test_deleted_checkpoint_or_summary_is_detected(
 
 
 async def test_tampered_store_is_not_trimmed(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
     old = (await lab.entry(lab.key(Kind.NODE, "n1"))).value
@@ -295,7 +295,7 @@ class DyingEngine:
         return await transact(request_id, compares, operations)
 
 
-async def trim_and_crash(lab: StoreLab, directory: Path, step: int, *, after: bool) -> bool:
+async def trim_and_crash(lab: StoreFixture, directory: Path, step: int, *, after: bool) -> bool:
     """Trim the audit log, crashing at transaction number `step`; return whether it crashed."""
     engine = DyingEngine(lab.engine)
     store = await lab.open("m1", f"dying-{step}-{after}", engine=engine)  # type: ignore[arg-type]  # a port by delegation
@@ -313,7 +313,7 @@ async def trim_and_crash(lab: StoreLab, directory: Path, step: int, *, after: bo
 
 @pytest.mark.parametrize("after", [False, True])
 async def test_crash_during_trim_loses_no_record_and_next_trim_succeeds(
-    lab: StoreLab, store: SealedStore, tmp_path: Path, after: bool
+    lab: StoreFixture, store: SealedStore, tmp_path: Path, after: bool
 ) -> None:
     await create_nodes(store, *(f"n{number}" for number in range(30)))
     await remove(store, "n3")
@@ -336,7 +336,7 @@ async def test_crash_during_trim_loses_no_record_and_next_trim_succeeds(
     assert await find_faults(lab) == set()
 
 
-def read_all_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecord]:
+def read_all_exports(lab: StoreFixture, directory: Path) -> dict[tuple[str, int], AuditRecord]:
     """Return the audit records of every complete export file, even from unfinished trims."""
     return {
         (f"audit/{link.manager_id}/{link.boot}/{link.lane}", link.sequence): link
@@ -346,7 +346,7 @@ def read_all_exports(lab: StoreLab, directory: Path) -> dict[tuple[str, int], Au
 
 
 async def test_nothing_is_trimmed_if_export_cannot_be_written(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
     before = await read_audit(lab, store)
@@ -358,7 +358,7 @@ async def test_nothing_is_trimmed_if_export_cannot_be_written(
 
 
 async def test_manager_that_lost_leadership_cannot_trim(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await create_nodes(store, "n1")
     duty = await lab.engine.campaign("placement", "m1", 5.0)
@@ -379,7 +379,7 @@ async def list_boot_ids(store: SealedStore) -> set[str]:
 
 
 async def test_trim_drops_chains_of_earlier_boots_but_not_of_idle_managers(
-    lab: StoreLab, tmp_path: Path
+    lab: StoreFixture, tmp_path: Path
 ) -> None:
     idle = await lab.open("m2", "idle")
     await create_nodes(idle, "a")
@@ -399,7 +399,7 @@ async def test_trim_drops_chains_of_earlier_boots_but_not_of_idle_managers(
 
 
 async def test_trim_drops_audit_chains_of_removed_manager(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     removed = ManagerRecord(
         id="m2",
@@ -420,7 +420,7 @@ async def test_trim_drops_audit_chains_of_removed_manager(
 
 
 async def test_audit_growth_counts_only_records_after_checkpoint(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     trim_here = build_trimmer(lab, store, tmp_path)
     await create_nodes(store, *(f"n{number}" for number in range(12)))
@@ -453,7 +453,7 @@ class InterruptedEngine:
 
 
 async def test_trim_during_integrity_check_causes_no_fault(
-    lab: StoreLab, store: SealedStore, tmp_path: Path
+    lab: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     engine = InterruptedEngine(lab.engine)
     other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # a port by delegation
@@ -466,15 +466,15 @@ async def test_trim_during_integrity_check_causes_no_fault(
 
 
 @pytest.fixture
-async def etcd_lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
+async def etcd_lab(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
     async with etcd_cluster(tmp_path) as (member,):
-        lab = await initialised(member.engine, seed)
+        lab = await initialise_store(member.engine, seed)
         yield lab
         await lab.close()
 
 
 async def test_trim_on_etcd_exports_records_and_tampering_is_still_detected(
-    etcd_lab: StoreLab, tmp_path: Path
+    etcd_lab: StoreFixture, tmp_path: Path
 ) -> None:
     store = await etcd_lab.open()
     duty = await etcd_lab.engine.campaign("placement", "m1", 10.0)
@@ -493,7 +493,7 @@ async def test_trim_on_etcd_exports_records_and_tampering_is_still_detected(
 
 
 async def test_trim_never_rescans_deleted_audit_records(
-    lab: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Listings scan deleted keys too, so starting each from the first key takes quadratic time."""
     monkeypatch.setattr(audit_trim, "RECORDS_PER_DELETE", 2)

@@ -9,11 +9,17 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import View
 from tests.harness.components.audit_chains import verify_chain
-from tests.harness.components.stores import StoreLab, initialised, node, secret, value
-from tests.harness.servers.etcd_cluster import etcd_cluster, leader_of
+from tests.harness.components.stores import (
+    StoreFixture,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+    initialise_store,
+)
+from tests.harness.servers.etcd_cluster import etcd_cluster, find_leader
 
 
-async def verify_audit(lab: StoreLab, store: SealedStore) -> int:
+async def verify_audit(lab: StoreFixture, store: SealedStore) -> int:
     """Verify every chain; return how many audit entries they hold."""
     await store.barrier()
     count = 0
@@ -26,29 +32,31 @@ async def verify_audit(lab: StoreLab, store: SealedStore) -> int:
 
 def build_node_write(node_id: str) -> Write:
     entry = AuditEntry(at=0.0, caller="c", action="a", resource=node_id, allowed=True)
-    return Write((Create(node(node_id)),), audit=(entry,))
+    return Write((Create(build_node_record(node_id)),), audit=(entry,))
 
 
 def count(view: View) -> Write:
     stored = view.nodes.get("counter")
     assert stored is not None
     number = int(stored.record.name) + 1
-    return Write((Replace(stored, node("counter", name=str(number))),))
+    return Write((Replace(stored, build_node_record("counter", name=str(number))),))
 
 
 async def test_concurrent_updates_by_two_managers_are_all_applied(
     tmp_path: Path, seed: int
 ) -> None:
     async with etcd_cluster(tmp_path) as (member,):
-        lab = await initialised(member.engine, seed)
+        lab = await initialise_store(member.engine, seed)
         stores = [await lab.open("m1"), await lab.open("m2")]
-        await stores[0].commit(Write((Create(node("counter", name="0")),)))
-        await stores[1].commit(Write((Create(secret("s", 1)), Create(value("s", 1, b"v")))))
+        await stores[0].commit(Write((Create(build_node_record("counter", name="0")),)))
+        await stores[1].commit(
+            Write((Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, b"v"))))
+        )
         await stores[1].barrier()
         await asyncio.gather(*(stores[n % 2].update(count, attempts=200) for n in range(40)))
         # A duty changes the engine's revision and no record: a barrier ends all the same.
         duty = await member.engine.campaign("placement", "m1", 10.0)
-        await stores[0].commit(Write((Create(node("n1")),), guards=(duty.guard,)))
+        await stores[0].commit(Write((Create(build_node_record("n1")),), guards=(duty.guard,)))
         await duty.resign()
         for store in stores:
             await store.barrier()
@@ -68,9 +76,9 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed(
     tmp_path: Path, seed: int
 ) -> None:
     async with etcd_cluster(tmp_path, 3) as members:
-        leader = await leader_of(members)
+        leader = await find_leader(members)
         followers = [member for member in members if member is not leader]
-        lab = await initialised(followers[0].engine, seed)
+        lab = await initialise_store(followers[0].engine, seed)
         stores = [await lab.open(member.name, engine=member.engine) for member in followers]
         names = [f"n{number:03}" for number in range(300)]
         writers = [

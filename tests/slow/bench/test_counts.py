@@ -20,10 +20,10 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import NodeId, SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.slow.bench.counting import CountingEngine, Counts
 from tests.unit.control.lab import AUDITOR
-from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, FakeAgentConnection, build_hello
 
 VALUE = bytes(1_024)
 TOGETHER = 64
@@ -31,18 +31,18 @@ FEW, MANY = 10, 400
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
 @pytest.fixture
-def engine(stores: StoreLab) -> CountingEngine:
+def engine(stores: StoreFixture) -> CountingEngine:
     return CountingEngine(stores.engine)
 
 
 @pytest.fixture
-async def lab(stores: StoreLab, engine: CountingEngine) -> DispatchLab:
+async def lab(stores: StoreFixture, engine: CountingEngine) -> DispatchLab:
     lab = DispatchLab(stores, await stores.open("m1", engine=cast("Engine", engine)))
     await lab.initialise()
     return lab
@@ -62,11 +62,11 @@ async def count_rotation(
     """Rotate the secret `db` until the node acknowledges; return the counts and sent messages."""
     async with open_session(lab, node_id) as talk:
         connection = talk.link
-        await talk.carry_out(await connection.next(wire.Snapshot))
+        await talk.acknowledge(await connection.next(wire.Snapshot))
         before = len(connection.sent)
         with engine.counting() as counts:
             await lab.secrets.rotate(lab.context(), "db", SecretBytes(VALUE))
-            await talk.carry_out(await connection.next(wire.Delta))
+            await talk.acknowledge(await connection.next(wire.Delta))
         sent: list[wire.FromManager] = []
         sent += [
             message for message in connection.sent[before:] if not isinstance(message, wire.Lease)
@@ -75,31 +75,31 @@ async def count_rotation(
 
 
 @asynccontextmanager
-async def open_session(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[Talk]:
+async def open_session(lab: DispatchLab, node_id: NodeId) -> AsyncIterator[ConnectedAgent]:
     """Open a session for a node, without the usual test checks, which would inflate the counts."""
 
     async def nothing(_: wire.FromManager) -> None: ...
 
     keys = NodeKeys.generate(node_id)
-    connection = FakeLink(nothing, keys)
+    connection = FakeAgentConnection(nothing, keys)
     session = AgentSession(lab.parts, node_id, connection, "127.0.0.1")
-    connection.say(hello_of(envelope_keys=keys.public_keys()))
+    connection.send_as_agent(build_hello(envelope_keys=keys.public_keys()))
     running = asyncio.create_task(session.run())
-    talk = Talk(session, connection, running)
+    talk = ConnectedAgent(session, connection, running)
     try:
         yield talk
     finally:
-        connection.say(SessionExpired())
+        connection.send_as_agent(SessionExpired())
         with suppress(SessionExpired):
-            await talk.ended()
+            await talk.wait_until_ended()
 
 
 async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count: int) -> Counts:
     """Rotate a secret on `count` nodes that all acknowledge at once, and return the counts."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
-    await lab.secret("db", VALUE)
-    await lab.service("red", "db", is_global=True)
-    await lab.settle(lab.duty())
+    await lab.create_secret("db", VALUE)
+    await lab.create_service("red", "db", is_global=True)
+    await lab.run_rounds(lab.duty())
     async with AsyncExitStack() as sessions:
         talks = [
             await sessions.enter_async_context(open_session(lab, node_id)) for node_id in nodes
@@ -111,10 +111,12 @@ async def count_rotation_to_many(lab: DispatchLab, engine: CountingEngine, count
     return counts
 
 
-async def acknowledge_next(talks: list[Talk], kind: type[wire.Snapshot] | type[wire.Delta]) -> None:
+async def acknowledge_next(
+    talks: list[ConnectedAgent], kind: type[wire.Snapshot] | type[wire.Delta]
+) -> None:
     manifests = [await talk.link.next(kind) for talk in talks]
     await asyncio.gather(
-        *(talk.carry_out(manifest) for talk, manifest in zip(talks, manifests, strict=True))
+        *(talk.acknowledge(manifest) for talk, manifest in zip(talks, manifests, strict=True))
     )
 
 
@@ -147,7 +149,7 @@ async def test_concurrent_secret_creates_share_transactions(
 async def test_issuing_secret_to_node_needs_a_transaction_only_the_first_time(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     recipient = Recipient.choose(NodeKeys.generate(node_id).public_keys(), node_id, ISSUE)
     with engine.counting() as first:
         await lab.issue.issue(node_id, "red", "db", recipient)
@@ -167,7 +169,7 @@ async def test_issuing_secret_to_node_needs_a_transaction_only_the_first_time(
 async def test_rotation_needs_at_most_three_transactions_and_two_messages(
     lab: DispatchLab, engine: CountingEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await count_rotation(lab, engine, node_id)
     counts, sent = await count_rotation(lab, engine, node_id)
     assert counts.transactions <= 3, "the version, the receipt, the acknowledgement"
@@ -200,7 +202,7 @@ async def test_rotation_to_100_nodes_batches_transactions_and_records(
 async def test_rotation_cost_does_not_grow_with_number_of_secrets_or_services(
     lab: DispatchLab, engine: CountingEngine, grown: str
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await create_secrets(lab, 0, FEW)
     await count_rotation(lab, engine, node_id)
     small, _ = await count_rotation(lab, engine, node_id)
@@ -208,7 +210,9 @@ async def test_rotation_cost_does_not_grow_with_number_of_secrets_or_services(
         await create_secrets(lab, FEW, MANY)
     else:
         for number in range(MANY // 4):
-            await lab.service(f"elsewhere-{number}", "other-1", constraints=("node.name==none",))
+            await lab.create_service(
+                f"elsewhere-{number}", "other-1", constraints=("node.name==none",)
+            )
     await count_rotation(lab, engine, node_id)
     large, _ = await count_rotation(lab, engine, node_id)
     assert large.transactions <= small.transactions
@@ -256,17 +260,17 @@ async def test_agent_sessions_opened_concurrently_share_transactions(
 
     async def nothing(_: wire.FromManager) -> None: ...
 
-    connections = [FakeLink(nothing, NodeKeys.generate(node_id)) for node_id in nodes]
+    connections = [FakeAgentConnection(nothing, NodeKeys.generate(node_id)) for node_id in nodes]
     with engine.counting() as counts:
         running = []
         for node_id, connection in zip(nodes, connections, strict=True):
             session = AgentSession(lab.parts, node_id, connection, "127.0.0.1")
-            connection.say(hello_of(envelope_keys=connection._keys.public_keys()))
+            connection.send_as_agent(build_hello(envelope_keys=connection._keys.public_keys()))
             running.append(asyncio.create_task(session.run()))
         for connection in connections:
             await connection.next(wire.Snapshot)
     for connection in connections:
-        connection.say(SessionExpired())
+        connection.send_as_agent(SessionExpired())
     await asyncio.gather(*running, return_exceptions=True)
     assert counts.transactions <= TOGETHER // 10
     assert counts.barriers <= TOGETHER // 10
@@ -277,7 +281,7 @@ async def test_agent_sessions_opened_concurrently_share_transactions(
 
 
 async def test_coroutine_counts_as_one_call_regardless_of_thread_timing(
-    lab: DispatchLab, engine: CountingEngine, stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: DispatchLab, engine: CountingEngine, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A write suspends once more if its watch event arrives after its transaction's result."""
     transact, watch = stores.engine.transact, lab.store.view.wait_for

@@ -12,11 +12,11 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles, read_settings
 from strongroom.cluster.manager.timekeeping import clocks, time_requests
 from strongroom.cluster.pki import ca
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.simulation.hooked import HOUR_S, PERIOD_S, site
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 from tests.harness.simulation.skipping_loop import LoopClock
-from tests.harness.simulation.user import User
+from tests.harness.simulation.user import ShellUser
 
 __all__ = ["site"]  # a fixture
 
@@ -35,9 +35,9 @@ class ThreeManagers:
     def __init__(self, cluster):
         self.cluster, self.members = cluster, cluster.members
         self.managers = {manager.name: manager for manager in cluster.managers}
-        self.admin = User(admin_shell(cluster, InProcessCommandLine))
-        self.admin.types("secret create key -", b"first")
-        self.admin.types("service create web --secret source=key,previous")
+        self.admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
+        self.admin.run_ok("secret create key -", b"first")
+        self.admin.run_ok("service create web --secret source=key,previous")
         self.wait(clocks.COMPARE_S + 2)
 
     def wait(self, seconds):
@@ -52,10 +52,10 @@ class ThreeManagers:
     def use_manager(self, name):
         address = f"127.0.0.1:{self.managers[name].api_port}"
         context = ContextFiles(read_settings(self.admin.shell.env)).chosen(None).name
-        self.admin.types(f"context use {context} --manager {address}")
+        self.admin.run_ok(f"context use {context} --manager {address}")
 
     def rotate(self, overlap):
-        self.admin.types(f"secret rotate key - --overlap {overlap}", b"second")
+        self.admin.run_ok(f"secret rotate key - --overlap {overlap}", b"second")
 
     def has_previous(self):
         return self.members.path("n1", "web", "key.previous").exists()
@@ -99,7 +99,7 @@ def test_overlap_started_right_after_a_clock_jump_has_its_full_duration(
         assert three.list_clock_problems() == [
             f"the clock of manager {wrong} is {says} the majority's"
         ]
-    three.admin.types("status")  # exits with 0
+    three.admin.run_ok("status")  # exits with 0
     three.set_clock(wrong, 0)
     three.wait(clocks.COMPARE_S + 2)
     assert not three.has_previous()
@@ -196,16 +196,16 @@ def test_status_warns_of_an_expiring_root_ca_until_ca_rotate(monkeypatch):
         founding.setattr(ca, "ROOT_LIFE", timedelta(days=365, hours=1))
         with simulated_cluster(start_s=time.time() - 5 * HOUR_S) as cluster:
             founding.undo()
-            admin = User(admin_shell(cluster, InProcessCommandLine))
-            assert "root authority" not in admin.types("status")
+            admin = ShellUser(open_admin_shell(cluster, InProcessCommandLine))
+            assert "root authority" not in admin.run_ok("status")
             cluster.members.clock.move_calendar(2 * HOUR_S)
-            assert "root authority" in admin.types("status")
-            admin.types(f"{admin.command('ca rotate')} --yes")
-            assert "root authority" not in admin.types("status")
+            assert "root authority" in admin.run_ok("status")
+            admin.run_ok(f"{admin.command('ca rotate')} --yes")
+            assert "root authority" not in admin.run_ok("status")
 
 
 def test_schedule_and_revocation_resume_after_clock_jumps_ahead_and_back(site):
-    site.admin.types("secret update db --overlap 3m")
+    site.admin.run_ok("secret update db --overlap 3m")
     site.skip(2 * PERIOD_S)
     second = site.node.read("web", "db")
     site.skip(-2 * PERIOD_S)
@@ -218,7 +218,7 @@ def test_schedule_and_revocation_resume_after_clock_jumps_ahead_and_back(site):
 
 
 def test_overlap_survives_a_clock_jump_back_and_ahead(site):
-    site.admin.types("secret rotate db --generate --overlap 1h --detach")
+    site.admin.run_ok("secret rotate db --generate --overlap 1h --detach")
     site.wait(10)
     site.skip(-2 * HOUR_S)
     site.skip(2 * HOUR_S)

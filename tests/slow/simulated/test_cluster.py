@@ -7,11 +7,11 @@ def test_an_isolated_or_stopped_node_is_down_until_it_returns(seed):
     async def story(cluster):
         await cluster.stop_agent("n2")
         with cluster.isolated("n1"):
-            assert await cluster.becomes("n2", "down", 30)
-            assert await cluster.becomes("n1", "down", 60)
-            assert await cluster.becomes("n3", "ready", 1)
+            assert await cluster.reaches_state("n2", "down", 30)
+            assert await cluster.reaches_state("n1", "down", 60)
+            assert await cluster.reaches_state("n3", "ready", 1)
         cluster.start_agent("n2")
-        assert await cluster.becomes("n1", "ready", 15)
-        assert await cluster.becomes("n2", "ready", 15)
+        assert await cluster.reaches_state("n1", "ready", 15)
+        assert await cluster.reaches_state("n2", "ready", 15)
 
     simulate(story, seed)

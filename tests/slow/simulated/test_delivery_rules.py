@@ -43,7 +43,7 @@ from strongroom.cluster.store.records.members import NodeState, name_id
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.simulation.cluster import TRUST_DOMAIN, simulate
-from tests.harness.simulation.skipping_loop import PATIENCE_S
+from tests.harness.simulation.skipping_loop import TIMEOUT_S
 
 
 class Row(NamedTuple):
@@ -161,7 +161,7 @@ class ScriptedNode:
             response = await asyncio.to_thread(
                 https_client.request, [self.address], request.method, request.target,
                 body=request.encode_body().reveal(), headers=request.headers, context=self.tls,
-                trust_domain=TRUST_DOMAIN, timeout_s=PATIENCE_S,
+                trust_domain=TRUST_DOMAIN, timeout_s=TIMEOUT_S,
             )  # fmt: skip
             checked(response)
         except ClusterError as error:

@@ -29,37 +29,37 @@ def test_update_of_only_spelling_or_order_keeps_the_rollback_target(cluster, adm
         "config create one",
         "config create two",
     ):
-        admin.types(name, b"new")
+        admin.run_ok(name, b"new")
     lost = []
     for first, second in SAME:
-        admin.types("service update web --secret db")
-        admin.types(f"service update web {NEW} {first}")
+        admin.run_ok("service update web --secret db")
+        admin.run_ok(f"service update web {NEW} {first}")
         assert cluster.agents[0].read("web", "db") == b"new"
-        admin.types(f"service update web {NEW} {second}")
-        admin.types("service rollback web")
+        admin.run_ok(f"service update web {NEW} {second}")
+        admin.run_ok("service rollback web")
         if cluster.agents[0].read("web", "db") != b"one":
             lost.append(second)
     assert lost == []
 
 
 def test_order_of_secret_flags_decides_which_version_a_template_inserts(cluster, admin):
-    admin.types("secret create key", b"first")
-    admin.types("config create site --template", b'{{ secret "key" }}')
-    admin.types(f"service update web --config site {PINNED} {PRIMARY}")
-    admin.types("secret rotate key", b"second")
+    admin.run_ok("secret create key", b"first")
+    admin.run_ok("config create site --template", b'{{ secret "key" }}')
+    admin.run_ok(f"service update web --config site {PINNED} {PRIMARY}")
+    admin.run_ok("secret rotate key", b"second")
     assert cluster.agents[0].read("web", "site") == b"first"
-    admin.types(f"service update web {PRIMARY} {PINNED}")
+    admin.run_ok(f"service update web {PRIMARY} {PINNED}")
     assert cluster.agents[0].read("web", "site") == b"second"
 
 
 def test_reordering_placement_preferences_updates_the_service(admin):
     zone, rack = "spread=node.labels.zone", "spread=node.labels.rack"
-    admin.types(f"service update web --placement-pref {zone} --placement-pref {rack}")
-    admin.types(f"service update web --placement-pref {rack} --placement-pref {zone}")
-    assert admin.inspects("service", "web")["spec"]["placement_prefs"] == [rack, zone]
+    admin.run_ok(f"service update web --placement-pref {zone} --placement-pref {rack}")
+    admin.run_ok(f"service update web --placement-pref {rack} --placement-pref {zone}")
+    assert admin.inspect("service", "web")["spec"]["placement_prefs"] == [rack, zone]
 
 
 def test_constraint_added_twice_is_stored_once(admin):
     for build in (1, 2):
-        admin.types(f"service update web --constraint-add 'node.name == n1' --label build={build}")
-    assert admin.inspects("service", "web")["spec"]["constraints"] == ["node.name==n1"]
+        admin.run_ok(f"service update web --constraint-add 'node.name == n1' --label build={build}")
+    assert admin.inspect("service", "web")["spec"]["constraints"] == ["node.name==n1"]

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import RunningCluster
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
@@ -22,7 +22,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 def test_evict_wipes_the_node_and_marks_its_secrets_for_rotation(cluster: RunningCluster) -> None:
-    shell = admin_shell(cluster, InProcessCommandLine)
+    shell = open_admin_shell(cluster, InProcessCommandLine)
 
     where = json.loads(shell.ok("secret", "where", "credential", "--format", "json"))
     assert {(row["node"], row["service"], row["version"]) for row in where["receipts"]} == {

@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.simulation.cluster import MANAGERS, NODES, Cluster, simulate
-from tests.harness.simulation.deliveries import LEASED, deliver_everywhere, files
+from tests.harness.simulation.deliveries import LEASED, deliver_everywhere, read_delivered_files
 
 
 def count_events(cluster: Cluster, event: str) -> int:
@@ -46,13 +46,13 @@ async def restart_each_manager(cluster: Cluster) -> None:
         assert held.read() == b"one"
     await cluster.send(secrets.rotate_secret("card", body=SecretBytes(b"two")), at="m3")
     await asyncio.sleep(2)
-    assert files(cluster) == [b"two"] * len(NODES)
+    assert read_delivered_files(cluster) == [b"two"] * len(NODES)
 
 
 async def lose_minority(cluster: Cluster, fault: str = "cut_off") -> None:
     await deliver_everywhere(cluster)
     for _ in range(2):
-        own = await cluster.manager_of("n1")
+        own = await cluster.find_manager_of("n1")
         *others, serving = (name for name in cluster.managers if name != own)
         lost = [own, *others][: len(cluster.managers) // 2]
         with cluster.path("n1", "pay", "card").open("rb") as held, contextlib.ExitStack() as faults:
@@ -103,7 +103,7 @@ def test_agents_keep_session_and_files_while_there_is_no_majority(seed) -> None:
             assert not cluster.path("n1", "pay", "card").exists()
             assert count_events(cluster, "session.lost") == 0
         await asyncio.sleep(3)
-        assert files(cluster) == [b"one"] * len(NODES)
+        assert read_delivered_files(cluster) == [b"one"] * len(NODES)
         opened = count_events(cluster, "link.opened")
         await asyncio.sleep(25)
         assert await list_connected_managers(cluster, "m1")
@@ -169,7 +169,7 @@ def test_cluster_with_slow_disks_serves_and_says_why_it_is_slow(seed) -> None:
         assert "slow disk" in str(await cluster.send(status.read_status()))
         await cluster.send(secrets.rotate_secret("card", body=SecretBytes(b"two")))
         await asyncio.sleep(25)
-        assert files(cluster) == [b"two"] * len(NODES)
+        assert read_delivered_files(cluster) == [b"two"] * len(NODES)
         assert count_events(cluster, "link.opened") == opened
         cluster.store.sync_s = 0.0
         await asyncio.sleep(10)
@@ -186,7 +186,7 @@ def test_leased_file_stays_while_managers_restart_in_turn(seed: int) -> None:
 def test_global_service_waits_for_the_nodes_of_a_lost_manager(seed, returns):
     async def story(cluster):
         await cluster.send(secrets.create_secret(name="card", body=SecretBytes(b"one")))
-        own = await cluster.manager_of("n1")
+        own = await cluster.find_manager_of("n1")
         serving = next(name for name in MANAGERS if name != own)
         with cluster.cut_off(own):
             if not returns:

@@ -11,7 +11,7 @@ from websockets.exceptions import ConnectionClosed
 
 from strongroom.cluster.protocol import wire
 from tests.harness.clusters.running import Credential, wait_until
-from tests.harness.security.attacker import hello
+from tests.harness.security.attacker import build_hello
 from tests.harness.simulation.processes import SimulatedCluster, simulated_cluster
 
 NODE_TTL_S = 60.0
@@ -32,7 +32,7 @@ async def _read_until_closed(address: str, credential: Credential) -> list[wire.
     """Open a session, and read until the manager ends it."""
     received, url = [], f"wss://{address}/v1/session"
     async with connect(url, ssl=credential.context(), proxy=None) as session:
-        await session.send(wire.encode(hello()))
+        await session.send(wire.encode(build_hello()))
         with contextlib.suppress(ConnectionClosed):
             while True:
                 received.append(wire.decode_from_manager(await session.recv()))
@@ -42,7 +42,7 @@ async def _read_until_closed(address: str, credential: Credential) -> list[wire.
 def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: SimulatedCluster) -> None:
     """A session that uses the old certificate also stays open until that certificate expires."""
     (agent,) = cluster.agents
-    first = Credential.of_node(agent.data_dir)
+    first = Credential.load_from_node(agent.data_dir)
     not_after = x509.load_pem_x509_certificate(first.chain_pem).not_valid_after_utc
     cluster.create_secret("renewed", b"0")
     cluster.create_service("renewed", 27_001, "renewed")
@@ -60,7 +60,7 @@ def test_no_message_is_lost_while_a_certificate_is_renewed(cluster: SimulatedClu
         assert agent.read("renewed", "renewed") == str(number).encode()
     assert agent.text().count("link.opened") == opened + 1
     assert "session.lost" not in agent.text()
-    renewed = Credential.of_node(agent.data_dir)
+    renewed = Credential.load_from_node(agent.data_dir)
     assert renewed.chain_pem != first.chain_pem
     assert renewed.key_pem != first.key_pem, "a new certificate is for a new key"
 

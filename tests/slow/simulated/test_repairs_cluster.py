@@ -11,10 +11,10 @@ from strongroom.cluster.features.backup_schedule.schedule import POLL_S, RETRY_S
 from strongroom.cluster.pki import ca
 from strongroom.cluster.protocol.finding_codes import Code
 from strongroom.cluster.seal import keyring
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.processes import InProcessCommandLine
-from tests.harness.simulation.user import User, admin, cluster
+from tests.harness.simulation.user import ShellUser, admin, cluster
 
 __all__ = ["admin", "cluster"]  # fixtures
 
@@ -28,7 +28,7 @@ def managers(cluster):
 
 def assert_delivers(cluster, admin):
     time.sleep(20)
-    admin.types("secret rotate db", b"two")
+    admin.run_ok("secret rotate db", b"two")
     assert cluster.agents[0].read("web", "db") == b"two"
 
 
@@ -38,9 +38,9 @@ def assert_opens(admin, backup, key):
 
 
 def enrol(cluster, admin, name, role="admin"):
-    user = User(InProcessCommandLine(cluster.base / name))
-    token = admin.types(f"operator add {name} --role {role}")
-    user.types(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
+    user = ShellUser(InProcessCommandLine(cluster.base / name))
+    token = admin.run_ok(f"operator add {name} --role {role}")
+    user.run_ok(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
     return user
 
 
@@ -57,7 +57,7 @@ def test_fix_for_too_few_managers_lets_the_cluster_survive_a_failure(cluster, ad
     for _ in range(2):
         token = Advice(admin.shell, Code.TOO_FEW_MANAGERS).follow()
         flags = f"--unlock-key-file key --admin-socket {cluster.add_manager().admin_socket}"
-        admin.types(f"join --manager {cluster.managers[0].join} {flags}", token.encode())
+        admin.run_ok(f"join --manager {cluster.managers[0].join} {flags}", token.encode())
     cluster.managers[1].stop()
     assert_delivers(cluster, admin)
 
@@ -85,7 +85,7 @@ def test_fix_for_a_stalled_root_key_rotation_completes_it(cluster, managers, adm
     before = store.cluster.root_key_at
     time.sleep(5)
     managers[2].stop()
-    admin.types("key rotate --root --detach")
+    admin.run_ok("key rotate --root --detach")
     time.sleep(20)
     advice = Advice(admin.shell, Code.ROOT_KEY_BEING_REPLACED)
     advice.follow(NAME="m3")
@@ -95,7 +95,7 @@ def test_fix_for_a_stalled_root_key_rotation_completes_it(cluster, managers, adm
 
 def test_advice_for_a_stalled_ca_rotation_shows_the_awaited_node(cluster, admin):
     cluster.agents[0].stop()
-    admin.types("ca rotate control --detach")
+    admin.run_ok("ca rotate control --detach")
     assert "n1" in Advice(admin.shell, Code.AUTHORITY_BEING_REPLACED).look()
 
 
@@ -104,7 +104,7 @@ def test_fix_for_an_expiring_root_ca_gives_the_node_a_new_root(monkeypatch, requ
     with monkeypatch.context() as shortened:
         shortened.setattr(ca, "ROOT_LIFE", timedelta(days=100))
         cluster, admin = map(request.getfixturevalue, ("cluster", "admin"))
-    admin.types("service update web --certificate")
+    admin.run_ok("service update web --certificate")
     advice = Advice(admin.shell, Code.ROOT_AUTHORITY_ENDING)
     advice.type(f"{advice.commands[0]} --yes")  # at a terminal, it asks
     trusted = x509.load_pem_x509_certificates(cluster.agents[0].read("web", "ca.crt"))
@@ -116,13 +116,13 @@ def test_fix_for_an_expiring_root_ca_gives_the_node_a_new_root(monkeypatch, requ
 def test_fix_for_an_unfinished_upgrade_enables_newer_features(monkeypatch, request):
     monkeypatch.setattr(keyring.new_keyring, "__defaults__", (keyring.FORMAT_2,))
     admin = request.getfixturevalue("admin")
-    admin.fails(1, line := "secret update db --owner-decides")
+    admin.run_failing(1, line := "secret update db --owner-decides")
     Advice(admin.shell, Code.UPGRADE_UNFINISHED).follow()
-    admin.types(line)
+    admin.run_ok(line)
 
 
 def test_backup_suggested_after_adding_an_unlock_key_opens_with_that_key(admin, tmp_path):
-    admin.types("key unlock add bob --output bob.key")
+    admin.run_ok("key unlock add bob --output bob.key")
     Advice(admin.shell, Code.BACKUP_DUE).follow(DIRECTORY=str(tmp_path))
     assert_opens(admin, *tmp_path.iterdir(), (admin.home / "bob.key").read_text())
 
@@ -150,16 +150,16 @@ def test_overdue_scheduled_backup_suggests_a_manual_backup(cluster, managers, ad
 
 def test_suggested_fix_locks_out_an_operator_added_by_a_removed_admin(cluster, admin):
     friend = enrol(cluster, enrol(cluster, admin, "bob"), "friend")
-    admin.types("operator rm bob")
-    friend.types("secret ls")
+    admin.run_ok("operator rm bob")
+    friend.run_ok("secret ls")
     Advice(admin.shell, Code.OPERATOR_LEFTOVER).follow()
-    friend.fails(3, "secret ls")
+    friend.run_failing(3, "secret ls")
 
 
 def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, admin):
-    admin.types("team create release")
-    admin.types("secret update db --signed-by release --yes")
-    admin.types("team rm release")
+    admin.run_ok("team create release")
+    admin.run_ok("secret update db --signed-by release --yes")
+    admin.run_ok("team rm release")
     advice = Advice(admin.shell, Code.SIGNING_POLICY_ADMITS_NOTHING)
     assert cluster.agents[0].read("web", "db") is None
     advice.follow()
@@ -167,12 +167,12 @@ def test_fix_for_signing_policy_of_a_removed_team_restores_delivery(cluster, adm
 
 
 def test_status_suggests_signing_an_image_and_reports_when_the_signer_leaves(cluster, admin):
-    bob, image = enrol(cluster, admin, "bob", "member"), digest("shop")
+    bob, image = enrol(cluster, admin, "bob", "member"), make_digest("shop")
     bob.shell.env["DOCKER_HOST"] = f"unix://{bob.home}/no-engine"
     SshSigner(bob.home / "key")
-    bob.types("operator signing-key add key.pub")
-    admin.types("team create release --member bob:view --grant team=shop:view")
-    admin.types("secret create key --signed-by release --label team=shop", b"value")
+    bob.run_ok("operator signing-key add key.pub")
+    admin.run_ok("team create release --member bob:view --grant team=shop:view")
+    admin.run_ok("secret create key --signed-by release --label team=shop", b"value")
     Advice(bob.shell, Code.SIGNING_POLICY_ADMITS_NOTHING).follow(FILE="key", IMAGE=image)
-    admin.types("team update release --no-member bob")
+    admin.run_ok("team update release --no-member bob")
     assert image[7:19] in Advice(admin.shell, Code.SIGNER_LEFT).look()

@@ -14,7 +14,7 @@ from tests.harness.documentation.printed_commands import run_commands
 from tests.harness.simulation.hooked import PERIOD_S, site
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.shared_engine import SharedStore
-from tests.harness.simulation.user import User
+from tests.harness.simulation.user import ShellUser
 
 __all__ = ["site"]  # a fixture
 
@@ -25,7 +25,7 @@ def restore(site, *lost_commands):
     """Create a backup, run `lost_commands`, erase the manager's data, and restore the backup."""
     cluster, manager, backup = site.cluster, site.cluster.managers[0], site.admin.home / "saved"
     for line in (f"backup create {backup}", *lost_commands):
-        site.admin.types(line)
+        site.admin.run_ok(line)
         site.wait(2)
     manager.stop()
     shutil.rmtree(manager.data_dir)
@@ -33,10 +33,10 @@ def restore(site, *lost_commands):
     cluster.members.store = SharedStore()
     site.wait(2)
     manager.start()
-    site.admin = User(InProcessCommandLine(cluster.base / "restored"))
+    site.admin = ShellUser(InProcessCommandLine(cluster.base / "restored"))
     line = f"backup restore {backup} --engine etcd --admin-socket {manager.admin_socket}"
     with mock.patch.object(engine_start, "start_engine", cluster.members._start_engine):
-        site.admin.types(line, cluster.unlock_key.encode())
+        site.admin.run_ok(line, cluster.unlock_key.encode())
     site.wait(30)
 
 
@@ -44,14 +44,14 @@ def revert_rotation(site):
     """Rotate, stop the node, and revert the manager to a snapshot from before that."""
     snapshot = Snapshot(site.cluster)
     site.wait(10)
-    site.admin.types(ROTATE)
+    site.admin.run_ok(ROTATE)
     site.node.stop()
     snapshot.revert()
-    site.admin.types(f"context use {site.admin.types('context ls -q')} --accept-older-store")
+    site.admin.run_ok(f"context use {site.admin.run_ok('context ls -q')} --accept-older-store")
 
 
 def admit_node(site):
-    site.admin.types("node admit n1")
+    site.admin.run_ok("node admit n1")
     site.wait(30)
 
 
@@ -65,19 +65,19 @@ def test_fix_for_a_node_awaiting_admission_restores_delivery(site):
     restore(site)
     Advice(site.admin.shell, Code.NODE_AWAITS_ADMISSION).follow(NAME="n1")
     site.wait(30)
-    site.admin.types(ROTATE)
+    site.admin.run_ok(ROTATE)
     assert site.party.accepted == {site.node.read("web", "db")} != {b"first"}
 
 
 def test_advice_to_admit_a_node_disappears_once_it_is_admitted(site):
     def read_advice():
-        site.admin.types("backup lost")
-        return site.admin.message + site.admin.types("status")
+        site.admin.run_ok("backup lost")
+        return site.admin.message + site.admin.run_ok("status")
 
     restore(site, ROTATE)
     site.node.stop()  # the pause lasts until it has reconnected
     assert "still waiting: n1" in read_advice()
-    site.admin.types("node admit n1")
+    site.admin.run_ok("node admit n1")
     assert "paused" in read_advice()
     assert not re.search("admit|admission", read_advice())
     site.node.start()
@@ -87,7 +87,7 @@ def test_advice_to_admit_a_node_disappears_once_it_is_admitted(site):
 
 @pytest.mark.long
 def test_fix_for_paused_rotations_resumes_the_schedule_without_nodes(site):
-    site.admin.types("service rm web")
+    site.admin.run_ok("service rm web")
     site.node.stop()
     restore(site)
     Advice(site.admin.shell, Code.ROTATIONS_PAUSED).follow()
@@ -101,7 +101,7 @@ def test_fix_for_a_password_lost_in_a_restore_gives_all_services_a_valid_value(s
     admit_node(site)
     follow_listed_advice(Advice(site.admin.shell, Code.LOST_VERSION_HELD))
     site.wait(30)
-    site.admin.types("service create shop --secret db")
+    site.admin.run_ok("service create shop --secret db")
     assert site.node.read("shop", "db") == site.node.read("web", "db")
     assert site.logs_in()
 
@@ -141,36 +141,36 @@ def test_fix_replaces_a_password_that_was_revoked_after_the_backup(site):
 
 def test_fix_for_a_reused_version_number_unblocks_the_node(site):
     revert_rotation(site)
-    site.admin.types("secret rotate db --detach", b"other bytes")
+    site.admin.run_ok("secret rotate db --detach", b"other bytes")
     site.node.start()
     site.wait(10)
     admit_node(site)
     follow_listed_advice(Advice(site.admin.shell, Code.NODE_BLOCKED_BY_LOST_VERSIONS))
     site.wait(30)
-    site.admin.types("service create shop --secret db")
+    site.admin.run_ok("service create shop --secret db")
     assert site.node.read("shop", "db") in site.party.accepted
 
 
 @pytest.mark.long
 def test_fix_reactivates_a_recovery_key_that_a_restore_suspended(site):
-    site.admin.types("backup key create --output recovery.key")
+    site.admin.run_ok("backup key create --output recovery.key")
     key = site.admin.home / "recovery.key"
     restore(site)
     run_commands(site.admin.shell, Advice(site.admin.shell, Code.RIGHTS_AWAIT_ADMISSION).look())
-    site.admin.types("backup create next")
-    site.admin.types(f"backup verify next --recovery-key-file {key}")
+    site.admin.run_ok("backup create next")
+    site.admin.run_ok(f"backup verify next --recovery-key-file {key}")
 
 
 @pytest.mark.long
 def test_signing_policy_stays_in_force_when_confirmed_after_a_restore(site):
-    site.admin.types("team create release")
-    site.admin.types("secret create key --signed-by release", b"value")
+    site.admin.run_ok("team create release")
+    site.admin.run_ok("secret create key --signed-by release", b"value")
     restore(site)
     admit_node(site)
     advice = Advice(site.admin.shell, Code.SIGNING_POLICY_UNCONFIRMED)
     advice.follow()
     advice.wait_until_gone()
-    assert site.admin.inspects("secret", "key")["signed_by"] == ["release"]
+    assert site.admin.inspect("secret", "key")["signed_by"] == ["release"]
 
 
 @pytest.mark.long
@@ -179,7 +179,7 @@ def test_fix_for_a_node_ahead_of_a_reverted_store_restores_delivery(site):
     site.node.start()
     Advice(site.admin.shell, Code.NODE_AHEAD_OF_STORE).follow()
     site.wait(30)
-    site.admin.types("service create shop --secret db")
-    site.admin.types(ROTATE)
+    site.admin.run_ok("service create shop --secret db")
+    site.admin.run_ok(ROTATE)
     assert site.node.read("shop", "db") == site.node.read("web", "db")
     assert site.logs_in()

@@ -21,12 +21,12 @@ def assert_replaced(site):
 
 def expose_secret(site, secret):
     site.cluster.add_agent()
-    site.admin.types(f"service create shop --secret {secret} --constraint node.name==n2")
-    site.admin.types("node evict n2 --rotate --detach")
+    site.admin.run_ok(f"service create shop --secret {secret} --constraint node.name==n2")
+    site.admin.run_ok("node evict n2 --rotate --detach")
 
 
 def test_fix_for_an_exposed_password_revokes_it_despite_an_overlap(site):
-    site.admin.types("secret update db --overlap 1h")
+    site.admin.run_ok("secret update db --overlap 1h")
     site.party.refuses.add(HookAction.PREPARE)  # so that the eviction's own rotation fails
     expose_secret(site, "db")
     site.wait(120)
@@ -36,8 +36,8 @@ def test_fix_for_an_exposed_password_revokes_it_despite_an_overlap(site):
 
 
 def test_fix_for_an_exposed_secret_without_hook_stores_a_supplied_value(site):
-    site.admin.types("secret create key", b"stolen")
-    site.admin.types("service update web --secret-add key")
+    site.admin.run_ok("secret create key", b"stolen")
+    site.admin.run_ok("service update web --secret-add key")
     expose_secret(site, "key")
     (site.admin.home / "new").write_text("reissued")
     Advice(site.admin.shell, Code.SECRET_EXPOSED).follow(FILE="new")
@@ -45,29 +45,29 @@ def test_fix_for_an_exposed_secret_without_hook_stores_a_supplied_value(site):
 
 
 def test_expiring_password_is_replaced_through_its_hook(site):
-    site.admin.types("secret update db --expires 1h")
+    site.admin.run_ok("secret update db --expires 1h")
     Advice(site.admin.shell, Code.VERSION_EXPIRING).follow(b"typed")
     assert_replaced(site)
 
 
 def test_fix_for_an_expired_secret_without_hook_stores_a_supplied_value(site):
-    site.admin.types("secret create key --expires 5s", b"old")
-    site.admin.types("service update web --secret-add key")
+    site.admin.run_ok("secret create key --expires 5s", b"old")
+    site.admin.run_ok("service update web --secret-add key")
     Advice(site.admin.shell, Code.VERSION_EXPIRED).follow(b"reissued")
     assert site.node.read("web", "key") == b"reissued"
 
 
 def test_advice_for_an_expiring_pinned_version_shows_the_pinning_service(site):
-    site.admin.types("secret create key --expires 1h", b"old")
-    site.admin.types("service create shop --secret source=key,version=1")
-    site.admin.types("secret rotate key", b"new")
+    site.admin.run_ok("secret create key --expires 1h", b"old")
+    site.admin.run_ok("service create shop --secret source=key,version=1")
+    site.admin.run_ok("secret rotate key", b"new")
     advice = Advice(site.admin.shell, Code.VERSION_EXPIRING)
     assert advice.repairs == []
     assert "shop" in advice.look()
 
 
 def test_suggested_verification_finds_a_damaged_secret_name_record(site):
-    site.admin.types("secret update db --expires 1h")
+    site.admin.run_ok("secret update db --expires 1h")
     keyring = site.cluster.members.managers["m1"].serving().store.keyring
     key = keyring.engine_key(Kind.NAME.value, name_id(Kind.SECRET, "db"))
 
@@ -92,8 +92,8 @@ def test_advice_for_a_failed_rotation_shows_the_cause_and_retries_it(site):
 
 
 def test_fix_for_a_queued_rotation_runs_it_immediately(site):
-    site.admin.types("secret rotate db --generate --overlap 1h")
-    site.admin.types("secret rotate db --generate --detach")
+    site.admin.run_ok("secret rotate db --generate --overlap 1h")
+    site.admin.run_ok("secret rotate db --generate --detach")
     before = site.node.read("web", "db")
     Advice(site.admin.shell, Code.ROTATION_QUEUED).follow()
     assert_replaced(site)
@@ -115,7 +115,7 @@ def test_status_explains_that_an_overdue_rotation_waits_for_a_node(site):
 
 def test_fix_revokes_the_old_password_after_a_manual_rotation(site):
     site.party.accepted.add(b"by hand")
-    site.admin.types("secret rotate db", b"by hand")
+    site.admin.run_ok("secret rotate db", b"by hand")
     Advice(site.admin.shell, Code.REVOCATION_OWED).follow()
     assert_replaced(site)
 
@@ -123,36 +123,36 @@ def test_fix_revokes_the_old_password_after_a_manual_rotation(site):
 def test_fix_forces_a_revocation_that_waits_for_an_offline_node(site):
     site.node.stop()
     site.wait(30)
-    site.admin.types("secret rotate db --generate --detach")
+    site.admin.run_ok("secret rotate db --generate --detach")
     site.wait(120)
     advice = Advice(site.admin.shell, Code.REVOCATION_OWED)
-    site.admin.fails(4, advice.repairs[0].removeprefix("strongroom "))  # no node confirms it
+    site.admin.run_failing(4, advice.repairs[0].removeprefix("strongroom "))  # no node confirms it
     assert b"first" not in site.party.accepted
     site.node.start()
     assert_replaced(site)
 
 
 def test_fix_for_a_revoked_primary_version_delivers_a_valid_password(site):
-    site.admin.types("secret rotate db --generate")
-    site.admin.types("secret rollback db")
+    site.admin.run_ok("secret rotate db --generate")
+    site.admin.run_ok("secret rollback db")
     Advice(site.admin.shell, Code.PRIMARY_REVOKED).follow()
     assert_replaced(site)
 
 
 def test_advice_for_a_pinned_revoked_version_shows_the_pin(site):
-    site.admin.types("service create shop --secret source=db,version=1 --constraint node.name==n1")
-    site.admin.types("secret label db team=database")
-    site.admin.types("team create shop --grant team=shop:control")
-    site.admin.types("service update shop --label-add team=shop")
-    site.admin.types("secret update db --owner-decides")
-    site.admin.types("secret rotate db --generate")
+    site.admin.run_ok("service create shop --secret source=db,version=1 --constraint node.name==n1")
+    site.admin.run_ok("secret label db team=database")
+    site.admin.run_ok("team create shop --grant team=shop:control")
+    site.admin.run_ok("service update shop --label-add team=shop")
+    site.admin.run_ok("secret update db --owner-decides")
+    site.admin.run_ok("secret rotate db --generate")
     shown = Advice(site.admin.shell, Code.PINNED_VERSION_REVOKED).look()
     assert re.search(r"db +db .* 1 ", shown)
-    site.admin.types("service update shop --secret db")
+    site.admin.run_ok("service update shop --secret db")
     assert site.node.read("shop", "db") in site.party.accepted
 
 
 def test_advice_shows_extra_passwords_that_the_hook_reported(site):
     site.party.result = HookResult(other_passwords=("5e884898",))
-    site.admin.types("secret rotate db --generate")
+    site.admin.run_ok("secret rotate db --generate")
     assert "5e884898" in Advice(site.admin.shell, Code.OTHER_PASSWORDS_ACCEPTED).look()

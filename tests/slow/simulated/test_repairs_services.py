@@ -15,7 +15,7 @@ from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.advice import Advice
 from tests.harness.simulation.processes import InProcessCommandLine
 from tests.harness.simulation.programs import RestartedProgram
-from tests.harness.simulation.user import User, admin, cluster
+from tests.harness.simulation.user import ShellUser, admin, cluster
 
 __all__ = ["admin", "cluster"]  # fixtures
 
@@ -47,32 +47,32 @@ def unchecked(cluster):
 
 @pytest.fixture
 def web(unchecked, admin):
-    admin.types(f"service update web --health-url {unchecked.url}")
+    admin.run_ok(f"service update web --health-url {unchecked.url}")
     time.sleep(1)
     return unchecked
 
 
 def assert_repaired(web, admin):
     assert web.works()
-    assert admin.inspects("service", "web")["spec"]["health"]
+    assert admin.inspect("service", "web")["spec"]["health"]
 
 
 def attach_wrong_secret(admin, name):
-    admin.types(f"secret create {name}", b"wrong")
-    admin.fails(6, f"service update web --secret source={name},target=db")
+    admin.run_ok(f"secret create {name}", b"wrong")
+    admin.run_failing(6, f"service update web --secret source={name},target=db")
 
 
 @pytest.mark.parametrize(("times", "on_failure"), [(1, "pause"), (2, "pause"), (1, "continue")])
 def test_bad_rotation_is_undone_and_the_health_check_stays(web, admin, times, on_failure):
     for _ in range(times):
-        admin.fails(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
+        admin.run_failing(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
 
 
 def test_bad_rotation_is_undone_although_an_update_followed(web, admin):
-    admin.fails(6, "secret rotate db", b"wrong")
-    admin.types("service update web --label-add tier=front --detach")
+    admin.run_failing(6, "secret rotate db", b"wrong")
+    admin.run_ok("service update web --label-add tier=front --detach")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
 
@@ -80,7 +80,7 @@ def test_bad_rotation_is_undone_although_an_update_followed(web, admin):
 @pytest.mark.parametrize("times", [1, 2])
 def test_bad_update_is_undone_and_an_earlier_rotation_stays(web, admin, times):
     web.accepted.add(b"two")
-    admin.types("secret rotate db", b"two")
+    admin.run_ok("secret rotate db", b"two")
     web.accepted.remove(b"one")
     for number in range(times):
         attach_wrong_secret(admin, f"other-{number}")
@@ -89,7 +89,7 @@ def test_bad_update_is_undone_and_an_earlier_rotation_stays(web, admin, times):
 
 
 def test_bad_update_that_did_not_pause_is_undone(web, admin):
-    admin.types("service update web --update-failure-action continue")
+    admin.run_ok("service update web --update-failure-action continue")
     attach_wrong_secret(admin, "other")
     Advice(admin.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
@@ -101,7 +101,7 @@ def test_status_suggests_no_rollback_for_a_database_outage(web, admin, undone):
         attach_wrong_secret(admin, "other")
     elif undone != "nothing":
         on_failure = "pause" if undone == "rollout" else "continue"
-        admin.fails(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
+        admin.run_failing(6, f"secret rotate db --on-failure {on_failure}", b"wrong")
     if undone != "nothing":
         Advice(admin.shell, Code.SERVICE_FAILING).follow()
     web.accepted.clear()
@@ -111,9 +111,9 @@ def test_status_suggests_no_rollback_for_a_database_outage(web, admin, undone):
 
 
 def test_status_suggests_no_rollback_for_a_damaged_stored_value(cluster, admin):
-    admin.types("service update web --certificate")
+    admin.run_ok("service update web --certificate")
     keyring = cluster.members.managers["m1"].serving().store.keyring
-    value = value_id(admin.inspects("secret", "db")["id"], 1)
+    value = value_id(admin.inspect("secret", "db")["id"], 1)
     damage = Put(keyring.engine_key(Kind.SECRET_VALUE.value, value), b"damaged")
     cluster.members.loop.call_soon(cluster.members.store.commit, [damage])
     cluster.agents[0].stop()
@@ -122,27 +122,27 @@ def test_status_suggests_no_rollback_for_a_damaged_stored_value(cluster, admin):
 
 
 def test_status_does_not_suggest_removing_a_new_failing_health_check(unchecked, admin):
-    admin.types("secret rotate db", b"two")
-    admin.fails(6, f"service update web --health-url {unchecked.url}")
+    admin.run_ok("secret rotate db", b"two")
+    admin.run_failing(6, f"service update web --health-url {unchecked.url}")
     assert Advice(admin.shell, Code.SERVICE_FAILING).repairs == []
     assert "rollout resume" in Advice(admin.shell, Code.ROLLOUT_PAUSED).repairs[0]
 
 
 def test_rollback_of_a_secret_is_offered_only_to_those_who_control_it(cluster, web, admin):
-    bob = User(InProcessCommandLine(cluster.base / "bob"))
-    token = admin.types("operator add bob --role member")
-    bob.types(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
-    admin.types("team create shop --member bob:control --grant team=shop:control")
-    admin.types("service update web --label-add team=shop")
-    admin.fails(6, "secret rotate db", b"wrong")
+    bob = ShellUser(InProcessCommandLine(cluster.base / "bob"))
+    token = admin.run_ok("operator add bob --role member")
+    bob.run_ok(f"operator enrol --manager {cluster.managers[0].join}", token.encode())
+    admin.run_ok("team create shop --member bob:control --grant team=shop:control")
+    admin.run_ok("service update web --label-add team=shop")
+    admin.run_failing(6, "secret rotate db", b"wrong")
     assert Advice(bob.shell, Code.SERVICE_FAILING).repairs == []
-    admin.types("secret label db team=shop")
+    admin.run_ok("secret label db team=shop")
     Advice(bob.shell, Code.SERVICE_FAILING).follow()
     assert_repaired(web, admin)
 
 
 def test_fix_for_a_rollout_paused_by_a_failure_rolls_it_back(web, admin):
-    admin.fails(6, "secret rotate db", b"wrong")
+    admin.run_failing(6, "secret rotate db", b"wrong")
     assert "already sent to n1" in admin.message
     Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
     assert_repaired(web, admin)
@@ -150,21 +150,21 @@ def test_fix_for_a_rollout_paused_by_a_failure_rolls_it_back(web, admin):
 
 def test_fix_for_a_manually_paused_rollout_resumes_it(cluster, admin):
     cluster.add_agent()
-    admin.types("service update web --replicas 2 --update-parallelism 1 --update-delay 10s")
+    admin.run_ok("service update web --replicas 2 --update-parallelism 1 --update-delay 10s")
     started = admin.shell.json("secret", "rotate", "db", "--detach", stdin=b"two")
-    admin.types(f"rollout pause {started['rollout']}")
+    admin.run_ok(f"rollout pause {started['rollout']}")
     Advice(admin.shell, Code.ROLLOUT_PAUSED).follow()
     assert {node.read("web", "db") for node in cluster.agents} == {b"two"}
 
 
 def test_fix_for_a_program_crashing_on_a_new_value_restores_the_old_value(cluster, admin):
-    node, service_id = cluster.agents[0], admin.inspects("service", "web")["id"]
-    admin.types("service update web --label-add tier=front")
+    node, service_id = cluster.agents[0], admin.inspect("service", "web")["id"]
+    admin.run_ok("service update web --label-add tier=front")
     program = RestartedProgram(node.base / "run", service_id, node.mount("web") / "db", bool)
     program.crashes_with = lambda password: password != "one"
     running = cluster.members.loop.create_task(program.run())
     time.sleep(3)
-    admin.fails(6, "secret rotate db", b"wrong")
+    admin.run_failing(6, "secret rotate db", b"wrong")
     Advice(admin.shell, Code.PROGRAM_OUTDATED).follow()
     wait_until(lambda: program.password == "one", "the program runs")
     running.cancel()
@@ -174,7 +174,7 @@ def test_fix_for_a_program_crashing_on_a_new_value_restores_the_old_value(cluste
     "flags", ["--constraint node.name==n7", "--constraint node.labels.disk==ssd", "--replicas 5"]
 )
 def test_fix_for_an_unplaceable_service_gets_it_placed(cluster, admin, flags):
-    admin.types(f"service create shop --secret db --detach {flags}")
+    admin.run_ok(f"service create shop --secret db --detach {flags}")
     advice = Advice(admin.shell, Code.SERVICE_LACKS_TASKS)
     advice.follow(NODE="n1")
     advice.wait_until_gone()
@@ -184,10 +184,10 @@ def test_fix_for_an_unplaceable_service_gets_it_placed(cluster, admin, flags):
 def test_fix_moves_a_task_back_to_the_node_where_its_program_runs(cluster, admin):
     home, other = cluster.agents[0], cluster.add_agent()
     home.stop()
-    wait_until(lambda: other.read("web", "db"), "the task has moved", patience_s=180)
+    wait_until(lambda: other.read("web", "db"), "the task has moved", timeout_s=180)
     cluster.members.uses = {("n1", "web"): Use.RUNNING, ("n2", "web"): Use.UNKNOWN}
     home.start()
     Advice(admin.shell, Code.FILES_WITHOUT_TASK).follow()
-    admin.types("secret rotate db", b"two")
+    admin.run_ok("secret rotate db", b"two")
     assert home.read("web", "db") == b"two"
     assert other.read("web", "db") is None

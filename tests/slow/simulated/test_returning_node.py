@@ -116,7 +116,7 @@ def test_retained_files_survive_restarts_until_the_task_moves_back(seed):
         while True:
             await cluster.stop_agent(web.home)
             await web.start_home_node()
-            if await cluster.manager_of(web.home) != await cluster.manager_of(web.other):
+            if await cluster.find_manager_of(web.home) != await cluster.find_manager_of(web.other):
                 break
         assert web.read_files() == {web.home: b"one", web.other: b"two"}
         for name in MANAGERS:

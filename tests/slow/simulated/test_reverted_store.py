@@ -17,9 +17,9 @@ from strongroom.cluster.dispatcher.receipts import Receipts
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol import message_parts
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import wait_until
-from tests.harness.clusters.snapshots import Site, Snapshot
+from tests.harness.clusters.snapshots import RevertScenario, Snapshot
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 HOUR = 3_600.0
@@ -30,7 +30,7 @@ KEPT = (b"lost", b"only copy")
 def new_site(managers=1, agents=1):
     # OpenSSL reads the real date, so the calendar can move by up to these hours.
     with simulated_cluster(managers, agents, start_s=time.time() - 12 * HOUR) as cluster:
-        yield Site(cluster, admin_shell(cluster, InProcessCommandLine))
+        yield RevertScenario(cluster, open_admin_shell(cluster, InProcessCommandLine))
 
 
 @pytest.fixture
@@ -55,7 +55,7 @@ def lose_changes(site):
     site.change()
     site.node.stop()
     site.revert(snapshot)
-    site.overtake()
+    site.write_past_lost_revision()
     return snapshot
 
 
@@ -98,7 +98,7 @@ def test_revert_is_detected_with_one_manager_isolated_and_spares_other_nodes():
             assert site.files() == KEPT
             assert "n1 by a version" in site.findings()
             wait_until(lambda: site.shell.run("node", "admit", "n1").code == 0, "it is admitted")
-            site.store_again()
+            site.store_lost_secrets()
         site.type("secret rotate own -", b"two")
         assert site.cluster.agents[1].read("shop", "own") == b"two"
         assert not site.waits("n2")
@@ -137,7 +137,7 @@ def test_rotation_before_node_admission_does_not_replace_a_lost_version(site):
     site.type_advice(site.lost()["db"]["detail"], "node admit")
     pass_time(site, 60)
     assert site.lost()["db"]["outcome"] == "must be rotated"
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
@@ -151,7 +151,7 @@ def test_receipt_that_no_node_acknowledged_does_not_hide_a_reused_number(site):
     site.cluster.members.loop.run_until_complete(receipts.ensure(node_id, assignments))
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_revert_is_detected_when_held_versions_span_several_messages(site, monkeypatch):
@@ -189,7 +189,7 @@ def test_node_returning_late_after_a_revert_needs_its_own_admission(two_nodes, h
     site.node.start()
     site.type_advice(site.wait_for_claim("certificate" if has_renewed else "version"), "node admit")
     assert read_incarnation(site) == begun
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_recovered_value_does_not_overwrite_a_newer_value_on_a_late_node(two_nodes):
@@ -239,7 +239,7 @@ def test_second_revert_to_a_later_snapshot_is_detected_too(site):
         lose_changes(site)
         site.node.start()
         site.type_advice(site.wait_for_claim("version"), "node admit")
-        site.store_again()
+        site.store_lost_secrets()
         site.type("service update web --secret-rm key")
         site.type("secret rm key --drop-rollback")
 
@@ -248,7 +248,7 @@ def test_second_revert_to_the_same_snapshot_needs_a_trust_token_and_loses_nothin
     snapshot = lose_changes(site)
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
-    site.store_again()
+    site.store_lost_secrets()
     site.revert(snapshot)
     wait_until(lambda: "n1 obeyed a later incarnation" in site.findings(), "it is reported")
     assert not site.waits()
@@ -266,7 +266,7 @@ def test_trust_token_admits_a_node_that_is_ahead_of_the_store(site):
     site.wait_for_claim("version")
     apply_trust_token(site, site.node)
     wait_until(lambda: site.shell.json("node", "inspect", "n1")["state"] == "ready", "it is ready")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_renewing_a_certificate_issued_after_the_snapshot_reveals_the_revert(site):
@@ -280,7 +280,7 @@ def test_renewing_a_certificate_issued_after_the_snapshot_reveals_the_revert(sit
     assert "n1 by a certificate" in site.findings()
     site.node.start()
     site.type("node admit n1")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_revert_is_detected_although_the_clock_went_back_too(site):
@@ -291,10 +291,10 @@ def test_revert_is_detected_although_the_clock_went_back_too(site):
     site.cluster.members.clock.move_calendar(-HOUR)
     site.revert(snapshot)
     site.type("secret rotate db - --detach", b"other bytes")
-    site.overtake()
+    site.write_past_lost_revision()
     site.node.start()
     site.type_advice(site.wait_for_claim("version"), "node admit")
-    site.store_again()
+    site.store_lost_secrets()
 
 
 def test_rebooted_node_with_a_later_revision_gets_no_old_value(site):
@@ -343,7 +343,7 @@ def test_node_faking_a_revert_is_suspended_without_affecting_other_nodes(two_nod
         "old versions are retired"
     )
     site.type("secret rotate db - --detach", b"new")
-    wait_until(lambda: site.files() == (b"new", None), "the other node has it", patience_s=2)
+    wait_until(lambda: site.files() == (b"new", None), "the other node has it", timeout_s=2)
     assert read_incarnation(site) == before
     assert liar.read("all", "token") == had
     assert liar.read("leased", "db") is None

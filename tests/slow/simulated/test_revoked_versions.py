@@ -16,10 +16,10 @@ def find_commands(text):
 
 @pytest.mark.parametrize("has_hook", [True, False])
 def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has_hook):
-    site.admin.types("secret rotate db --generate")
+    site.admin.run_ok("secret rotate db --generate")
     if not has_hook:
-        site.admin.types("secret update db --no-rotate-every --no-hook")
-    site.admin.types("secret rollback db")
+        site.admin.run_ok("secret update db --no-rotate-every --no-hook")
+    site.admin.run_ok("secret rollback db")
     assert site.node.read("web", "db") == b"first"
     assert site.logs_in() is False
     (repair,) = find_commands(site.admin.message)
@@ -27,7 +27,7 @@ def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has
 
     (accepted,) = site.party.accepted
     (site.admin.home / "FILE").write_bytes(accepted)
-    site.admin.types(repair)
+    site.admin.run_ok(repair)
     assert site.logs_in()
     assert b"first" not in site.party.accepted
     assert "primary_revoked" not in site.findings()
@@ -35,34 +35,34 @@ def test_rollback_to_a_revoked_version_and_status_suggest_the_same_fix(site, has
 
 def test_refusal_of_a_destroyed_version_does_not_offer_a_revoked_one(site):
     for _ in range(2):
-        site.admin.types("secret rotate db --generate")
-    site.admin.fails(1, "secret rollback db --to 1")
+        site.admin.run_ok("secret rotate db --generate")
+    site.admin.run_failing(1, "secret rollback db --to 1")
     assert "destroyed" in site.admin.message
     assert "roll back" not in site.admin.message
 
 
 def test_warning_for_a_read_once_secret_suggests_no_rollback_to_a_revoked_key(site):
-    site.admin.types("secret label db read-once=key")
-    site.admin.types("secret rotate db --generate")
+    site.admin.run_ok("secret label db read-once=key")
+    site.admin.run_ok("secret rotate db --generate")
     assert "stored data may depend" in site.admin.message
     assert "rollback" not in site.admin.message
 
 
 def test_paused_rollout_suggests_no_rollback_to_a_revoked_version(site):
-    site.admin.types("secret rotate db --generate")
-    site.admin.types("secret rollback db")
+    site.admin.run_ok("secret rotate db --generate")
+    site.admin.run_ok("secret rollback db")
     site.node.stop()
-    site.admin.types("secret rotate db - --canary 1 --detach", b"by hand")
+    site.admin.run_ok("secret rotate db - --canary 1 --detach", b"by hand")
     (rollout,) = (
         rollout["id"]
         for rollout in site.admin.shell.json("rollout", "ls")
         if not rollout["finished_at"]
     )
-    site.admin.types(f"rollout pause {rollout}")
-    site.admin.fails(6, f"rollout wait {rollout}")
+    site.admin.run_ok(f"rollout pause {rollout}")
+    site.admin.run_failing(6, f"rollout wait {rollout}")
     offered = [shlex.split(fix["command"])[2] for fix in site.findings()["rollout_paused"]["fixes"]]
     assert offered == ["resume"]
     ways_on = {f"rollout resume {rollout}", "secret rotate db --generate"}
     assert find_commands(site.admin.message) == ways_on
-    site.admin.types(f"rollout rollback {rollout} --detach")
+    site.admin.run_ok(f"rollout rollback {rollout} --detach")
     assert "secret rotate db --generate" in find_commands(site.admin.message)

@@ -13,7 +13,7 @@ def test_hook_is_not_called_until_the_only_node_returns(site):
     site.node.stop()
     site.wait(30)
     site.skip(PERIOD_S)
-    assert site.party.told == []
+    assert site.party.calls == []
     assert "waits for a node" in site.findings()["rotation_overdue"]["why"]
     site.node.start()
     site.wait(60)
@@ -25,8 +25,8 @@ def test_hook_is_not_called_until_the_only_node_returns(site):
 def test_reverted_manager_does_not_run_a_due_rotation_hook(site, is_node_late):
     snapshot = Snapshot(site.cluster)
     site.wait(10)
-    site.admin.types("secret rotate db --generate")
-    site.party.told.clear()
+    site.admin.run_ok("secret rotate db --generate")
+    site.party.calls.clear()
     site.node.stop()
     # Just due, so that the rotation gets no random delay.
     secret = site.cluster.members.managers["m1"].serving().store.view.secret_by_name("db").record
@@ -39,7 +39,7 @@ def test_reverted_manager_does_not_run_a_due_rotation_hook(site, is_node_late):
     site.node.start()
     site.wait(120)
     assert site.cluster.node("n1")["waits_for_admission"]
-    assert site.party.told == []
+    assert site.party.calls == []
     assert site.logs_in() is True
 
 

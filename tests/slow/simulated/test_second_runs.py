@@ -4,8 +4,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.harness.repetition.judge import play
-from tests.harness.repetition.sites import SimulatedSite
+from tests.harness.repetition.judge import run_scene
+from tests.harness.repetition.sites import ObservedSimulation
 from tests.harness.repetition.table import SIMULATED
 from tests.harness.simulation.processes import simulated_cluster
 
@@ -13,5 +13,5 @@ from tests.harness.simulation.processes import simulated_cluster
 @pytest.mark.parametrize("scene", SIMULATED)
 def test_repeating_a_command_has_the_outcome_listed_in_the_repetition_table(scene):
     with simulated_cluster() as cluster, ExitStack() as stack:
-        faults = play(SimulatedSite(cluster, stack), SIMULATED[scene])
+        faults = run_scene(ObservedSimulation(cluster, stack), SIMULATED[scene])
     assert not faults, "\n".join(faults)

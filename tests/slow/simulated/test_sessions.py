@@ -63,7 +63,7 @@ def test_a_rotation_sends_one_value_and_a_failover_none(seed, received):
         assert list_manifest_types(received) == [wire.Delta]
 
         received.clear()
-        await cluster.stop_manager(await cluster.manager_of("n1"))
+        await cluster.stop_manager(await cluster.find_manager_of("n1"))
         await asyncio.sleep(2)
         assert list_versions(received) == []
         assert list_manifest_types(received) == [wire.Snapshot]

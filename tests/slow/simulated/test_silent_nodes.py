@@ -28,7 +28,7 @@ def test_tasks_of_a_down_node_move_after_a_grace_period(cluster: SimulatedCluste
     assert _list_nodes(cluster, "moves") == {before.name}
     wait_until(lambda: cluster.node(before.name)["state"] == "down", "the node is down")
     wait_until(
-        lambda: before.name not in _list_nodes(cluster, "moves"), "its task moved", patience_s=120
+        lambda: before.name not in _list_nodes(cluster, "moves"), "its task moved", timeout_s=120
     )
     (after,) = _list_nodes(cluster, "moves")
     (other,) = [agent for agent in cluster.agents if agent.name == after]

@@ -6,8 +6,8 @@ import stat
 import pytest
 
 from tests.harness.documentation.how_to_pages import PAGES
-from tests.harness.documentation.pages import section
-from tests.harness.simulation.user import admin, cluster, socket_of
+from tests.harness.documentation.pages import read_section
+from tests.harness.simulation.user import admin, cluster, get_admin_socket
 
 __all__ = ["admin", "cluster"]  # fixtures
 
@@ -18,51 +18,53 @@ def read_files(cluster, service):
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
 def test_secret_rm_and_config_rm_flags_match_the_source_before_the_target(cluster, admin, kind):
-    admin.types(f"{kind} create key", b"old")
-    admin.types(f"{kind} create next", b"new")
+    admin.run_ok(f"{kind} create key", b"old")
+    admin.run_ok(f"{kind} create next", b"new")
     both = f"--{kind} source=key,target=before --{kind} source=next,target=/run/secrets/key"
-    admin.types("service create shop")
+    admin.run_ok("service create shop")
     for names, expected in {
         "key": {"key": b"new"},
         "key key": {"key": b"new"},
         "before": {"key": b"new"},
         "/run/secrets/key": {"before": b"old"},
     }.items():
-        admin.types(f"service update shop {both}")
-        admin.types("service update shop" + "".join(f" --{kind}-rm {n}" for n in names.split()))
+        admin.run_ok(f"service update shop {both}")
+        admin.run_ok("service update shop" + "".join(f" --{kind}-rm {n}" for n in names.split()))
         assert read_files(cluster, "shop") == expected, names
 
 
 def test_target_must_be_a_file_directly_in_run_secrets(cluster, admin):
     for target in ("/etc/site.conf", "/run/secrets/", "/run/secrets/../x", "/run/secrets/a/b"):
-        admin.fails(1, f"service update web --secret-add source=db,target={target}")
+        admin.run_failing(1, f"service update web --secret-add source=db,target={target}")
         assert "subpath" in admin.message
     assert read_files(cluster, "web") == {"db": b"one"}
 
 
 def test_swapping_a_secret_warns_about_lost_file_settings(cluster, admin):
-    admin.types("secret create next", b"two")
-    admin.types("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
-    (before,) = admin.inspects("service", "web")["spec"]["references"]
+    admin.run_ok("secret create next", b"two")
+    admin.run_ok("service update web --secret-add source=db,mode=0400,on-lease-loss=wipe,lease=5m")
+    (before,) = admin.inspect("service", "web")["spec"]["references"]
     swap = "service update web --secret-add source=next,target=db"
-    admin.types(f"{swap} --secret-rm db")
-    admin.types(f"{swap}," + admin.reads(r"the file db loses (\S+);"))
-    assert admin.inspects("service", "web")["spec"]["references"] == [{**before, "source": "next"}]
+    admin.run_ok(f"{swap} --secret-rm db")
+    admin.run_ok(f"{swap}," + admin.extract_from_message(r"the file db loses (\S+);"))
+    assert admin.inspect("service", "web")["spec"]["references"] == [{**before, "source": "next"}]
     assert stat.S_IMODE((cluster.agents[0].mount("web") / "db").stat().st_mode) == 0o400
     for intended in ("--label-add a=b", "--secret-rm next"):
-        admin.types(f"service update web {intended}")
+        admin.run_ok(f"service update web {intended}")
         assert "loses" not in admin.message
 
 
 def test_commands_in_the_swarm_migration_guide_succeed(cluster, admin):
-    commands = re.findall(r"`strongroom ([^`]+)`", section(PAGES, "swarm#commands"))
+    commands = re.findall(r"`strongroom ([^`]+)`", read_section(PAGES, "swarm#commands"))
     assert len(commands) > 10
     for command in commands:
         if command == "unlock":
-            admin.types(f"unlock --admin-socket {socket_of(cluster)}", cluster.unlock_key.encode())
+            admin.run_ok(
+                f"unlock --admin-socket {get_admin_socket(cluster)}", cluster.unlock_key.encode()
+            )
         elif command == "ca rotate root":
-            admin.types(f"{command} --yes")  # there is no terminal for its question
+            admin.run_ok(f"{command} --yes")  # there is no terminal for its question
         elif command.endswith(" ID"):
-            admin.types(command.replace("ID", admin.types("token ls -q").split()[0]))
+            admin.run_ok(command.replace("ID", admin.run_ok("token ls -q").split()[0]))
         else:
-            admin.types(command)
+            admin.run_ok(command)

@@ -11,8 +11,8 @@ import pytest
 
 from strongroom.cluster.cli.main import COMMANDS, command_module, main
 from strongroom.cluster.cli.shared.arguments import Parser
-from tests.harness.clusters.command_line import admin_shell
-from tests.harness.fakes.screen import on_screen
+from tests.harness.clusters.command_line import open_admin_shell
+from tests.harness.fakes.screen import capture_screen
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
 NODE = "build-server-eu-west-3"
@@ -100,7 +100,7 @@ class Shell(InProcessCommandLine):
 
     @functools.cache  # noqa: B019  # there is one shell
     def screen(self, command: str, *flags: str, width: int = 80) -> list[str]:
-        with on_screen(width, **self.env) as screen, contextlib.chdir(self.home):
+        with capture_screen(width, **self.env) as screen, contextlib.chdir(self.home):
             assert main([*self.words(command), *flags]) == 0, command
         return screen.lines()
 
@@ -109,7 +109,7 @@ class Shell(InProcessCommandLine):
 def shell() -> Iterator[Shell]:
     """Yield an admin's shell for a cluster with 40 imported secrets and the evicted node n1."""
     with simulated_cluster(agents=1) as cluster:
-        shell = admin_shell(cluster, Shell)
+        shell = open_admin_shell(cluster, Shell)
         shell.env = {key: shell.env[key] for key in ("HOME", "XDG_CONFIG_HOME")}
         (shell.home / ".env").write_text("".join(f"PAYMENT_PASSWORD_{n}={n}\n" for n in range(40)))
         shell.ok(*SET_UP[0].split())
@@ -188,7 +188,7 @@ def test_piped_output_omits_fields_that_earlier_releases_lacked(shell: Shell) ->
 
 
 def test_progress_message_fits_the_terminal_and_is_erased(shell: Shell) -> None:
-    with on_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
+    with capture_screen(30, **shell.env) as screen, contextlib.redirect_stderr(screen):
         assert main(["audit", "verify"]) == 0
     assert screen.getvalue().startswith("\r\x1b[Jwaiting for the manager to ve\r\x1b[J")
 

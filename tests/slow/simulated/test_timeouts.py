@@ -67,8 +67,8 @@ def run_frozen(trial, line, managers, after_s):
 
 
 def prefer_m1(trial):
-    context = trial.types("context ls -q").strip()
-    trial.types(f"context use {context} --manager {trial.cluster.managers[0].api}")
+    context = trial.run_ok("context ls -q").strip()
+    trial.run_ok(f"context use {context} --manager {trial.cluster.managers[0].api}")
 
 
 def test_timeout_tests_cover_every_command_with_a_timeout_flag():
@@ -102,7 +102,7 @@ def test_command_obeys_its_timeout_when_all_managers_are_frozen(
     monkeypatch.setattr(HOOK_CALL, hang)
     monkeypatch.setattr("tests.harness.simulation.shared_engine._Membership.remove_member", hang)
     for command in earlier:
-        trial.types(command)
+        trial.run_ok(command)
     done = run_frozen(trial, line, {"m1", "m2", "m3"}, after_s=1)
     assert "no manager" in done.stdout + done.stderr, done
     assert done.code == (5 if line.startswith(("compose", "service create")) else 4), done
@@ -127,11 +127,11 @@ def test_rollouts_of_an_import_share_the_timeout(prepare):
     trial = prepare("import none unchecked")
     for value in ("old", "new"):
         (trial.shell.home / f"{value}.env").write_text("".join(f"{k}={value}\n" for k in "ABC"))
-    trial.types("secret import old.env")
+    trial.run_ok("secret import old.env")
     members = trial.cluster.members
     nodes = {name: trial.cluster.add_agent().name for name in "abc"}
     for name, node in nodes.items():
-        trial.types(f"service create {name} --secret {name} --constraint node.name=={node}")
+        trial.run_ok(f"service create {name} --secret {name} --constraint node.name=={node}")
     for turn, node in enumerate(nodes.values(), 1):
         members.loop.network.isolated.add(node)
         members.loop.call_later(turn * 5, members.loop.network.isolated.discard, node)
@@ -158,7 +158,7 @@ def test_write_fails_over_from_a_frozen_etcd_and_takes_effect_once(
     engine.late_writes.append(0.1 if is_applied else 12)
     trial.cluster.members.loop.call_later(0.2, lambda: engine.switch(cut_off=True))
     began_s = time.monotonic()
-    trial.types("secret rotate web-v new --detach")
+    trial.run_ok("secret rotate web-v new --detach")
     assert 4 < time.monotonic() - began_s < 8
     time.sleep(8)
     engine.switch(cut_off=False)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.command_line import CommandLine, admin_shell
+from tests.harness.clusters.command_line import CommandLine, open_admin_shell
 from tests.harness.clusters.running import ManagerProcess, wait_until
 from tests.harness.simulation.processes import InProcessCommandLine, simulated_cluster
 
@@ -26,7 +26,7 @@ def _refuses_key(manager: ManagerProcess, unlock_key: str) -> bool:
 @pytest.mark.threat("T-90")
 def test_manager_applies_unlock_key_changes_made_while_it_was_down() -> None:
     with simulated_cluster(managers=3) as cluster:
-        shell = admin_shell(cluster, InProcessCommandLine)
+        shell = open_admin_shell(cluster, InProcessCommandLine)
         leader = cluster.leader()
         away, stays = (manager for manager in cluster.managers if manager is not leader)
         wait_until(

@@ -12,7 +12,7 @@ import pytest
 
 from strongroom.cluster.control.rules.rollouts import rollouts
 from tests.harness.clusters.running import wait_until
-from tests.harness.clusters.verdicts import CHANGES, ROWS, monitoring_agrees, scrape
+from tests.harness.clusters.verdicts import CHANGES, ROWS, fetch_metrics, monitoring_agrees
 from tests.harness.simulation.trials import prepare
 from tests.harness.training.lab_place import REPOSITORY
 
@@ -66,7 +66,7 @@ def test_timeout_while_watching_a_restarted_program_only_warns(prepare, row):
 @pytest.mark.parametrize("change", ["hook", "urgent-hook"])
 def test_revocation_waits_for_a_stable_restart_unless_rotation_is_urgent(prepare, change):
     trial = prepare(f"{change} none process")
-    trial.types(f"{CHANGES[change]} --detach")
+    trial.run_ok(f"{CHANGES[change]} --detach")
     time.sleep(6)
     assert trial.is_old_value_revoked() == (change == "urgent-hook")
 
@@ -79,11 +79,11 @@ def test_fix_suggested_after_a_crash_makes_the_program_run_again(prepare, change
     trial = prepare(f"{change} crash unchecked")
     done = trial.run(CHANGES[change])
     assert done.code == 6
-    assert "secret rollback" not in trial.types("status --format json")
+    assert "secret rollback" not in trial.run_ok("status --format json")
     bad = trial.agent.read("web", "V").decode()
     trial.program.crashes_with = lambda value: value == bad
     repair = re.findall("`strongroom ([^`]+)`", done.stderr)[-1]
-    trial.types(repair.replace("SECRET,target=FILE", "web-v,target=V").replace("FILE", "old"))
+    trial.run_ok(repair.replace("SECRET,target=FILE", "web-v,target=V").replace("FILE", "old"))
     assert trial.ask_program() != "crashed"
 
 
@@ -91,12 +91,12 @@ def test_fix_suggested_after_a_crash_makes_the_program_run_again(prepare, change
 def test_service_rollback_to_an_exposed_secret_is_not_suggested(prepare):
     trial = prepare("update crash unchecked")
     trial.cluster.add_agent()
-    trial.types("service create other --secret web-v --constraint node.name==n2")
-    trial.types("node evict n2 --rotate --detach")
+    trial.run_ok("service create other --secret web-v --constraint node.name==n2")
+    trial.run_ok("node evict n2 --rotate --detach")
     assert trial.shell.json("secret", "inspect", "web-v")["must_rotate"]
     done = trial.run(CHANGES["update"])
     assert done.code == 6
-    assert "service rollback web" not in done.stderr + trial.types("status --format json")
+    assert "service rollback web" not in done.stderr + trial.run_ok("status --format json")
 
 
 def test_repeated_update_fails_until_the_program_runs_even_if_rollout_is_pruned(
@@ -104,29 +104,29 @@ def test_repeated_update_fails_until_the_program_runs_even_if_rollout_is_pruned(
 ):
     monkeypatch.setattr(rollouts, "MAX_FINISHED_ROLLOUTS", 1)
     trial = prepare("update crash unchecked")
-    trial.types(f"{CHANGES['update']} --detach")
+    trial.run_ok(f"{CHANGES['update']} --detach")
     wait_until(lambda: trial.ask_program() == "crashed", "the program has crashed")
     done, took_s = time_command(trial, "service update web --label-add restarts=nothing")
     assert done.code == 0
     assert took_s < 1
-    trial.types("secret rotate web-v new")
+    trial.run_ok("secret rotate web-v new")
     time.sleep(31)
     assert [rollout["name"] for rollout in trial.shell.json("rollout", "ls")] == ["web-v"]
     assert trial.run(CHANGES["update"]).code == 6
-    trial.types(f"{CHANGES['update']} --detach")
+    trial.run_ok(f"{CHANGES['update']} --detach")
     trial.program.crashes_with = lambda _value: False
     time.sleep(45)
-    trial.types(CHANGES["update"])
+    trial.run_ok(CHANGES["update"])
     trial.agent.stop()  # an unrelated trouble
     time.sleep(20)
-    trial.types(CHANGES["update"])
+    trial.run_ok(CHANGES["update"])
 
 
 def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
     trial = prepare("rotate none unchecked")
-    trial.types("service create idle --secret web-v --health-process --health-interval 8s")
-    trial.types("secret create other new")
-    trial.types("service update idle --secret-add other")
+    trial.run_ok("service create idle --secret web-v --health-process --health-interval 8s")
+    trial.run_ok("secret create other new")
+    trial.run_ok("service update idle --secret-add other")
     done, took_s = time_command(trial, "service rollback idle")
     assert done.code == 0
     assert "not yet proven" not in done.stderr
@@ -135,9 +135,9 @@ def test_rollback_that_restarts_nothing_waits_for_no_check(prepare):
 
 def test_repeated_import_ignores_another_service_that_never_got_its_files(prepare):
     trial = prepare("import none unchecked")
-    trial.types(CHANGES["import"])
+    trial.run_ok(CHANGES["import"])
     trial.cluster.add_agent().stop()
-    trial.types("service create other --secret web-v --constraint node.name==n2 --detach")
+    trial.run_ok("service create other --secret web-v --constraint node.name==n2 --detach")
     wait_until(lambda: trial.shell.json("service", "ps", "other"), "it is placed")
     done, took_s = time_command(trial, CHANGES["import"])
     assert done.code == 0
@@ -161,7 +161,7 @@ def test_large_import_succeeds_although_its_early_rollouts_are_pruned(prepare):
     for value in ("old", "new"):
         names = ("V", *(f"K{number}" for number in range(199)))
         (trial.shell.home / "many.env").write_text("".join(f"{name}={value}\n" for name in names))
-        output = trial.types("secret import many.env --prefix web- --rotate --timeout 2m")
+        output = trial.run_ok("secret import many.env --prefix web- --rotate --timeout 2m")
     assert output.count(" rotated") == 200
     assert trial.ask_program() == "new"
     assert len(trial.shell.json("rollout", "ls")) < 100
@@ -174,7 +174,7 @@ def test_every_manager_reports_an_invalid_certificate_until_the_clock_is_set(pre
     def count_reports():
         sockets = (manager.admin_socket for manager in trial.cluster.managers)
         return sum(
-            "invalid certificate" in trial.types(f"status --admin-socket {path}")
+            "invalid certificate" in trial.run_ok(f"status --admin-socket {path}")
             for path in sockets
         )
 
@@ -188,7 +188,7 @@ def test_status_check_fails_for_a_locked_manager(prepare):
     trial = prepare("rotate none unchecked")
     (manager,) = trial.cluster.managers
     line = f"status --admin-socket {manager.admin_socket}"
-    assert "weak: " in trial.types(f"{line} --check")
+    assert "weak: " in trial.run_ok(f"{line} --check")
     manager.stop()
     manager.start()
     assert trial.run(line).code == 0
@@ -197,15 +197,15 @@ def test_status_check_fails_for_a_locked_manager(prepare):
 
 def test_advice_to_relabel_a_node_does_not_remove_another_services_files(prepare):
     trial = prepare("rotate none unchecked")
-    trial.types("node update n1 --label-add team=red")
-    trial.types("service update web --constraint node.labels.team==red")
-    trial.types("service create blue --constraint node.labels.team==blue --detach")
-    advice = re.search("`strongroom ([^`]+)`", trial.types("service ps blue"))[1]
-    assert "web" in trial.types(advice.replace("NODE", "n1"))
+    trial.run_ok("node update n1 --label-add team=red")
+    trial.run_ok("service update web --constraint node.labels.team==red")
+    trial.run_ok("service create blue --constraint node.labels.team==blue --detach")
+    advice = re.search("`strongroom ([^`]+)`", trial.run_ok("service ps blue"))[1]
+    assert "web" in trial.run_ok(advice.replace("NODE", "n1"))
     time.sleep(3)
     assert trial.agent.read("web", "V")
     refusal = trial.run("service update web --secret-rm absent").stderr
-    trial.types(re.search("`strongroom ([^`]+)`", refusal)[1])
+    trial.run_ok(re.search("`strongroom ([^`]+)`", refusal)[1])
 
 
 @pytest.mark.long
@@ -223,7 +223,7 @@ def test_prometheus_alerts_on_problems_without_an_alert_of_their_own(prepare, ro
         pytest.skip("no Prometheus; run `make test-tools`")
     trial = prepare(row)
     trial.run(CHANGES[trial.row.change])
-    samples = re.findall(r"^(strongroom_\S+) ([\d.]+)$", scrape(trial.cluster), re.MULTILINE)
+    samples = re.findall(r"^(strongroom_\S+) ([\d.]+)$", fetch_metrics(trial.cluster), re.MULTILINE)
     query = {
         "expr": 'count by (code) (ALERTS{alertname="StrongroomProblem",alertstate="firing"})',
         "eval_time": "6m",

@@ -4,51 +4,51 @@ import contextlib
 import json
 
 from strongroom.cluster.cli.main import main
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 from tests.harness.simulation.user import admin, cluster
 
 __all__ = ["admin", "cluster"]
 
 
 def test_team_update_removes_exact_entries_and_reports_unmatched_entries(admin):
-    admin.types("operator add alice --role member")
+    admin.run_ok("operator add alice --role member")
     entries = "--member alice:use --group 'Dev Ops:view' --grant env=shared:use"
-    admin.types(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
-    before = admin.inspects("team", "blue")
+    admin.run_ok(f"team create blue {entries} --grant a=b:view --grant a=b:view:use")
+    before = admin.inspect("team", "blue")
     for flag, message in {
         "--no-member Alice": "no member Alice; it has alice:use",
         "--no-group 'Dev Ops:use'": "no group Dev Ops:use; it has Dev Ops:view",
         "--no-grant env=shared:view": "no grant env=shared:view; it has env=shared:use, a=b",
     }.items():
-        admin.types(f"team update blue {flag} --format json")
+        admin.run_ok(f"team update blue {flag} --format json")
         assert message in admin.message
-    admin.fails(1, "team update blue --no-member alice:view")
+    admin.run_failing(1, "team update blue --no-member alice:view")
     assert "it has alice:use" in admin.message
-    assert admin.inspects("team", "blue") == before
+    assert admin.inspect("team", "blue") == before
 
-    admin.types(f"team update blue {entries.replace('--', '--no-')} --no-grant a=b:view -q")
+    admin.run_ok(f"team update blue {entries.replace('--', '--no-')} --no-grant a=b:view -q")
     assert admin.message == "blue\n"
-    team = admin.inspects("team", "blue")
+    team = admin.inspect("team", "blue")
     assert team["members"] == {}
     assert team["groups"] == {}
     assert team["grants"] == {"a=b": "view"}
-    admin.types("team update blue --no-grant a=b:view --grant a=b:use")
-    assert admin.inspects("team", "blue")["grants"] == {"a=b": "use"}
+    admin.run_ok("team update blue --no-grant a=b:view --grant a=b:use")
+    assert admin.inspect("team", "blue")["grants"] == {"a=b": "use"}
 
 
 def test_rollback_to_an_exposed_version_prints_a_warning(cluster, admin):
     def at_terminal(*words):
-        with on_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
+        with capture_screen(200, **admin.shell.env) as screen, contextlib.redirect_stderr(screen):
             assert main(list(words)) == 0
         return " ".join(" ".join(screen.lines()).split())
 
     for name in ("n2", "n3"):
         cluster.add_agent(name=name)
-    admin.types("service update web --global")
-    admin.types("node evict n1 --rotate")
+    admin.run_ok("service update web --global")
+    admin.run_ok("node evict n1 --rotate")
     rotate = "secret rotate db --parallelism 1 --delay 1h --detach --format json"
-    rollout = json.loads(admin.types(rotate, b"two"))["rollout"]
-    admin.types(f"rollout pause {rollout}")
+    rollout = json.loads(admin.run_ok(rotate, b"two"))["rollout"]
+    admin.run_ok(f"rollout pause {rollout}")
     exposed = "whose value an evicted node or a former manager had"
     findings = json.loads(admin.shell.run("status", "--format", "json").stdout)["findings"]
     (paused,) = (finding for finding in findings if finding["code"] == "rollout_paused")

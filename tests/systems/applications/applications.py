@@ -13,8 +13,8 @@ from pathlib import Path
 
 from tests.harness.clients.visitors import OK, check_page, fetch
 from tests.harness.clusters.running import SCRIPTS, Process
-from tests.harness.documentation.pages import section
-from tests.harness.network.ports import free_ports
+from tests.harness.documentation.pages import read_section
+from tests.harness.network.ports import find_free_ports
 
 ROOT = Path(__file__).parents[3]
 PACKAGES, GITEA = ROOT / ".tools/applications.tar", ROOT / ".tools/gitea"
@@ -42,7 +42,7 @@ def unpack_packages(root):
 
 
 def read_needs(title):
-    rows = section(ROOT / "docs/how-to", "rotate#what-your-program-needs").splitlines()
+    rows = read_section(ROOT / "docs/how-to", "rotate#what-your-program-needs").splitlines()
     (row,) = [row for row in rows if row.startswith(f"| {title} |")]
     return NEEDS[row.split("|")[-2].strip()]
 
@@ -61,7 +61,7 @@ class Application:
         self.account, self.uid, self.root, self.agent, self.shell = account, uid, root, agent, shell
         self.name = account.program
         self.restart_flags, self.overlap = read_needs(type(self).__name__)
-        (self.port,) = free_ports(1)
+        (self.port,) = find_free_ports(1)
         self.program = None
 
     def create_service(self):

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 from tests.harness.servers.postgresql import find_programs
 
 RECIPES = "certificates#let-red-talk-only-to-red"
@@ -39,14 +39,14 @@ def save_files(machine, hosts):
     machine.ok("cat > /run/hosts && mount --bind /run/hosts /etc/hosts", f"{hosts}\n".encode())
     machine.ok("mount -t tmpfs -o mode=755 tmpfs /srv")
     blocks = re.findall(
-        r"^```\w+\n(# (/srv/\S+)\n.*?)^```", section(PAGES, RECIPES), re.DOTALL | re.MULTILINE
+        r"^```\w+\n(# (/srv/\S+)\n.*?)^```", read_section(PAGES, RECIPES), re.DOTALL | re.MULTILINE
     )
     for content, path in blocks:
         machine.ok(f"cat > {path}", content.encode())
 
 
 def install_java_application(machine):
-    (url,) = re.findall(r"^jdbc:.*$", section(PAGES, RECIPES), re.MULTILINE)
+    (url,) = re.findall(r"^jdbc:.*$", read_section(PAGES, RECIPES), re.MULTILINE)
     machine.ok("cat > /srv/jdbc-url", url.encode())
     machine.ok("cat > manifest", f"Main-Class: Login\nClass-Path: {DRIVER}\n".encode())
     machine.ok("cat > Login.java", Path(__file__).with_name("Login.java").read_bytes())
@@ -55,9 +55,9 @@ def install_java_application(machine):
 
 def type_recipes(machine):
     """Run the manual's commands, check their documented output, and return the started servers."""
-    text = re.sub(r"\\\n\s*", "", section(PAGES, RECIPES))
+    text = re.sub(r"\\\n\s*", "", read_section(PAGES, RECIPES))
     servers = []
-    for command in commands_of(RECIPES):
+    for command in read_page_commands(RECIPES):
         if command == get_request("jdbc"):
             continue  # it does not end; `Client` types it
         if command.startswith("strongroom-agent exec") and "--job" not in command:
@@ -86,7 +86,7 @@ def _start_server(machine, command):
 
 def get_request(recipe):
     """Return the manual's command that sends a recipe's request as the service red."""
-    commands = commands_of("certificates#" + recipe)
+    commands = read_page_commands("certificates#" + recipe)
     (request,) = [command for command in commands if "--service red --job" in command]
     return request
 

@@ -18,9 +18,9 @@ import pytest
 from cryptography import x509
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.host.machines import Site
-from tests.processes.e2e.how_to_site import ensure_manager, ensure_node, type_on
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.host.machines import MachineNetwork
+from tests.processes.e2e.how_to_site import ensure_manager, ensure_node, run_documented_command
 from tests.systems.applications import certificate_recipes as recipes
 
 pytestmark = pytest.mark.needs_root
@@ -38,7 +38,7 @@ class Story:
     def __init__(self, site):
         self.managers = [site.add(f"m{number}", f"10.0.0.{number}") for number in (1, 2, 3)]
         self.admin = site["m1"]
-        type_on(self.admin, "strongroom manager run --name m1 --advertise 10.0.0.1")
+        run_documented_command(self.admin, "strongroom manager run --name m1 --advertise 10.0.0.1")
         self.admin.ok(
             f"strongroom init --engine etcd --unlock-key-file unlock.key --service-ttl {LIFETIME}"
         )
@@ -108,7 +108,10 @@ class Story:
 @pytest.fixture
 def story():
     recipes.require_programs()
-    with tempfile.TemporaryDirectory(prefix="sr-") as home, closing(Site(Path(home))) as site:
+    with (
+        tempfile.TemporaryDirectory(prefix="sr-") as home,
+        closing(MachineNetwork(Path(home))) as site,
+    ):
         site.home.chmod(0o711)
         try:
             yield Story(site)
@@ -153,7 +156,7 @@ def check_host_names_are_verified(story):
 
 def check_serial_leads_to_node(story):
     story.client_node.ok(f"cp {FILES}/red/tls.crt .")
-    *_, found = map(story.admin.ok, commands_of("certificates#find-a-certificates-node"))
+    *_, found = map(story.admin.ok, read_page_commands("certificates#find-a-certificates-node"))
     (node_id,) = re.findall(r"node/(\w+)", found)
     node = json.loads(story.admin.ok(f"strongroom node inspect {node_id} --format json"))
     assert node["name"] == story.client_node.name

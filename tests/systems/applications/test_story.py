@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.logins import Trial, first_value, login_trial
-from tests.harness.clients.visitors import NOT_LISTENING, OK, Visitor
+from tests.harness.clients.logins import LoginTrial, login_trial, make_initial_password
+from tests.harness.clients.visitors import NOT_LISTENING, OK, RequestLoop
 from tests.harness.clusters.running import wait_until
 from tests.systems.applications.applications import APPLICATIONS, GITEA, PACKAGES, unpack_packages
 
@@ -24,7 +24,7 @@ PAUSE_S = 0.5
 TIMEOUT_S = 600
 
 
-class Story(Trial):
+class Story(LoginTrial):
     """Rotates the database passwords of real applications while sending them requests."""
 
     def set_up(self, root):
@@ -40,7 +40,11 @@ class Story(Trial):
                 f"CREATE DATABASE {name}; GRANT ALL ON {name}.* TO {account.name}@localhost"
             )
             self.shell.ok(
-                "secret", "create", account.name, "-", stdin=first_value(account.name).encode()
+                "secret",
+                "create",
+                account.name,
+                "-",
+                stdin=make_initial_password(account.name).encode(),
             )
             self.shell.ok(
                 "secret", "update", account.name, "--generate=password", "--hook", account.name
@@ -50,7 +54,7 @@ class Story(Trial):
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._start, self.applications))
         self.visitors = {
-            application: self.stack.enter_context(Visitor(application.request, PAUSE_S))
+            application: self.stack.enter_context(RequestLoop(application.request, PAUSE_S))
             for application in self.applications
         }
         self.judged = dict.fromkeys(self.applications, 0)

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.containers import tutorial
-from tests.harness.containers.example import LAB, enter, ok, prepare, wait_until
-from tests.harness.containers.machine import Machine
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.containers.example import LAB, ok, prepare_user, run_on_host, wait_until
+from tests.harness.containers.machine import DockerHost
+from tests.harness.documentation.how_to_pages import read_page_commands
 
 pytestmark = pytest.mark.usefixtures("without_lab", "reader")
 
@@ -16,7 +16,7 @@ DEMO = "docker compose run --rm demo"
 
 @pytest.fixture
 def reader() -> Iterator[None]:
-    prepare()
+    prepare_user()
     yield
     tutorial.follow_section("clean-up")
 
@@ -29,7 +29,7 @@ def test_demo_continues_after_an_interruption_and_returns_after_a_power_cut() ->
     ok("docker rm interrupted; docker compose down", directory=LAB)
     first = tutorial.check_last_screen(ok(DEMO, directory=LAB))
     assert "$ " not in ok(DEMO, directory=LAB), "a second run changes nothing"
-    Machine().power_cut()
+    DockerHost().power_cut()
     again = tutorial.check_last_screen(ok(DEMO, directory=LAB))
     assert again["red"] == first["red"]
     assert again["blue"] == first["blue"]
@@ -53,7 +53,7 @@ def test_lab_prints_working_advice_after_compose_restart_and_stop() -> None:
     assert tutorial.list_keys_on_disk() == []
 
     *unlock, _delete, _demo = advice_after("docker compose stop; docker compose start")
-    assert unlock == commands_of(f"{tutorial.PAGE}#unlock")
+    assert unlock == read_page_commands(f"{tutorial.PAGE}#unlock")
     assert advice_after("\n".join([*unlock, "docker compose up -d"])) == []
     # The key has left memory. m1 stays unlocked, with a majority and then without one.
     assert advice_after("docker compose restart m3; docker compose up -d") == unlock[2:]
@@ -68,14 +68,14 @@ def test_advice_of_a_locked_lab_unlocks_it_or_starts_over() -> None:
     restart = "docker compose down; docker compose up -d"
     ok(restart, directory=LAB)
     *unlock, delete, demo = tutorial.read_advice()
-    assert unlock == commands_of(f"{tutorial.PAGE}#unlock")
-    refused = enter(DEMO, directory=LAB)
+    assert unlock == read_page_commands(f"{tutorial.PAGE}#unlock")
+    refused = run_on_host(DEMO, directory=LAB)
     assert refused.returncode == 1
     assert tutorial.list_commands(refused.stdout)[-2:] == [delete, demo]
     ok("\n".join(unlock), directory=LAB)
     assert "The demo has no unlock key" in ok(DEMO, directory=LAB)
 
     tutorial.LAB_KEY.unlink()
-    assert enter(save, directory=LAB).returncode != 0
+    assert run_on_host(save, directory=LAB).returncode != 0
     assert not tutorial.LAB_KEY.exists(), "an empty file would prevent the next attempt"
     tutorial.check_last_screen(ok(f"{delete}\n{demo}", directory=LAB))

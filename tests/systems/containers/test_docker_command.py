@@ -7,7 +7,7 @@ import time
 from tests.harness.clients.docker_bundle import operator_with_docker
 from tests.harness.clusters.command_line import SCRIPTS
 from tests.harness.containers.machine import DOCKER
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 
 
 def test_docker_cli_runs_the_documented_and_common_swarm_commands():
@@ -30,7 +30,7 @@ def test_docker_cli_runs_the_documented_and_common_swarm_commands():
 
         (ada.home / "password.txt").write_text("pw")
         (ada.home / "new-password.txt").write_text("new")
-        sh(*commands_of("clients#docker"))
+        sh(*read_page_commands("clients#docker"))
         docker("secret rm db-password-2")
         cluster.create_service("web", 24_401, "db-password")
         assert cluster.agents[0].read("web", "db-password") == b"pw"

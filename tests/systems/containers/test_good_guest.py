@@ -14,16 +14,23 @@ import pytest
 from tests.harness.containers import guest, neighbour
 from tests.harness.containers.example import (
     CLUSTER,
-    container,
-    containers_of,
-    end,
+    find_container,
+    list_project_containers,
     ok,
-    prepare,
+    prepare_user,
+    read_section_commands,
     remove_cluster,
-    typed,
+    remove_example,
     wait_until,
 )
-from tests.harness.containers.guest import RUN, STAND_IN, START, VALUE, attempt, maintain
+from tests.harness.containers.guest import (
+    RUN,
+    STAND_IN,
+    START,
+    VALUE,
+    run_in_cluster_dir,
+    try_in_cluster_dir,
+)
 from tests.harness.containers.machine import PLUGIN_SOCKET
 from tests.harness.containers.neighbour import expect_no_retry
 
@@ -32,15 +39,15 @@ IMAGE = os.environ.get("BASE_IMAGE")
 
 @pytest.fixture(scope="module", autouse=True)
 def cluster():
-    prepare()
+    prepare_user()
     remove_cluster()
     guest.install_cluster()
     yield
-    end()
+    remove_example()
 
 
 def stop_cluster():
-    return maintain(*typed("small-cluster#stop"))
+    return run_in_cluster_dir(*read_section_commands("small-cluster#stop"))
 
 
 def wait_until_stand_in_has_gone():
@@ -54,26 +61,26 @@ def test_running_cluster_does_not_slow_down_docker():
 def test_locked_cluster_does_not_slow_down_docker():
     guest.wait_until_locked()
     neighbour.assert_undisturbed()
-    maintain(START)
+    run_in_cluster_dir(START)
     guest.wait_for_secret()
 
 
 def test_no_stand_in_plugin_remains_while_the_agent_keeps_running():
-    assert STAND_IN not in maintain("./small-cluster compose stop operator")
+    assert STAND_IN not in run_in_cluster_dir("./small-cluster compose stop operator")
     wait_until_stand_in_has_gone()
 
 
 def test_stop_starts_an_unprivileged_stand_in_plugin_outside_the_project():
-    maintain("docker volume create --driver strongroom --opt service=app unused")
+    run_in_cluster_dir("docker volume create --driver strongroom --opt service=app unused")
     with expect_no_retry():
         assert STAND_IN in stop_cluster()
         assert STAND_IN in stop_cluster()
     assert guest.read_secret() == VALUE
-    assert containers_of(CLUSTER) == set()
-    (stand_in,) = json.loads(maintain(f"docker inspect {STAND_IN}"))
+    assert list_project_containers(CLUSTER) == set()
+    (stand_in,) = json.loads(run_in_cluster_dir(f"docker inspect {STAND_IN}"))
     assert [mount["Source"] for mount in stand_in["Mounts"]] == ["/run/docker/plugins"]
     assert stand_in["HostConfig"]["NetworkMode"] == "none"
-    status = maintain(f"docker exec {STAND_IN} cat /proc/1/status")
+    status = run_in_cluster_dir(f"docker exec {STAND_IN} cat /proc/1/status")
     assert set(re.findall(r"Cap\w+:\s+(\w+)", status)) == {"0" * 16}
 
 
@@ -81,12 +88,14 @@ def test_stop_starts_an_unprivileged_stand_in_plugin_outside_the_project():
 def test_no_container_starts_with_an_empty_volume_while_the_cluster_is_stopped():
     with expect_no_retry():
         for volume in ("app", "unused"):
-            maintain(f"docker volume inspect {volume}")
-            done = attempt(f"docker run --rm --network none -v {volume}:/files {IMAGE} echo ran")
+            run_in_cluster_dir(f"docker volume inspect {volume}")
+            done = try_in_cluster_dir(
+                f"docker run --rm --network none -v {volume}:/files {IMAGE} echo ran"
+            )
             assert done.stdout == ""
             assert "small-cluster start" in done.stderr
-        assert attempt("docker restart app").returncode != 0
-        maintain(START)
+        assert try_in_cluster_dir("docker restart app").returncode != 0
+        run_in_cluster_dir(START)
     guest.wait_for_secret()
     wait_until_stand_in_has_gone()
 
@@ -94,68 +103,72 @@ def test_no_container_starts_with_an_empty_volume_while_the_cluster_is_stopped()
 def test_stopped_cluster_does_not_slow_down_docker():
     stop_cluster()
     neighbour.assert_undisturbed()
-    assert maintain("docker ps --quiet") == ""
+    assert run_in_cluster_dir("docker ps --quiet") == ""
     assert STAND_IN not in guest.list_containers()
     for command in ("status", "unlock < /mnt/usb/unlock.key"):
-        done = attempt(f"strongroom {command}")
+        done = try_in_cluster_dir(f"strongroom {command}")
         assert done.returncode == 5
         assert done.stdout == ""
         assert "small-cluster start --key FILE" in done.stderr.splitlines()[-1]
-    maintain(typed("compose#after-a-restart")[0])
+    run_in_cluster_dir(read_section_commands("compose#after-a-restart")[0])
     guest.wait_for_secret()
 
 
 def test_killed_agent_slows_down_docker_until_small_cluster_stop():
-    maintain(f"docker kill {container('agent', CLUSTER)}")
+    run_in_cluster_dir(f"docker kill {find_container('agent', CLUSTER)}")
     with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
         neighbour.time_command("docker volume ls")
     with expect_no_retry():
         stop_cluster()
         neighbour.use_docker()
-    assert "small-cluster start" in attempt(f"{RUN} --rm {IMAGE} true").stderr
+    assert "small-cluster start" in try_in_cluster_dir(f"{RUN} --rm {IMAGE} true").stderr
 
 
 @pytest.mark.control("T-220", without="packaging/small-cluster/stand_in.py")
 def test_container_would_start_without_secret_if_stand_in_plugin_hid_its_volume():
     list_files = f"docker run --rm --network none -v unused:/files {IMAGE} ls /files"
-    assert attempt(list_files).returncode != 0
-    maintain(f"docker kill --signal HUP {STAND_IN}")
-    wait_until(lambda: "empty" in maintain(f"docker logs {STAND_IN}"), "it denies all volumes")
-    assert maintain(list_files) == ""
-    maintain("docker volume rm unused", START)
+    assert try_in_cluster_dir(list_files).returncode != 0
+    run_in_cluster_dir(f"docker kill --signal HUP {STAND_IN}")
+    wait_until(
+        lambda: "empty" in run_in_cluster_dir(f"docker logs {STAND_IN}"), "it denies all volumes"
+    )
+    assert run_in_cluster_dir(list_files) == ""
+    run_in_cluster_dir("docker volume rm unused", START)
 
 
 @pytest.mark.parametrize("remedy", [START, "./small-cluster stop"])
 def test_start_and_stop_both_unblock_docker_when_the_agent_is_paused(remedy):
-    maintain(f"docker pause {container('agent', CLUSTER)}", remedy)
+    run_in_cluster_dir(f"docker pause {find_container('agent', CLUSTER)}", remedy)
     with expect_no_retry():
-        assert "app" in maintain("timeout 50 docker volume ls --quiet").split()
+        assert "app" in run_in_cluster_dir("timeout 50 docker volume ls --quiet").split()
 
 
 def test_after_removing_every_container_stop_removes_the_dead_socket_and_start_is_quick():
-    maintain("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
+    run_in_cluster_dir("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
     ok(f"test -S {PLUGIN_SOCKET}", as_root=True)
     printed = stop_cluster()
     assert "small-cluster start --key FILE" in printed
     assert "restart Docker" in printed
     ok(f"test ! -e {PLUGIN_SOCKET}", as_root=True)
     earlier = len(neighbour.list_retries())
-    maintain(START)
+    run_in_cluster_dir(START)
     assert len(neighbour.list_retries()) - earlier <= 4, "only the search for the cluster waits"
     guest.start_application()
     assert guest.read_secret() == VALUE
 
 
 def test_restore_does_not_slow_down_docker_and_down_keeps_delivered_files():
-    maintain("strongroom backup create /mnt/backups")
+    run_in_cluster_dir("strongroom backup create /mnt/backups")
     with expect_no_retry(), ThreadPoolExecutor() as pool:
-        assert STAND_IN in maintain("./small-cluster compose down --volumes --remove-orphans")
+        assert STAND_IN in run_in_cluster_dir(
+            "./small-cluster compose down --volumes --remove-orphans"
+        )
         assert guest.read_secret() == VALUE
-        assert "app" in maintain("docker volume ls --quiet").split()
-        restore = pool.submit(maintain, typed("small-cluster#restore")[0])
+        assert "app" in run_in_cluster_dir("docker volume ls --quiet").split()
+        restore = pool.submit(run_in_cluster_dir, read_section_commands("small-cluster#restore")[0])
         while not restore.done():
             neighbour.use_docker()
         assert "docker restart app" in restore.result()
-    maintain("docker volume create --driver strongroom app", "docker restart app")
+    run_in_cluster_dir("docker volume create --driver strongroom app", "docker restart app")
     assert guest.read_secret() == VALUE
     neighbour.assert_undisturbed()

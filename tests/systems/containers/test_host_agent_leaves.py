@@ -8,8 +8,8 @@ import shutil
 
 import pytest
 
-from tests.harness.containers.booted_engine import CONTAINER, booted_engine
-from tests.harness.documentation.how_to_pages import SETUP, commands_of
+from tests.harness.containers.booted_engine import CONTAINER, boot_docker_machine
+from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.harness.host.installed import install_wheel
 from tests.systems.other_software.setup_steps import VALUE, deliver
 
@@ -31,7 +31,7 @@ def venv(tmp_path_factory):
 @pytest.fixture
 def host(venv):
     """Yield a machine with a container `app` that has a secret, and an unrelated volume `data`."""
-    with booted_engine(venv) as host:
+    with boot_docker_machine(venv) as host:
         host.ok(f"docker run --rm -v data:/data {CONTAINER} touch /data/precious")
         host.ok(f"{SETUP} --unlock person --docker")
         deliver(host)
@@ -74,7 +74,7 @@ def assert_only_neighbours_remain(host, *volumes):
 
 
 def test_uninstall_leaves_no_secret_mount_and_does_not_slow_down_docker(host):
-    commands = commands_of("install#uninstall")
+    commands = read_page_commands("install#uninstall")
     host.ok(f"{CREATE_VOLUME} unused && docker stop app")
     refusal = host.run(commands[0]).stderr.decode()
     (container,) = re.findall(r"volume is in use - \[(\w+)\]", refusal)
@@ -86,7 +86,7 @@ def test_uninstall_leaves_no_secret_mount_and_does_not_slow_down_docker(host):
 def test_setup_remove_points_to_working_docker_cleanup_steps(host):
     assert "install.md#uninstall" in host.ok("sudo strongroom setup --remove --dry-run 2>&1")
     assert CURE.replace("#", ".md#") in host.ok("sudo strongroom setup --remove 2>&1")
-    list_containers, *commands = commands_of(CURE)
+    list_containers, *commands = read_page_commands(CURE)
     host.ok(f"docker create --name strongroom -v data:/data {CONTAINER} true")
     assert host.ok(list_containers).split() == ["/app", "strongroom"]
     host.ok("docker rm -f app")
@@ -103,7 +103,7 @@ def test_cleanup_removes_a_stale_socket_and_keeps_a_reused_volume_name(host):
     assert find_retries(host, RESTART)
     host.ok("docker volume create --driver local reused")
     host.ok(f"docker run --rm -v reused:/data {CONTAINER} touch /data/precious")
-    _, *commands, replace, remove = commands_of(CURE)
+    _, *commands, replace, remove = read_page_commands(CURE)
     type_commands(host, commands)
     assert host.ok(replace).split() == ["secrets"]
     host.ok(remove)
@@ -112,7 +112,7 @@ def test_cleanup_removes_a_stale_socket_and_keeps_a_reused_volume_name(host):
 
 
 def test_both_documented_fixes_for_a_stopped_agent_make_docker_fast_again(host):
-    commands = commands_of("troubleshoot#docker-is-slow-while-the-agent-is-stopped")
+    commands = read_page_commands("troubleshoot#docker-is-slow-while-the-agent-is-stopped")
     start_again, keep_stopped = commands[:2], commands[2:]
     assert not find_retries(host, "sudo systemctl stop strongroom-agent", NEIGHBOUR)
     host.ok("systemctl is-active strongroom-agent")

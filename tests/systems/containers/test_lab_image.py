@@ -16,7 +16,7 @@ import yaml
 
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.clusters.dev import Terminal, User
-from tests.harness.documentation.how_to_pages import ROOT, commands_of
+from tests.harness.documentation.how_to_pages import ROOT, read_page_commands
 from tests.harness.training.lessons import FIVE_IDEAS, LEAKS, list_exercises, read_plan
 
 TIMEOUT_S = 600
@@ -65,8 +65,8 @@ nsenter --net=/run/netns/room ip address add {OTHER_MACHINE}/24 dev eth0
 nsenter --net=/run/netns/room ip link set eth0 up
 """
 JOIN = re.compile(r"(strongroom lab class join \S+ \S+) NAME")
-BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = commands_of(
-    "teach-a-class"
+BUILD, SAVE, LOAD, CHECK, SECOND_TERMINAL, _, START_BOARD, RUN_LESSON, COMPOSE_LESSON = (
+    read_page_commands("teach-a-class")
 )
 COMPOSE_CLASS = COMPOSE_LESSON.replace("lesson", "class")
 COMPOSE_LAB = COMPOSE_LESSON.replace("lesson", "lab")
@@ -166,10 +166,10 @@ def test_readme_command_runs_an_exercise_and_dev_with_a_local_only_web_page(tmp_
     demo, command = re.findall(
         r"^docker compose run .*$", (ROOT / "README.md").read_text(), re.MULTILINE
     )
-    assert commands_of("../tutorial/compose#start")[0] == demo
+    assert read_page_commands("../tutorial/compose#start")[0] == demo
     # docker-compose 1.29 lacks the flag, and the image is new. test_rootless.py types it.
     command = command.replace(" --build", "")
-    (in_tutorial,) = commands_of("../tutorial/lab#run-the-lab-in-docker")
+    (in_tutorial,) = read_page_commands("../tutorial/lab#run-the-lab-in-docker")
     assert in_tutorial.replace(" --build", "") == command
     with open_terminal(tmp_path, command) as terminal:
         assert "strongroom lab task --list" in terminal.read_until("lab# ", PROMPT_TIMEOUT_S)
@@ -360,7 +360,7 @@ def test_homework_works_in_the_students_container(tmp_path: Path) -> None:
     *prepare, start = re.findall(
         r"(?ms)^\(strongroom dev\) \$ ([^\n]*<<'END'.*?^END|[^\n]*)", page.partition("## Rotate")[0]
     )
-    *_, rotate = commands_of("../tutorial/first-application#rotate-the-password")
+    *_, rotate = read_page_commands("../tutorial/first-application#rotate-the-password")
     dev = "(strongroom dev) $ "
     with open_terminal(tmp_path, RUN_LESSON) as student:
         student.read_until("lab$ ", PROMPT_TIMEOUT_S)

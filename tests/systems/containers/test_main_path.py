@@ -23,16 +23,16 @@ from tests.harness.containers.example import (
     READER,
     ROOT,
     SMALL_CLUSTER,
-    container,
-    end,
-    enter,
+    find_container,
     ok,
-    owner_and_mode,
-    prepare,
-    typed,
+    prepare_user,
+    read_owner_and_mode,
+    read_section_commands,
+    remove_example,
+    run_on_host,
     wait_until,
 )
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
@@ -82,7 +82,7 @@ class Stick:
 
 @pytest.fixture(scope="module")
 def stick() -> Iterator[Stick]:
-    prepare()
+    prepare_user()
     # adopt needs compose 2. The cluster keeps the engine's own, whose builds find the lab's layers.
     own = (HERE / "bin/docker-compose").read_text()
     both = f"#!/bin/sh\ncase $* in *strongroom.yml*)\n{own}esac\n{COMPOSE_2}"
@@ -98,7 +98,7 @@ def stick() -> Iterator[Stick]:
     plugged.plug_in()
     yield plugged
     plugged.pull_out()
-    end()
+    remove_example()
 
 
 def maintain(script: str) -> str:
@@ -106,35 +106,35 @@ def maintain(script: str) -> str:
 
 
 def read_state() -> str:
-    ask = f"docker exec {container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
-    return enter(ask).stdout.strip()
+    ask = f"docker exec {find_container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
+    return run_on_host(ask).stdout.strip()
 
 
 def read_method() -> str:
-    printed = enter("strongroom status --format json", directory=CLONE / SMALL_CLUSTER).stdout
+    printed = run_on_host("strongroom status --format json", directory=CLONE / SMALL_CLUSTER).stdout
     return json.loads(printed)["managers"][0]["unlocking"]["by"]
 
 
 def wait_for_login() -> None:
-    wait_until(lambda: enter(LOG_IN).stdout == "42\n", "the client logs in")
+    wait_until(lambda: run_on_host(LOG_IN).stdout == "42\n", "the client logs in")
 
 
 def assert_stays_locked() -> None:
     wait_until(lambda: read_state() == "locked", "the manager is back")
-    assert container("web", "myshop") == ""
+    assert find_container("web", "myshop") == ""
     assert read_state() == "locked"
 
 
 def test_printed_commands_move_all_passwords_out_of_a_compose_project(stick: Stick) -> None:
     def type_in(line: str, directory: Path) -> list[str]:
-        done = enter("\n".join([*exports, line]), directory=directory)
+        done = run_on_host("\n".join([*exports, line]), directory=directory)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
         assert PASSWORD not in done.stdout + done.stderr
         entered.append(line)
         return re.findall(r"(?m)^  ((?:export|strongroom|docker)\b.*)$", done.stderr)
 
     exports, entered = [], []
-    start, _export, _cd, *in_manual = typed("compose#move-a-projects-passwords")
+    start, _export, _cd, *in_manual = read_section_commands("compose#move-a-projects-passwords")
     export, *waiting = type_in(start.replace("/mnt/usb/unlock.key", KEY), CLONE)
     exports.append(export)
     while waiting:
@@ -156,12 +156,12 @@ def test_unlock_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> N
         as_root=True,
     )
     start = "./small-cluster start --key /srv/closed/k --unlock file"
-    done = enter(start, as_root=True, directory=CLONE / SMALL_CLUSTER)
+    done = run_on_host(start, as_root=True, directory=CLONE / SMALL_CLUSTER)
     ok("rm -r /srv/closed", as_root=True)
     assert done.returncode == 1, done.stderr
     assert "Permission denied" in done.stderr, done.stderr
     assert read_state() == "serving"
-    assert container("unlocker", CLUSTER) == ""
+    assert find_container("unlocker", CLUSTER) == ""
     assert read_method() == "operator"
 
 
@@ -170,31 +170,31 @@ def test_unlock_file_is_refused_if_its_owner_cannot_access_it(stick: Stick) -> N
 def test_unlock_key_stays_on_the_usb_stick_which_the_manager_cannot_see(stick: Stick) -> None:
     maintain(f"{START} --unlock file; {START}")
     assert read_method() == "file"
-    assert owner_and_mode(stick.key) == (READER, 0o600)
+    assert read_owner_and_mode(stick.key) == (READER, 0o600)
     places = [HERE, *(ROOT / "var/lib/docker" / name for name in ("containers", "volumes"))]
     search = ["grep", "-rlF", "-D", "skip", "-f", stick.key, stick.content, *places]
     found = subprocess.run(search, capture_output=True, text=True, check=False).stdout
     assert found == f"{stick.key}\n"
-    manager, find = container("m1", CLUSTER), shlex.join(FIND_NEIGHBOUR.split())
+    manager, find = find_container("m1", CLUSTER), shlex.join(FIND_NEIGHBOUR.split())
     assert ok(f"docker exec {manager} cat /run/unlock/key") == ""
-    assert enter(f"docker exec {manager} {find}").stdout == ""
+    assert run_on_host(f"docker exec {manager} {find}").stdout == ""
     # A manager that reads the file itself would need its directory.
     mounted = f"--volume {shlex.quote(MOUNT_POINT)}:/stick --volumes-from {manager}"
-    assert "neighbour" in enter(f"docker run --rm {mounted} strongroom-manager {find}").stdout
+    assert "neighbour" in run_on_host(f"docker run --rm {mounted} strongroom-manager {find}").stdout
 
 
 def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: Stick) -> None:
     stick.pull_out()
-    Machine().power_cut()
+    DockerHost().power_cut()
     assert_stays_locked()
     assert list((HERE / "media").iterdir()) == []
     stick.plug_in()
     wait_for_login()
 
     stick.pull_out()
-    Machine().power_cut()
+    DockerHost().power_cut()
     assert_stays_locked()
-    unlock = f"docker exec -i {container('m1', CLUSTER)} strongroom unlock <{stick.key}"
+    unlock = f"docker exec -i {find_container('m1', CLUSTER)} strongroom unlock <{stick.key}"
     ok(unlock, as_root=True)
     wait_for_login()
     assert read_method() == "file"
@@ -203,7 +203,7 @@ def test_manager_unlocks_from_a_usb_stick_inserted_after_boot_or_by_hand(stick: 
 
 def test_automatic_unlock_survives_an_upgrade_from_a_new_clone_and_a_stop(stick: Stick) -> None:
     def read_images() -> set[str]:
-        containers = " ".join(container(service, CLUSTER) for service in ("m1", "unlocker"))
+        containers = " ".join(find_container(service, CLUSTER) for service in ("m1", "unlocker"))
         return set(ok(f"docker inspect --format '{{{{.Image}}}}' {containers}").split())
 
     before = read_images()
@@ -211,7 +211,7 @@ def test_automatic_unlock_survives_an_upgrade_from_a_new_clone_and_a_stop(stick:
     maintain(f"echo '# newer' >>../../cluster/host/durable.py; {START}")
     assert len(read_images() - before) == 2
     maintain(f"./small-cluster stop; {START}")
-    Machine().power_cut()
+    DockerHost().power_cut()
     wait_for_login()
 
 
@@ -226,8 +226,8 @@ def test_status_reports_a_rotated_unlock_key_until_unlock_file_is_set_again(stic
 def test_unlock_person_turns_automatic_unlock_off(stick: Stick) -> None:
     maintain(f"{START} --unlock person; {START}")
     assert read_method() == "operator"
-    Machine().power_cut()
+    DockerHost().power_cut()
     assert_stays_locked()
-    assert container("unlocker", CLUSTER) == ""
+    assert find_container("unlocker", CLUSTER) == ""
     maintain(START)
     wait_for_login()

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.containers.machine import Machine
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.containers.machine import DockerHost
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 
 PLACE = "signed-images#try-a-moved-tag-in-the-lab"
 
@@ -20,13 +20,13 @@ PLACE = "signed-images#try-a-moved-tag-in-the-lab"
 @pytest.fixture
 def engine_restart() -> Iterator[None]:
     yield
-    Machine().power_cut()
+    DockerHost().power_cut()
 
 
 @pytest.mark.usefixtures("lab", "engine_restart")
 def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> None:
     results = []
-    for command in commands_of(PLACE):
+    for command in read_page_commands(PLACE):
         typed = command.replace("/tmp/lab-", f"{tmp_path}/")
         typed = typed.replace("docker compose ", "docker-compose ")
         done = subprocess.run(
@@ -43,6 +43,6 @@ def test_lab_refuses_the_moved_tag_and_runs_the_signed_image(tmp_path: Path) -> 
             assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         assert " wc -c " not in command or int(done.stdout.split()[0]) > 0
     assert [is_started for is_started, _ in results] == [True, False, True], results
-    (shown,) = re.findall(r"^\.\.\. .*$", section(PAGES, PLACE), re.MULTILINE)
+    (shown,) = re.findall(r"^\.\.\. .*$", read_section(PAGES, PLACE), re.MULTILINE)
     assert re.search(".*".join(map(re.escape, shown.split("..."))), results[1][1]), results[1][1]
     assert list(tmp_path.iterdir()) == []

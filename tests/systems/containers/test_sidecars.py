@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.containers import socket_unit
-from tests.harness.containers.stale_files import IMAGE, short_id
+from tests.harness.containers.stale_files import IMAGE, fetch_short_id
 
 PROGRAM = """\
 import os, signal, socket, sys, time
@@ -85,7 +85,7 @@ class Site:
         return done.stdout + done.stderr
 
     def wait_for_pending_restart(self, name):
-        finding = f"{short_id(self.machine, name)}.* was not restarted"
+        finding = f"{fetch_short_id(self.machine, name)}.* was not restarted"
         wait_until(lambda: re.search(finding, self.get_status()), "a finding", 60)
 
     def wait_until_all_restarted(self):
@@ -111,7 +111,7 @@ def test_each_sidecar_restarts_once_after_the_owners_of_its_namespaces(site):
     site.start(vpn=f"{VOLUME} --network bridge --ipc shareable", db=f"{VOLUME} --ipc shareable")
     site.start(
         named="",
-        middle=f"--network container:{short_id(site.machine, 'vpn')} --ipc shareable",
+        middle=f"--network container:{fetch_short_id(site.machine, 'vpn')} --ipc shareable",
         last="--network container:middle",
         memory="--ipc container:vpn",
         mixed=f"{OTHER_VOLUME} --ipc container:middle",

@@ -10,7 +10,7 @@ import shlex
 import pytest
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.containers.machine import NODE, Machine
+from tests.harness.containers.machine import NODE, DockerHost
 
 PROGRAM = ("sh", "-c", 'echo "password=$(cat /run/secrets/key)"; exec sleep 3000')
 VOLUME = "-v web:/run/secrets"
@@ -29,7 +29,7 @@ UP = "docker-compose -p shop up -d"
 
 
 @pytest.fixture(scope="module")
-def site(machine: Machine) -> Machine:
+def site(machine: DockerHost) -> DockerHost:
     """Return a machine whose service needs a signature, which only the image `good` has."""
     command = shlex.quote(f"CMD {list(PROGRAM)}".replace('"', '\\"').replace("'", '"'))
     for image, program in (("good", "true"), ("bad", "true"), ("planted", "mkdir /run/secrets")):
@@ -53,25 +53,25 @@ def site(machine: Machine) -> Machine:
     return machine
 
 
-def sign(site: Machine, image: str) -> None:
+def sign(site: DockerHost, image: str) -> None:
     site.ok(f"strongroom --context alice image sign {image} --ssh-key alice")
 
 
-def read_image_id(site: Machine, image: str) -> str:
+def read_image_id(site: DockerHost, image: str) -> str:
     return site.ok(f"docker image inspect --format '{{{{.Id}}}}' {image}").strip()
 
 
-def read_file(site: Machine, container: str, name: str = "key") -> str:
+def read_file(site: DockerHost, container: str, name: str = "key") -> str:
     """Return a file as a running container sees it."""
     return site.ok(f"docker exec {container} sh -c 'cat /run/secrets/{name} || true'")
 
 
-def list_starts(site: Machine, container: str) -> list[str]:
+def list_starts(site: DockerHost, container: str) -> list[str]:
     """Return the password line that the container logged at each of its starts."""
     return site.ok(f"docker logs {container}").split()
 
 
-def assert_refused(site: Machine, script: str, image: str = "bad") -> None:
+def assert_refused(site: DockerHost, script: str, image: str = "bad") -> None:
     done = site.run(script)
     output = done.stdout + done.stderr
     assert done.returncode != 0, output
@@ -80,7 +80,7 @@ def assert_refused(site: Machine, script: str, image: str = "bad") -> None:
 
 
 @pytest.mark.threat("T-117")
-def test_signed_image_runs_and_no_other_gets_the_volume(site: Machine) -> None:
+def test_signed_image_runs_and_no_other_gets_the_volume(site: DockerHost) -> None:
     wait_until(lambda: site.run(f"docker run --rm {VOLUME} good true").returncode == 0, "a start")
     site.ok(f"{RUN} --name web --restart always {VOLUME} good")
     assert_refused(site, f"{RUN} --name other {VOLUME} bad")
@@ -94,7 +94,7 @@ def test_signed_image_runs_and_no_other_gets_the_volume(site: Machine) -> None:
     assert read_file(site, "web") == "first"
 
 
-def test_user_with_docker_access_can_bypass_the_signing_policy(site: Machine) -> None:
+def test_user_with_docker_access_can_bypass_the_signing_policy(site: DockerHost) -> None:
     """The manual and the threat model document these ways to read a secret."""
     path = site.ok("docker volume inspect --format '{{.Mountpoint}}' web").strip()
     for script in (
@@ -106,7 +106,7 @@ def test_user_with_docker_access_can_bypass_the_signing_policy(site: Machine) ->
         assert site.ok(script) == "first"
 
 
-def test_tag_moved_to_an_unsigned_image_is_refused_until_it_is_moved_back(site: Machine) -> None:
+def test_tag_moved_to_an_unsigned_image_is_refused_until_it_is_moved_back(site: DockerHost) -> None:
     (site.directory / "docker-compose.yml").write_text(COMPOSE)
     site.ok(f"docker tag good shop; {UP}; docker tag bad shop")
     assert site.run("strongroom image check shop --service web").returncode == 1
@@ -116,7 +116,7 @@ def test_tag_moved_to_an_unsigned_image_is_refused_until_it_is_moved_back(site: 
     site.ok("docker-compose -p shop down --volumes")
 
 
-def test_withdrawing_a_signature_wipes_the_volume_and_signing_refills_it(site: Machine) -> None:
+def test_withdrawing_a_signature_wipes_the_volume_and_signing_refills_it(site: DockerHost) -> None:
     preview = "strongroom image withdraw good --dry-run"
     web = site.ok("docker ps -q --filter name=^web$").strip()
     wait_until(lambda: web in site.ok(preview), "the preview names the container")
@@ -135,7 +135,7 @@ def test_withdrawing_a_signature_wipes_the_volume_and_signing_refills_it(site: M
     assert list_starts(site, "web") == ["password=first"] * 2
 
 
-def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: Machine) -> None:
+def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: DockerHost) -> None:
     site.ok(
         "printf open | strongroom secret create plain -\n"
         "printf closed | strongroom secret create strict -\n"
@@ -151,7 +151,7 @@ def test_secret_with_a_policy_does_not_reach_a_running_unsigned_container(site: 
     assert list_starts(site, "job") == ["started"]
 
 
-def test_after_a_power_cut_only_the_signed_container_starts(site: Machine) -> None:
+def test_after_a_power_cut_only_the_signed_container_starts(site: DockerHost) -> None:
     """The volume `web` has the option `allow-empty`, which a signing policy overrides."""
     site.power_cut()
     for container in ("web", "job"):
@@ -164,7 +164,7 @@ def test_after_a_power_cut_only_the_signed_container_starts(site: Machine) -> No
     site.ok("docker rm -f job")
 
 
-def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) -> None:
+def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: DockerHost) -> None:
     site.ok("strongroom team update release --no-member alice")
     site.ok("printf second | strongroom secret rotate key -")
     assert read_file(site, "web") == "second"
@@ -186,7 +186,7 @@ def test_neither_a_leaving_signer_nor_a_restore_wipes_a_volume(site: Machine) ->
     assert read_file(site, "web") == "third"
 
 
-def test_node_enforces_a_signing_policy_that_the_restored_backup_lacks(site: Machine) -> None:
+def test_node_enforces_a_signing_policy_that_the_restored_backup_lacks(site: DockerHost) -> None:
     site.ok(
         "strongroom service update web --signed-by-rm release --yes\n"
         "strongroom backup create without-policy.backup\n"

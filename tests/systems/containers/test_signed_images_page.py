@@ -3,8 +3,8 @@
 import os
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.servers.registry import REGISTRY, registry_config
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.servers.registry import REGISTRY, build_registry_config
 
 COMPOSE = """\
 version: "3.8"
@@ -46,7 +46,7 @@ def move_tag(machine, version):
 
 
 def type_section(machine, section):
-    for command in commands_of(f"signed-images#{section}"):
+    for command in read_page_commands(f"signed-images#{section}"):
         if command == PULL:
             move_tag(machine, "second")
         elif command == CHECK:
@@ -99,7 +99,7 @@ def test_documented_commands_sign_update_and_withdraw_an_image(machine):
     assert machine.state("shop-db")["Running"]
 
     # A signature of the registry's digest, as cosign makes it, counts for the local name too.
-    (machine.directory / "registry.yml").write_text(registry_config("127.0.0.1:5017"))
+    (machine.directory / "registry.yml").write_text(build_registry_config("127.0.0.1:5017"))
     name = "127.0.0.1:5017/tiny:1"
     pushed = machine.ok(
         f"tar -c registry.yml | docker import - {name} >&2\n"

@@ -1,14 +1,14 @@
 """The agent reports a container in which Compose's `secrets:` hides a delivered file."""
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.containers.machine import engine_version
+from tests.harness.containers.machine import fetch_docker_version
 from tests.harness.containers.stale_files import (
     FILE,
     IMAGE,
     assert_reported,
-    read,
-    short_id,
-    volumes,
+    fetch_short_id,
+    fetch_volumes,
+    read_container_file,
 )
 
 STACK = f"""
@@ -42,24 +42,26 @@ def test_file_hidden_by_compose_secrets_is_reported_without_a_restart_loop(machi
 
     compose.write_text(STACK.replace("NAME", "pw"))
     machine.ok("docker rm covered; docker-compose -p shop up -d")
-    assert read(machine, "covered", FILE) == "from the disk"
+    assert read_container_file(machine, "covered", FILE) == "from the disk"
     words = ("covers pw", "entry or that mount")
     assert_reported(machine, "shop", "pw", "shop_files", "covered", *words)
 
     started = machine.state("covered")["StartedAt"]
     machine.ok("strongroom secret rotate pw -", "second")
     wait_until(lambda: machine.state("covered")["StartedAt"] != started, "a restart")
-    wait_until(lambda: read(machine, "covered", FILE) == "from the disk", "covered again")
+    wait_until(
+        lambda: read_container_file(machine, "covered", FILE) == "from the disk", "covered again"
+    )
     assert_reported(machine, "shop", "pw", "shop_files", "covered", *words)
     assert machine.log("agent").count("volume.container_restarted") == 1
 
-    if engine_version() == 20:  # its compose has no `!reset`
+    if fetch_docker_version() == 20:  # its compose has no `!reset`
         compose.write_text(STACK.replace("    secrets: [NAME]\n", ""))
     else:
         override = machine.directory / "docker-compose.override.yml"
         override.write_text("services:\n  app:\n    secrets: !reset []\n")
     machine.ok("docker-compose -p shop up -d")
-    assert read(machine, "covered", FILE) == "second"
-    cured = {"shop_files": ([short_id(machine, "covered")], "")}
-    wait_until(lambda: volumes(machine, "shop") == cured, "no error")
+    assert read_container_file(machine, "covered", FILE) == "second"
+    cured = {"shop_files": ([fetch_short_id(machine, "covered")], "")}
+    wait_until(lambda: fetch_volumes(machine, "shop") == cured, "no error")
     machine.ok("docker-compose -p shop down --volumes")

@@ -13,20 +13,20 @@ from tests.harness.containers.example import (
     LAB,
     ROOT,
     TWO_COMPOSES,
-    end,
-    first_start,
     ok,
-    prepare,
+    prepare_user,
+    read_section_commands,
+    read_start_commands,
     remove_cluster,
-    typed,
+    remove_example,
     wait_until,
 )
-from tests.harness.containers.guest import STAND_IN, VALUE, attempt, maintain
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.guest import STAND_IN, VALUE, run_in_cluster_dir, try_in_cluster_dir
+from tests.harness.containers.machine import DockerHost
 from tests.harness.containers.neighbour import expect_no_retry
 from tests.harness.containers.shop import DIRECTORY, FIRST_PASSWORD, WEB, Shop
 from tests.harness.documentation.how_to_pages import PAGES
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 UNINSTALL = "./small-cluster uninstall --yes"
 IMAGES = ("manager", "bootstrap", "agent", "app")
@@ -49,7 +49,7 @@ case "$*" in $LAST) kill -KILL $SCRIPT ;; esac
 @pytest.fixture(autouse=True)
 def clean_engine(images):
     """Untag the Strongroom images during a test, but keep their layers so that builds stay fast."""
-    prepare()
+    prepare_user()
     remove_cluster()
     ok("mkdir ~/.config ~/.cache")
     (ROOT / "etc/docker").mkdir(exist_ok=True)
@@ -58,7 +58,7 @@ def clean_engine(images):
     yield
     for name in IMAGES:
         ok(f"docker tag saved-{name} strongroom-{name}; docker image rm saved-{name}")
-    end()
+    remove_example()
 
 
 def take_inventory():
@@ -76,33 +76,38 @@ def list_mounts():
 
 
 def reply_on_a_terminal(command, reply):
-    return attempt(f"echo {reply} | SHELL=/bin/sh script -qec {shlex.quote(command)} /dev/null")
+    return try_in_cluster_dir(
+        f"echo {reply} | SHELL=/bin/sh script -qec {shlex.quote(command)} /dev/null"
+    )
 
 
 def assert_nothing_is_left(before, printed):
     """Restart Docker, remove the image as `printed` advises, and assert that nothing is left."""
     assert list_mounts() == set()
     neighbour.assert_undisturbed()
-    maintain(*re.findall(r"`(docker image rm .*?)`", printed))
+    run_in_cluster_dir(*re.findall(r"`(docker image rm .*?)`", printed))
     assert list_additions(before) == set()
-    assert "no small cluster" in maintain(UNINSTALL)
+    assert "no small cluster" in run_in_cluster_dir(UNINSTALL)
 
 
 def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     shop = Shop(LAB)
-    (hook,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "small-cluster#hooks"))
+    (hook,) = re.findall(r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks"))
     shop.write("shop.toml", hook)
     shop.type("ln -s mnt/usb/unlock.key ../unlock.key", "docker compose up -d")
     before = take_inventory()
-    shop.type(*first_start(), directory=LAB)
-    shop.type(*typed("adopt#plan-and-apply")[1:])
+    shop.type(*read_start_commands(), directory=LAB)
+    shop.type(*read_section_commands("adopt#plan-and-apply")[1:])
     shop.wait_for_logins()
-    shop.type(*typed("adopt#remove-the-originals"), *typed("small-cluster#hooks"))
+    shop.type(
+        *read_section_commands("adopt#remove-the-originals"),
+        *read_section_commands("small-cluster#hooks"),
+    )
     assert shop.read("shop-postgres-password") != FIRST_PASSWORD
     assert "adopt.md#go-back-to-plain-compose" in shop.refused(UNINSTALL)
 
-    backup, export, *after_editing = typed("adopt#go-back-to-plain-compose")
+    backup, export, *after_editing = read_section_commands("adopt#go-back-to-plain-compose")
     shop.type(backup, export)
     for file, setting, secret in (
         (".env", "POSTGRES_PASSWORD=", "shop-postgres-password"),
@@ -113,12 +118,14 @@ def test_adopted_project_goes_back_to_plain_compose_with_its_rotated_password():
     shop.write("compose.yaml", re.sub(guard, "", (DIRECTORY / "compose.yaml").read_text()))
     shop.type(*after_editing)
     (drop_role,) = re.findall(r"`(docker compose exec .*DROP.*)`", (PAGES / "adopt.md").read_text())
-    wait_until(lambda: attempt(f"cd ~/shop; {drop_role}").returncode == 0, "the role is dropped")
-    done = reply_on_a_terminal(*typed("small-cluster#uninstall"), "y")
+    wait_until(
+        lambda: try_in_cluster_dir(f"cd ~/shop; {drop_role}").returncode == 0, "the role is dropped"
+    )
+    done = reply_on_a_terminal(*read_section_commands("small-cluster#uninstall"), "y")
 
     assert done.returncode == 0, done.stdout
     assert_nothing_is_left(before, done.stdout)
-    shop.time_return(lambda: shop.type("docker compose up -d --force-recreate"))
+    shop.measure_recovery(lambda: shop.type("docker compose up -d --force-recreate"))
     assert shop.type(f"docker exec {WEB} printenv API_TOKEN") == "first-token\n"
 
 
@@ -128,33 +135,35 @@ def test_uninstall_needs_unused_volumes_and_confirmation_and_is_resumable():
     before = take_inventory()
     guest.install_cluster("--own-project --unlock file")
     installed = take_inventory()
-    assert "app uses app" in attempt(UNINSTALL).stderr
-    maintain("docker stop app")
-    assert "app uses app" in attempt(UNINSTALL).stderr
-    maintain("docker rm app")
+    assert "app uses app" in try_in_cluster_dir(UNINSTALL).stderr
+    run_in_cluster_dir("docker stop app")
+    assert "app uses app" in try_in_cluster_dir(UNINSTALL).stderr
+    run_in_cluster_dir("docker rm app")
     assert reply_on_a_terminal("./small-cluster uninstall", "n").returncode == 1
-    unconfirmed = attempt("./small-cluster uninstall")
+    unconfirmed = try_in_cluster_dir("./small-cluster uninstall")
     assert unconfirmed.returncode == 2
     assert take_inventory() == installed - {"container app"}
 
-    maintain(*re.findall(r"(?m)^  (\S*strongroom backup .*)$", unconfirmed.stdout))
-    assert maintain("cat /dev/shm/exported/key; rm -r /dev/shm/exported") == VALUE
+    run_in_cluster_dir(*re.findall(r"(?m)^  (\S*strongroom backup .*)$", unconfirmed.stdout))
+    assert run_in_cluster_dir("cat /dev/shm/exported/key; rm -r /dev/shm/exported") == VALUE
 
     # An open file outlasts an unmount.
     image = os.environ["BASE_IMAGE"]
-    maintain(f"docker run -d --name monitor --network none -v /run:/host:ro {image} sleep infinity")
-    maintain(
+    run_in_cluster_dir(
+        f"docker run -d --name monitor --network none -v /run:/host:ro {image} sleep infinity"
+    )
+    run_in_cluster_dir(
         "docker exec -d monitor sh -c 'exec sleep 999 </host/strongroom-agent/secrets/app/key'"
     )
     read_open_file = "docker exec monitor sh -c 'cat /proc/$(pgrep -xf \"sleep 999\")/fd/0'"
-    assert maintain(read_open_file) == VALUE
+    assert run_in_cluster_dir(read_open_file) == VALUE
     with expect_no_retry():
         for last in ("rm --force*", "volume create*", "*shred*", "volume rm *m1-data", "image rm*"):
             script = f"export SCRIPT=$BASHPID LAST='{last}' PATH=~/trap:$PATH; exec {UNINSTALL}"
-            assert maintain(f"({script}) || echo $?").endswith("137\n")
-        printed = maintain(UNINSTALL)
-    assert maintain(read_open_file) == ""
-    maintain("docker rm --force monitor")
+            assert run_in_cluster_dir(f"({script}) || echo $?").endswith("137\n")
+        printed = run_in_cluster_dir(UNINSTALL)
+    assert run_in_cluster_dir(read_open_file) == ""
+    run_in_cluster_dir("docker rm --force monitor")
     assert_nothing_is_left(before, printed)
 
 
@@ -163,40 +172,43 @@ def test_uninstall_cleans_up_after_the_cluster_was_deleted_by_hand():
     before = take_inventory()
     guest.install_cluster()
     # Docker's database still has a trace of this name, which is now somebody else's volume.
-    maintain("docker volume create --driver strongroom reused; docker volume rm reused")
-    maintain("docker volume create reused")
-    maintain("docker rm --force app", "./small-cluster compose down --volumes")
+    run_in_cluster_dir("docker volume create --driver strongroom reused; docker volume rm reused")
+    run_in_cluster_dir("docker volume create reused")
+    run_in_cluster_dir("docker rm --force app", "./small-cluster compose down --volumes")
     SPEC.unlink()
     with pytest.raises(AssertionError, match="retrying in"), expect_no_retry():
         neighbour.restart_docker()
     assert ok("cat /run/strongroom-agent/secrets/app/key", as_root=True) == VALUE
 
-    printed = maintain(UNINSTALL)
+    printed = run_in_cluster_dir(UNINSTALL)
 
     assert STAND_IN not in guest.list_containers()
-    maintain("docker volume rm reused")
+    run_in_cluster_dir("docker volume rm reused")
     assert_nothing_is_left(before, printed)
 
 
 def test_uninstall_finishes_after_every_container_and_image_was_removed():
     before = take_inventory()
     guest.install_cluster()
-    maintain("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
-    maintain("docker image rm strongroom-manager strongroom-bootstrap strongroom-agent")
+    run_in_cluster_dir("docker rm --force app", "docker rm --force $(docker ps --all --quiet)")
+    run_in_cluster_dir("docker image rm strongroom-manager strongroom-bootstrap strongroom-agent")
 
-    assert_nothing_is_left(before, maintain(UNINSTALL))
+    assert_nothing_is_left(before, run_in_cluster_dir(UNINSTALL))
 
 
 def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
     guest.install_cluster(flags="")
-    maintain("docker rm --force app", "./small-cluster stop")
-    assert "STRONGROOM_PROJECT=strongroom " in attempt(f"STRONGROOM_PROJECT=x {UNINSTALL}").stderr
+    run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
+    assert (
+        "STRONGROOM_PROJECT=strongroom "
+        in try_in_cluster_dir(f"STRONGROOM_PROJECT=x {UNINSTALL}").stderr
+    )
     ok("cd ~/.config/strongroom; cp contexts/{small-cluster,work}.json; echo work >current")
     ok("docker compose up --no-start m1 m2", directory=LAB)
     lab = {item for item in take_inventory() if re.search(r"_lab-|^container .*m[12]", item)}
     neighbour.restart_docker()
 
-    maintain(UNINSTALL)
+    run_in_cluster_dir(UNINSTALL)
 
     left = take_inventory()
     assert lab <= left
@@ -210,22 +222,22 @@ def test_uninstall_spares_the_lab_of_the_same_project_and_other_contexts():
 @pytest.mark.parametrize("is_running", [True, False])
 def test_uninstall_spares_the_agent_on_the_host_and_its_volume_of_the_same_name(is_running):
     guest.install_cluster()
-    maintain("docker rm --force app", "./small-cluster stop")
-    host = Machine()
+    run_in_cluster_dir("docker rm --force app", "./small-cluster stop")
+    host = DockerHost()
     host.create_cluster()
     host.ok(
         "printf first | strongroom secret create key; strongroom service create app --secret key"
     )
     guest.start_application()
     if not is_running:
-        maintain("docker rm --force app")
+        run_in_cluster_dir("docker rm --force app")
         host.stop_agent()
         neighbour.restart_docker()
     # What the small cluster's agent would leave if it had run beside the other one.
     orphan = "/run/strongroom-agent/secrets/orphan"
     host.ok(f"mkdir {orphan}; mount -t tmpfs strongroom:orphan:20009:20009 {orphan}")
 
-    printed = maintain(UNINSTALL)
+    printed = run_in_cluster_dir(UNINSTALL)
 
     assert host.ok("cat /run/strongroom-agent/secrets/app/key") == "first"
     if not is_running:

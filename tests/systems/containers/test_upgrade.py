@@ -11,8 +11,8 @@ import yaml
 
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from tests.harness.clusters.running import wait_until
-from tests.harness.containers.example import EXAMPLE, LAB, enter, ok
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.example import EXAMPLE, LAB, ok, run_on_host
+from tests.harness.containers.machine import DockerHost
 from tests.harness.containers.releases import (
     NEWEST,
     OLDER,
@@ -21,7 +21,7 @@ from tests.harness.containers.releases import (
     WITH_ETCD_3_4,
     unpack_release,
 )
-from tests.harness.documentation.how_to_pages import commands_of
+from tests.harness.documentation.how_to_pages import read_page_commands
 
 MANAGERS = ("m1", "m2", "m3")
 WITH_EARLIER_VOLUMES = ("0.1.0", "0.2.0", "0.3.0")
@@ -100,7 +100,7 @@ def release(request: pytest.FixtureRequest, images: None, without_lab: None) -> 
         yield request.param
     finally:
         (LAB / ".env").unlink(missing_ok=True)
-        Machine().remove()
+        DockerHost().remove()
 
 
 @pytest.mark.parametrize("version", RELEASES)
@@ -128,7 +128,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     containers = "./small-cluster compose ps --quiet"
     assert ok(containers, as_root=True).strip() == ""
     if release in WITH_EARLIER_VOLUMES:
-        named = enter(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True)
+        named = run_on_host(f"STRONGROOM_PROJECT=strongroom {containers}", as_root=True)
         assert "is the lab" in named.stderr
     strongroom("secret", "create", "waiting", stdin="stored by the release")
     strongroom("secret", "create", "rotating", stdin="first")
@@ -137,7 +137,7 @@ def test_managers_are_upgraded_in_turn_and_lose_nothing(release: str) -> None:
     audit = strongroom("audit", "query", "--action", "secret.create", "--format", "json")
 
     if release in WITH_EARLIER_VOLUMES:
-        commands = commands_of("upgrade#upgrade-the-lab-in-containers")
+        commands = read_page_commands("upgrade#upgrade-the-lab-in-containers")
         ok("\n".join(commands), as_root=True, directory=LAB)
     for manager in MANAGERS:
         assert replace_manager(manager, key).startswith("3.5.")

@@ -22,20 +22,20 @@ from tests.harness.containers.example import (
     READER,
     ROOT,
     TWO_COMPOSES,
-    container,
-    end,
-    enter,
-    first_start,
-    owner_and_mode,
-    prepare,
-    typed,
+    find_container,
+    prepare_user,
+    read_owner_and_mode,
+    read_section_commands,
+    read_start_commands,
+    remove_example,
+    run_on_host,
     wait_until,
 )
-from tests.harness.containers.machine import PLUGIN_SOCKET, Machine
+from tests.harness.containers.machine import PLUGIN_SOCKET, DockerHost
 from tests.harness.containers.releases import NEWEST, unpack_release
 from tests.harness.containers.shop import DB, DIRECTORY, FIRST_PASSWORD, WEB, Shop
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.usefixtures("images", "without_lab")
 
@@ -48,7 +48,7 @@ RELEASED_REMOVAL = """\
 strongroom backup create ../shop.backup
 strongroom compose adopt --remove-originals --backup ../shop.backup \\
     --unlock-key-file /mnt/usb/unlock.key --application-works"""
-OUTAGES = {"power cut": Machine.power_cut, "restart of Docker": Machine.restart_docker}
+OUTAGES = {"power cut": DockerHost.power_cut, "restart of Docker": DockerHost.restart_docker}
 LATER_THAN_PLAIN_S = 15
 PLAIN_S: dict[str, float] = {}
 """The sample application's downtime in each outage, measured before it used Strongroom."""
@@ -58,35 +58,35 @@ PLAIN_S: dict[str, float] = {}
 def adopted(request: pytest.FixtureRequest) -> Iterator[Shop]:
     """Yield the sample project after an earlier release has run `compose adopt` on it."""
     release = getattr(request, "param", NEWEST)
-    prepare()
+    prepare_user()
     (HERE / "bin/docker-compose").write_text(TWO_COMPOSES)
     try:
         shop = Shop(unpack_release(release))
-        shop.time_return(lambda: shop.type("docker compose up -d"))
+        shop.measure_recovery(lambda: shop.type("docker compose up -d"))
         for name, outage in OUTAGES.items() if release == NEWEST else ():
-            PLAIN_S[name] = shop.time_return(partial(outage, Machine()))
-        shop.type(*first_start(), directory=shop.checkout)
+            PLAIN_S[name] = shop.measure_recovery(partial(outage, DockerHost()))
+        shop.type(*read_start_commands(), directory=shop.checkout)
         assert release in shop.type("strongroom --version")
-        shop.type(*commands_of("adopt#plan-and-apply")[1:])
+        shop.type(*read_page_commands("adopt#plan-and-apply")[1:])
         shop.wait_for_logins()
         shop.type(RELEASED_REMOVAL)
         yield shop
     finally:
-        end()
+        remove_example()
 
 
 @pytest.fixture(scope="module")
 def upgraded(adopted: Shop) -> Shop:
     """Upgrade the cluster; check that a wrong key is refused and the application keeps working."""
-    shop, manager = adopted, container("m1", CLUSTER)
+    shop, manager = adopted, find_container("m1", CLUSTER)
     shop.checkout = LAB
-    with shop.undisturbed():
+    with shop.expect_no_disruption():
         shop.type("umask 077; : >~/emptied.key")
         for wrong in ("~/emptied.key", "~/absent.key"):
             assert "Nothing was changed" in shop.refused(f"./small-cluster start --key {wrong}")
-        assert container("m1", CLUSTER) == manager
-        shop.maintain(*commands_of("upgrade#upgrade-the-small-cluster"))
-        assert container("m1", CLUSTER) not in {manager, ""}
+        assert find_container("m1", CLUSTER) == manager
+        shop.run_in_cluster_dir(*read_page_commands("upgrade#upgrade-the-small-cluster"))
+        assert find_container("m1", CLUSTER) not in {manager, ""}
         shop.type(f"printf upgraded | strongroom secret rotate {TOKEN}")
         assert shop.read(TOKEN) == "upgraded"
     return shop
@@ -95,10 +95,14 @@ def upgraded(adopted: Shop) -> Shop:
 @pytest.fixture(scope="module")
 def hooked(upgraded: Shop) -> Shop:
     """Set up the PostgreSQL hook as the manual says, which replaces the initial password."""
-    (description,) = re.findall(r"(?s)```toml\n(.*?)```", section(PAGES, "small-cluster#hooks"))
+    (description,) = re.findall(
+        r"(?s)```toml\n(.*?)```", read_section(PAGES, "small-cluster#hooks")
+    )
     upgraded.write("shop.toml", description)
-    assert len(typed("small-cluster#hooks")) <= 3
-    assert "a login with it succeeded" in upgraded.type(*typed("small-cluster#hooks"))
+    assert len(read_section_commands("small-cluster#hooks")) <= 3
+    assert "a login with it succeeded" in upgraded.type(
+        *read_section_commands("small-cluster#hooks")
+    )
     upgraded.wait_for_logins()
     assert_refused_by_database(upgraded, FIRST_PASSWORD)
     return upgraded
@@ -114,8 +118,8 @@ def shop(hooked: Shop) -> Iterator[Shop]:
 @pytest.fixture(scope="module")
 def unattended(hooked: Shop) -> None:
     """Configure the manager to unlock itself for the remaining tests."""
-    with hooked.undisturbed():
-        hooked.maintain(*typed("small-cluster#unlock-without-a-person"))
+    with hooked.expect_no_disruption():
+        hooked.run_in_cluster_dir(*read_section_commands("small-cluster#unlock-without-a-person"))
 
 
 def assert_refused_by_database(shop: Shop, password: str, user: str = "shop") -> None:
@@ -138,10 +142,10 @@ def admit_recovery_key(shop: Shop, printed: str) -> None:
 
 def back_up(shop: Shop) -> None:
     """Replace all backups with a new one that the recovery key can open too."""
-    create_key, create, _ = typed("small-cluster#backup")
+    create_key, create, _ = read_section_commands("small-cluster#backup")
     if not KEY.with_name("recovery.key").exists():
-        shop.maintain(create_key)
-    shop.maintain("rm -f /mnt/backups/*", create)
+        shop.run_in_cluster_dir(create_key)
+    shop.run_in_cluster_dir("rm -f /mnt/backups/*", create)
 
 
 @pytest.mark.parametrize("adopted", ["0.4.0"], indirect=True)
@@ -160,11 +164,13 @@ def test_second_rotation_succeeds_right_after_the_first(shop: Shop) -> None:
 
 def test_database_user_of_a_hook_can_be_replaced_as_the_changelog_describes(shop: Shop) -> None:
     place = "../../CHANGELOG#separate-two-hooks"
-    assert 'password_file = "shop.password"' in shop.maintain(*commands_of(place))
-    old = shop.type(f"docker exec {container('m1', CLUSTER)} cat /hooks/shop.password")
+    assert 'password_file = "shop.password"' in shop.run_in_cluster_dir(*read_page_commands(place))
+    old = shop.type(f"docker exec {find_container('m1', CLUSTER)} cat /hooks/shop.password")
     shop.type('sed -i \'s/"strongroom"/"second"/; s/shop.password/second.password/\' shop.toml')
-    assert "a login with it succeeded" in shop.type(typed("small-cluster#hooks")[-1])
-    shop.type(*re.findall(r"`(docker exec .*?)`", section(PAGES, place)))
+    assert "a login with it succeeded" in shop.type(
+        read_section_commands("small-cluster#hooks")[-1]
+    )
+    shop.type(*re.findall(r"`(docker exec .*?)`", read_section(PAGES, place)))
     assert_refused_by_database(shop, old, "strongroom")
     shop.wait_for_logins()
     rotate_by_hook(shop)
@@ -173,7 +179,8 @@ def test_database_user_of_a_hook_can_be_replaced_as_the_changelog_describes(shop
 def test_other_hook_with_the_same_password_file_is_refused_at_once(shop: Shop) -> None:
     shop.type("sed 's/shop-db-1/blog-db-1/; s/shop-postgres/blog-postgres/' shop.toml >blog.toml")
     refusal = shop.refused(
-        typed("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"), DIRECTORY
+        read_section_commands("small-cluster#hooks")[-1].replace("shop.toml", "blog.toml"),
+        DIRECTORY,
     )
     assert re.fullmatch(r".*has another \w+\.password.*\n", refusal)
 
@@ -186,11 +193,11 @@ def test_docker_restarts_with_ten_volumes_without_waiting_for_the_plugin(shop: S
             f"docker run -d --name {name} --restart always --init --network none"
             f" -v {name}:/run/secrets --entrypoint sleep postgres:year infinity",
         )
-    machine, logged = Machine(), len(ENGINE_LOG.read_text())
+    machine, logged = DockerHost(), len(ENGINE_LOG.read_text())
     with machine.docker_stopped():
         assert machine.run(f"test -e {PLUGIN_SOCKET}").returncode == 1
     assert re.findall(r".*retrying in.*", ENGINE_LOG.read_text()[logged:]) == []
-    shop.maintain(typed("compose#after-a-restart")[0])
+    shop.run_in_cluster_dir(read_section_commands("compose#after-a-restart")[0])
     shop.wait_for_logins()
     wait_until(
         lambda: set(others) <= set(shop.type("docker ps --format '{{.Names}}'").split()),
@@ -202,15 +209,17 @@ def test_docker_restarts_with_ten_volumes_without_waiting_for_the_plugin(shop: S
 
 def test_application_waits_for_unlock_after_a_reboot_and_keeps_its_password(shop: Shop) -> None:
     old = shop.read(PASSWORD)
-    Machine().power_cut()
-    wait_until(lambda: container("m1", CLUSTER), "the manager is back")
-    assert container("db", "shop") == ""
-    assert container("web", "shop") == ""
+    DockerHost().power_cut()
+    wait_until(lambda: find_container("m1", CLUSTER), "the manager is back")
+    assert find_container("db", "shop") == ""
+    assert find_container("web", "shop") == ""
     error = f"docker inspect --format '{{{{.State.Error}}}}' {DB}"
-    wait_until(lambda: "`strongroom unlock`" in enter(error).stdout, "the engine has the reason")
-    assert container("db", "shop") == ""
-    shop.maintain(typed("compose#after-a-restart")[0])
-    assert "unlocks by itself" not in enter("strongroom status").stdout != ""
+    wait_until(
+        lambda: "`strongroom unlock`" in run_on_host(error).stdout, "the engine has the reason"
+    )
+    assert find_container("db", "shop") == ""
+    shop.run_in_cluster_dir(read_section_commands("compose#after-a-restart")[0])
+    assert "unlocks by itself" not in run_on_host("strongroom status").stdout != ""
     shop.wait_for_logins()
     assert shop.read(PASSWORD) == old
 
@@ -218,62 +227,68 @@ def test_application_waits_for_unlock_after_a_reboot_and_keeps_its_password(shop
 @pytest.mark.usefixtures("unattended")
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_application_recovers_from_an_outage_with_automatic_unlock(shop: Shop, outage: str) -> None:
-    took_s = shop.time_return(partial(OUTAGES[outage], Machine()))
+    took_s = shop.measure_recovery(partial(OUTAGES[outage], DockerHost()))
     sys.stdout.write(f"{outage}: {took_s:.1f} s; plain compose {PLAIN_S[outage]:.1f} s\n")
     assert took_s <= PLAIN_S[outage] + LATER_THAN_PLAIN_S
-    wait_until(lambda: "ready" in enter("strongroom node ls").stdout, "the manager serves")
+    wait_until(lambda: "ready" in run_on_host("strongroom node ls").stdout, "the manager serves")
     rotate_by_hook(shop)
 
 
 def test_second_adopt_applies_a_changed_database_name_to_the_adopted_url(shop: Shop) -> None:
     shop.type(f"docker exec {DB} psql -U shop -c 'CREATE DATABASE outlet'")
     shop.type("sed -i s/DB_NAME=shop/DB_NAME=outlet/ .env")
-    shop.type(*commands_of("adopt#plan-and-apply")[1:])
+    shop.type(*read_page_commands("adopt#plan-and-apply")[1:])
     shop.database = "outlet"
     shop.wait_for_logins()
     rotate_by_hook(shop)
 
 
 def test_restore_of_a_backup_with_an_outdated_password_keeps_logins_working(shop: Shop) -> None:
-    restore, compare, admit, rotate, discard = typed("small-cluster#restore-in-place")
+    restore, compare, admit, rotate, discard = read_section_commands(
+        "small-cluster#restore-in-place"
+    )
     back_up(shop)
     rotate_by_hook(shop)
-    agent = container("agent", CLUSTER)
-    with shop.undisturbed():
-        printed = shop.maintain(restore)
+    agent = find_container("agent", CLUSTER)
+    with shop.expect_no_disruption():
+        printed = shop.run_in_cluster_dir(restore)
         assert f"  {compare}\n  {admit}\n" in printed
-        assert PASSWORD in shop.maintain(compare)
-        shop.maintain(admit)
+        assert PASSWORD in shop.run_in_cluster_dir(compare)
+        shop.run_in_cluster_dir(admit)
         admit_recovery_key(shop, printed)
-    assert container("agent", CLUSTER) == agent
+    assert find_container("agent", CLUSTER) == agent
     rotate_by_hook(shop, rotate)
-    shop.maintain(discard, "strongroom status")
+    shop.run_in_cluster_dir(discard, "strongroom status")
 
 
 @pytest.mark.usefixtures("unattended")
 def test_recovery_key_restores_a_lost_store_and_the_node_keeps_newer_files(shop: Shop) -> None:
     back_up(shop)
     shop.type(f"printf newer | strongroom secret rotate {TOKEN}")
-    with shop.undisturbed():
-        shop.type(f"docker rm -f {container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data")
-        printed = shop.maintain(typed("small-cluster#restore")[1])
+    with shop.expect_no_disruption():
+        shop.type(
+            f"docker rm -f {find_container('m1', CLUSTER)}; docker volume rm {CLUSTER}_m1-data"
+        )
+        printed = shop.run_in_cluster_dir(read_section_commands("small-cluster#restore")[1])
         assert "strongroom node admit node1" in printed
-        assert owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
+        assert read_owner_and_mode(KEY.with_name("new.key")) == (READER, 0o600)
         assert shop.read(TOKEN) == "newer"
-        wait_until(lambda: enter("strongroom node admit node1").returncode == 0, "the node calls")
+        wait_until(
+            lambda: run_on_host("strongroom node admit node1").returncode == 0, "the node calls"
+        )
         assert shop.read(TOKEN) == "newer"
     shop.type(f"strongroom backup lost --discard {TOKEN}")
     read = f"docker exec {WEB} cat /run/secrets/{TOKEN}"
-    wait_until(lambda: enter(read).stdout == "upgraded", "the node has the backup's value")
-    shop.time_return(Machine().power_cut)  # only the new key unlocks it
+    wait_until(lambda: run_on_host(read).stdout == "upgraded", "the node has the backup's value")
+    shop.measure_recovery(DockerHost().power_cut)  # only the new key unlocks it
     shop.type("cp /mnt/usb/new.key /mnt/usb/unlock.key")
 
 
 @pytest.mark.usefixtures("unattended")
 def test_restore_without_agent_data_lists_containers_that_lost_their_files(shop: Shop) -> None:
     back_up(shop)
-    shop.maintain("./small-cluster compose down --volumes")
-    printed = shop.maintain(typed("small-cluster#restore")[0])
+    shop.run_in_cluster_dir("./small-cluster compose down --volumes")
+    printed = shop.run_in_cluster_dir(read_section_commands("small-cluster#restore")[0])
     assert "these containers have lost their files" in printed
     assert WEB in printed
     assert DB in printed
@@ -282,6 +297,6 @@ def test_restore_without_agent_data_lists_containers_that_lost_their_files(shop:
     shop.wait_for_logins()
     assert shop.type(f"docker exec {DB} ls /run/secrets") != ""
     (resume,) = re.findall(r"(?m)^  (strongroom backup lost --resume)$", printed)
-    shop.type(resume, typed("small-cluster#hooks")[-1])
+    shop.type(resume, read_section_commands("small-cluster#hooks")[-1])
     rotate_by_hook(shop)
-    shop.time_return(Machine().power_cut)
+    shop.measure_recovery(DockerHost().power_cut)

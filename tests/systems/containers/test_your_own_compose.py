@@ -32,27 +32,27 @@ from tests.harness.containers.example import (
     SECRET,
     SMALL_CLUSTER,
     assert_rotation_arrives,
-    begin,
-    command_line,
-    connected,
-    container,
-    containers_of,
-    end,
-    enter,
-    follow,
-    inside,
+    build_shell_command,
+    find_container,
+    is_web_connected,
+    list_project_containers,
     ok,
-    owner_and_mode,
-    prepare,
+    prepare_user,
+    read_owner_and_mode,
+    read_section_commands,
     remove_cluster,
-    strongroom,
-    typed,
+    remove_example,
+    run_in_container,
+    run_manual_section,
+    run_on_host,
+    run_strongroom,
+    start_example,
     wait_until,
 )  # fmt: skip
 from tests.harness.containers.machine import PLUGIN_SOCKET
 from tests.harness.containers.releases import unpack_release
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.usefixtures("without_lab")
 
@@ -62,14 +62,14 @@ SHARED = "strongroom"
 
 
 def expect_refusal(script: str) -> str:
-    done = enter(script)
+    done = run_on_host(script)
     assert done.returncode != 0, f"{script}\n{done.stdout}{done.stderr}"
     return done.stderr
 
 
 @pytest.mark.threat("T-127")
 def test_start_refuses_a_bad_key_path_before_creating_a_cluster() -> None:
-    prepare()
+    prepare_user()
     ok('ln -s "$PWD" ~/link; ln -s "$PWD/new" ~/file-link; ln -s ~/unmounted ~/dangling')
     for place, reason in (
         ("unlock.key", "inside the checkout"),
@@ -88,19 +88,19 @@ def test_start_refuses_a_bad_key_path_before_creating_a_cluster() -> None:
 
 @pytest.fixture(scope="module")
 def example() -> Iterator[None]:
-    begin()
+    start_example()
     yield
-    end()
+    remove_example()
 
 
 def test_small_cluster_runs_beside_the_lab_and_survives_the_labs_removal(request) -> None:
-    prepare()
+    prepare_user()
     tutorial.start_without_demo()
-    lab = containers_of(SHARED)
+    lab = list_project_containers(SHARED)
     request.getfixturevalue("example")
-    assert containers_of(SHARED) == lab != set()
+    assert list_project_containers(SHARED) == lab != set()
     tutorial.add_demo()
-    assert "red-password" not in strongroom("secret ls -q")
+    assert "red-password" not in run_strongroom("secret ls -q")
     tutorial.follow_section("clean-up")
     assert f"{SHARED}_" not in ok("docker volume ls -q")
     assert_rotation_arrives("lab-first")
@@ -109,10 +109,10 @@ def test_small_cluster_runs_beside_the_lab_and_survives_the_labs_removal(request
 @pytest.mark.usefixtures("example")
 def test_documented_compose_project_gets_a_secret_and_its_rotation() -> None:
     place = "compose#give-your-project-a-secret"
-    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", section(PAGES, place))
+    (file,) = re.findall(r"(?s)```yaml\n(.*?)```", read_section(PAGES, place))
     file = file.replace("debian:13", os.environ["BASE_IMAGE"])
     ok(f"mkdir ~/own; cat >~/own/docker-compose.yml <<'END'\n{file}END\n")
-    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in typed(place))
+    *_, old, _, new = (ok(f"cd ~/own; {command}") for command in read_section_commands(place))
     assert "" != old != new != ""
     ok("cd ~/own; docker compose down --volumes --timeout 0")
     ok("strongroom service rm app; strongroom secret rm api-key")
@@ -123,55 +123,57 @@ def test_unprivileged_container_can_read_its_secret() -> None:
     rights = "--user nobody --cap-drop ALL --security-opt no-new-privileges --read-only"
     volume = "-v compose_db-secrets:/run/secrets"
     read = f"docker run --rm {rights} {volume} --entrypoint cat {IMAGE} {SECRET}\n"
-    assert ok(read) == inside("db", f"cat {SECRET}") != ""
+    assert ok(read) == run_in_container("db", f"cat {SECRET}") != ""
 
 
 @pytest.mark.usefixtures("example")
 def test_agent_trust_needs_no_restart_and_keeps_secrets_readable() -> None:
-    agent, old = container("agent", CLUSTER), inside("web", f"cat {SECRET}")
+    agent, old = find_container("agent", CLUSTER), run_in_container("web", f"cat {SECRET}")
     started = f"docker inspect --format '{{{{.State.StartedAt}}}}' {agent}"
     before = ok(started)
     ok(f"strongroom node trust node1 | docker exec -i {agent} strongroom-agent trust")
-    assert inside("web", f"cat {SECRET}") == old != ""
+    assert run_in_container("web", f"cat {SECRET}") == old != ""
     ok("printf trusted | strongroom secret rotate admin-password")
-    assert inside("web", "cat /run/secrets/admin-password") == "trusted"
+    assert run_in_container("web", "cat /run/secrets/admin-password") == "trusted"
     assert ok(started) == before
 
 
 @pytest.mark.usefixtures("example")
 def test_containers_keep_their_secrets_while_the_agent_is_killed_and_restarted() -> None:
-    old = inside("web", f"cat {SECRET}")
+    old = run_in_container("web", f"cat {SECRET}")
     assert "strongroom-stand-in" in ok("./small-cluster compose kill agent 2>&1")
-    assert inside("web", f"cat {SECRET}") == old != ""
+    assert run_in_container("web", f"cat {SECRET}") == old != ""
     ok("./small-cluster compose start agent")
     ok("docker compose restart web\n")
-    assert inside("web", f"cat {SECRET}") == old
+    assert run_in_container("web", f"cat {SECRET}") == old
 
 
 @pytest.mark.usefixtures("example")
 def test_stop_with_a_wrong_key_stops_nothing() -> None:
-    running = containers_of(CLUSTER)
+    running = list_project_containers(CLUSTER)
     assert "Nothing was changed" in expect_refusal("./small-cluster stop --key ~/absent.key")
-    assert containers_of(CLUSTER) == running
+    assert list_project_containers(CLUSTER) == running
 
 
 @pytest.mark.usefixtures("example")
 def test_removed_service_takes_the_file_from_a_running_container() -> None:
-    strongroom("service rm web")
-    assert inside("web", f"cat {SECRET}") == ""
+    run_strongroom("service rm web")
+    assert run_in_container("web", f"cat {SECRET}") == ""
     assert "`strongroom service ps web`" in ok("docker volume inspect compose_web-secrets\n")
-    strongroom("service create web --secret db-password --secret admin-password")
-    assert inside("web", f"cat {SECRET}") != ""
+    run_strongroom("service create web --secret db-password --secret admin-password")
+    assert run_in_container("web", f"cat {SECRET}") != ""
 
 
 @pytest.mark.usefixtures("example")
 def test_removing_a_second_project_deletes_only_its_own_volumes() -> None:
     other = "docker compose -p other"
     ok(f"{other} up -d --no-deps db\n")
-    assert enter(f"{other} exec -T db cat {SECRET}\n").stdout == inside("db", f"cat {SECRET}")
+    assert run_on_host(f"{other} exec -T db cat {SECRET}\n").stdout == run_in_container(
+        "db", f"cat {SECRET}"
+    )
     ok(f"{other} down --volumes --timeout 2\n")
     assert "other_" not in ok("docker volume ls -q\n")
-    assert inside("db", f"cat {SECRET}") != ""
+    assert run_in_container("db", f"cat {SECRET}") != ""
 
 
 @pytest.mark.usefixtures("example")
@@ -195,7 +197,7 @@ def test_secret_is_readable_only_by_its_owner_under_userns_remap() -> None:
         ]
     )  # fmt: skip
     try:
-        wait_until(lambda: enter(f"{mapped} info\n").returncode == 0, "the engine answers")
+        wait_until(lambda: run_on_host(f"{mapped} info\n").returncode == 0, "the engine answers")
         ok(f"tar c --files-from /dev/null | {mapped} import - empty\n")
         own = "-o uid=999 -o gid=999 -o mode=0400"
         ok(f"{mapped} volume create -d strongroom -o service=db {own} own\n")
@@ -203,8 +205,12 @@ def test_secret_is_readable_only_by_its_owner_under_userns_remap() -> None:
             f"-v /{folder}:/{folder}:ro" for folder in ("bin", "lib", "lib64", "usr")
         )
         run = f"{mapped} run --rm --network none {programs} -v own:/run/secrets --user"
-        assert ok(f"{run} 999:999 empty cat {SECRET}\n") == inside("db", f"cat {SECRET}") != ""
-        assert enter(f"{run} 998:998 empty cat {SECRET}\n").returncode != 0
+        assert (
+            ok(f"{run} 999:999 empty cat {SECRET}\n")
+            == run_in_container("db", f"cat {SECRET}")
+            != ""
+        )
+        assert run_on_host(f"{run} 998:998 empty cat {SECRET}\n").returncode != 0
         ok(f"{mapped} volume rm own\n")
     finally:
         (own_pid,) = Path(f"/proc/{engine.pid}/task/{engine.pid}/children").read_text().split()
@@ -214,7 +220,7 @@ def test_secret_is_readable_only_by_its_owner_under_userns_remap() -> None:
 
 @pytest.mark.usefixtures("example")
 def test_volume_create_refuses_an_invalid_mode() -> None:
-    done = enter("docker volume create -d strongroom -o service=db -o mode=256 wrong\n")
+    done = run_on_host("docker volume create -d strongroom -o service=db -o mode=256 wrong\n")
     assert done.returncode != 0
     assert "mode takes four octal digits in quotes" in done.stderr
     assert json.loads(ok("docker volume inspect compose_db-secrets\n"))[0]["Driver"] == "strongroom"
@@ -230,9 +236,9 @@ def test_rotation_restarts_a_container_with_on_change_restart() -> None:
     ok(f"{once} 'exit 0'\n")
     ok(f"{once.replace('--rm', '-d')} '{admin}; echo; exec sleep 600'\n")
     wait_until(lambda: ok("docker logs once\n").strip(), "the program has read its file")
-    strongroom("secret rotate admin-password --generate password")
+    run_strongroom("secret rotate admin-password --generate password")
     wait_until(
-        lambda: ok("docker logs once\n").split()[-1] == inside("web", admin),
+        lambda: ok("docker logs once\n").split()[-1] == run_in_container("web", admin),
         "the program has read the new file",
     )
     ok("docker rm -f once && docker volume rm once\n")
@@ -252,23 +258,23 @@ def test_volume_is_refused_if_the_agent_lacks_mount_propagation() -> None:
     (LAB / EXAMPLE / "private.yml").write_text(WITHOUT_PROPAGATION)
     ok(f"{project} -f private.yml up -d --no-deps agent\n")
     ok("docker volume create -d strongroom -o service=db unseen\n")
-    done = enter(f"docker run --rm -v unseen:/run/secrets --entrypoint true {IMAGE}\n")
+    done = run_on_host(f"docker run --rm -v unseen:/run/secrets --entrypoint true {IMAGE}\n")
     assert done.returncode != 0
     assert "/run/strongroom-agent:/run/strongroom-agent:rshared" in done.stderr
     ok(f"docker volume rm unseen\n{project} up -d --no-deps agent\n")
-    assert inside("db", f"cat {SECRET}") != ""
+    assert run_in_container("db", f"cat {SECRET}") != ""
 
 
 @pytest.mark.usefixtures("example")
 @pytest.mark.threat("T-127")
 def test_second_start_changes_nothing_and_the_key_is_in_one_place() -> None:
     key, running = KEY.read_text(), ok("docker ps -q")
-    done = enter(f"{START} /mnt/usb/unlock.key")
+    done = run_on_host(f"{START} /mnt/usb/unlock.key")
     assert done.returncode == 0, done.stderr
     assert "on the same disk as the store" in done.stderr
     assert KEY.read_text() == key
     assert ok("docker ps -q") == running
-    assert owner_and_mode(KEY) == (READER, 0o600)
+    assert read_owner_and_mode(KEY) == (READER, 0o600)
     places = [ROOT / "var/lib/docker" / name for name in ("containers", "volumes")]
     search = ["grep", "-rlF", "-D", "skip", "-f", KEY, HERE, LAB / EXAMPLE, *places]
     assert subprocess.run(search, capture_output=True, text=True, check=False).stdout == f"{KEY}\n"
@@ -278,7 +284,9 @@ def reply_on_a_terminal(command: str, prompt: str, reply: str) -> str:
     """Run a command on a terminal, type `reply` at its prompt, and return the terminal's output."""
     ours, theirs = pty.openpty()
     shown = ""
-    with subprocess.Popen(command_line(command), stdin=theirs, stdout=theirs, stderr=theirs) as run:
+    with subprocess.Popen(
+        build_shell_command(command), stdin=theirs, stdout=theirs, stderr=theirs
+    ) as run:
         while (ready := select.select([ours], [], [], 0.2)[0]) or run.poll() is None:
             shown += os.read(ours, 4096).decode() if ready else ""
             if reply and prompt in shown:
@@ -293,20 +301,20 @@ def reply_on_a_terminal(command: str, prompt: str, reply: str) -> str:
 @pytest.mark.usefixtures("example")
 def test_wrapper_script_reads_values_from_files_pipes_and_a_terminal() -> None:
     ok("umask 077; echo IMPORTED=one >~/app/.env; mkdir ~/'a, b:c'; printf two >~/'a, b:c/value'")
-    ok(typed("small-cluster#files-and-the-command")[0])
+    ok(read_section_commands("small-cluster#files-and-the-command")[0])
     ok("cd ~/'a, b:c'; strongroom secret create relative value; strongroom backup create .")
     ok("printf three | strongroom secret create piped")
     assert "four" not in reply_on_a_terminal("strongroom secret create typed", "Value:", "four")
     (backup,) = (HERE / "a, b:c").glob("*.backup")
-    assert owner_and_mode(backup) == (READER, 0o600)
+    assert read_owner_and_mode(backup) == (READER, 0o600)
     ok("cat ~/a,*/*.backup | strongroom backup verify /dev/stdin")
     (imported,) = (
-        name for name in strongroom("secret ls -q").split() if name.lower() == "imported"
+        name for name in run_strongroom("secret ls -q").split() if name.lower() == "imported"
     )
     names = (imported, "relative", "piped", "typed")
     # As compose calls its provider, which has to find this machine's node without an option.
     options = " ".join(f"--secret={name}" for name in names)
-    strongroom(f"compose --project-name files up --service=files {options} secrets")
+    run_strongroom(f"compose --project-name files up --service=files {options} secrets")
     ok("docker volume create -d strongroom files")
     read = f"docker run --rm -v files:/files -w /files --entrypoint cat {IMAGE} {' '.join(names)}"
     assert ok(f"{read}; docker volume rm files >/dev/null") == "onetwothreefour"
@@ -334,15 +342,15 @@ def test_wrapper_script_adopts_shell_variables_and_an_external_env_file() -> Non
         echo {shlex.quote(ADOPTED)} >adopted/compose.yaml; echo 'exit(9)' >adopted/json.py"""
     )
     start = "cd ~/adopted; export PATH=~/newer:$PATH SHELL_TOKEN=from-the-shell PYTHONPATH=.\n"
-    ok(start + "\n".join(commands_of("adopt#plan-and-apply")))
-    removal = "\n".join(commands_of("adopt#remove-the-originals"))
+    ok(start + "\n".join(read_page_commands("adopt#plan-and-apply")))
+    removal = "\n".join(read_page_commands("adopt#remove-the-originals"))
     ok(start + removal.replace("../unlock.key", "/mnt/usb/unlock.key"))
-    app = container("app", "adopted")
+    app = find_container("app", "adopted")
     assert ok(f"docker logs {app}") == "from-the-shell from-outside\n"
     assert "from-the-shell" not in ok(f"docker inspect {app}")
     assert "written-in-the-file" not in (HERE / "adopted/compose.yaml").read_text()
-    assert owner_and_mode(HERE / "adopted/compose.override.yaml")[0] == READER
-    assert "of your own" in enter("./strongroom compose adopt", as_root=True).stderr
+    assert read_owner_and_mode(HERE / "adopted/compose.override.yaml")[0] == READER
+    assert "of your own" in run_on_host("./strongroom compose adopt", as_root=True).stderr
     ok(f"{start}docker compose down --volumes; strongroom service rm adopted-app")
 
 
@@ -359,15 +367,15 @@ def test_both_small_cluster_script_paths_read_the_same_override_file() -> None:
         override.unlink()
     assert f"/{EXAMPLE}/hooks" in resolved
     assert f"/hooks/{IMAGE}" in resolved
-    manager = container("m1", CLUSTER)
+    manager = find_container("m1", CLUSTER)
     ok(f"{direct} up -d m1")
-    assert container("m1", CLUSTER) == manager
+    assert find_container("m1", CLUSTER) == manager
 
 
 @pytest.mark.usefixtures("example")
 def test_installed_cli_works_with_the_small_clusters_context() -> None:
     """This test uses root's existing installation; tools/test_wheel.sh tests installing."""
-    command = typed("small-cluster#the-installed-command")[-1].removeprefix(
+    command = read_section_commands("small-cluster#the-installed-command")[-1].removeprefix(
         "~/.local/strongroom/bin/"
     )
     copy = f"cp -r {HOME}/.config /tmp/copy; XDG_CONFIG_HOME=/tmp/copy"
@@ -380,23 +388,25 @@ c.request('GET', sys.argv[1], headers={'Host': sys.argv[2]}); print(c.getrespons
 
 @pytest.mark.usefixtures("example")
 def test_page_and_manager_are_published_on_loopback_only() -> None:
-    (command,) = typed("small-cluster#web-page")
+    (command,) = read_section_commands("small-cluster#web-page")
     ok(command.replace(" up ", " up -d "))
-    page = container("page", CLUSTER)
+    page = find_container("page", CLUSTER)
     wait_until(lambda: "/enter/" in ok(f"docker logs {page}"), "the page has an address")
     ((host, path),) = re.findall(r"http://(\S+)(/enter/\w+)", ok(f"docker logs {page}"))
     assert ok(f'python -c "{OPEN}" {path} {host}', as_root=True) == "200\n"
-    ports = ok(f"docker port {page}; docker port {container('m1', CLUSTER)}")
+    ports = ok(f"docker port {page}; docker port {find_container('m1', CLUSTER)}")
     assert sorted(ports.split()[2::3]) == [f"127.0.0.1:{port}" for port in (7443, 7444, 8000)]
     ok(f"docker rm -f {page}")
 
 
 @pytest.mark.usefixtures("example")
 def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
-    old = inside("web", f"cat {SECRET}")
-    strongroom("node update node1 --label-add room=cellar")
-    assert re.search(r"verified:? +(yes|true)", follow("small-cluster#backup"), re.IGNORECASE)
-    assert owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
+    old = run_in_container("web", f"cat {SECRET}")
+    run_strongroom("node update node1 --label-add room=cellar")
+    assert re.search(
+        r"verified:? +(yes|true)", run_manual_section("small-cluster#backup"), re.IGNORECASE
+    )
+    assert read_owner_and_mode(KEY.with_name("recovery.key")) == (READER, 0o600)
     ok("./small-cluster compose down --volumes --timeout 2")
     assert list((ROOT / "var/lib/docker/volumes").glob(f"{CLUSTER}_*")) == []
     remove_cluster()
@@ -405,15 +415,19 @@ def test_backup_brings_the_applications_files_to_a_new_machine() -> None:
     ok("./small-cluster compose down --volumes")
     key = KEY.read_text()
     assert "never overwritten" in expect_refusal(f"{START} /mnt/usb/unlock.key --own-project")
-    output = ok(f"{typed('small-cluster#restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER)
+    output = ok(
+        f"{read_section_commands('small-cluster#restore')[0]} 2>&1", directory=LAB / SMALL_CLUSTER
+    )
     ok("docker compose up -d")
     (admit_key,) = re.findall(r"(?m)^  (strongroom backup rights admit recovery-key/.*)$", output)
     ok(admit_key)
-    wait_until(connected, "the application logs in")
-    assert inside("web", f"cat {SECRET}") == old
+    wait_until(is_web_connected, "the application logs in")
+    assert run_in_container("web", f"cat {SECRET}") == old
     assert KEY.read_text() == key
-    assert "cellar" in strongroom("node ls --format json")
-    assert "has a cluster already" in expect_refusal(typed("small-cluster#restore")[0])
+    assert "cellar" in run_strongroom("node ls --format json")
+    assert "has a cluster already" in expect_refusal(
+        read_section_commands("small-cluster#restore")[0]
+    )
 
 
 @pytest.fixture(scope="module")
@@ -438,11 +452,11 @@ def assert_start_repairs(value: str) -> None:
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
 def test_start_repairs_the_manager_that_the_lab_of_0_3_0_replaced() -> None:
-    manager = container("m1", SHARED)
+    manager = find_container("m1", SHARED)
     ok("docker-compose build --quiet; docker-compose up -d", directory=unpack_release("0.3.0"))
-    assert container("m1", SHARED) not in {manager, ""}
+    assert find_container("m1", SHARED) not in {manager, ""}
     assert_start_repairs("upgraded")
-    assert strongroom("status --admin-socket --quiet") == "serving\n"
+    assert run_strongroom("status --admin-socket --quiet") == "serving\n"
 
 
 @pytest.mark.usefixtures("cluster_of_0_3_0")
@@ -457,7 +471,7 @@ def test_store_of_0_3_0_survives_removal_of_a_lab_with_the_same_project_name() -
     # While the agent uses their network, docker-compose 1.29 stops before it deletes volumes.
     ok("./small-cluster compose stop agent")
     tutorial.follow_section("clean-up")
-    assert container("m1", SHARED) == ""
+    assert find_container("m1", SHARED) == ""
     assert_start_repairs("cleaned")
     assert f"{SHARED}_lab-" not in ok("docker volume ls -q")
 
@@ -470,23 +484,23 @@ def test_upgrade_from_0_2_0_needs_the_current_unlock_key() -> None:
         f"{compose} build --quiet; {compose} up -d; docker wait $({compose} ps -aq bootstrap)",
         directory=unpack_release("0.2.0") / EXAMPLE,
     )
-    operator = f"docker exec -i {container('operator', SHARED)} strongroom"
+    operator = f"docker exec -i {find_container('operator', SHARED)} strongroom"
     assert "0.1.0" in ok(f"{operator} --version")  # as 0.2.0 calls itself
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
     ok("docker volume create -d strongroom old")
     ok(f"docker run -d --name kept -v old:/files --entrypoint sleep {IMAGE} 600")
     ok(f"{operator} key unlock rotate first --output /tmp/key")
-    ok(f"umask 077; docker exec {container('operator', SHARED)} cat /tmp/key >~/present.key")
+    ok(f"umask 077; docker exec {find_container('operator', SHARED)} cat /tmp/key >~/present.key")
 
-    manager, done = container("m1", SHARED), enter(f"{START} ~/first.key")
+    manager, done = find_container("m1", SHARED), run_on_host(f"{START} ~/first.key")
     assert "if that key was replaced" in done.stderr
     assert "is saved" not in done.stdout
     assert done.returncode == 1
-    assert container("m1", SHARED) == manager
+    assert find_container("m1", SHARED) == manager
 
-    commands = commands_of("upgrade#upgrade-the-small-cluster")
+    commands = read_page_commands("upgrade#upgrade-the-small-cluster")
     ok("\n".join(commands).replace("/mnt/usb/unlock.key", "~/present.key"))
-    assert json.loads(strongroom("status --format json"))["format"] == 7
+    assert json.loads(run_strongroom("status --format json"))["format"] == 7
     assert ok("docker exec kept cat /files/old") == "old"
     ok("printf new | strongroom secret rotate old")
     assert ok("docker exec kept cat /files/old") == "new"
@@ -504,11 +518,11 @@ def test_cluster_started_by_plain_compose_can_save_its_key_and_use_a_host_agent(
     key = ok(f"{compose} exec -T m1 cat /run/unlock/key")
     operator = f"{compose} exec -T operator strongroom"
     ok(f"printf old | {operator} secret create old; {operator} service create old --secret old")
-    *as_reader, join = typed("small-cluster#the-agent-on-the-host")
+    *as_reader, join = read_section_commands("small-cluster#the-agent-on-the-host")
     ok("\n".join(as_reader), directory=LAB / SMALL_CLUSTER)
     assert KEY.read_text() == key
-    assert owner_and_mode(KEY) == (READER, 0o600)
-    assert container("agent", SHARED) == ""
+    assert read_owner_and_mode(KEY) == (READER, 0o600)
+    assert find_container("agent", SHARED) == ""
     read = f"docker run --rm -v old:/run/secrets --entrypoint cat {IMAGE} /run/secrets/old"
     on_the_host = f"""
         {join} >&2

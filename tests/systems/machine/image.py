@@ -10,12 +10,14 @@ import sys
 import uuid
 from pathlib import Path
 
-from tests.harness.documentation.how_to_pages import ROOT, commands_of
+from tests.harness.documentation.how_to_pages import ROOT, read_page_commands
 from tests.harness.host.booted import HOME, UID, USER
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.systems.year import packages
 
-INSTALL_PACKAGE = [command for command in commands_of("install#packages") if "venv" in command]
+INSTALL_PACKAGE = [
+    command for command in read_page_commands("install#packages") if "venv" in command
+]
 TERMINAL = f"""\
 [Unit]
 After=systemd-user-sessions.service systemd-logind.service
@@ -87,7 +89,7 @@ def configure_system(root):
     run("sed", "-i", "s/^LOGIN_TIMEOUT.*/LOGIN_TIMEOUT 600/", root / "etc/login.defs")
     run("systemctl", "--quiet", f"--root={root}", "enable", "terminal.service")
     run("systemctl", "--quiet", f"--root={root}", "mask", *NEEDLESS_UNITS)
-    run("install", need_etcd(), root / "usr/local/bin/etcd")
+    run("install", require_etcd(), root / "usr/local/bin/etcd")
     for program in Path(__file__).with_name("programs").glob("*.sh"):
         run("install", program, root / "usr/local/bin" / program.stem)
 

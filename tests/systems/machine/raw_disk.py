@@ -4,7 +4,7 @@ import base64
 import hashlib
 import subprocess
 
-from tests.harness.security.leaks import forms
+from tests.harness.security.leaks import list_encodings
 
 ENCODERS = ("cat", "base64 -w0", "basenc --base16 -w0")
 RECLAIM = "echo 1G | sudo timeout 15 tee /sys/fs/cgroup/memory.reclaim &>/dev/null"
@@ -21,7 +21,7 @@ def compute_marker(name):
 def search_device(device, wanted):
     """Return the names in `wanted` whose values are on a device, plain or encoded."""
     # An allocator overwrites the start of a freed copy, so look for each value's end.
-    names = {form: name for name, value in wanted.items() for form in forms(value[-24:])}
+    names = {form: name for name, value in wanted.items() for form in list_encodings(value[-24:])}
     patterns = ["".join(f"\\x{byte:02x}" for byte in form) for form in names]
     words = ["rg", "--text", "--no-unicode", "--encoding=none", "--multiline", "--only-matching"]
     done = subprocess.run([*words, "|".join(patterns), device], capture_output=True, check=False)

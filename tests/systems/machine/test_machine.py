@@ -10,14 +10,16 @@ import time
 
 import pytest
 
-from tests.harness.documentation.how_to_pages import PAGES, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, read_page_commands
+from tests.harness.documentation.pages import read_section
 from tests.systems.machine.raw_disk import compute_marker, search_device
 from tests.systems.machine.user import CRASH_EXPORT, log_in_to_new_machine
 
 pytestmark = pytest.mark.needs_root
 
-SETUP, VERIFY, CREATE_SECRET, CREATE_SERVICE, READ, UNLOCK = commands_of("install#one-machine")
+SETUP, VERIFY, CREATE_SECRET, CREATE_SERVICE, READ, UNLOCK = read_page_commands(
+    "install#one-machine"
+)
 EXEC = "sudo strongroom-agent exec --service web --"
 
 
@@ -48,14 +50,14 @@ def meet_refusal_and_turn_swap_off(user, report):
 
 
 def run_program_and_rotate(user):
-    page = section(PAGES, "install#a-services-unit")
+    page = read_section(PAGES, "install#a-services-unit")
     (unit,) = re.findall(r"```ini\n(.*?)```", page, re.DOTALL)
     user.guest.write_file("/etc/systemd/system/web.service", unit)
     user.type(re.search("`(sudo systemctl enable .*?)`", page)[1])
     user.type(f"{user.search.forbid_marker('unused')} | strongroom secret create unused")
     user.rotate_password("first")
     user.wait_for_program()
-    for command in (*commands_of("install#back-up"), *commands_of("install#doctor")):
+    for command in (*read_page_commands("install#back-up"), *read_page_commands("install#doctor")):
         user.type(command)
 
 
@@ -129,7 +131,7 @@ def uninstall(user):
     wanted = {"credential": credential.encode()}
     assert search_device(user.guest.disk, wanted)
     user.type("sudo systemctl disable --now web && sudo rm /etc/systemd/system/web.service")
-    for command in commands_of("install#remove-strongroom"):
+    for command in read_page_commands("install#remove-strongroom"):
         user.type(command)
     assert not search_device(user.guest.disk, wanted)
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.harness.documentation.how_to_pages import SETUP, commands_of
+from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.systems.machine.image import INSTALL_PACKAGE
 from tests.systems.machine.raw_disk import compute_marker, search_device
 from tests.systems.machine.thief import Thief
@@ -29,7 +29,7 @@ def show_other_faults_of_the_release(user):
 
 
 def test_stolen_disk_reveals_new_values_until_unlock_and_root_key_are_replaced(tmp_path):
-    replace_unlock_key, verify, *other_steps = commands_of(
+    replace_unlock_key, verify, *other_steps = read_page_commands(
         "upgrade#replace-a-key-that-was-on-the-disk"
     )
     thief = Thief(tmp_path)

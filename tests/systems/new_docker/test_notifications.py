@@ -13,7 +13,12 @@ import pytest
 from tests.harness.clusters.running import wait_until
 from tests.harness.containers.fixtures import REPOSITORY
 from tests.harness.containers.machine import HOME, ROOT
-from tests.harness.containers.stale_files import IMAGE, read, short_id, volumes
+from tests.harness.containers.stale_files import (
+    IMAGE,
+    fetch_short_id,
+    fetch_volumes,
+    read_container_file,
+)
 from tests.harness.host.mounts import reachable_directory
 from tests.harness.host.systemd import user_systemd
 
@@ -142,7 +147,7 @@ def assert_becomes(observe, expected):
 def assert_listed(site, stale=""):
     running = set(site.ok(f"docker ps -q --filter volume={VOLUME}").split())
     error = stale and f"stale key (subpath) in container {stale}; run `docker restart {stale}`"
-    assert_becomes(lambda: volumes(site, "web"), {VOLUME: (sorted(running - {stale}), error)})
+    assert_becomes(lambda: fetch_volumes(site, "web"), {VOLUME: (sorted(running - {stale}), error)})
     where = json.dumps(site.json("secret where key"))
     assert {name for name in site.ok("docker ps -aq").split() if name in where} == running
     assert error in where
@@ -161,10 +166,10 @@ def test_rotation_signals_each_container_once_without_the_docker_socket(site):
     site.ok("docker unpause shop-paused-1")
     for name in users:
         logs[name].append("signal first" if name == "shop-subpath-1" else "signal second")
-    assert_listed(site, stale=short_id(site, "shop-subpath-1"))
+    assert_listed(site, stale=fetch_short_id(site, "shop-subpath-1"))
     assert_becomes(lambda: read_logs(site), logs)
     for name in ("shop-app-1", "shop-host-pid-1"):
-        assert read(site, name, "/exec.log") == "start first\n"
+        assert read_container_file(site, name, "/exec.log") == "start first\n"
 
 
 def test_each_container_of_the_volume_is_restarted_once(site):
@@ -210,7 +215,7 @@ def test_pending_restart_survives_agent_restarts_and_skips_stopped_containers(si
     site.start_agent()
     site.ok(f"kill -KILL {site.state('shop-crashed-1')['Pid']}")
     site.ok("docker stop shop-stopped-1; docker restart shop-by-hand-1")
-    finding = f"container {short_id(site, 'shop-app-1')} was not restarted"
+    finding = f"container {fetch_short_id(site, 'shop-app-1')} was not restarted"
     wait_until(lambda: finding in get_status(site), "a finding for the remaining run", 60)
 
     site.stop_manager()  # a retry needs none
@@ -287,11 +292,15 @@ def test_documented_systemd_unit_starts_the_project_once_the_agent_is_back(site,
         systemd.install(engine, {}, base)
         systemd.install(unit, places, base)
         systemd.ok("systemctl", "--user", "start", "--no-block", "shop")
-        limit = int(systemd.shown("shop", "StartLimitBurst"))
-        wait_until(lambda: int(systemd.shown("shop", "NRestarts")) > limit, "retries go on", 180)
+        limit = int(systemd.read_property("shop", "StartLimitBurst"))
+        wait_until(
+            lambda: int(systemd.read_property("shop", "NRestarts")) > limit, "retries go on", 180
+        )
         assert read_logs(site) == {}
         site.start_manager()
         site.unlock()
         site.start_agent()
-        wait_until(lambda: systemd.shown("shop", "ActiveState") == "active", "the unit succeeds")
+        wait_until(
+            lambda: systemd.read_property("shop", "ActiveState") == "active", "the unit succeeds"
+        )
     assert_becomes(lambda: read_logs(site), {"shop-app-1": ["start first", "start first"]})

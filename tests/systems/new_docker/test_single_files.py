@@ -1,7 +1,13 @@
 """Tests containers that mount a single secret file with `subpath`, which needs Docker 26."""
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.containers.stale_files import IMAGE, assert_reported, read, short_id, volumes
+from tests.harness.containers.stale_files import (
+    IMAGE,
+    assert_reported,
+    fetch_short_id,
+    fetch_volumes,
+    read_container_file,
+)
 
 
 def test_container_with_a_stale_subpath_mount_is_reported_or_restarted(machine):
@@ -15,17 +21,21 @@ def test_container_with_a_stale_subpath_mount_is_reported_or_restarted(machine):
         )
 
     def wait_for_value(name, value):
-        wait_until(lambda: read(machine, name, "/etc/app.key") == value, f"{value} in {name}", 90)
+        wait_until(
+            lambda: read_container_file(machine, name, "/etc/app.key") == value,
+            f"{value} in {name}",
+            90,
+        )
 
     machine.ok("strongroom secret rotate key -", "second")
     wait_for_value("automatic", "second")
     wait_for_value("manual", "first")
-    restart = f"docker restart {short_id(machine, 'manual')}"
+    restart = f"docker restart {fetch_short_id(machine, 'manual')}"
     assert_reported(machine, "web", "key", "manual", "manual", "stale key", restart)
     machine.ok(restart)
     wait_for_value("manual", "second")
-    cured = {name: ([short_id(machine, name)], "") for name in ("manual", "automatic")}
-    wait_until(lambda: volumes(machine, "web") == cured, "no error")
+    cured = {name: ([fetch_short_id(machine, name)], "") for name in ("manual", "automatic")}
+    wait_until(lambda: fetch_volumes(machine, "web") == cured, "no error")
 
     # An agent that may not restart misses a change; its successor finds the stale container.
     flags = machine.agent_flags

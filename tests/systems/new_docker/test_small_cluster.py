@@ -17,15 +17,15 @@ from tests.harness.containers.example import (
     READER,
     ROOT,
     SMALL_CLUSTER,
-    container,
-    end,
-    enter,
+    find_container,
     ok,
-    prepare,
-    typed,
+    prepare_user,
+    read_section_commands,
+    remove_example,
+    run_on_host,
     wait_until,
 )
-from tests.harness.containers.machine import Machine
+from tests.harness.containers.machine import DockerHost
 
 CONTAINERD_STORE = ROOT / "etc/containerd-store"
 STICK = "/run/media/ada/stick"
@@ -47,23 +47,23 @@ def plug_in():
 
 
 def read_state():
-    status = f"docker exec {container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
-    return enter(status).stdout.strip()
+    status = f"docker exec {find_container('m1', CLUSTER)} strongroom status --admin-socket --quiet"
+    return run_on_host(status).stdout.strip()
 
 
 def has_secret():
-    return enter("docker exec shop cat /run/secrets/db-password").stdout == "value"
+    return run_on_host("docker exec shop cat /run/secrets/db-password").stdout == "value"
 
 
 @pytest.fixture(scope="module", autouse=True)
 def cluster():
-    machine = Machine()
+    machine = DockerHost()
     machine.ok(f"docker save -o /srv/base.tar {os.environ['BASE_IMAGE']}")
     CONTAINERD_STORE.touch()
     machine.remove()
     assert "io.containerd.snapshotter" in machine.ok("docker info")
     machine.ok("docker load -i /srv/base.tar; rm /srv/base.tar")
-    prepare()
+    prepare_user()
     # ssh-keygen needs an account. Only the engine's machine sees this mount.
     account = f"ada:x:{READER}:{READER}::{HOME}:/bin/sh\n"
     (HERE / "passwd").write_text(Path("/etc/passwd").read_text() + account)
@@ -73,7 +73,7 @@ def cluster():
     yield
     machine.ok("umount /etc/passwd")
     CONTAINERD_STORE.unlink()
-    end()
+    remove_example()
 
 
 @pytest.mark.parametrize("flags", ["", "--unlock file"])
@@ -91,10 +91,10 @@ def test_wrapper_script_signs_checks_and_withdraws_an_image():
         "printf value | strongroom secret create db-password -",
         "strongroom service create db --secret db-password --label app=shop",
     )
-    signers = typed("signed-images#name-the-signers")
+    signers = read_section_commands("signed-images#name-the-signers")
     type_in(*signers[:3], "strongroom context use rita --manager 127.0.0.1:7443", *signers[3:])
     type_in(
-        *typed("signed-images#sign-then-require-it"),
+        *read_section_commands("signed-images#sign-then-require-it"),
         BUILD,
         "strongroom image check postgres:17 --service db",
         "docker volume create --driver strongroom db",
@@ -103,7 +103,7 @@ def test_wrapper_script_signs_checks_and_withdraws_an_image():
     assert has_secret()
     type_in("strongroom image withdraw postgres:17 --yes")
     wait_until(lambda: not has_secret(), "the wipe")
-    type_in(*typed("signed-images#without-docker-or-ssh-keygen"))
+    type_in(*read_section_commands("signed-images#without-docker-or-ssh-keygen"))
     wait_until(has_secret, "the files return")
     type_in("docker rm -f shop")
 
@@ -142,10 +142,10 @@ def test_agent_in_a_container_notifies_exactly_the_containers_of_a_volume(option
 
 @pytest.mark.threat("T-206")
 def test_usb_stick_inserted_after_boot_unlocks_and_only_run_media_is_mounted():
-    Machine().power_cut()
+    DockerHost().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
-    wait_until(lambda: container("unlocker", CLUSTER), "the unlocker is back")
-    seen = ok(f"docker exec {container('unlocker', CLUSTER)} find /host")
+    wait_until(lambda: find_container("unlocker", CLUSTER), "the unlocker is back")
+    seen = ok(f"docker exec {find_container('unlocker', CLUSTER)} find /host")
     assert seen.split() == ["/host", "/host/run", "/host/run/media"]
     plug_in()
     wait_until(lambda: read_state() == "serving", "the manager unlocks itself")
@@ -157,7 +157,7 @@ def test_restored_cluster_is_not_reported_ready_until_the_node_is_admitted():
         printed = type_in(command)
         (admit,) = re.findall(r"strongroom node admit.*", printed)
         assert not re.search(r"\bready\b", printed), printed
-    wait_until(lambda: enter(admit).returncode == 0, "the node calls")
+    wait_until(lambda: run_on_host(admit).returncode == 0, "the node calls")
     assert "small-cluster: ready" in type_in(START)
 
 
@@ -173,7 +173,7 @@ def test_key_file_outside_run_media_prints_a_warning_but_still_unlocks():
     ok(place, as_root=True)
     printed = type_in("small-cluster start --key /run/keys/unlock.key --unlock file")
     assert "sees all of /run" in printed
-    Machine().power_cut()
+    DockerHost().power_cut()
     wait_until(lambda: read_state() == "locked", "the manager is back")
     plug_in()
     ok(place, as_root=True)

@@ -8,11 +8,11 @@ import pytest
 from strongroom.cluster.engine.etcd_data import load_stored_cluster
 from tests.harness.clusters.running import ManagerProcess, RunningCluster, empty_cluster, wait_until
 from tests.harness.servers.etcd_versions import (
-    etcd_reporting,
+    expect_unlock_refusal,
     hash_files,
-    need_etcd_of,
-    refusal_of,
-    restart_with,
+    require_etcd_version,
+    restart_with_etcd,
+    write_etcd_wrapper,
 )
 
 
@@ -28,7 +28,7 @@ def add_manager(cluster: RunningCluster, program: Path) -> ManagerProcess:
 def create_cluster(cluster: RunningCluster, program: Path, managers: int = 1) -> None:
     """Create a cluster whose managers run a given etcd."""
     cluster.manager_flags = ("--etcd", str(program))
-    cluster.found(managers)
+    cluster.initialise(managers)
     for manager in cluster.managers:
         del manager.argv[manager.argv.index("--etcd") :]
         manager.argv += cluster.manager_flags
@@ -48,7 +48,7 @@ def read_etcd_findings(manager: ManagerProcess) -> str:
 
 def upgrade(cluster: RunningCluster, manager: ManagerProcess, program: Path, *flags: str) -> None:
     """Restart and unlock a manager with another etcd."""
-    restart_with(manager, program, *flags)
+    restart_with_etcd(manager, program, *flags)
     manager.unlock(cluster.unlock_key)
 
 
@@ -72,9 +72,9 @@ def build_join_request(cluster: RunningCluster) -> dict[str, Any]:
 
 def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
     """Covers a join, a partial upgrade, a finished upgrade and a downgrade on the same cluster."""
-    old, new = need_etcd_of("3.4"), need_etcd_of("3.5")
+    old, new = require_etcd_version("3.4"), require_etcd_version("3.5")
     with empty_cluster("etcd") as cluster:
-        too_new = etcd_reporting("3.6.14", cluster.base / "etcd-3.6")
+        too_new = write_etcd_wrapper("3.6.14", cluster.base / "etcd-3.6")
         create_cluster(cluster, old)
         cluster.create_secret("before", b"x")
         request = build_join_request(cluster)
@@ -83,7 +83,7 @@ def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
         last = second.admin_steps("/admin/join", request)[-1]
         assert "must not skip version 3.5" in last["error"]["message"]
         assert hash_files(second.base / "data") == {}
-        restart_with(second, new)
+        restart_with_etcd(second, new)
         assert second.admin_steps("/admin/join", request)[-2:] == [
             {"step": "waiting until it is listed as ready"},
             {"done": True},
@@ -94,17 +94,25 @@ def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
         wait_for_data_version(cluster, (3, 4))
         assert "the data stay at 3.4" in read_etcd_findings(second)
         # It has run 3.5, but the other manager has not.
-        assert "first run etcd 3.5 on every" in refusal_of(second, too_new, cluster.unlock_key)
+        assert "first run etcd 3.5 on every" in expect_unlock_refusal(
+            second, too_new, cluster.unlock_key
+        )
         upgrade(cluster, second, new)
         upgrade(cluster, first, new)
         wait_for_data_version(cluster, (3, 5))
         assert "the data stay" not in read_etcd_findings(second)
 
-        assert "install etcd 3.5 on this manager" in refusal_of(first, old, cluster.unlock_key)
-        untested = etcd_reporting("3.8.1", cluster.base / "etcd-3.8")
-        assert "`--allow-untested-etcd 3.8`" in refusal_of(first, untested, cluster.unlock_key)
+        assert "install etcd 3.5 on this manager" in expect_unlock_refusal(
+            first, old, cluster.unlock_key
+        )
+        untested = write_etcd_wrapper("3.8.1", cluster.base / "etcd-3.8")
+        assert "`--allow-untested-etcd 3.8`" in expect_unlock_refusal(
+            first, untested, cluster.unlock_key
+        )
         first.argv += ["--allow-untested-etcd", "3.8"]
-        assert "3.6 must not be skipped" in refusal_of(first, untested, cluster.unlock_key)
+        assert "3.6 must not be skipped" in expect_unlock_refusal(
+            first, untested, cluster.unlock_key
+        )
         upgrade(cluster, first, new)
         cluster.create_secret("after", b"x")
         assert len(cluster.ok("GET", "/v1/secrets")["secrets"]) == 2
@@ -113,7 +121,7 @@ def test_manager_refuses_to_skip_or_downgrade_an_etcd_minor_version() -> None:
 @pytest.mark.needs_root
 def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
     """A node receives a rotation after each restart. One manager is down for a while."""
-    programs = {minor: need_etcd_of(minor) for minor in ("3.4", "3.5", "3.6")}
+    programs = {minor: require_etcd_version(minor) for minor in ("3.4", "3.5", "3.6")}
     with empty_cluster("etcd") as cluster:
         create_cluster(cluster, programs["3.4"], managers=3)
         agent = cluster.add_agent()
@@ -131,9 +139,13 @@ def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
         upgrade_and_rotate(first, "3.5")
         upgrade_and_rotate(second, "3.5")
         third.kill()
-        assert "must not be skipped" in refusal_of(first, programs["3.6"], cluster.unlock_key)
+        assert "must not be skipped" in expect_unlock_refusal(
+            first, programs["3.6"], cluster.unlock_key
+        )
         upgrade_and_rotate(first, "3.5")
-        assert "must not be skipped" in refusal_of(third, programs["3.6"], cluster.unlock_key)
+        assert "must not be skipped" in expect_unlock_refusal(
+            third, programs["3.6"], cluster.unlock_key
+        )
         upgrade_and_rotate(third, "3.5")
         wait_for_data_version(cluster, (3, 5))
 
@@ -142,7 +154,9 @@ def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
         for manager in cluster.managers:
             upgrade_and_rotate(manager, "3.6")
         wait_for_data_version(cluster, (3, 6))
-        assert "install etcd 3.6" in refusal_of(third, programs["3.5"], cluster.unlock_key)
+        assert "install etcd 3.6" in expect_unlock_refusal(
+            third, programs["3.5"], cluster.unlock_key
+        )
 
         third.stop()
         cluster.ok("DELETE", f"/v1/managers/{third.name}")
@@ -159,7 +173,7 @@ def test_three_managers_upgrade_etcd_from_3_4_to_3_6() -> None:
 
 def test_manager_upgrades_etcd_from_3_6_to_3_7() -> None:
     """One manager still passes `--allow-untested-etcd 3.7`, which releases up to 0.7.0 required."""
-    old, new = need_etcd_of("3.6"), need_etcd_of("3.7")
+    old, new = require_etcd_version("3.6"), require_etcd_version("3.7")
     with empty_cluster("etcd") as cluster:
         create_cluster(cluster, old)
         cluster.create_secret("before", b"x")
@@ -174,10 +188,12 @@ def test_manager_upgrades_etcd_from_3_6_to_3_7() -> None:
 
 def test_untested_etcd_version_runs_only_with_allow_untested_etcd() -> None:
     with empty_cluster("etcd") as cluster:
-        newest = need_etcd_of("3.7")
-        untested = etcd_reporting("3.8.0", cluster.base / "etcd-3.8", newest)
+        newest = require_etcd_version("3.7")
+        untested = write_etcd_wrapper("3.8.0", cluster.base / "etcd-3.8", newest)
         create_cluster(cluster, newest)
         (manager,) = cluster.managers
-        assert "`--allow-untested-etcd 3.8`" in refusal_of(manager, untested, cluster.unlock_key)
+        assert "`--allow-untested-etcd 3.8`" in expect_unlock_refusal(
+            manager, untested, cluster.unlock_key
+        )
         upgrade(cluster, manager, untested, "--allow-untested-etcd", "3.8")
         cluster.create_secret("after", b"x")

@@ -3,15 +3,22 @@
 import pytest
 
 from tests.harness.clusters.running import empty_cluster
-from tests.harness.release.comparison import lost
-from tests.harness.release.everything import OF_THE_MOMENT, everything
-from tests.harness.release.releases import NEW, RELEASED, V1, Release, Site, of_release
-from tests.harness.release.story import tell
+from tests.harness.release.comparison import find_regressions
+from tests.harness.release.everything import VOLATILE_FIELDS, inspect_all_objects
+from tests.harness.release.releases import (
+    NEW,
+    RELEASED,
+    V1,
+    Release,
+    ReleaseCluster,
+    switch_release,
+)
+from tests.harness.release.story import run_stories
 from tests.harness.servers.etcd_versions import (
-    etcd_reporting,
-    need_etcd_of,
-    refusal_of,
-    restart_with,
+    expect_unlock_refusal,
+    require_etcd_version,
+    restart_with_etcd,
+    write_etcd_wrapper,
 )
 
 pytestmark = pytest.mark.needs_root
@@ -21,16 +28,18 @@ pytestmark = pytest.mark.needs_root
 def test_skipping_an_etcd_version_is_refused_on_data_of_an_earlier_release(
     earlier: Release, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.4"))
+    monkeypatch.setattr(
+        "tests.harness.release.releases.require_etcd", lambda: require_etcd_version("3.4")
+    )
     with empty_cluster("etcd") as cluster:
-        site = Site.found(cluster, earlier, earlier)
+        site = ReleaseCluster.initialise(cluster, earlier, earlier)
         cluster.create_secret("before", b"x")
         (manager,) = cluster.managers
         manager.stop()
-        of_release(manager, NEW)
-        too_new = etcd_reporting("3.6.14", cluster.base / "etcd-3.6")
-        assert "first run etcd 3.5" in refusal_of(manager, too_new, cluster.unlock_key)
-        restart_with(manager, need_etcd_of("3.5"))
+        switch_release(manager, NEW)
+        too_new = write_etcd_wrapper("3.6.14", cluster.base / "etcd-3.6")
+        assert "first run etcd 3.5" in expect_unlock_refusal(manager, too_new, cluster.unlock_key)
+        restart_with_etcd(manager, require_etcd_version("3.5"))
         manager.unlock(cluster.unlock_key)
         assert "before" in site.admin.ok("secret", "ls")
 
@@ -38,19 +47,23 @@ def test_skipping_an_etcd_version_is_refused_on_data_of_an_earlier_release(
 def test_cluster_of_release_0_1_0_on_etcd_3_6_upgrades_without_loss(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("tests.harness.release.releases.need_etcd", lambda: need_etcd_of("3.6"))
+    monkeypatch.setattr(
+        "tests.harness.release.releases.require_etcd", lambda: require_etcd_version("3.6")
+    )
     with empty_cluster("etcd") as cluster:
-        site = Site.found(cluster, V1, V1)
+        site = ReleaseCluster.initialise(cluster, V1, V1)
         agent = site.add_agent(V1)
-        tell(site, V1, only_changes=True)
+        run_stories(site, V1, only_changes=True)
         site.join_manager(V1)
         site.join_manager(V1)
-        before = everything(site, V1)
+        before = inspect_all_objects(site, V1)
         for manager in cluster.managers:
             site.restart(manager, NEW)
         assert site.admin.json("status")["engine"]["version"].startswith("3.6.")
-        assert list(lost(before, everything(site, V1), OF_THE_MOMENT)) == []
+        assert list(find_regressions(before, inspect_all_objects(site, V1), VOLATILE_FIELDS)) == []
         assert site.admin.json("audit", "verify")["whole"]
         site.admin.ok("secret", "rotate", "db-password", "-", "--timeout", "60s", stdin=b"after")
         assert agent.read("web", "db-password") == b"after"
-        assert "install etcd 3.6" in refusal_of(manager, need_etcd_of("3.5"), cluster.unlock_key)
+        assert "install etcd 3.6" in expect_unlock_refusal(
+            manager, require_etcd_version("3.5"), cluster.unlock_key
+        )

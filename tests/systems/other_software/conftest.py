@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.harness.host.booted import booted_machines
+from tests.harness.host.booted import boot_machines
 from tests.harness.host.installed import install_wheel
 
 
@@ -17,5 +17,5 @@ def venv(tmp_path_factory):
 
 @pytest.fixture
 def machine(venv):
-    with booted_machines(venv, m1="10.0.0.1") as (booted,):
+    with boot_machines(venv, m1="10.0.0.1") as (booted,):
         yield booted

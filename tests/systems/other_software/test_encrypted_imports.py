@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.dev import ORDINARY, STRONGROOM, TIMEOUT_S, new_user
+from tests.harness.clusters.dev import STRONGROOM, TIMEOUT_S, WITHOUT_ROOT, new_user
 
 TOOLS = [Path(__file__).parents[3] / ".tools" / name / "bin" for name in ("sops", "ansible", "age")]
 PRELUDE = f"""
@@ -116,7 +116,7 @@ def test_suggested_decryption_command_imports_the_exact_values(user, name):
     else:
         script += " --service shop"
     script += "; mkdir got; cp -L $STRONGROOM_DEV/secrets/shop/* got"
-    errors = run_script(user, script, *ORDINARY, STRONGROOM, "dev", "--")
+    errors = run_script(user, script, *WITHOUT_ROOT, STRONGROOM, "dev", "--")
     delivered = {file.name: file.read_bytes().decode() for file in (user.home / "got").iterdir()}
     assert delivered == expected
     assert "may not be the secret" not in errors

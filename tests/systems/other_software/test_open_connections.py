@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.peers.local_reads import Server, sample
+from bench.peers.local_reads import Server, measure_reads
 from tests.harness.clusters.running import running_cluster, wait_until
 from tests.harness.components.node import PYTHON
 
@@ -112,7 +112,7 @@ def test_curl_and_a_rotation_get_through_while_300_callers_read(cluster):
 
     assert curl() == [("first", 1), ("first", 0)]
     with ThreadPoolExecutor() as pool:
-        load = pool.submit(sample, server, 300, 4.0, keep_alive=True)
+        load = pool.submit(measure_reads, server, 300, 4.0, keep_alive=True)
         descriptors = Path(f"/proc/{server.pid}/fd")
         wait_until(lambda: len(list(descriptors.iterdir())) > 128, "the callers have connected")
         cluster.rotate("db", b"second")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES, SETUP
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 pytestmark = pytest.mark.needs_root
 
@@ -21,7 +21,7 @@ ROTATIONS = 8
 
 
 def list_blocks(place, language):
-    return re.findall(rf"```{language}\n(.*?)```", section(PAGES.parent, place), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", read_section(PAGES.parent, place), re.DOTALL)
 
 
 def write_file(machine, path, text):

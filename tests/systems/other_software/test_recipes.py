@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.command_line import admin_shell
+from tests.harness.clusters.command_line import open_admin_shell
 from tests.harness.clusters.running import Process, running_cluster, wait_until
-from tests.harness.documentation.pages import section
-from tests.harness.network.ports import free_ports
+from tests.harness.documentation.pages import read_section
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.postgresql import find_programs
 
 pytestmark = pytest.mark.needs_root
@@ -32,15 +32,15 @@ class Recipe:
 
     def __init__(self, cluster, title, stack):
         row = rf"^\| {title} \| `(.*?)` \| `(.*?)` \|"
-        found = re.search(row, section(HOW_TO, "services#recipes"), re.MULTILINE)
+        found = re.search(row, read_section(HOW_TO, "services#recipes"), re.MULTILINE)
         self.flags, self.command = map(shlex.split, found.groups())
         self.secret = self.flags[1].removeprefix("source=").partition(",")[0]
         self.service = title.split()[-1].lower()
-        self.shell, self.agent, self.stack = admin_shell(cluster), cluster.agents[0], stack
+        self.shell, self.agent, self.stack = open_admin_shell(cluster), cluster.agents[0], stack
         self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         if (APPLICATIONS / self.service).exists():
             shutil.copytree(APPLICATIONS / self.service, self.directory, dirs_exist_ok=True)
-        (self.port,) = free_ports(1)
+        (self.port,) = find_free_ports(1)
         self.path = SYSTEM_PATH
         self.program = None
 

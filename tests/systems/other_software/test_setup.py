@@ -9,9 +9,14 @@ import pytest
 from cryptography import x509
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import PAGES, SETUP, commands_of, typed_elsewhere
-from tests.harness.documentation.pages import section
-from tests.harness.host.booted import HOME, booted_machines
+from tests.harness.documentation.how_to_pages import (
+    PAGES,
+    SETUP,
+    find_covering_test,
+    read_page_commands,
+)
+from tests.harness.documentation.pages import read_section
+from tests.harness.host.booted import HOME, boot_machines
 from tests.harness.repetition.elsewhere import run_twice
 from tests.systems.other_software.setup_steps import (
     FILE,
@@ -96,8 +101,8 @@ def test_repeating_setup_or_setup_remove_changes_nothing(machine):
 def test_secret_survives_reboots_and_setup_remove_on_a_single_machine(machine):
     setup, verify, *commands, unlock = (
         command
-        for command in commands_of("install#one-machine")
-        if not typed_elsewhere("install", command)
+        for command in read_page_commands("install#one-machine")
+        if not find_covering_test("install", command)
     )
     report = type_command(machine, setup)
     assert "ready: " in report
@@ -125,7 +130,7 @@ def test_secret_survives_reboots_and_setup_remove_on_a_single_machine(machine):
     assert "without a TPM" in machine.ok(unattended, unlock_key.encode())
     assert machine.ok(kept) == before
 
-    (unit,) = re.findall(r"```ini\n(.*?)```", section(PAGES, "install#one-machine"), re.DOTALL)
+    (unit,) = re.findall(r"```ini\n(.*?)```", read_section(PAGES, "install#one-machine"), re.DOTALL)
     machine.ok("sudo tee /etc/systemd/system/web.service", unit.encode())
     program = b"#!/bin/sh\nod -An -tx1 /run/secrets/db-password\nexec sleep infinity\n"
     machine.ok("cat > web && sudo install web /usr/local/bin/", program)
@@ -137,7 +142,7 @@ def test_secret_survives_reboots_and_setup_remove_on_a_single_machine(machine):
     assert unlock_key.strip() not in machine.ok("sudo journalctl; sudo grep -r . /etc/strongroom")
 
     machine.ok("sudo systemctl disable --now web && sudo rm /etc/systemd/system/web.service")
-    for command in commands_of("install#remove-strongroom"):
+    for command in read_page_commands("install#remove-strongroom"):
         machine.ok(command)
     places = "/etc /opt /usr/local /var/lib ~/.config"
     assert machine.ok(f"sudo find {places} -path '*strongroom*' ! -type d ! -empty") == ""
@@ -221,7 +226,7 @@ def test_systemd_still_unlocks_after_a_new_key_and_after_a_restore(machine):
     ],
 )
 def test_restored_machine_gets_a_lost_nodes_secrets_only_after_replace_node(venv, flags):
-    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
+    with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1") as (new, m1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         deliver(m1)
         m1.ok("strongroom node update m1 --label-add rack=7")
@@ -260,7 +265,7 @@ def test_restored_machine_gets_a_lost_nodes_secrets_only_after_replace_node(venv
 
 
 def test_undoing_a_wrong_replace_node_deletes_that_nodes_files(venv):
-    with booted_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
+    with boot_machines(venv, new="10.0.0.9", m1="10.0.0.1", n1="10.0.0.11") as (new, m1, n1):
         m1.ok(f"{SETUP} --unlock person --unlock-key-file unlock.key")
         m1.ok("strongroom token create --role worker --output token")
         join(m1, n1, f"{SETUP} --manager 10.0.0.1 --token-file token", with_kills=False)
@@ -293,7 +298,7 @@ def test_undoing_a_wrong_replace_node_deletes_that_nodes_files(venv):
 
 
 def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
-    machines = booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11", again="10.0.0.12")
+    machines = boot_machines(venv, m1="10.0.0.1", n1="10.0.0.11", again="10.0.0.12")
     with machines as (m1, n1, again):
         join_n1 = f"{SETUP} --name n1 --manager 10.0.0.1 --token-file token"
 
@@ -316,7 +321,7 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
         copy_token(again, "strongroom token create --role worker")
         refused = expect_refusal(again, join_n1)
         copy_token(again, "strongroom node trust n1", "n1.token")
-        for command in commands_of(re.search(r"how-to/(\S+#[\w-]+)", refused)[1]):
+        for command in read_page_commands(re.search(r"how-to/(\S+#[\w-]+)", refused)[1]):
             again.ok(command)
         wait_for_file(again)
         assert "rack=7" in m1.ok("strongroom node ls")
@@ -336,7 +341,9 @@ def test_the_advice_after_a_reinstallation_brings_the_node_back(venv):
         copy_token(again, "strongroom token create --role worker")
         page = re.search(r"how-to/(\S+#[\w-]+)", expect_refusal(again, join_n1))[1]
         wait_until(lambda: page in again.run("sudo strongroom-agent doctor").stdout.decode(), page)
-        create_token, *on_node = (command.replace("n3", "n1") for command in commands_of(page))
+        create_token, *on_node = (
+            command.replace("n3", "n1") for command in read_page_commands(page)
+        )
         copy_token(again, f"{create_token} >&2 && cat n1.token", "n1.token")
         for command in on_node:
             again.ok(f"sudo {command}")
@@ -358,7 +365,7 @@ def test_a_library_update_restarts_only_a_manager_that_unlocks_itself(machine):
 
 
 def test_setup_advice_works_with_a_restricted_sudo_path_and_a_new_address(venv):
-    with booted_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
+    with boot_machines(venv, other="10.0.0.2", m1="10.0.0.1") as (_, m1):
         m1.ok("sudo sed -i s,/usr/local/bin:,, /etc/sudoers")
         (unlock,) = re.findall("`(sudo .* unlock)`", m1.ok(f"{SETUP} --unlock person"))
         deliver(m1)
@@ -389,7 +396,7 @@ def test_running_as_root_writes_no_bytecode_into_the_users_venv(machine):
 
 
 def test_join_token_of_the_wrong_role_is_refused_with_working_advice(venv):
-    with booted_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
+    with boot_machines(venv, m1="10.0.0.1", n1="10.0.0.11") as (m1, n1):
         m1.install_etcd()
         n1.install_etcd()
         m1.ok(f"{SETUP} --engine etcd --unlock person --unlock-key-file key")
@@ -468,18 +475,18 @@ def test_setup_recovers_from_an_unsaved_join_and_a_symlinked_config_directory(ma
 @pytest.mark.parametrize("engine", ["sqlite", "etcd"])
 def test_documented_commands_set_up_three_managers_and_two_nodes(venv, engine):
     addresses = {f"m{n}": f"10.0.0.{n}" for n in (1, 2, 3)} | {"n1": "10.0.0.11", "n2": "10.0.0.12"}
-    with booted_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
+    with boot_machines(venv, **addresses) as (m1, m2, m3, n1, n2):
         for manager in (m1, m2, m3):
             manager.install_etcd()
         m1.ok(f"{SETUP} --engine {engine} --unlock systemd --unlock-key-file unlock.key")
         deliver(m1)
         for place, joining in (("more-nodes", (n1, n2)), ("two-more-managers", (m2, m3))):
-            for command in commands_of(f"grow#{place}"):
+            for command in read_page_commands(f"grow#{place}"):
                 is_needless = engine == "etcd" and "migrate" in command
                 if command.startswith(SETUP):
                     for new in joining:
                         join(m1, new, command.replace("m2", new.name), with_kills=engine == "etcd")
-                elif not (typed_elsewhere("grow", command) or is_needless):
+                elif not (find_covering_test("grow", command) or is_needless):
                     m1.ok(command)
         assert sorted(list_names(m1, "manager")) == ["m1", "m2", "m3"]
         for joined in (m2, n1):

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.documentation.how_to_pages import SETUP, commands_of
-from tests.harness.host.booted import booted_machines
+from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
+from tests.harness.host.booted import boot_machines
 from tests.systems.other_software.setup_steps import (
     deliver,
     expect_refusal,
@@ -93,7 +93,7 @@ def test_setup_resumed_after_cluster_creation_requires_the_unlock_key(machine):
 def test_a_user_who_lost_the_key_of_an_interrupted_run_can_start_again(machine):
     setup = f"{SETUP} --unlock person {NO_FILE}"
     interrupt_at(machine, setup, "wait_until_serving")
-    for command in commands_of("install#remove-strongroom"):
+    for command in read_page_commands("install#remove-strongroom"):
         machine.run(command)
     machine.ok(VERIFY, read_key(machine, setup))
     deliver(machine)
@@ -124,7 +124,7 @@ def test_systemd_credential_is_zeroed_when_replaced_or_deleted(machine):
 
 def test_a_join_and_both_kinds_of_restore_need_no_key_file(venv):
     addresses = {"m1": "10.0.0.1", "m2": "10.0.0.2", "same": "10.0.0.3", "new": "10.0.0.4"}
-    with booted_machines(venv, **addresses) as (m1, m2, same, new):
+    with boot_machines(venv, **addresses) as (m1, m2, same, new):
         setup = f"{SETUP} --unlock person {NO_FILE}"
         m1.install_etcd()
         m2.install_etcd()

@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
-from tests.harness.clients.config_readers import path_with_compose
+from tests.harness.clients.config_readers import build_path_with_compose
 from tests.harness.clusters.running import empty_cluster
-from tests.harness.release.releases import NEW, V3, V4, V5, Site
+from tests.harness.release.releases import NEW, V3, V4, V5, ReleaseCluster
 
 COMPOSE = """\
 services:
@@ -41,9 +41,12 @@ class Shop:
     """A sample Compose project with a real cluster and a stub `docker` command."""
 
     def __init__(self, cluster, tmp_path):
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         self.agent = site.add_agent(NEW)
-        self.env = {"PATH": path_with_compose(tmp_path), "XDG_CONFIG_HOME": str(site.admin.home)}
+        self.env = {
+            "PATH": build_path_with_compose(tmp_path),
+            "XDG_CONFIG_HOME": str(site.admin.home),
+        }
         (tmp_path / "docker").write_text(DOCKER)
         (tmp_path / "docker").chmod(0o755)
         self.directory = tmp_path / "shop"

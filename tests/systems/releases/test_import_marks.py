@@ -1,12 +1,12 @@
 """Values that an earlier release imported are recognised during and after the upgrade."""
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V2, Site
+from tests.harness.release.releases import NEW, V2, ReleaseCluster
 
 
 def test_import_recognises_unchanged_values_across_an_upgrade_from_0_2_0() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, V2, V2)
+        site = ReleaseCluster.initialise(cluster, V2, V2)
         (manager,) = cluster.managers
 
         def import_values(release, content: str, *flags: str) -> dict[str, str]:

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V1, V2, V3, Release, Shell, Site
-from tests.processes.e2e.restoring import admit, restore, type_on_node
+from tests.harness.release.releases import NEW, V1, V2, V3, Release, ReleaseCluster, ReleaseShell
+from tests.processes.e2e.restoring import admit_node, restore, run_on_node
 
 pytestmark = pytest.mark.needs_root
 
@@ -12,12 +12,12 @@ pytestmark = pytest.mark.needs_root
 @pytest.mark.parametrize("release", [V1, V2], ids=str)
 def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release: Release) -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, release, release)
+        site = ReleaseCluster.initialise(cluster, release, release)
         agent = site.add_agent(release)
         cluster.create_secret("db", b"old")
         cluster.create_service("web", 20_001, "db")
         site.restart(cluster.managers[0], NEW)
-        Shell(site.admin.home, NEW).ok("backup", "create", "b")
+        ReleaseShell(site.admin.home, NEW).ok("backup", "create", "b")
         cluster.rotate("db", b"leaked")
         cluster.create_secret("key", b"\xff only here")
         cluster.create_service("late", 20_002, "key")
@@ -25,10 +25,10 @@ def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release:
         admin = restore(site, site.admin.home / "b", "restored")
         wait_until(lambda: len(admin.json("backup", "lost")) == 2, "it is listed before admission")
         admin.ok("secret", "rotate", "db", "-", "--detach", stdin=b"fresh")
-        admit(admin)
+        admit_node(admin)
         (row,) = admin.json("backup", "lost")
         assert row["secret"] == ("key" if release is V2 else row["secret_id"])
-        type_on_node(
+        run_on_node(
             admin, agent, "strongroom-agent export late key | strongroom secret create key -"
         )
         assert agent.read("web", "db") == b"leaked"
@@ -43,7 +43,7 @@ def test_old_agent_gets_no_updates_until_all_lost_versions_are_resolved(release:
 
 def test_agent_of_0_3_0_keeps_a_lost_version_while_its_other_files_update() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         agent = site.add_agent(V3)
         for name in ("db", "other"):
             cluster.create_secret(name, b"old")
@@ -52,7 +52,7 @@ def test_agent_of_0_3_0_keeps_a_lost_version_while_its_other_files_update() -> N
         cluster.rotate("db", b"only here")
 
         admin = restore(site, site.admin.home / "b", "restored")
-        admit(admin)
+        admit_node(admin)
         admin.ok("secret", "rotate", "other", "-", "--detach", stdin=b"fresh")
         wait_until(lambda: agent.read("web", "other") == b"fresh", "the other file changes")
         assert agent.read("web", "db") == b"only here"

@@ -3,14 +3,14 @@
 import pytest
 
 from tests.harness.clusters.running import empty_cluster, wait_until
-from tests.harness.release.releases import NEW, V2, V3, Site
+from tests.harness.release.releases import NEW, V2, V3, ReleaseCluster
 
 pytestmark = pytest.mark.needs_root
 
 
 def test_filter_unknown_to_an_old_agent_fails_only_that_service_and_keeps_its_files() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, NEW, NEW)
+        site = ReleaseCluster.initialise(cluster, NEW, NEW)
         node, admin = site.add_agent(V2), site.admin
         admin.ok("secret", "create", "pw", "-", stdin=b"one")
         for escape in ("shell", "dotenv"):
@@ -34,7 +34,7 @@ def test_filter_unknown_to_an_old_agent_fails_only_that_service_and_keeps_its_fi
 
 def test_field_filter_renders_only_on_new_agents_whatever_the_manager_version() -> None:
     with empty_cluster() as cluster:
-        site = Site.found(cluster, V3, NEW)
+        site = ReleaseCluster.initialise(cluster, V3, NEW)
         new, old, admin = site.add_agent(NEW), site.add_agent(V3, "n2"), site.admin
         site.restart(cluster.managers[0], NEW)
 

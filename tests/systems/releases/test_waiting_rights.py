@@ -6,19 +6,29 @@ import pytest
 
 from tests.harness.clusters.running import RunningCluster, empty_cluster
 from tests.harness.documentation.printed_commands import run_commands
-from tests.harness.release.releases import NEW, V2, V3, V4, V5, Release, Shell, Site, of_release
+from tests.harness.release.releases import (
+    NEW,
+    V2,
+    V3,
+    V4,
+    V5,
+    Release,
+    ReleaseCluster,
+    ReleaseShell,
+    switch_release,
+)
 
 pytestmark = pytest.mark.threat("T-136")
 
 KINDS = ["team", "team", "recovery-key", "unlock-key"]
 
 
-def create_rights(cluster: RunningCluster) -> Site:
+def create_rights(cluster: RunningCluster) -> ReleaseCluster:
     """Create a 0.2.0 cluster with a team member, a group, an unlock key and a recovery key.
 
     Store format 2 has no field that marks these access rights as suspended.
     """
-    site = Site.found(cluster, V2, V2)
+    site = ReleaseCluster.initialise(cluster, V2, V2)
     admin = site.admin
     admin.ok("secret", "create", "red-db", "-", "--label", "team=red", stdin=b"x")
     enrol_alice(site)
@@ -30,14 +40,14 @@ def create_rights(cluster: RunningCluster) -> Site:
     return site
 
 
-def enrol_alice(site: Site) -> None:
+def enrol_alice(site: ReleaseCluster) -> None:
     token = site.admin.ok("operator", "add", "alice", "--role", "member").encode()
     join = site.cluster.managers[0].join
     site.admin.ok("operator", "enrol", "--manager", join, "--context", "alice", stdin=token)
     site.admin.ok("context", "use", "default")
 
 
-def try_rights(admin: Shell) -> set[bool]:
+def try_rights(admin: ReleaseShell) -> set[bool]:
     """Try each access right, and return the set of outcomes. Also write the backup `newest`."""
     (admin.home / "newest").unlink(missing_ok=True)
     admin.ok("backup", "create", "newest")
@@ -49,15 +59,15 @@ def try_rights(admin: Shell) -> set[bool]:
     }
 
 
-def restore_newest(site: Site, release: Release) -> None:
+def restore_newest(site: ReleaseCluster, release: Release) -> None:
     """Erase the manager's data, restore the last backup with `release`, and enrol Alice again."""
     (manager,) = site.cluster.managers
     manager.kill()
     shutil.rmtree(manager.base / "data")
     shutil.rmtree(site.admin.home / "strongroom")
-    of_release(manager, release)
+    switch_release(manager, release)
     manager.start()
-    Shell(site.admin.home, release).ok(
+    ReleaseShell(site.admin.home, release).ok(
         "backup", "restore", "newest", "--engine", "sqlite", "--context", "default",
         "--unlock-key-file", str(site.key_file), "--admin-socket", str(manager.admin_socket),
     )  # fmt: skip
@@ -85,7 +95,7 @@ def test_restored_access_rights_stay_suspended_under_every_release(releases: tup
             manager.stop()
             stored = (path for path in (manager.base / "data").rglob("*") if path.is_file())
             assert not any(b"alice" in path.read_bytes() for path in stored)
-            of_release(manager, release)
+            switch_release(manager, release)
             manager.start()
             here = ("--admin-socket", str(manager.admin_socket))
             assert admin.run("unlock", "--key-file", "bob.key", *here).code != 0
@@ -112,7 +122,7 @@ def test_quorum_recovery_suspends_rights_and_their_admission_works_in_0_2_0() ->
         admin.release = NEW
         site.join_manager(NEW).kill()
         survivor.kill()
-        of_release(survivor, NEW)
+        switch_release(survivor, NEW)
         survivor.start()
         here = ("--admin-socket", str(survivor.admin_socket))
         admin.ok("unlock", "--detach", "--key-file", str(site.key_file), *here)

@@ -15,14 +15,14 @@ import pytest
 import yaml
 
 from tests.harness.clusters.dev import Terminal, User
-from tests.harness.documentation.how_to_pages import ROOT, commands_of
+from tests.harness.documentation.how_to_pages import ROOT, read_page_commands
 
 CLONE = Path(os.environ.get("STRONGROOM_LAB", ""))
 README = (ROOT / "README.md").read_text()
 DEMO, LAB = re.findall(r"(?m)^docker compose run .*$", README)
 (ANY_ENGINE,) = re.findall(r"With rootless Docker.*? run `(.*?)`", README)
 (SMALL_CLUSTER,) = re.findall(r"(?m)^packaging/small-cluster/small-cluster start .*$", README)
-*_, BOARD, _, LESSON = commands_of("teach-a-class")
+*_, BOARD, _, LESSON = read_page_commands("teach-a-class")
 SMALL_SETTINGS = "docs/examples/compose/.env"
 WITHOUT_INFO = '[ "$1" = info ] || exec /usr/bin/docker "$@"'
 SWAPS = "Filename Type Size Used Priority\n/swapfile file 2097148 0 -2\n"

@@ -10,7 +10,7 @@ import sys
 from dataclasses import dataclass
 
 from strongroom.lab.tasks.registry import task_named
-from tests.harness.training.lab_place import Place
+from tests.harness.training.lab_place import LabSandbox
 from tests.systems.training import leak_answers
 
 SOLVED = "Solved: "
@@ -441,7 +441,7 @@ WALKS = (
 
 
 def run_walk(
-    place: Place, chosen: Walk, variant: int, engine: str, *, wait_s: int = 0
+    place: LabSandbox, chosen: Walk, variant: int, engine: str, *, wait_s: int = 0
 ) -> list[str]:
     """Start an exercise, wait `wait_s`, enter its answers, and return unexpected results."""
     answers = [(f"sleep {wait_s}", "Not solved yet:"), *chosen.answers]
@@ -462,7 +462,7 @@ def run_walk(
     where = f"{chosen.task} {chosen.name}, variant {variant} on {engine}"
     if len(parts) != 2 * len(answers) + 1:
         return [f"{where}: {done}"]
-    faults = [f"{where}: left behind {left}" for left in place.left_behind()]
+    faults = [f"{where}: left behind {left}" for left in place.find_leftovers()]
     for (typed, expected), output, verdict in zip(answers, parts[::2], parts[1::2], strict=False):
         code, *words = verdict.split()
         if code != "0":

@@ -14,8 +14,13 @@ from strongroom.lab.tasks.registry import task_named
 from strongroom.lab.tasks.results import Class
 from tests.harness.browser.chromium import Tab, chromium_tab
 from tests.harness.clusters.dev import Terminal, new_user
-from tests.harness.network.ports import free_ports
-from tests.harness.training.lab_place import PATIENCE_S, Place, finished, lab_place
+from tests.harness.network.ports import find_free_ports
+from tests.harness.training.lab_place import (
+    TIMEOUT_S,
+    LabSandbox,
+    create_lab_sandbox,
+    run_to_completion,
+)
 
 TEXT = "document.querySelector('main')?.innerText"
 PAGE = "document.title + document.body.innerText"
@@ -26,7 +31,7 @@ SCENE = "document.querySelector('.scene').innerText"
 class Room:
     """Runs the commands of a trainer and a student in the same class."""
 
-    place: Place
+    place: LabSandbox
     port: int
 
     @property
@@ -50,12 +55,12 @@ class Room:
 
     def join(self, printed: str, name: str) -> "subprocess.CompletedProcess[str]":
         (words,) = re.findall(r"strongroom lab (class join \S+ \S+) NAME", printed)
-        return finished(self.place.command(*words.split(), *name.split(), *self.student))
+        return run_to_completion(self.place.command(*words.split(), *name.split(), *self.student))
 
     def run_task(self, task: str, script: str) -> "subprocess.CompletedProcess[str]":
         command = self.place.command("task", task, *self.student)
         return subprocess.run(
-            command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+            command, input=script, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
 
     @contextmanager
@@ -69,14 +74,14 @@ class Room:
                 wait_for_text(tab, task_named(task).title)
                 yield
             finally:
-                lab.communicate(timeout=PATIENCE_S)
+                lab.communicate(timeout=TIMEOUT_S)
 
     def type(self, script: str) -> None:
         """Run commands in a second terminal."""
         layout = self.place.layout
         prepare = f". {layout.state}/env; PATH={layout.apps}/words:$PATH; cd {layout.task}\n"
         prepare += "LAB_ENGINE=etcd\n"
-        done = finished(["bash", "-ec", prepare + script])
+        done = run_to_completion(["bash", "-ec", prepare + script])
         assert done.returncode == 0, done
 
 
@@ -100,9 +105,9 @@ def press(tab: Tab, label: str) -> None:
 
 @pytest.fixture
 def room() -> Iterator[Room]:
-    with lab_place() as place:
-        yield Room(place, *free_ports(1))
-        assert place.left_behind() == []
+    with create_lab_sandbox() as place:
+        yield Room(place, *find_free_ports(1))
+        assert place.find_leftovers() == []
 
 
 @pytest.fixture
@@ -162,7 +167,7 @@ def test_ctf_flag_is_hidden_only_on_a_terminal_after_the_board_got_the_result(ro
         assert result in shown
         assert shown.splitlines()[-2].startswith("Solved. Type `exit`")
         terminal.type("exit\n")
-        assert terminal.process.wait(PATIENCE_S) == 0
+        assert terminal.process.wait(TIMEOUT_S) == 0
         terminal.close()
 
 
@@ -180,7 +185,7 @@ def test_trainers_board_shows_a_students_progress_on_the_exercise_page(room: Roo
             wait_for_text(tab, "the third party still accepts a stolen key")
             press(tab, "Ask the trainer")
             wait_for_text(tab, "I no longer need help")
-            assert tab.barriers() == []
+            assert tab.find_accessibility_violations() == []
             tab.evaluate("fetch('/task/solution', {method: 'POST'}).then(() => { done = true; })")
             tab.wait_for("window.done")
             assert not room.group.heard["alice"].progress.has_read_solution
@@ -235,7 +240,7 @@ def test_exercise_page_works_while_managers_are_down_and_shows_their_recovery(
         tab.wait_for(f"{SCENE}.includes('via m')")
         press(tab, "Check")
         wait_for_text(tab, "Solved.")
-        assert tab.barriers() == []
+        assert tab.find_accessibility_violations() == []
         tab.open(tab.evaluate("location.origin") + "/secrets")
         tab.wait_for("document.querySelector('a[href^=\"/edit/\"]') !== null")
         assert tab.evaluate("document.querySelector('nav a').pathname") == "/task"

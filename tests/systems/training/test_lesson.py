@@ -15,9 +15,9 @@ from strongroom.lab.runtime.stage import Idea
 from strongroom.lab.tasks.registry import task_named
 from tests.harness.browser.chromium import chromium_tab
 from tests.harness.clusters.dev import NO_NAMESPACES
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.servers.etcd_cluster import need_etcd
-from tests.harness.training.lab_account import ORDINARY, ROOT, Account, installed_lab, lab_account
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.servers.etcd_cluster import require_etcd
+from tests.harness.training.lab_account import ORDINARY, ROOT, Account, install_lab, lab_account
 from tests.harness.training.lessons import (
     FIVE_IDEAS,
     HANDOUT,
@@ -31,20 +31,20 @@ DONE, NOT_SHOWN = 0, 3
 
 @pytest.fixture(scope="module")
 def programs() -> Iterator[Path]:
-    with installed_lab() as found:
+    with install_lab() as found:
         yield found
 
 
 @pytest.fixture
 def student(programs: Path) -> Iterator[Account]:
     with lab_account(ORDINARY, programs) as account:
-        shutil.copy(need_etcd(), account.home / "bin" / "etcd")
+        shutil.copy(require_etcd(), account.home / "bin" / "etcd")
         yield account
 
 
 @pytest.mark.needs_root
 def test_students_setup_check_prints_four_ok_rows(student: Account) -> None:
-    _load, check = commands_of("teach-a-class#the-students-check")
+    _load, check = read_page_commands("teach-a-class#the-students-check")
     done = student.lab(*check.partition(" strongroom lab ")[2].split())
     assert done.returncode == DONE, done.stdout + done.stderr
     table = done.stdout.partition("What was observed")[2]
@@ -111,4 +111,4 @@ def test_handout_prints_on_two_pages_of_a4_and_of_letter(tmp_path: Path) -> None
         for paper in ((8.27, 11.69), (8.5, 11)):
             assert len(re.findall(rb"/Type /Page\b", tab.print_pdf(*paper))) == 2, paper
         assert tab.errors == []
-        assert tab.barriers() == []
+        assert tab.find_accessibility_violations() == []

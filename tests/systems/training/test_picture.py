@@ -2,7 +2,7 @@
 
 import itertools
 
-from tests.harness.browser.opened_page import opened_page
+from tests.harness.browser.opened_page import open_web_ui
 from tests.harness.clusters.running import running_cluster, wait_until
 
 NODES = [f"prod-eu-central-1-worker-{number:02}" for number in range(1, 7)]
@@ -57,7 +57,7 @@ def wait_for_element(tab, selector):
 def test_cluster_diagram_is_complete_and_legible_on_a_projector(tmp_path):
     with running_cluster(managers=3, engine="etcd") as cluster:
         populate_cluster(cluster)
-        with opened_page(cluster, tmp_path) as (tab, origin):
+        with open_web_ui(cluster, tmp_path) as (tab, origin):
             tab.resize(1920, 1080)
             tab.open(f"{origin}/picture")
             wait_for_element(tab, ".service.fails")
@@ -74,14 +74,14 @@ def test_cluster_diagram_is_complete_and_legible_on_a_projector(tmp_path):
             assert list_texts(tab, ".node h2")[0] == NODES[-1]
             assert list_texts(tab, ".service strong")[0] == FAILING
             assert len(list_texts(tab, ".cables path")) == len(NODES)
-            assert tab.barriers() == []
+            assert tab.find_accessibility_violations() == []
 
             tab.paste("[name=secret]", SHARED)
             tab.evaluate("document.querySelector('#picture form').requestSubmit()")
             wait_for_element(tab, ".service.has")
             holders = {name for name in SERVICES if "billing" in name}
             assert set(list_texts(tab, ".service.has strong")) == holders
-            assert tab.barriers() == []
+            assert tab.find_accessibility_violations() == []
 
             tab.resize(390, 844)
             assert tab.evaluate("document.documentElement.scrollWidth <= innerWidth")
@@ -100,4 +100,4 @@ def test_cluster_diagram_is_complete_and_legible_on_a_projector(tmp_path):
             assert banner["size"] > 48
             assert banner["bottom"] < 200
             assert "ready" not in list_texts(tab, ".manager span")
-            assert tab.barriers() == []
+            assert tab.find_accessibility_violations() == []

@@ -19,8 +19,8 @@ from strongroom.lab.raftos.streams import StreamRelay
 from strongroom.lab.raftos.votes import raftos_votes
 from strongroom.lab.steps.raftos import Table, judge_split, judge_votes
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.servers.etcd_cluster import need_etcd
-from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY
+from tests.harness.servers.etcd_cluster import require_etcd
+from tests.harness.training.lab_place import REPOSITORY, TIMEOUT_S
 
 SPLIT: Table = {
     "sides": {"raftos": "n1 n2 | n3 n4", "repaired": "n1 n2 | n3 n4", "etcd": "n1 n2 | n3 n4"},
@@ -85,7 +85,7 @@ async def test_udp_relay_drops_datagrams_only_between_partitioned_nodes() -> Non
         name: await loop.create_datagram_endpoint(Inbox, local_addr=(HOST, 0)) for name in "abc"
     }
     nodes = {name: end.get_extra_info("sockname") for name, (end, _) in ends.items()}
-    async with DatagramRelay(nodes) as relay, asyncio.timeout(PATIENCE_S):
+    async with DatagramRelay(nodes) as relay, asyncio.timeout(TIMEOUT_S):
 
         def send(source: str, target: str, data: bytes) -> None:
             host, _, port = relay.address(source, target).rpartition(":")
@@ -128,7 +128,7 @@ async def test_tcp_relay_blocks_requests_between_partitioned_nodes() -> None:
 
     server = await asyncio.start_server(respond, HOST, 0)
     nodes = {"b": server.sockets[0].getsockname()[:2]}
-    async with server, StreamRelay(nodes) as relay, asyncio.timeout(PATIENCE_S):
+    async with server, StreamRelay(nodes) as relay, asyncio.timeout(TIMEOUT_S):
         relay.know({1: "a", 3: "c"})
         assert [await send_request(relay, source) for source in (1, 3, 0)] == [
             b"POST",
@@ -144,14 +144,14 @@ async def test_tcp_relay_blocks_requests_between_partitioned_nodes() -> None:
 def test_conformance_report_separates_passed_failed_and_unsupported_tests(tmp_path: Path) -> None:
     """Runs three conformance tests against etcd and raftos, one for each outcome on raftos."""
     library = install_raftos()
-    words = ["--python", str(library.python), "--etcd", str(need_etcd()), "--only", SORTS]
+    words = ["--python", str(library.python), "--etcd", str(require_etcd()), "--only", SORTS]
     program = [sys.executable, "-m", "lab.raftos.conformance"]
     done = subprocess.run(
         [*program, *words, "--directory", tmp_path],
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=True,
     )
     _, passed, failed, missing, *details = done.stdout.splitlines()

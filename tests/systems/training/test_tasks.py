@@ -20,15 +20,21 @@ from strongroom.lab.tasks.registry import TASKS, task_named
 from strongroom.lab.tasks.results import Class
 from strongroom.lab.tasks.task import Task
 from strongroom.lab.terminal.narrator import Narrator
-from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, finished, lab_place
+from tests.harness.training.lab_place import (
+    REPOSITORY,
+    TIMEOUT_S,
+    LabSandbox,
+    create_lab_sandbox,
+    run_to_completion,
+)
 from tests.systems.training import leak_answers
 
 SOLVED, UNSOLVED, UNUSABLE = 0, 1, 2
 
 
 @pytest.fixture
-def place() -> Iterator[Place]:
-    with lab_place() as made:
+def place() -> Iterator[LabSandbox]:
+    with create_lab_sandbox() as made:
         yield made
 
 
@@ -51,7 +57,7 @@ def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         check=False,
     )
 
@@ -59,7 +65,7 @@ def run_as_learner(lab: Lab, script: str) -> "subprocess.CompletedProcess[str]":
 def run_task(command: list[str], script: str) -> "subprocess.CompletedProcess[str]":
     """Start an exercise with `command`, and feed `script` to its shell."""
     return subprocess.run(
-        command, input=script, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        command, input=script, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )
 
 
@@ -77,7 +83,9 @@ def group_tasks_by_cluster() -> list[list[Task]]:
     "tasks", group_tasks_by_cluster(), ids=lambda tasks: "+".join(tasks[-1].managers)
 )
 @pytest.mark.usefixtures("signals")
-def test_each_exercise_starts_unsolved_and_its_solution_solves_it(place: Place, tasks: list[Task]):
+def test_each_exercise_starts_unsolved_and_its_solution_solves_it(
+    place: LabSandbox, tasks: list[Task]
+):
     with lab_up(
         place.layout, Narrator(), choose_storage("etcd", REPOSITORY), tasks[-1].managers
     ) as lab:
@@ -96,7 +104,7 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(place: Place, 
                     lab, "strongroom-agent exec --service twitter -- ls /run/secrets"
                 )
                 assert inside.stdout == "api-credential\n", inside
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.needs_root
@@ -110,7 +118,9 @@ def test_each_exercise_starts_unsolved_and_its_solution_solves_it(place: Place, 
     ],
 )
 @pytest.mark.usefixtures("signals")
-def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(place: Place, kind, engine):
+def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(
+    place: LabSandbox, kind, engine
+):
     """The script waits for a placement, a rollout and a rotation, so background jobs have run."""
     task = replace(tampered_record.TASK, set_up=partial(tampered_record.damage_record, kind=kind))
     duties = """
@@ -131,7 +141,7 @@ def test_tampered_record_exercise_is_solvable_after_background_jobs_ran(place: P
         assert (place.layout.task / "found").read_text().split() == [kind]
 
 
-def test_exercise_shell_gives_hints_and_a_result_and_cleans_up_on_exit(place: Place) -> None:
+def test_exercise_shell_gives_hints_and_a_result_and_cleans_up_on_exit(place: LabSandbox) -> None:
     task, group, student = TASKS[0], Class(), place.root / "student.key"
     student.write_text(f"{group.add('alice')}\n")
     words = ["check || echo $?", "hint", "hint", task.solution, "check", "sleep 1000 &"]
@@ -151,7 +161,7 @@ def test_exercise_shell_gives_hints_and_a_result_and_cleans_up_on_exit(place: Pl
         assert debrief in after
     (result,) = [line for line in after.splitlines() if line.endswith(" alice")]
     assert group.accept(result) == ("alice", task.name)
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.parametrize("name", leak_answers.REPAIRS)
@@ -169,7 +179,7 @@ def test_leak_exercise_accepts_correct_fixes_and_rejects_incomplete_fixes(place,
     assert misjudged == []
 
 
-def test_exercise_accepts_steps_that_are_done_out_of_order(place: Place) -> None:
+def test_exercise_accepts_steps_that_are_done_out_of_order(place: LabSandbox) -> None:
     """Hints track progress without `check`, and no correct step counts as a failure."""
     steal = leak_answers.steal_key("ci-log")
     steps = {
@@ -191,7 +201,7 @@ def test_exercise_accepts_steps_that_are_done_out_of_order(place: Place) -> None
     assert "Not solved yet" not in done.stdout
 
 
-def test_hints_skip_the_steps_that_are_done(place: Place) -> None:
+def test_hints_skip_the_steps_that_are_done(place: LabSandbox) -> None:
     script = f"cp shop/smtp.txt found; hint; hint; hint; echo ===\n{TASKS[0].solution}hint"
     before, after = run_task(place.command("task", TASKS[0].name), script).stdout.split("===")
     assert "Hint 2" in before
@@ -199,42 +209,44 @@ def test_hints_skip_the_steps_that_are_done(place: Place) -> None:
     assert after.startswith("\nNo step needs a hint")
 
 
-def test_check_reports_an_unrevoked_key_only_once(place: Place) -> None:
+def test_check_reports_an_unrevoked_key_only_once(place: LabSandbox) -> None:
     output = run_task(place.command("task", "in-the-log"), "").stdout
     assert " ".join(output.split()).count("still accepts") == 1, output
 
 
-def test_leaving_an_unsolved_exercise_exits_with_1(place: Place) -> None:
+def test_leaving_an_unsolved_exercise_exits_with_1(place: LabSandbox) -> None:
     done = run_task(place.command("task", TASKS[0].name), "check")
     assert done.returncode == UNSOLVED, done
     assert "Not solved yet:" in done.stdout
 
 
 @pytest.mark.parametrize(("more", "code"), [("", SOLVED), ("echo guess >> found", UNSOLVED)])
-def test_scripted_exercise_is_graded_on_its_final_state(place: Place, more: str, code: int) -> None:
+def test_scripted_exercise_is_graded_on_its_final_state(
+    place: LabSandbox, more: str, code: int
+) -> None:
     done = run_task(place.command("task", TASKS[0].name), f"{TASKS[0].solution}{more}")
     assert done.returncode == code, done
     message = "wrong lines in `found` (not one of the three passwords): 1"
     assert (message in done.stdout) is (code == UNSOLVED)
 
 
-def test_task_without_its_scanner_says_how_to_install_it(place: Place) -> None:
+def test_task_without_its_scanner_says_how_to_install_it(place: LabSandbox) -> None:
     start = "import runpy, sys; sys.modules['detect_secrets'] = None; "
     start += "runpy.run_module('strongroom', run_name='__main__')"
     words = place.command("task", "kubernetes-manifest")[2:]
     done = run_task([sys.executable, "-c", start, "lab", *words], "")
     assert done.returncode == UNUSABLE, done
     assert "pip install 'detect-secrets" in done.stderr
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
-def test_third_party_command_without_arguments_prints_its_usage(place: Place) -> None:
+def test_third_party_command_without_arguments_prints_its_usage(place: LabSandbox) -> None:
     done = run_task(place.command("task", TASKS[0].name), "third-party")
     assert done.stderr.startswith("usage: third-party issue FILE")
 
 
 @pytest.mark.needs_root
-def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: Place) -> None:
+def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: LabSandbox) -> None:
     """The new cluster could fool the check: it has the same secret names, and no failing nodes."""
     script = """
         strongroom init --engine etcd --admin-socket $LAB/m1/admin.sock --unlock-key-file new.key
@@ -249,10 +261,10 @@ def test_restore_exercise_is_not_solved_by_creating_a_new_cluster(place: Place) 
     assert "- this is not the cluster that was lost" in done.stdout
 
 
-def test_lab_task_refuses_a_missing_unknown_or_stopped_exercise(place: Place) -> None:
-    down = finished(place.command("task", "--check"))
-    unknown = finished(place.command("task", "nonsense"))
-    nameless = finished(place.command("task"))
+def test_lab_task_refuses_a_missing_unknown_or_stopped_exercise(place: LabSandbox) -> None:
+    down = run_to_completion(place.command("task", "--check"))
+    unknown = run_to_completion(place.command("task", "nonsense"))
+    nameless = run_to_completion(place.command("task"))
     assert {result.returncode for result in (down, unknown, nameless)} == {UNUSABLE}
     assert "no exercise is running; start one with `strongroom lab task NAME`" in down.stderr
     assert f"there is no exercise 'nonsense'; there are {TASKS[0].name}, " in unknown.stderr

@@ -7,7 +7,7 @@ from queue import Queue
 import pytest
 
 from strongroom.lab.tasks.registry import TASKS, task_named
-from tests.harness.training.lab_place import Place, lab_place
+from tests.harness.training.lab_place import LabSandbox, create_lab_sandbox
 from tests.systems.training.task_answers import SOLUTION, SOLVED, WALKS, Walk, run_walk
 
 CHEAP = [walk for walk in WALKS if not task_named(walk.task).managers and not walk.name]
@@ -29,7 +29,7 @@ def test_sample_answers_include_a_wrong_and_a_right_answer_per_exercise() -> Non
     ids=lambda walk: walk.task,
 )
 def test_exercise_rejects_wrong_answers(walk: Walk) -> None:
-    with lab_place() as place:
+    with create_lab_sandbox() as place:
         assert run_walk(place, walk, 0, "sqlite") == []
 
 
@@ -41,7 +41,7 @@ def list_engines(walk: Walk) -> tuple[str, ...]:
 @pytest.mark.needs_root
 def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
     """All cases run in parallel within one test, so that their one-minute waits overlap."""
-    free: Queue[Place] = Queue()
+    free: Queue[LabSandbox] = Queue()
 
     def run(walk: Walk, variant: int, engine: str) -> list[str]:
         place = free.get()
@@ -51,9 +51,9 @@ def test_all_exercise_variants_grade_answers_correctly_after_a_minute() -> None:
             free.put(place)
 
     with ExitStack() as stack:
-        places: dict[int, Place] = {}
+        places: dict[int, LabSandbox] = {}
         while len(places) < AT_ONCE:
-            place = stack.enter_context(lab_place())
+            place = stack.enter_context(create_lab_sandbox())
             places[place.port] = place
         for place in places.values():
             free.put(place)

@@ -12,7 +12,7 @@ import pytest
 from strongroom.lab.tasks.registry import TASKS
 from tests.harness.clusters.dev import Terminal, User, user
 from tests.harness.clusters.running import wait_until
-from tests.harness.training.lab_place import Place, lab_place
+from tests.harness.training.lab_place import LabSandbox, create_lab_sandbox
 from tests.harness.training.tour import COLUMNS
 
 __all__ = ["user"]  # fixtures
@@ -22,8 +22,8 @@ OUTSIDE, INSIDE = "ready> ", "task$ "
 
 
 @pytest.fixture
-def place() -> Iterator[Place]:
-    with lab_place() as made:
+def place() -> Iterator[LabSandbox]:
+    with create_lab_sandbox() as made:
         yield made
 
 
@@ -42,7 +42,7 @@ def enter(terminal: Terminal, line: str, prompt: str) -> str:
     return terminal.read_until(prompt)
 
 
-def build_start_command(place: Place, name: str) -> str:
+def build_start_command(place: LabSandbox, name: str) -> str:
     return shlex.join(place.command("task", name, "--no-page"))
 
 
@@ -59,7 +59,7 @@ def test_solved_exercise_ends_with_the_commands_that_start_the_next(place, termi
     enter(terminal, "exit", OUTSIDE)
     assert SECOND.title in enter(terminal, build_start_command(place, SECOND.name), INSIDE)
     enter(terminal, "exit", OUTSIDE)
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
 
 
 @pytest.mark.parametrize(
@@ -83,4 +83,4 @@ def test_terminal_is_restored_after_a_kill(place, terminal, victim: str, job: st
         os.kill(shell, signal.SIGKILL)
     terminal.read_until(OUTSIDE)
     assert read_settings() == before
-    wait_until(lambda: place.left_behind() == [], "nothing is left")
+    wait_until(lambda: place.find_leftovers() == [], "nothing is left")

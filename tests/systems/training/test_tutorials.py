@@ -10,8 +10,8 @@ import pytest
 
 from strongroom.lab.machine.layout import MARKER
 from strongroom.lab.scenarios import SCENARIOS, TOUR, Scenario
-from tests.harness.documentation.pages import section
-from tests.harness.training.lab_place import PATIENCE_S, REPOSITORY, Place, lab_place
+from tests.harness.documentation.pages import read_section
+from tests.harness.training.lab_place import REPOSITORY, TIMEOUT_S, LabSandbox, create_lab_sandbox
 
 SHOWN_PORT = 17_440
 """The lab's default port, which the tutorials show."""
@@ -21,14 +21,14 @@ OTHERS = [
 
 
 @pytest.fixture
-def place() -> Iterator[Place]:
-    with lab_place() as made:
+def place() -> Iterator[LabSandbox]:
+    with create_lab_sandbox() as made:
         yield made
 
 
 def list_blocks(page: str, kind: str) -> list[str]:
     """Return the code blocks with the language `kind` from a page or section of the manual."""
-    text = section(REPOSITORY, page)
+    text = read_section(REPOSITORY, page)
     return re.findall(rf"```{kind}\n(.*?)```", text, re.DOTALL)
 
 
@@ -42,7 +42,7 @@ def list_commands(page: str) -> list[tuple[str, str]]:
     return commands
 
 
-def normalise_line(text: str, place: Place | None = None) -> str:
+def normalise_line(text: str, place: LabSandbox | None = None) -> str:
     """Normalise the paths, numbers, times and spaces that differ between runs."""
     if place is not None:
         text = text.replace(str(place.layout.runtime), "/run/strongroom-lab")
@@ -65,19 +65,19 @@ def find_missing_line(excerpts: list[str], output: list[str]) -> str:
     return ""
 
 
-def adapt_command(command: str, place: Place) -> str:
+def adapt_command(command: str, place: LabSandbox) -> str:
     """Rewrite a tutorial's command to use this test's lab directory and ports."""
     lab = shlex.join(place.command())
     return command.replace("strongroom lab ", f"{lab} ")
 
 
-def run_typed(command: str, place: Place) -> str:
+def run_typed(command: str, place: LabSandbox) -> str:
     script = f". {place.layout.state}/env; {adapt_command(command, place)}"
     done = subprocess.run(
         ["sh", "-c", script],
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=TIMEOUT_S,
         cwd=REPOSITORY,
         check=False,
     )
@@ -86,7 +86,7 @@ def run_typed(command: str, place: Place) -> str:
 
 @pytest.mark.needs_root
 @pytest.mark.parametrize("scenario", OTHERS)
-def test_scenario_output_matches_its_tutorial(place: Place, scenario: Scenario) -> None:
+def test_scenario_output_matches_its_tutorial(place: LabSandbox, scenario: Scenario) -> None:
     page = scenario.tutorial
     (start, _), *others = list_commands(page)
     assert start == f"strongroom lab --scenario {scenario.name}"
@@ -101,7 +101,7 @@ def test_scenario_output_matches_its_tutorial(place: Place, scenario: Scenario) 
         results = [run_typed(command, place) for command, _ in others]
         lab.send_signal(signal.SIGTERM)
         lab.stdout.read()
-        assert lab.wait(PATIENCE_S) == 0, "".join(output)
+        assert lab.wait(TIMEOUT_S) == 0, "".join(output)
     assert results == [expected for _, expected in others]
     assert (
         find_missing_line(
@@ -111,14 +111,14 @@ def test_scenario_output_matches_its_tutorial(place: Place, scenario: Scenario) 
     )
     assert "NOT SHOWN" not in "".join(output)
     assert not re.findall(r"every s:|login not checked| --key-file", "".join(output))
-    assert place.left_behind() == []
+    assert place.find_leftovers() == []
     assert {path.name for path in place.layout.state.iterdir()} == {"logs", MARKER}
 
 
 def test_every_scenario_has_a_tutorial_linked_from_the_index() -> None:
     index = (REPOSITORY / "docs" / "tutorial" / "scenarios.md").read_text()
     for scenario in set(SCENARIOS) - {TOUR}:
-        assert section(REPOSITORY, scenario.tutorial), scenario.name
+        assert read_section(REPOSITORY, scenario.tutorial), scenario.name
         link = scenario.tutorial.removeprefix("docs/tutorial/scenarios.md").replace("docs/", "../")
         assert f"({link})" in index, scenario.name
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from tests.harness.clusters.running import wait_until
 from tests.harness.documentation.how_to_pages import PAGES
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 
 class Attempt(NamedTuple):
@@ -33,7 +33,7 @@ class Application:
         self._kinds = ["login"] if restarted else ["login", "get"]
         self._since_s = 0.0
         (unit,) = re.findall(
-            r"```ini\n(.*?)```", section(PAGES, "install#a-services-unit"), re.DOTALL
+            r"```ini\n(.*?)```", read_section(PAGES, "install#a-services-unit"), re.DOTALL
         )
         if restarted:
             unit = unit.replace("web --", "worker --secrets-as-env --restart-on-change --")

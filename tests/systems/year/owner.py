@@ -8,16 +8,16 @@ import time
 from contextlib import ExitStack, contextmanager
 
 from tests.harness.clusters.running import wait_until
-from tests.harness.documentation.how_to_pages import PAGES, ROOT, commands_of
-from tests.harness.documentation.pages import section
-from tests.harness.host.booted import BootedMachine, bootable_site
-from tests.harness.network.netns import network_of
-from tests.harness.servers.postgresql import postgresql
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, read_page_commands
+from tests.harness.documentation.pages import read_section
+from tests.harness.host.booted import BootedMachine, create_bootable_network
+from tests.harness.network.netns import enter_network_of
+from tests.harness.servers.postgresql import run_postgresql
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 
 (INSTALL,), (FIRST_SETUP,) = (
-    re.findall(r"```sh\n(.*?)\n```", section(ROOT, place), re.DOTALL)
+    re.findall(r"```sh\n(.*?)\n```", read_section(ROOT, place), re.DOTALL)
     for place in ("README#a-first-example", "README#a-program-that-asks-the-agent")
 )
 DATABASE = "10.0.0.250"
@@ -36,7 +36,7 @@ secret = "db-password"
 class Owner:
     def __init__(self, stack, days_ago):
         self._stack = stack
-        self._site = stack.enter_context(bootable_site())
+        self._site = stack.enter_context(create_bootable_network())
         self.days_ago = days_ago
         """How far the clocks are set back. It ends at 0, as libfaketime cannot affect etcd."""
         self.packages = self._site.home / "packages"
@@ -46,8 +46,8 @@ class Owner:
         self.typed = []
         """The commands that the administrator has run to handle the current event."""
         packages.download_newest(self.packages)
-        with network_of(self._site.add("database", DATABASE).holder.pid):
-            server = postgresql(listen_addresses=DATABASE, log_statement="none")
+        with enter_network_of(self._site.add("database", DATABASE).holder.pid):
+            server = run_postgresql(listen_addresses=DATABASE, log_statement="none")
             self._database = stack.enter_context(server)
         self._database.set_hba("host all all 10.0.0.0/24 scram-sha-256")
         self._database.query(
@@ -132,9 +132,11 @@ class Owner:
     def deploy(self):
         """Give the first machine its hook, secret and application, as the manual says."""
         self.install_hook(self.desk)
-        for command in commands_of("hooks#use-a-hook")[:2]:
+        for command in read_page_commands("hooks#use-a-hook")[:2]:
             self.desk.ok(command)
-        (url,) = re.findall(r"^postgres://.*@", section(PAGES, "hooks#postgresql"), re.MULTILINE)
+        (url,) = re.findall(
+            r"^postgres://.*@", read_section(PAGES, "hooks#postgresql"), re.MULTILINE
+        )
         url += f"{DATABASE}:{self._database.port}/postgres?connect_timeout=20"
         self.desk.ok("strongroom config create db-url --template -", url.encode())
         self._wait_for_only_role()

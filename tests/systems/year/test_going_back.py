@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.documentation.how_to_pages import SETUP, commands_of
+from tests.harness.documentation.how_to_pages import SETUP, read_page_commands
 from tests.systems.year import packages
 from tests.systems.year.owner import new_owner
 
@@ -19,7 +19,7 @@ def an_unfinished_upgrade(owner):
 
 def the_way_back(owner):
     owner.install_package(owner.desk, packages.RELEASES[EARLIER])
-    for command in commands_of("upgrade#go-back"):
+    for command in read_page_commands("upgrade#go-back"):
         owner.type(owner.desk, command)
     assert EARLIER in owner.desk.ok("/opt/strongroom/bin/strongroom-agent --version")
 

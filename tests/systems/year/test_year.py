@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.documentation.how_to_pages import PAGES, ROOT, SETUP, commands_of
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.how_to_pages import PAGES, ROOT, SETUP, read_page_commands
+from tests.harness.documentation.pages import read_section
 from tests.systems.year import packages
 from tests.systems.year.application import Application
 from tests.systems.year.owner import FIRST_SETUP, SECRETS, new_owner
@@ -28,14 +28,14 @@ PAGE = r"docs/how-to/(\S+#[\w-]+)"
 def an_upgrade(owner, release="0.4.0"):
     owner.install_package(owner.desk)
     assert release in owner.desk.ok("strongroom --version")
-    for command in (SETUP, *commands_of("upgrade#upgrade-a-cluster")):
+    for command in (SETUP, *read_page_commands("upgrade#upgrade-a-cluster")):
         owner.type(owner.desk, command)
     assert release not in owner.desk.ok("strongroom --version; strongroom node ls --format json")
 
 
 def a_second_node(owner):
     n1 = owner.add_machine("n1", "10.0.0.11")
-    create_token, join = commands_of("grow#more-nodes")[:2]
+    create_token, join = read_page_commands("grow#more-nodes")[:2]
     owner.type(owner.desk, create_token)
     owner.copy(owner.desk, n1, "nodes.token")
     owner.type(n1, join)
@@ -55,7 +55,7 @@ def a_restart_of_the_agents(owner):
 
 def a_rotation_by_hook(owner):
     """Rotate the password. Every event is followed by a rotation, so this tests two in a row."""
-    owner.type(owner.desk, commands_of("hooks#use-a-hook")[2])
+    owner.type(owner.desk, read_page_commands("hooks#use-a-hook")[2])
 
 
 def idle_days(owner):
@@ -85,7 +85,7 @@ def a_late_clock(owner):
 
 
 def a_missing_backup_disk(owner):
-    m1, page = owner.desk, section(PAGES, "backup#scheduled")
+    m1, page = owner.desk, read_section(PAGES, "backup#scheduled")
     plug_in = "sudo mount --mkdir -t tmpfs -o uid=strongroom,mode=700 disk /mnt/backups"
     m1.ok(plug_in)
     drop_in = "[Service]\n" + re.search(r"`(ReadWritePaths=.*?)`", page)[1]
@@ -116,7 +116,7 @@ def a_new_python(owner):
         (m1.usr_changes / name).symlink_to(f"/usr/local/python/{name}")
     os.mknod(m1.usr_changes / "bin" / old, stat.S_IFCHR)  # in an overlay, this deletes it
     m1.reboot()
-    for command in commands_of(owner.find_advice(m1, "strongroom status", PAGE)):
+    for command in read_page_commands(owner.find_advice(m1, "strongroom status", PAGE)):
         owner.type(m1, f"cd clone && {command}")
     owner.judge_from_recovery(m1)
 
@@ -126,7 +126,7 @@ def growth_to_three_managers(owner):
     m1.ok("strongroom backup create last.backup")
     *on_m1, join = (
         command.replace("10.0.0.1", m1.address)
-        for command in commands_of("grow#two-more-managers")
+        for command in read_page_commands("grow#two-more-managers")
         if "strongroom" in command
     )
     for command in on_m1:
@@ -148,7 +148,7 @@ def three_new_addresses(owner):
     for number, machine in enumerate(managers, 1):
         machine.lease(f"10.0.0.2{number}")
     page = owner.find_advice(owner.desk, "strongroom status", f"have new addresses.*{PAGE}")
-    for machine, command in zip(managers, commands_of(page), strict=True):
+    for machine, command in zip(managers, read_page_commands(page), strict=True):
         owner.type(machine, command)
     follow_the_manager(owner)
 
@@ -160,14 +160,16 @@ def a_restore_onto_a_new_machine(owner):
     owner.copy_unlock_key(new)
     for name in owner.machines.keys() & {"m1", "m2", "m3"}:
         owner.machines.pop(name).power_off()
-    printed = owner.type(new, commands_of("backup#restore")[0].replace("FILE", "last.backup"))
+    printed = owner.type(
+        new, read_page_commands("backup#restore")[0].replace("FILE", "last.backup")
+    )
     owner.install_hook(new)
     (repoint,) = re.findall("`(sudo .* --manager HOST)`", printed)
     if "n1" in owner.machines:
         owner.type(owner.machines["n1"], repoint.replace("HOST", new.address))
     assert new.run("sudo ls /run/strongroom-agent/secrets/web").returncode, "before a decision"
     compare, replace, admit, rotate = re.findall(COMMAND, printed)
-    assert [rotate] == commands_of("backup#rotate-passwords")
+    assert [rotate] == read_page_commands("backup#rotate-passwords")
     lost = owner.type(new, compare)
     if "n1" in owner.machines:
         owner.find_advice(new, f"{replace.replace('NAME', 'n1')} --dry-run", "(n1 has called)")
@@ -175,7 +177,7 @@ def a_restore_onto_a_new_machine(owner):
     if "n1" in owner.machines:
         owner.type(new, admit.replace("NAME", "n1"))
     if "must be rotated" in lost:
-        owner.type(new, commands_of("backup#replace-or-discard-it")[0])
+        owner.type(new, read_page_commands("backup#replace-or-discard-it")[0])
     if rotate in last_steps:
         owner.type(new, rotate)
     owner.applications[0] = Application(new)

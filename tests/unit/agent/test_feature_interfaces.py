@@ -11,8 +11,8 @@ from strongroom.agent.main import Agent
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import LogChunk, LogRequest
-from tests.harness.components.running_agent import running, until
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,
     A_2,
@@ -41,30 +41,30 @@ def test_activation_socket_is_refused_without_volume_plugin_feature(tmp_path):
 
 @pytest.mark.needs_root
 async def test_existing_volumes_are_wiped_if_agent_lacks_volume_plugin_feature(config, manager):
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
     with (path / "a").open("rb", buffering=0) as in_a_container:
         assert in_a_container.read() == A_1
-        async with running(replace(config, docker_plugin=None), features=Features()):
-            await until(lambda: not (path / "a").exists())
+        async with run_agent(replace(config, docker_plugin=None), features=Features()):
+            await poll_until(lambda: not (path / "a").exists())
         in_a_container.seek(0)
         assert A_1 not in in_a_container.read()
 
 
 @pytest.mark.needs_root
 async def test_existing_volumes_are_updated_if_plugin_is_only_turned_off(config, manager):
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
-    await manager.push(service("red", ("a", 2), uid=61001))
-    async with running(replace(config, docker_plugin=None)):
-        await until(lambda: (path / "a").read_bytes() == A_2)
+    await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+    async with run_agent(replace(config, docker_plugin=None)):
+        await poll_until(lambda: (path / "a").read_bytes() == A_2)
 
 
 @pytest.mark.needs_root
 async def test_log_request_is_refused_without_the_feature(config, manager):
     manager.logs = []
-    async with running(replace(config, docker_plugin=None), features=Features()):
-        await until(lambda: manager.acks)
-        await manager.tell(LogRequest(7, service("red").service_id, 10))
-        await until(lambda: manager.logs)
+    async with run_agent(replace(config, docker_plugin=None), features=Features()):
+        await poll_until(lambda: manager.acks)
+        await manager.broadcast(LogRequest(7, build_service_assignment("red").service_id, 10))
+        await poll_until(lambda: manager.logs)
     assert manager.logs == [LogChunk(7, (), 0.0, "unavailable")]

@@ -17,8 +17,8 @@ from strongroom.cluster.manager.use_cases import UseCases
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records.members import NodeRecord, OperatorRecord, OperatorRole
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.components.applications import applications_of
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.applications import build_applications
+from tests.harness.components.stores import StoreFixture
 from tests.harness.documentation.api_schema import validate_response
 from tests.unit.control.lab import TRUST_DOMAIN, ControlLab
 
@@ -27,7 +27,7 @@ BODY_LIMIT = 4_096
 
 
 @dataclass(frozen=True)
-class Answer:
+class ApiResponse:
     """The status, headers and body of an HTTP response."""
 
     status: int
@@ -59,13 +59,13 @@ class AsgiExchange:
     async def send(self, message: Message) -> None:
         self.sent.append(message)
 
-    def build_response(self) -> Answer:
+    def build_response(self) -> ApiResponse:
         headers = {name.decode(): value.decode() for name, value in self.sent[0]["headers"]}
         content = b"".join(message.get("body", b"") for message in self.sent[1:])
-        return Answer(self.sent[0]["status"], headers, content)
+        return ApiResponse(self.sent[0]["status"], headers, content)
 
 
-async def ask(
+async def send_request(
     app: ASGIApp,
     method: str,
     target: str,
@@ -74,7 +74,7 @@ async def ask(
     caller: Caller | None = None,
     headers: Mapping[str, str] | None = None,
     address: str = "10.0.0.1",
-) -> Answer:
+) -> ApiResponse:
     """Send one request to an ASGI application. A body that is a list is sent in chunks."""
     sent = {name.lower().encode(): value.encode() for name, value in (headers or {}).items()}
     if isinstance(body, bytes):
@@ -109,7 +109,7 @@ async def ask(
 class ApiLab:
     """A manager's main API and join API, with methods that send requests to them."""
 
-    def __init__(self, stores: StoreLab, store: SealedStore) -> None:
+    def __init__(self, stores: StoreFixture, store: SealedStore) -> None:
         self.control = ControlLab(stores, store)
         self.store = store
         self.ready = (True, "")
@@ -117,7 +117,7 @@ class ApiLab:
         self.cases = UseCases.build(
             store, TRUST_DOMAIN, "m1", stores.clock, stores.entropy, admits_managers=False
         )
-        applications = applications_of(self.cases, health=lambda: self.ready)
+        applications = build_applications(self.cases, health=lambda: self.ready)
         self.api = self._add_middleware(applications.create_api())
         self.join_api = self._add_middleware(applications.create_join_api())
 
@@ -137,7 +137,7 @@ class ApiLab:
                 OperatorRecord(id=name, role=role, created_at=0.0, serials=("1",), not_after=9e9)
             )
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -146,10 +146,10 @@ class ApiLab:
         as_: str = "ada",
         headers: Mapping[str, str] | None = None,
         address: str = "10.0.0.1",
-    ) -> Answer:
+    ) -> ApiResponse:
         """Send a request as the operator `as_`. A body that is not bytes is sent as JSON."""
-        caller = caller_of(Kind.OPERATOR, as_) if as_ else None
-        return await ask(
+        caller = build_caller(Kind.OPERATOR, as_) if as_ else None
+        return await send_request(
             self.api,
             method,
             target,
@@ -159,20 +159,20 @@ class ApiLab:
             address=address,
         )
 
-    async def stranger(self, method: str, target: str, body: object = b"") -> Answer:
+    async def send_anonymously(self, method: str, target: str, body: object = b"") -> ApiResponse:
         """Send a request to the listener that needs no client certificate."""
-        return await ask(self.join_api, method, target, _encode_body(body))
+        return await send_request(self.join_api, method, target, _encode_body(body))
 
-    async def node(self, name: str) -> Caller:
+    async def join_node(self, name: str) -> Caller:
         """Join a node and return it as a caller."""
         node_id = await self.control.join(name)
         stored = self.store.view.nodes.get(node_id)
         assert stored is not None
         assert isinstance(stored.record, NodeRecord)
-        return caller_of(Kind.NODE, node_id, int(stored.record.serials[0], 16))
+        return build_caller(Kind.NODE, node_id, int(stored.record.serials[0], 16))
 
 
-def caller_of(kind: Kind, subject: str, serial: int = 1) -> Caller:
+def build_caller(kind: Kind, subject: str, serial: int = 1) -> Caller:
     """Return the caller that TLS would derive from a client certificate."""
     return Caller(SpiffeId(TRUST_DOMAIN, kind, subject), serial, f"{kind}/{subject}", 9e9)
 

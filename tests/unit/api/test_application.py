@@ -16,8 +16,8 @@ from strongroom.cluster.api.application import application
 from strongroom.cluster.api.error_map import json_response
 from strongroom.cluster.api.router import Router, operation_of
 from strongroom.cluster.store.records.services import FailureAction
-from tests.harness.components.applications import unconnected_applications
-from tests.unit.api.lab import ApiLab, ask
+from tests.harness.components.applications import build_mocked_applications
+from tests.unit.api.lab import ApiLab, send_request
 
 CANARY = "canary-51d0"
 LISTENERS = ("api", "join", "metrics", "admin")
@@ -26,7 +26,9 @@ LISTENERS = ("api", "join", "metrics", "admin")
 async def request_all_routes(app: FastAPI) -> dict[str, int]:
     """Return the status of a request to each route."""
     return {
-        f"{method} {route.path}": (await ask(app, method, re.sub("{.*?}", "1", route.path))).status
+        f"{method} {route.path}": (
+            await send_request(app, method, re.sub("{.*?}", "1", route.path))
+        ).status
         for route in app.routes
         if isinstance(route, APIRoute)
         for method in route.methods
@@ -36,23 +38,23 @@ async def request_all_routes(app: FastAPI) -> dict[str, int]:
 @pytest.mark.parametrize("listener", LISTENERS)
 def test_operations_use_fastapis_own_route_class(listener: str) -> None:
     """A subclass would depend on FastAPI's internals, and could skip its dependencies."""
-    routes = unconnected_applications()[listener].routes
+    routes = build_mocked_applications()[listener].routes
     assert {type(route) for route in routes if operation_of(route)} == {APIRoute}
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
 async def test_denying_middleware_stops_every_route(listener: str) -> None:
-    app = unconnected_applications()[listener]
+    app = build_mocked_applications()[listener]
     app.add_middleware(lambda _app: json_response({}, 403))
     assert set((await request_all_routes(app)).values()) == {403}
 
 
 async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
-    refused = await lab.ask("HEAD", "/v1/secrets")
+    refused = await lab.request("HEAD", "/v1/secrets")
     assert refused.status == 405
     assert refused.headers.get("allow") == "GET, POST"
-    assert (await lab.ask("HEAD", "/nowhere")).status == 404
-    assert (await lab.stranger("HEAD", "/healthz")).status == 200
+    assert (await lab.request("HEAD", "/nowhere")).status == 404
+    assert (await lab.send_anonymously("HEAD", "/healthz")).status == 200
 
 
 # --- query parameters ----------------------------------------------------------------------------
@@ -103,7 +105,7 @@ async def test_query_parameters_are_decoded_to_their_declared_types(
 ) -> None:
     calls: list[dict[str, Any]] = []
     app = build_recording_app(calls)
-    assert (await ask(app, "GET", f"/plain/db?{query}")).status == 200
+    assert (await send_request(app, "GET", f"/plain/db?{query}")).status == 200
     (first,) = calls
     assert {name: first[name] for name in expected} == expected
 
@@ -113,7 +115,7 @@ async def test_query_parameters_are_decoded_to_their_declared_types(
 )
 async def test_invalid_query_parameter_gets_400_that_names_it(query: str) -> None:
     calls: list[dict[str, Any]] = []
-    response = await ask(build_recording_app(calls), "GET", f"/plain/db?{query}")
+    response = await send_request(build_recording_app(calls), "GET", f"/plain/db?{query}")
     assert response.status == 400
     assert response.body["code"] == "invalid_request"
     name = query.partition("=")[0]
@@ -122,7 +124,7 @@ async def test_invalid_query_parameter_gets_400_that_names_it(query: str) -> Non
 
 
 async def test_missing_required_query_parameter_gets_400(lab: ApiLab) -> None:
-    response = await lab.ask("POST", "/v1/secrets?nam=db", b"value")
+    response = await lab.request("POST", "/v1/secrets?nam=db", b"value")
     assert response.status == 400
     assert response.body["message"] == "the request is not valid in its query parameter `name`"
 
@@ -143,7 +145,7 @@ def build_failing_app(error: Exception) -> FastAPI:
 async def test_unexpected_exception_is_logged_without_its_text_and_reraised() -> None:
     app = build_failing_app(ValueError(CANARY))
     with structlog.testing.capture_logs() as events, pytest.raises(ValueError, match=CANARY):
-        await ask(app, "GET", f"/{CANARY}")
+        await send_request(app, "GET", f"/{CANARY}")
     assert CANARY not in repr(events)
     (event,) = events
     assert event["event"] == "request.failed"
@@ -154,7 +156,9 @@ async def test_unexpected_exception_is_logged_without_its_text_and_reraised() ->
 
 async def test_client_disconnect_is_not_logged_as_an_error() -> None:
     with structlog.testing.capture_logs() as events:
-        assert (await ask(build_failing_app(ClientDisconnect()), "GET", "/x")).status == 400
+        assert (
+            await send_request(build_failing_app(ClientDisconnect()), "GET", "/x")
+        ).status == 400
     assert events == []
 
 
@@ -168,7 +172,7 @@ async def test_cancellation_of_a_request_propagates() -> None:
         await asyncio.Event().wait()
         return json_response({})
 
-    pending = asyncio.create_task(ask(application("test", router), "GET", "/waits"))
+    pending = asyncio.create_task(send_request(application("test", router), "GET", "/waits"))
     async with asyncio.timeout(20):
         await started.wait()
         pending.cancel()

@@ -11,8 +11,8 @@ from strongroom.cluster.api.edge import Edge, LocalEdge, with_cluster
 from strongroom.cluster.control.policy import Principal, Role
 from strongroom.cluster.protocol.errors import Locked, TooManyRequests
 from strongroom.cluster.protocol.identity import Kind
-from tests.harness.components.stores import StoreLab
-from tests.unit.api.lab import BODY_LIMIT, ApiLab, ask, caller_of
+from tests.harness.components.stores import StoreFixture
+from tests.unit.api.lab import BODY_LIMIT, ApiLab, build_caller, send_request
 from tests.unit.control.lab import TRUST_DOMAIN
 
 
@@ -24,49 +24,49 @@ def generate_request_id(lab: ApiLab) -> str:
 
 
 async def test_write_response_carries_the_store_revision(lab: ApiLab) -> None:
-    created = await lab.ask("POST", "/v1/secrets?name=db", b"value")
+    created = await lab.request("POST", "/v1/secrets?name=db", b"value")
     assert created.revision == str(lab.store.revision(lab.store.view.revision))
     assert created.body["revision"] == created.revision
 
 
 async def test_reader_that_saw_a_write_finds_it_on_another_manager(
-    lab: ApiLab, stores: StoreLab
+    lab: ApiLab, stores: StoreFixture
 ) -> None:
     other = ApiLab(stores, await stores.open("m2", "b2"))
     for number in range(5):
         name = f"secret-{number}"
-        written = await lab.ask("POST", f"/v1/secrets?name={name}", b"value")
+        written = await lab.request("POST", f"/v1/secrets?name={name}", b"value")
         headers = {"strongroom-revision": written.revision}
-        assert (await other.ask("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
+        assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
 async def test_revision_from_a_409_makes_another_manager_catch_up(
-    lab: ApiLab, stores: StoreLab
+    lab: ApiLab, stores: StoreFixture
 ) -> None:
     """A caller who learns that a name is taken must find that secret on every manager."""
     other = ApiLab(stores, await stores.open("m2", "b2"))
     for number in range(5):
         name = f"secret-{number}"
-        await lab.ask("POST", f"/v1/secrets?name={name}", b"value")
-        refused = await lab.ask("POST", f"/v1/secrets?name={name}", b"value")
+        await lab.request("POST", f"/v1/secrets?name={name}", b"value")
+        refused = await lab.request("POST", f"/v1/secrets?name={name}", b"value")
         assert refused.status == 409
         headers = {"strongroom-revision": refused.revision}
-        assert (await other.ask("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
+        assert (await other.request("GET", f"/v1/secrets/{name}", headers=headers)).status == 200
 
 
 async def test_unauthenticated_response_has_no_revision_header(lab: ApiLab) -> None:
-    refused = await ask(lab.api, "GET", "/v1/secrets")
+    refused = await send_request(lab.api, "GET", "/v1/secrets")
     assert refused.status == 403
     assert "strongroom-revision" not in refused.headers
 
 
 async def test_manager_catches_up_to_a_revision_that_changed_no_record(
-    lab: ApiLab, stores: StoreLab
+    lab: ApiLab, stores: StoreFixture
 ) -> None:
     await stores.engine.campaign("some-duty", "m9", 5.0)
     seen = lab.store.revision(await stores.engine.barrier())
     assert lab.store.view.revision < seen.number
-    response = await lab.ask("GET", "/v1/secrets", headers={"strongroom-revision": str(seen)})
+    response = await lab.request("GET", "/v1/secrets", headers={"strongroom-revision": str(seen)})
     assert response.status == 200
 
 
@@ -74,7 +74,7 @@ async def test_request_with_a_future_revision_gets_503_at_once(lab: ApiLab) -> N
     """Waiting for the revision would occupy one of the slots for concurrent requests."""
     seen = str(lab.store.revision(lab.store.view.revision + 1_000))
     async with asyncio.timeout(5):
-        response = await lab.ask("GET", "/v1/secrets", headers={"strongroom-revision": seen})
+        response = await lab.request("GET", "/v1/secrets", headers={"strongroom-revision": seen})
     assert response.status == 503
     assert response.body["code"] == "unavailable"
     assert response.body["retryable"] is True
@@ -87,12 +87,12 @@ async def test_revision_is_accepted_from_older_but_not_newer_store_incarnation(
     lab: ApiLab, counter: int, status: int
 ) -> None:
     headers = {"strongroom-revision": f"{counter}.other.999999"}
-    assert (await lab.ask("GET", "/v1/secrets", headers=headers)).status == status
+    assert (await lab.request("GET", "/v1/secrets", headers=headers)).status == status
 
 
 @pytest.mark.parametrize("text", ["", "1", "1.x", "1.first.-1", "1.first.2.3", "9" * 400])
 async def test_malformed_revision_is_refused(lab: ApiLab, text: str) -> None:
-    response = await lab.ask("GET", "/v1/secrets", headers={"strongroom-revision": text})
+    response = await lab.request("GET", "/v1/secrets", headers={"strongroom-revision": text})
     assert response.status == 400
     assert response.body["code"] == "invalid_request"
 
@@ -102,16 +102,16 @@ async def test_malformed_revision_is_refused(lab: ApiLab, text: str) -> None:
 
 async def test_resent_write_gets_the_original_response(lab: ApiLab) -> None:
     headers = {"strongroom-request-id": generate_request_id(lab)}
-    first = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
-    again = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
+    first = await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
+    again = await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
     assert first.status == 201
     assert again.status == 201
     assert first.body["id"] == again.body["id"]
 
 
 async def test_write_without_request_id_is_not_deduplicated(lab: ApiLab) -> None:
-    first = await lab.ask("POST", "/v1/secrets?name=db", b"value")
-    again = await lab.ask("POST", "/v1/secrets?name=db", b"value")
+    first = await lab.request("POST", "/v1/secrets?name=db", b"value")
+    again = await lab.request("POST", "/v1/secrets?name=db", b"value")
     assert first.status == 201
     assert again.status == 409
 
@@ -125,8 +125,8 @@ async def test_request_id_reused_with_other_body_or_query_gets_409(
     lab: ApiLab, target: str, body: bytes
 ) -> None:
     headers = {"strongroom-request-id": generate_request_id(lab)}
-    await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
-    reused = await lab.ask("POST", target, body, headers=headers)
+    await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
+    reused = await lab.request("POST", target, body, headers=headers)
     assert reused.status == 409
     assert reused.body["code"] == "request_id_reused"
 
@@ -134,10 +134,10 @@ async def test_request_id_reused_with_other_body_or_query_gets_409(
 @pytest.mark.parametrize("text", ["", "short", "A" * 26, "a" * 27, "1" * 26])
 async def test_malformed_request_id_is_refused(lab: ApiLab, text: str) -> None:
     headers = {"strongroom-request-id": text}
-    response = await lab.ask("POST", "/v1/secrets?name=db", b"value", headers=headers)
+    response = await lab.request("POST", "/v1/secrets?name=db", b"value", headers=headers)
     assert response.status == 400
     assert response.body["code"] == "invalid_request"
-    assert (await lab.ask("GET", "/v1/secrets")).body == {"secrets": []}
+    assert (await lab.request("GET", "/v1/secrets")).body == {"secrets": []}
 
 
 # --- bodies -------------------------------------------------------------------------------------
@@ -145,8 +145,8 @@ async def test_malformed_request_id_is_refused(lab: ApiLab, text: str) -> None:
 
 async def test_body_that_grows_past_its_limit_ends_the_connection(lab: ApiLab) -> None:
     pieces = [b"x" * 1_024] * 6
-    response = await ask(
-        lab.api, "POST", "/v1/secrets?name=db", pieces, caller=caller_of(Kind.OPERATOR, "ada")
+    response = await send_request(
+        lab.api, "POST", "/v1/secrets?name=db", pieces, caller=build_caller(Kind.OPERATOR, "ada")
     )
     assert response.status == 413
     assert response.body["code"] == "payload_too_large"
@@ -154,7 +154,7 @@ async def test_body_that_grows_past_its_limit_ends_the_connection(lab: ApiLab) -
 
 
 async def test_content_length_over_the_limit_gets_413(lab: ApiLab) -> None:
-    response = await lab.ask("POST", "/v1/secrets?name=db", b"x" * (BODY_LIMIT + 1))
+    response = await lab.request("POST", "/v1/secrets?name=db", b"x" * (BODY_LIMIT + 1))
     assert response.status == 413
     assert response.body["code"] == "payload_too_large"
     assert response.body["retryable"] is False
@@ -164,12 +164,12 @@ async def test_content_length_over_the_limit_gets_413(lab: ApiLab) -> None:
 
 
 async def test_chunked_body_within_the_limit_is_accepted(lab: ApiLab) -> None:
-    response = await ask(
+    response = await send_request(
         lab.api,
         "POST",
         "/v1/secrets?name=db",
         [b"ab", b"", b"cd"],
-        caller=caller_of(Kind.OPERATOR, "ada"),
+        caller=build_caller(Kind.OPERATOR, "ada"),
     )
     assert response.status == 201
     assert "connection" not in response.headers
@@ -177,7 +177,7 @@ async def test_chunked_body_within_the_limit_is_accepted(lab: ApiLab) -> None:
 
 @pytest.mark.parametrize("label", ["a", "=b", "a%3Db&label=a%3Dc"])
 async def test_malformed_label_is_refused(lab: ApiLab, label: str) -> None:
-    response = await lab.ask("POST", f"/v1/secrets?name=db&label={label}", b"value")
+    response = await lab.request("POST", f"/v1/secrets?name=db&label={label}", b"value")
     assert response.status == 400
     assert response.body["code"] == "invalid_request"
 
@@ -185,11 +185,11 @@ async def test_malformed_label_is_refused(lab: ApiLab, label: str) -> None:
 @pytest.mark.threat("T-74")
 async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: ApiLab) -> None:
     """The caller who has reached the limit can still send requests that do not wait."""
-    await lab.ask("POST", "/v1/secrets?name=db", b"v")
+    await lab.request("POST", "/v1/secrets?name=db", b"v")
     path = "/v1/secrets/db/rotation"
     auditor = Principal(None, f"spiffe://{TRUST_DOMAIN}/operator/aud", Role.AUDITOR)
     async with contextlib.AsyncExitStack() as polls:
-        assert (await lab.ask("GET", f"{path}?wait=1", as_="aud")).status == 200
+        assert (await lab.request("GET", f"{path}?wait=1", as_="aud")).status == 200
         with contextlib.suppress(TooManyRequests):
             while True:
                 await polls.enter_async_context(lab.cases.edge.waiting(auditor, 30.0))
@@ -198,20 +198,20 @@ async def test_caller_at_the_long_poll_limit_does_not_block_an_admins_poll(lab: 
             ("aud", "", 200),
             ("ada", "?wait=1", 200),
         ):
-            assert (await lab.ask("GET", path + query, as_=name)).status == status
-    assert (await lab.ask("GET", f"{path}?wait=1", as_="aud")).status == 200
+            assert (await lab.request("GET", path + query, as_=name)).status == status
+    assert (await lab.request("GET", f"{path}?wait=1", as_="aud")).status == 200
 
 
 @pytest.mark.control("T-73", without="cluster/api/edge.py::LocalEdge")
 async def test_local_root_cannot_evict_a_node_without_the_local_edge(lab: ApiLab) -> None:
-    await lab.node("n1")
+    await lab.join_node("n1")
 
     async def evicts(edge: type[Edge]) -> bool:
         routes = routes_cluster.exposure_routes(
             edge(lab.store, lab.control.entropy), lab.cases.exposure, lab.cases.evictions
         )
         app = with_cluster(application("admin"), lambda: application("local", routes))
-        return (await ask(app, "POST", "/v1/nodes/n1/evict", b"{}")).status == 200
+        return (await send_request(app, "POST", "/v1/nodes/n1/evict", b"{}")).status == 200
 
     assert not await evicts(Edge)
     assert await evicts(LocalEdge)
@@ -221,6 +221,6 @@ async def test_locked_manager_responds_with_503_locked() -> None:
     def locked() -> None:
         raise Locked
 
-    response = await ask(with_cluster(application("admin"), locked), "GET", "/v1/nodes")
+    response = await send_request(with_cluster(application("admin"), locked), "GET", "/v1/nodes")
     assert response.status == 503
     assert response.body["code"] == "locked"

@@ -21,11 +21,11 @@ async def test_long_poll_fails_when_its_grant_or_operator_is_removed(
     await control.write(ann)
     change = TeamDraft(name="red", members={"ann": "view"}, grants={"team=red": "view"})
     await teams.create(control.context(), change)
-    await control.secret("db", **red)
-    await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
-    created = await lab.ask("POST", "/v1/services", {"name": "web", "labels": red})
+    await control.create_secret("db", **red)
+    await lab.request("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
+    created = await lab.request("POST", "/v1/services", {"name": "web", "labels": red})
     paths = {"rollout": f"rollouts/{created.body['rollout']}", "rotation": "secrets/db/rotation"}
-    waiting = asyncio.create_task(lab.ask("GET", f"/v1/{paths[awaited]}?wait=10", as_="ann"))
+    waiting = asyncio.create_task(lab.request("GET", f"/v1/{paths[awaited]}?wait=10", as_="ann"))
     await asyncio.sleep(0.05)
     assert not waiting.done()
     if ended == "grant":

@@ -11,40 +11,40 @@ from strongroom.cluster.features.events.operations import EventFilter, Events
 from strongroom.cluster.features.vault_api import routes as routes_vault
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.identity import Kind
-from tests.unit.api.lab import ApiLab, ask, caller_of
+from tests.unit.api.lab import ApiLab, build_caller, send_request
 
 ADMIN = Principal(None, "ada", Role.ADMIN)
 
 
 @pytest.mark.threat("T-182")
 async def test_manager_without_majority_refuses_operator_reads(lab: ApiLab) -> None:
-    await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
+    await lab.request("POST", "/v1/secrets?name=payroll", b"value")
     lab.store.majority.record(is_lost=True)
     for path in ("secrets", "secrets/payroll", "secrets/absent", "nodes", "events?follow=true"):
         for name in ("ada", "added-by-the-majority"):
-            response = await lab.ask("GET", f"/v1/{path}", as_=name)
+            response = await lab.request("GET", f"/v1/{path}", as_=name)
             assert response.status == 503
             assert response.body["code"] == "no_quorum"
-    assert (await lab.ask("DELETE", "/v1/secrets/absent")).status == 503
+    assert (await lab.request("DELETE", "/v1/secrets/absent")).status == 503
     vault = application("vault", routes_vault.routes(lab.cases.edge, lab.cases.secrets))
-    response = await ask(
-        vault, "GET", "/v1/secret/metadata", caller=caller_of(Kind.OPERATOR, "ada")
+    response = await send_request(
+        vault, "GET", "/v1/secret/metadata", caller=build_caller(Kind.OPERATOR, "ada")
     )
     assert response.status == 503
     assert response.body == {"errors": [NoQuorum.default_message]}
     lab.store.majority.record(is_lost=False)
-    assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
+    assert b"payroll" in (await lab.request("GET", "/v1/secrets")).content
 
 
 @pytest.mark.control("T-182", without="cluster/api/edge.py::Edge._refuse_operator")
 async def test_stale_secrets_are_listed_if_the_majority_check_is_disabled(
     lab: ApiLab, monkeypatch
 ) -> None:
-    await lab.ask("POST", "/v1/secrets?name=payroll", b"value")
+    await lab.request("POST", "/v1/secrets?name=payroll", b"value")
     lab.store.majority.record(is_lost=True)
-    assert b"payroll" not in (await lab.ask("GET", "/v1/secrets")).content
+    assert b"payroll" not in (await lab.request("GET", "/v1/secrets")).content
     monkeypatch.setattr(Edge, "_refuse_operator", lambda *_: None)
-    assert b"payroll" in (await lab.ask("GET", "/v1/secrets")).content
+    assert b"payroll" in (await lab.request("GET", "/v1/secrets")).content
 
 
 async def test_losing_the_majority_ends_event_streams_and_long_polls(lab: ApiLab) -> None:

@@ -9,7 +9,7 @@ from starlette.types import ASGIApp
 
 from strongroom.cluster.api import error_map
 from strongroom.cluster.protocol import errors
-from tests.unit.api.lab import Answer, ApiLab, ask
+from tests.unit.api.lab import ApiLab, ApiResponse, send_request
 
 CANARY = "canary-8f3a"
 
@@ -25,7 +25,7 @@ def build_failing_app(error: Exception) -> ASGIApp:
     return app
 
 
-def parse_error(response: Answer) -> tuple[int, str, bool]:
+def parse_error(response: ApiResponse) -> tuple[int, str, bool]:
     assert set(response.body) == {"code", "message", "retryable"}
     assert response.headers["cache-control"] == "no-store"
     return response.status, response.body["code"], response.body["retryable"]
@@ -47,7 +47,7 @@ def parse_error(response: Answer) -> tuple[int, str, bool]:
 async def test_error_class_determines_status_code_and_retryable_flag(
     error: errors.ClusterError, expected: tuple[int, str, bool]
 ) -> None:
-    response = await ask(build_failing_app(error), "GET", "/x")
+    response = await send_request(build_failing_app(error), "GET", "/x")
     assert parse_error(response) == expected
     assert response.body["message"] == error.message
 
@@ -56,7 +56,7 @@ async def test_unexpected_exception_is_logged_without_its_text() -> None:
     app = build_failing_app(ValueError(CANARY))
     with structlog.testing.capture_logs() as events, pytest.raises(ValueError, match=CANARY):
         # Starlette raises the error again for the server, after it has sent the response.
-        await ask(app, "GET", f"/{CANARY}")
+        await send_request(app, "GET", f"/{CANARY}")
     assert CANARY not in repr(events)
     (event,) = events
     assert event["event"] == "request.failed"
@@ -66,8 +66,8 @@ async def test_unexpected_exception_is_logged_without_its_text() -> None:
 
 
 async def test_unknown_path_gets_404_and_unknown_method_405(lab: ApiLab) -> None:
-    assert parse_error(await lab.ask("GET", f"/v1/{CANARY}"))[:2] == (404, "not_found")
-    refused = await lab.ask("PUT", "/v1/secrets")
+    assert parse_error(await lab.request("GET", f"/v1/{CANARY}"))[:2] == (404, "not_found")
+    refused = await lab.request("PUT", "/v1/secrets")
     assert parse_error(refused)[:2] == (405, "method_not_allowed")
     assert refused.headers["allow"] == "GET, POST"
 
@@ -97,7 +97,7 @@ async def test_error_response_and_log_do_not_echo_the_request(
     lab: ApiLab, method: str, target: str, body: object
 ) -> None:
     with structlog.testing.capture_logs() as events:
-        response = await lab.ask(method, target, body)
+        response = await lab.request(method, target, body)
     status, _, _ = parse_error(response)
     assert 400 <= status < 500
     assert CANARY not in (response.content + repr(response.headers).encode()).decode().lower()
@@ -119,7 +119,7 @@ async def test_join_api_error_and_log_do_not_echo_the_request(
     lab: ApiLab, path: str, body: dict[str, str]
 ) -> None:
     with structlog.testing.capture_logs() as events:
-        response = await lab.stranger("POST", path, body)
+        response = await lab.send_anonymously("POST", path, body)
     assert 400 <= parse_error(response)[0] < 500
     assert CANARY not in response.content.decode().lower()
     assert CANARY not in json.dumps(events).lower()

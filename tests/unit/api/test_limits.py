@@ -20,7 +20,7 @@ from strongroom.cluster.api.limits import Limits, Rate, RateLimiter
 from strongroom.cluster.api.refused import LimitedLog, Refused
 from strongroom.cluster.protocol.identity import Kind as IdentityKind
 from tests.harness.fakes.clock import ManualClock
-from tests.unit.api.lab import Answer, ask, caller_of
+from tests.unit.api.lab import ApiResponse, build_caller, send_request
 
 pytestmark = pytest.mark.threat("T-16")
 
@@ -95,7 +95,7 @@ class LimitedApp:
         if length is None:
             headers = [(b"transfer-encoding", b"chunked")]
         kind_of, _, name = as_.rpartition("/")
-        caller = caller_of(IdentityKind(kind_of or "operator"), name) if name else None
+        caller = build_caller(IdentityKind(kind_of or "operator"), name) if name else None
         if caller is not None and certificate:
             caller = caller._replace(fingerprint=certificate)
         scope = {
@@ -330,9 +330,9 @@ def build_query_app() -> FastAPI:
     return application("test", router)
 
 
-async def profile_request(app: FastAPI, path: str, parameters: int) -> tuple[Answer, int]:
+async def profile_request(app: FastAPI, path: str, parameters: int) -> tuple[ApiResponse, int]:
     """Send a query with this many parameters; return the response and the function call count."""
-    return await count_calls(ask(app, "GET", f"{path}?{build_query(parameters)}"))
+    return await count_calls(send_request(app, "GET", f"{path}?{build_query(parameters)}"))
 
 
 async def profile_upgrade(app: FastAPI, parameters: int) -> tuple[list[dict[str, Any]], int]:

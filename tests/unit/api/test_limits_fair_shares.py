@@ -18,8 +18,8 @@ from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
-from tests.harness.security.attacker import tls_connection
+from tests.harness.components.serving import Receive, RunningListener, Scope, Send, run_listener
+from tests.harness.security.attacker import connect_tls
 
 PLENTY = Rate(per_s=1e6, burst=1e6)
 UNSENT = b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\n"
@@ -39,7 +39,7 @@ class LimitedListener:
     """A listener for 8 requests and 16 connections, with a quarter reserved for operators."""
 
     authority: ClusterAuthority
-    running: Serving
+    running: RunningListener
     opened: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
     def build_context(self, who: Credential) -> ssl.SSLContext:
@@ -50,7 +50,7 @@ class LimitedListener:
         contexts = [self.build_context(self.authority.issue(kind, name)) for _ in range(4)]
         for number in range(count):
             with contextlib.suppress(OSError):
-                connection = tls_connection(self.running.endpoint, contexts[number % 4])
+                connection = connect_tls(self.running.endpoint, contexts[number % 4])
                 self.opened.enter_context(connection).sendall(sent)
 
     def serves(self, kind: Kind, name: str) -> bool:
@@ -79,7 +79,7 @@ def listener(authority: ClusterAuthority) -> Iterator[LimitedListener]:
     )  # fmt: skip
     places = FairSlots(16, reserved=4, each=10)
     registry = ConnectionRegistry(TRUST_DOMAIN, clock, places=places, limited=log)
-    with serving(limits, context, registry=registry) as running:
+    with run_listener(limits, context, registry=registry) as running:
         listener = LimitedListener(authority, running)
         with listener.opened:
             yield listener

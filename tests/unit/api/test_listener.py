@@ -15,7 +15,7 @@ from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.errors import Unavailable
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.serving import Application, Receive, Scope, Send, serving
+from tests.harness.components.serving import Application, Receive, Scope, Send, run_listener
 
 
 async def respond_no_content(scope: Scope, receive: Receive, send: Send) -> None:
@@ -38,7 +38,7 @@ def test_connection_without_a_tls_handshake_times_out() -> None:
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
     assert module.HANDSHAKE_TIMEOUT_S < 10
     with (
-        serving(respond_no_content, context, loop_factory=uvloop.new_event_loop) as running,
+        run_listener(respond_no_content, context, loop_factory=uvloop.new_event_loop) as running,
         socket.create_connection(("127.0.0.1", running.port), timeout=40) as silent,
     ):
         assert silent.recv(1) == b""

@@ -16,7 +16,14 @@ from strongroom.cluster.api.refused import Refused
 from strongroom.cluster.pki import tls
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.components.serving import (
+    LoopFactory,
+    Receive,
+    RunningListener,
+    Scope,
+    Send,
+    run_listener,
+)
 
 pytestmark = pytest.mark.threat("T-16")
 
@@ -37,12 +44,12 @@ async def count_body(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def server(request: pytest.FixtureRequest) -> Iterator[Serving]:
+def server(request: pytest.FixtureRequest) -> Iterator[RunningListener]:
     """A listener with the shipped limits."""
     assert module.HEAD_TIMEOUT_S <= 10
     assert module.BODY_TIMEOUT_S <= 15
     factory: LoopFactory = request.param
-    with serving(count_body, None, loop_factory=factory) as running:
+    with run_listener(count_body, None, loop_factory=factory) as running:
         yield running
 
 
@@ -58,7 +65,7 @@ def shorten_timeouts() -> Iterator[None]:
         yield
 
 
-def connect(server: Serving) -> socket.socket:
+def connect(server: RunningListener) -> socket.socket:
     return socket.create_connection(("127.0.0.1", server.port), timeout=30)
 
 
@@ -85,7 +92,7 @@ def read_until_closed(connection: socket.socket, sent: bytes = b"") -> bytes:
     ],
     ids=["nothing", "empty-lines", "half-a-head", "half-a-body", "half-a-chunk"],
 )
-def test_unfinished_request_times_out(server: Serving, sent: bytes) -> None:
+def test_unfinished_request_times_out(server: RunningListener, sent: bytes) -> None:
     with shorten_timeouts(), connect(server) as slow:
         assert read_until_closed(slow, sent) == b""
     with connect(server) as quick:
@@ -93,7 +100,7 @@ def test_unfinished_request_times_out(server: Serving, sent: bytes) -> None:
     assert server.refused == {Refused.SLOW: 1}
 
 
-def test_unfinished_second_request_on_a_connection_times_out(server: Serving) -> None:
+def test_unfinished_second_request_on_a_connection_times_out(server: RunningListener) -> None:
     with connect(server) as slow:
         slow.sendall(REQUEST)
         assert b"200" in slow.recv(4096)
@@ -106,7 +113,9 @@ def test_unfinished_second_request_on_a_connection_times_out(server: Serving) ->
     [b"GET /", b"GET / HTTP/1.1\r\n", b"GET / HTTP/1.1\r\nx: ", b"GET / HTTP/1.1\r\ny: 1\r\nx"],
     ids=["path", "headers", "value", "name"],
 )
-def test_oversized_request_headers_close_the_connection(server: Serving, head: bytes) -> None:
+def test_oversized_request_headers_close_the_connection(
+    server: RunningListener, head: bytes
+) -> None:
     """The HTTP parser has no size limit of its own, and would buffer everything."""
     filling = b"x: y\r\n" if head.endswith(b"\r\n") else b"a"
     sent = head + filling * (16 * module.HEAD_BYTES // len(filling))
@@ -120,7 +129,7 @@ def test_oversized_request_headers_close_the_connection(server: Serving, head: b
     ids=["long-line", "many-headers", "no-key", "long-path"],
 )
 def test_invalid_websocket_upgrade_gets_a_response_and_is_closed(
-    server: Serving, more: bytes
+    server: RunningListener, more: bytes
 ) -> None:
     """No timeout would close a connection that the WebSocket parser rejected after its headers."""
     path = b"/" + b"a" * (0 if more else 9_000)
@@ -130,7 +139,7 @@ def test_invalid_websocket_upgrade_gets_a_response_and_is_closed(
     server.wait_until(lambda: server.connections() == 0)
 
 
-def test_oversized_trailers_close_the_connection(server: Serving) -> None:
+def test_oversized_trailers_close_the_connection(server: RunningListener) -> None:
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n0\r\n"
     with connect(server) as large:
         assert b"200" not in read_until_closed(large, head + b"x: y\r\n" * module.MESSAGE_BYTES)
@@ -138,7 +147,7 @@ def test_oversized_trailers_close_the_connection(server: Serving) -> None:
     assert server.refused in ({Refused.LARGE: 1}, {Refused.SLOW: 1})
 
 
-def test_large_request_within_the_limits_is_served(server: Serving) -> None:
+def test_large_request_within_the_limits_is_served(server: RunningListener) -> None:
     size = 600_000
     head = f"POST / HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {size}\r\n\r\n"
     with connect(server) as large:
@@ -152,7 +161,7 @@ def test_connections_per_peer_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
     manager = cluster.issue(Kind.MANAGER)
     for client_cas in (cluster.control_der, None):
         server_context = tls.server_context(manager.chain_pem, manager.key_pem, client_cas)
-        with serving(count_body, server_context) as running:
+        with run_listener(count_body, server_context) as running:
             first, second = (
                 PeerClient(cluster, running, name, source)
                 for name, source in (("n1", "127.0.0.1"), ("n2", "127.0.0.2"))
@@ -181,7 +190,7 @@ def test_anonymous_connection_limit_evicts_from_the_busiest_address(
     cluster = ClusterAuthority()
     manager = cluster.issue(Kind.MANAGER)
     server_context = tls.server_context(manager.chain_pem, manager.key_pem, None)
-    with serving(count_body, server_context) as running:
+    with run_listener(count_body, server_context) as running:
         greedy, other, last = (
             PeerClient(cluster, running, "n", f"127.0.0.{number}") for number in (1, 2, 3)
         )
@@ -201,7 +210,9 @@ def test_anonymous_connection_limit_evicts_from_the_busiest_address(
 class PeerClient:
     """Opens TLS connections with one node certificate, from one source address."""
 
-    def __init__(self, cluster: ClusterAuthority, running: Serving, name: str, source: str) -> None:
+    def __init__(
+        self, cluster: ClusterAuthority, running: RunningListener, name: str, source: str
+    ) -> None:
         who = cluster.issue(Kind.NODE, name)
         self.context = tls.client_context(cluster.control_der, who.chain_pem, who.key_pem)
         self.address = ("127.0.0.1", running.port)
@@ -232,7 +243,7 @@ async def respond_and_shut_down(scope: Scope, receive: Receive, send: Send) -> N
 @pytest.mark.parametrize("method", ["HEAD", "GET"])
 def test_response_is_not_lost_when_the_listener_shuts_down(method: str) -> None:
     request = f"{method} / HTTP/1.1\r\nhost: x\r\n\r\n".encode()
-    with serving(respond_and_shut_down, None) as running, connect(running) as client:
+    with run_listener(respond_and_shut_down, None) as running, connect(running) as client:
         head, _, body = read_until_closed(client, request).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200")
     assert body == (b"abc" if method == "GET" else b"")

@@ -31,7 +31,14 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority, Credential
-from tests.harness.components.serving import LoopFactory, Receive, Scope, Send, Serving, serving
+from tests.harness.components.serving import (
+    LoopFactory,
+    Receive,
+    RunningListener,
+    Scope,
+    Send,
+    run_listener,
+)
 from tests.harness.fakes.clock import ManualClock
 
 
@@ -61,15 +68,15 @@ async def echo_identity(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 @pytest.fixture
-def server(cluster: ClusterAuthority, loop_factory: LoopFactory) -> Iterator[Serving]:
+def server(cluster: ClusterAuthority, loop_factory: LoopFactory) -> Iterator[RunningListener]:
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
-    with serving(echo_identity, context, loop_factory=loop_factory) as running:
+    with run_listener(echo_identity, context, loop_factory=loop_factory) as running:
         yield running
 
 
 def fetch_identity(
-    cluster: ClusterAuthority, server: Serving, who: Credential | None, **headers: str
+    cluster: ClusterAuthority, server: RunningListener, who: Credential | None, **headers: str
 ) -> str:
     chain, key = (who.chain_pem, who.key_pem) if who is not None else (None, None)
     context = tls.client_context(cluster.control_der, chain, key)
@@ -80,7 +87,9 @@ def fetch_identity(
     return str(name)
 
 
-def open_websocket(cluster: ClusterAuthority, server: Serving, who: Credential) -> ClientConnection:
+def open_websocket(
+    cluster: ClusterAuthority, server: RunningListener, who: Credential
+) -> ClientConnection:
     context = tls.client_context(cluster.control_der, who.chain_pem, who.key_pem)
     return connect(
         f"wss://{server.endpoint}/", ssl=context, compression=None, proxy=None, ping_interval=None
@@ -93,7 +102,7 @@ def fetch_identity_over(websocket: ClientConnection) -> str:
 
 
 def test_http_handler_sees_the_identity_of_the_client_certificate(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     assert (
         fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"))
@@ -106,14 +115,14 @@ def test_http_handler_sees_the_identity_of_the_client_certificate(
 
 
 def test_websocket_handler_sees_the_identity_of_the_client_certificate(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     with open_websocket(cluster, server, cluster.issue(Kind.NODE, "n1")) as websocket:
         assert fetch_identity_over(websocket) == "spiffe://lab.test/node/n1"
 
 
 def test_every_keep_alive_request_has_the_callers_identity(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     """uvicorn creates a new ASGI scope for each request of a connection."""
     who = cluster.issue(Kind.NODE, "n1")
@@ -135,13 +144,13 @@ def test_listener_without_client_certificates_identifies_no_caller(
 ) -> None:
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
-    with serving(echo_identity, context, loop_factory=loop_factory) as running:
+    with run_listener(echo_identity, context, loop_factory=loop_factory) as running:
         assert fetch_identity(cluster, running, cluster.issue(Kind.NODE)) == "nobody"
         assert running.registry.total() == 0
 
 
 def test_listener_without_tls_identifies_no_caller(loop_factory: LoopFactory) -> None:
-    with serving(echo_identity, None, loop_factory=loop_factory) as running:
+    with run_listener(echo_identity, None, loop_factory=loop_factory) as running:
         with socket.create_connection(("127.0.0.1", running.port), timeout=30) as plain:
             plain.sendall(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
             response = b""
@@ -155,7 +164,7 @@ def test_listener_without_tls_identifies_no_caller(loop_factory: LoopFactory) ->
     ["x-forwarded-client-cert", "x-client-identity", "strongroom.caller", "ssl-client-cert"],
 )
 def test_request_header_cannot_override_the_callers_identity(
-    cluster: ClusterAuthority, server: Serving, header: str
+    cluster: ClusterAuthority, server: RunningListener, header: str
 ) -> None:
     claims = {header: "spiffe://lab.test/operator/root"}
     response = fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"), **claims)
@@ -167,7 +176,9 @@ def test_asgi_scope_without_a_caller_object_yields_no_caller() -> None:
     assert caller_of({"state": {"strongroom.caller": "spiffe://lab.test/operator/root"}}) is None
 
 
-def test_registry_counts_only_open_connections(cluster: ClusterAuthority, server: Serving) -> None:
+def test_registry_counts_only_open_connections(
+    cluster: ClusterAuthority, server: RunningListener
+) -> None:
     who = cluster.issue(Kind.NODE)
     with open_websocket(cluster, server, who) as first, open_websocket(cluster, server, who):
         fetch_identity_over(first)
@@ -177,7 +188,7 @@ def test_registry_counts_only_open_connections(cluster: ClusterAuthority, server
 
 
 def test_shutdown_does_not_fail_after_the_client_closed_its_websocket(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     def protocol() -> PeerWebSocketProtocol:
         (watched,) = server.registry._by_transport.values()
@@ -193,7 +204,7 @@ def test_shutdown_does_not_fail_after_the_client_closed_its_websocket(
 
 
 def test_closed_connections_are_freed_without_the_garbage_collector(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     """Each connection holds tens of kilobytes of TLS buffers, and the collector rarely runs."""
     who = cluster.issue(Kind.NODE)
@@ -215,7 +226,7 @@ def test_closed_connections_are_freed_without_the_garbage_collector(
 
 
 def test_registry_closes_all_connections_of_one_identity_and_no_others(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     """The identity's connections are closed even if they use different certificates."""
     thief, renewed = (cluster.issue(Kind.NODE, "thief") for _ in range(2))
@@ -236,10 +247,10 @@ def test_registry_closes_all_connections_of_one_identity_and_no_others(
 
 @pytest.mark.threat("T-94")
 def test_connections_are_closed_when_their_ca_is_no_longer_trusted(
-    cluster: ClusterAuthority, server: Serving
+    cluster: ClusterAuthority, server: RunningListener
 ) -> None:
     (trusted,) = cluster.control_der
-    other = cluster.new_intermediate_of_control().to_der()[0]
+    other = cluster.create_control_authority().to_der()[0]
     with open_websocket(cluster, server, cluster.issue(Kind.NODE, "one")) as connection:
         assert server.call(lambda: server.registry.cut_untrusted({key_id_of(trusted)})) == 0
         assert fetch_identity_over(connection) == "spiffe://lab.test/node/one"
@@ -257,7 +268,9 @@ def test_connection_is_closed_when_its_certificate_expires(
     clock = ManualClock(Clock().now())
     registry = ConnectionRegistry(TRUST_DOMAIN, clock, look_again_s=0.01)
     with (
-        serving(echo_identity, context, loop_factory=loop_factory, registry=registry) as running,
+        run_listener(
+            echo_identity, context, loop_factory=loop_factory, registry=registry
+        ) as running,
         open_websocket(cluster, running, short) as ending,
         open_websocket(cluster, running, long) as staying,
     ):
@@ -276,14 +289,18 @@ def test_certificate_that_our_clock_finds_expired_is_refused(
     later = ManualClock(Clock().now() + timedelta(hours=2))
     registry = ConnectionRegistry(TRUST_DOMAIN, later)
     with (
-        serving(echo_identity, context, loop_factory=loop_factory, registry=registry) as running,
+        run_listener(
+            echo_identity, context, loop_factory=loop_factory, registry=registry
+        ) as running,
         pytest.raises((OSError, WebSocketException)),
         open_websocket(cluster, running, node) as websocket,
     ):
         fetch_identity_over(websocket)
 
 
-def test_id_of_another_trust_domain_is_refused(cluster: ClusterAuthority, server: Serving) -> None:
+def test_id_of_another_trust_domain_is_refused(
+    cluster: ClusterAuthority, server: RunningListener
+) -> None:
     """As a control, the same forged certificate is accepted with the cluster's trust domain."""
     with open_websocket(cluster, server, cluster.forge(["spiffe://lab.test/node/x"])) as known:
         assert fetch_identity_over(known) == "spiffe://lab.test/node/x"
@@ -296,11 +313,13 @@ def test_id_of_another_trust_domain_is_refused(cluster: ClusterAuthority, server
     assert server.refused == {Refused.CERTIFICATE: 1}
 
 
-def has_more_failed_handshakes(server: Serving, before: int) -> bool:
+def has_more_failed_handshakes(server: RunningListener, before: int) -> bool:
     return server.refused[Refused.HANDSHAKE] > before
 
 
-def test_failed_tls_handshakes_are_counted(cluster: ClusterAuthority, server: Serving) -> None:
+def test_failed_tls_handshakes_are_counted(
+    cluster: ClusterAuthority, server: RunningListener
+) -> None:
     """The cases are no certificate, a certificate from another CA, and no TLS at all."""
     assert (
         fetch_identity(cluster, server, cluster.issue(Kind.NODE, "n1"))
@@ -322,7 +341,7 @@ def test_failed_tls_handshakes_are_counted(cluster: ClusterAuthority, server: Se
 
 @pytest.mark.control("T-10", without="cluster/api/peer.py::ConnectionRegistry")
 def test_connection_outlives_revocation_if_the_registry_does_not_close_it(
-    cluster: ClusterAuthority, server: Serving, monkeypatch: pytest.MonkeyPatch
+    cluster: ClusterAuthority, server: RunningListener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thief = cluster.issue(Kind.NODE, "thief")
     with open_websocket(cluster, server, thief) as connection:

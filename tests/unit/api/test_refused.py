@@ -9,7 +9,7 @@ import structlog
 from strongroom.cluster.api.refused import LOG_INTERVAL_S, MAX_LOGGED_CALLERS, LimitedLog, Refused
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.fakes.clock import ManualClock
-from tests.unit.api.lab import caller_of
+from tests.unit.api.lab import build_caller
 
 pytestmark = pytest.mark.threat("T-16")
 
@@ -25,7 +25,7 @@ class CapturedLog:
     def note_refusal(
         self, name: str, why: Refused = Refused.RATE, address: str = "10.0.0.1"
     ) -> None:
-        caller = caller_of(Kind.OPERATOR, name) if name else None
+        caller = build_caller(Kind.OPERATOR, name) if name else None
         self.log.note(caller, address, why)
 
     @property

@@ -9,15 +9,15 @@ from starlette.types import Message, Receive, Scope, Send
 
 from strongroom.cluster.api.request_log import RequestLog
 from strongroom.cluster.protocol.ids import is_id
-from tests.unit.api.lab import ApiLab, ask
+from tests.unit.api.lab import ApiLab, send_request
 
 CANARY = "canary-8f3a"
 
 
 async def test_write_is_logged_with_its_route_template(lab: ApiLab) -> None:
-    await lab.ask("POST", "/v1/secrets?name=db", b"value")
+    await lab.request("POST", "/v1/secrets?name=db", b"value")
     with structlog.testing.capture_logs() as events:
-        await lab.ask("POST", "/v1/secrets/db/versions", CANARY.encode())
+        await lab.request("POST", "/v1/secrets/db/versions", CANARY.encode())
     (event,) = [event for event in events if event["event"] == "request.answered"]
     assert event["route"] == "/v1/secrets/{name}/versions"
     assert event["method"] == "POST"
@@ -30,8 +30,8 @@ async def test_write_is_logged_with_its_route_template(lab: ApiLab) -> None:
 
 async def test_read_that_succeeds_is_not_logged(lab: ApiLab) -> None:
     with structlog.testing.capture_logs() as events:
-        assert (await lab.ask("GET", "/v1/secrets")).status == 200
-        assert (await lab.stranger("HEAD", "/healthz")).status == 200
+        assert (await lab.request("GET", "/v1/secrets")).status == 200
+        assert (await lab.send_anonymously("HEAD", "/healthz")).status == 200
     assert events == []
 
 
@@ -42,14 +42,14 @@ async def test_read_that_fails_is_logged_without_its_path(
     lab: ApiLab, target: str, status: int
 ) -> None:
     with structlog.testing.capture_logs() as events:
-        assert (await lab.ask("GET", target)).status == status
+        assert (await lab.request("GET", target)).status == status
     assert CANARY not in repr(events)
     assert [event["status"] for event in events] == [status]
 
 
 async def test_anonymous_request_is_logged_with_its_address_only(lab: ApiLab) -> None:
     with structlog.testing.capture_logs() as events:
-        await lab.ask("GET", "/v1/secrets", as_="", address="10.9.9.9")
+        await lab.request("GET", "/v1/secrets", as_="", address="10.9.9.9")
     (event,) = [event for event in events if event["event"] == "request.answered"]
     assert event["caller"] == ""
     assert event["address"] == "10.9.9.9"
@@ -64,7 +64,7 @@ async def test_request_id_is_in_the_response_and_the_log(
 ) -> None:
     sent = "b" * 26
     with structlog.testing.capture_logs() as events:
-        response = await lab.ask(method, target, b"v", headers={"strongroom-request-id": sent})
+        response = await lab.request(method, target, b"v", headers={"strongroom-request-id": sent})
     assert response.status == status
     assert response.headers["strongroom-request-id"] == sent
     assert [event["request_id"] for event in events] == [sent]
@@ -73,7 +73,7 @@ async def test_request_id_is_in_the_response_and_the_log(
 @pytest.mark.parametrize("sent", ["", CANARY, CANARY + "\r\nx: y", "b" * 27])
 async def test_malformed_request_id_is_replaced_in_response_and_log(lab: ApiLab, sent: str) -> None:
     with structlog.testing.capture_logs() as events:
-        response = await lab.ask("GET", "/none", headers={"strongroom-request-id": sent})
+        response = await lab.request("GET", "/none", headers={"strongroom-request-id": sent})
     drawn = response.headers["strongroom-request-id"]
     assert is_id(drawn)
     assert [event["request_id"] for event in events] == [drawn]
@@ -89,7 +89,7 @@ async def test_request_id_is_in_the_log_context_only_during_the_request(lab: Api
 
     clock, entropy = lab.control.clock, lab.control.entropy
     log = RequestLog(app, clock, entropy, lab.metrics, "api")
-    await ask(log, "GET", "/", headers={"strongroom-request-id": "c" * 26})
+    await send_request(log, "GET", "/", headers={"strongroom-request-id": "c" * 26})
     assert seen == [{"request_id": "c" * 26}]
     assert structlog.contextvars.get_contextvars() == {}
 
@@ -113,9 +113,9 @@ async def test_cancelled_request_gets_503(lab: ApiLab, method: str, code: str) -
 
 
 async def test_request_metrics_use_route_templates_not_raw_paths(lab: ApiLab) -> None:
-    await lab.ask("GET", "/v1/secrets")
-    await lab.ask("GET", f"/{CANARY}")
-    await lab.ask(CANARY, "/v1/secrets")
+    await lab.request("GET", "/v1/secrets")
+    await lab.request("GET", f"/{CANARY}")
+    await lab.request(CANARY, "/v1/secrets")
     text = lab.metrics.render().decode()
     counted = [line for line in text.splitlines() if line.startswith("strongroom_requests_total")]
     labels = 'listener="api",method="{}",route="{}",status="{}"'

@@ -18,8 +18,8 @@ def test_handler_with_another_default_or_path_parameter_is_refused() -> None:
 
 
 async def test_caller_is_authenticated_before_the_body_is_decoded(lab: ApiLab) -> None:
-    assert (await lab.ask("POST", "/v1/services", b"{", as_="nobody")).status == 401
-    assert (await lab.ask("POST", "/v1/services", b"{")).status == 400
+    assert (await lab.request("POST", "/v1/services", b"{", as_="nobody")).status == 401
+    assert (await lab.request("POST", "/v1/services", b"{")).status == 400
 
 
 @pytest.mark.parametrize(
@@ -43,14 +43,14 @@ async def test_optional_query_parameters_are_independent_of_earlier_requests(lab
     queries = ["", "&label=a=1&label=b=2", "&keep=x", "", "&l%61bel=c=3", "&label=d=4&keep=x"]
     found = []
     for number, query in enumerate(queries):
-        response = await lab.ask("POST", f"/v1/secrets?name=s{number}{query}", b"value")
-        stored = await lab.ask("GET", f"/v1/secrets/s{number}")
+        response = await lab.request("POST", f"/v1/secrets?name=s{number}{query}", b"value")
+        stored = await lab.request("GET", f"/v1/secrets/s{number}")
         found.append((response.status, stored.body.get("labels")))
     plain, refused = (201, {}), (400, None)
     assert found == [plain, (201, {"a": "1", "b": "2"}), refused, plain, (201, {"c": "3"}), refused]
-    assert (await lab.ask("POST", "/v1/secrets?keep=2", b"value")).status == 400
+    assert (await lab.request("POST", "/v1/secrets?keep=2", b"value")).status == 400
 
 
 async def test_query_cannot_set_an_undeclared_handler_parameter(lab: ApiLab) -> None:
-    await lab.node("n1")
-    assert (await lab.ask("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 200
+    await lab.join_node("n1")
+    assert (await lab.request("PATCH", "/v1/nodes/n1?only_if=text", {})).status == 200

@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.cluster.protocol.errors import InvalidName
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.unit.api.lab import Answer, ApiLab
+from tests.unit.api.lab import ApiLab, ApiResponse
 
 RED, BLUE = ("r1", "r3", "r5"), ("b1", "r2", "r4", "z9")
 
@@ -17,7 +17,9 @@ async def team_lab(lab: ApiLab) -> ApiLab:
     for name in (*RED, *BLUE):
         team = "red" if name in RED else "blue"
         for kind in ("secrets", "configs"):
-            made = await lab.ask("POST", f"/v1/{kind}?name={name}&label=team%3D{team}", b"value")
+            made = await lab.request(
+                "POST", f"/v1/{kind}?name={name}&label=team%3D{team}", b"value"
+            )
             assert made.status == 201
     for team in ("red", "blue"):
         record = OperatorRecord(
@@ -28,7 +30,7 @@ async def team_lab(lab: ApiLab) -> ApiLab:
     return lab
 
 
-def list_names(response: Answer, key: str) -> list[str]:
+def list_names(response: ApiResponse, key: str) -> list[str]:
     assert response.status == 200, response.body
     return [entry["name"] for entry in response.body[key]]
 
@@ -36,16 +38,16 @@ def list_names(response: Answer, key: str) -> list[str]:
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
 async def test_limit_and_after_paginate_secrets_and_configs(team_lab: ApiLab, kind: str) -> None:
     path = f"/v1/{kind}"
-    whole = await team_lab.ask("GET", path)
+    whole = await team_lab.request("GET", path)
     assert list_names(whole, kind) == sorted((*RED, *BLUE))
     assert "next" not in whole.body
-    first = await team_lab.ask("GET", f"{path}?limit=3")
+    first = await team_lab.request("GET", f"{path}?limit=3")
     assert list_names(first, kind) == ["b1", "r1", "r2"]
     assert first.body["next"] == "r2"
-    second = await team_lab.ask("GET", f"{path}?limit=3&after=r2&label=team%3Dred")
+    second = await team_lab.request("GET", f"{path}?limit=3&after=r2&label=team%3Dred")
     assert list_names(second, kind) == ["r3", "r5"]
     assert second.body["next"] is None
-    third = await team_lab.ask("GET", f"{path}?limit=3&after=b1&prefix=r")
+    third = await team_lab.request("GET", f"{path}?limit=3&after=b1&prefix=r")
     assert list_names(third, kind) == ["r1", "r2", "r3"]
     assert third.body["next"] == "r3"
 
@@ -53,18 +55,18 @@ async def test_limit_and_after_paginate_secrets_and_configs(team_lab: ApiLab, ki
 async def test_limit_and_after_paginate_services_and_nodes(lab: ApiLab) -> None:
     for name in ("n1", "n2"):
         await lab.control.join(name)
-        made = await lab.ask(
+        made = await lab.request(
             "POST", "/v1/services", {"name": name, "uid": 20_001, "references": []}
         )
         assert made.status == 201
     for kind in ("services", "nodes"):
-        first = await lab.ask("GET", f"/v1/{kind}?limit=1")
+        first = await lab.request("GET", f"/v1/{kind}?limit=1")
         assert list_names(first, kind) == ["n1"]
         assert first.body["next"] == "n1"
-        last = await lab.ask("GET", f"/v1/{kind}?limit=1&after=n1")
+        last = await lab.request("GET", f"/v1/{kind}?limit=1&after=n1")
         assert list_names(last, kind) == ["n2"]
         assert last.body["next"] is None
-        assert list_names(await lab.ask("GET", f"/v1/{kind}"), kind) == ["n1", "n2"]
+        assert list_names(await lab.request("GET", f"/v1/{kind}"), kind) == ["n1", "n2"]
 
 
 @pytest.mark.threat("T-47")
@@ -76,7 +78,7 @@ async def test_pagination_reveals_no_names_of_another_team(team_lab: ApiLab, kin
         after, found = "", list[str]()
         while True:
             query = f"limit={limit}" + (f"&after={after}" if after else "")
-            response = await team_lab.ask("GET", f"/v1/{kind}?{query}", as_=reader)
+            response = await team_lab.request("GET", f"/v1/{kind}?{query}", as_=reader)
             found += list_names(response, kind)
             assert response.body["next"] in {None, found[-1]}
             if response.body["next"] is None:
@@ -85,13 +87,13 @@ async def test_pagination_reveals_no_names_of_another_team(team_lab: ApiLab, kin
         assert found == list(RED)
     for theirs, nobodys in (("r2", "r2x"), ("b1", "b0"), ("z9", "zzz")):
         responses: list[Any] = [
-            (await team_lab.ask("GET", f"/v1/{kind}?limit=1&after={after}", as_=reader)).body
+            (await team_lab.request("GET", f"/v1/{kind}?limit=1&after={after}", as_=reader)).body
             for after in (theirs, nobodys)
         ]
         assert responses[0] == responses[1]
     # As a control, the other team's deployer sees those names.
     assert list_names(
-        await team_lab.ask("GET", f"/v1/{kind}?limit=9", as_="blue-dan"), kind
+        await team_lab.request("GET", f"/v1/{kind}?limit=9", as_="blue-dan"), kind
     ) == list(BLUE)
 
 
@@ -116,7 +118,7 @@ async def test_pagination_reveals_no_names_of_another_team(team_lab: ApiLab, kin
 async def test_invalid_limit_or_after_gets_400(
     lab: ApiLab, kind: str, query: str, code: str
 ) -> None:
-    response = await lab.ask("GET", f"/v1/{kind}?{query}")
+    response = await lab.request("GET", f"/v1/{kind}?{query}")
     assert response.status == 400
     assert response.body["code"] == code
     assert "aaa" not in response.body["message"]
@@ -124,4 +126,4 @@ async def test_invalid_limit_or_after_gets_400(
 
 async def test_permission_is_checked_before_pagination_parameters(team_lab: ApiLab) -> None:
     for query in ("limit=1", "limit=0", "limit=1&after=.."):
-        assert (await team_lab.ask("GET", f"/v1/nodes?{query}", as_="red-dan")).status == 403
+        assert (await team_lab.request("GET", f"/v1/nodes?{query}", as_="red-dan")).status == 403

@@ -11,17 +11,17 @@ LONG = 1_000
 
 
 async def fetch_rotation(lab: ApiLab, wait_s: float = 0.0) -> dict[str, object]:
-    response = await lab.ask("GET", f"/v1/secrets/db/rotation?wait={wait_s}")
+    response = await lab.request("GET", f"/v1/secrets/db/rotation?wait={wait_s}")
     found: dict[str, object] = response.body["rotation"]
     return found
 
 
 async def test_generated_value_is_not_in_any_response(lab: ApiLab) -> None:
     body = {"generator": "hex", "length": 32, "labels": {"team": "red"}, "terms": {"keep": 2}}
-    created = await lab.ask("POST", "/v1/secrets/db/generated", body)
+    created = await lab.request("POST", "/v1/secrets/db/generated", body)
     assert created.status == 201
     assert created.body["version"] == 1
-    shown = await lab.ask("GET", "/v1/secrets/db")
+    shown = await lab.request("GET", "/v1/secrets/db")
     assert shown.body["labels"] == {"team": "red"}
     assert shown.body["keep"] == 2
     (version,) = shown.body["versions"]
@@ -68,9 +68,9 @@ async def test_refused_request_generates_no_value(
     status: int,
 ) -> None:
     """Generating an RSA key is expensive, so refused requests would allow a cheap attack."""
-    await lab.control.secret("taken")
+    await lab.control.create_secret("taken")
     body = {"generator": "password", "length": LONG, **fields}
-    response = await lab.ask("POST", f"/v1/secrets/{name}/generated", body, as_=as_)
+    response = await lab.request("POST", f"/v1/secrets/{name}/generated", body, as_=as_)
     assert response.status == status
     assert generated_sizes == []
 
@@ -80,10 +80,10 @@ async def test_resent_request_gets_original_response_and_generates_no_value(
 ) -> None:
     body = {"generator": "password", "length": LONG}
     headers = {"strongroom-request-id": lab.control.entropy.id()}
-    first = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
+    first = await lab.request("POST", "/v1/secrets/db/generated", body, headers=headers)
     assert set(generated_sizes) == {LONG}  # a password that begins with `-` is drawn again
     generated_sizes.clear()
-    again = await lab.ask("POST", "/v1/secrets/db/generated", body, headers=headers)
+    again = await lab.request("POST", "/v1/secrets/db/generated", body, headers=headers)
     assert again.status == first.status
     assert again.body == first.body
     assert generated_sizes == []
@@ -108,8 +108,8 @@ async def test_resent_request_gets_original_response_and_generates_no_value(
 async def test_bad_input_is_refused_and_not_echoed(
     lab: ApiLab, method: str, path: str, body: dict[str, object]
 ) -> None:
-    await lab.control.secret("db")
-    response = await lab.ask(method, path, body)
+    await lab.control.create_secret("db")
+    response = await lab.request(method, path, body)
     assert response.status == 400
     assert b"canary" not in response.content
     assert lab.control.view.secret_by_name("new") is None
@@ -117,12 +117,12 @@ async def test_bad_input_is_refused_and_not_echoed(
 
 
 async def test_rotation_schedule_can_be_set_changed_and_removed(lab: ApiLab) -> None:
-    await lab.control.secret("db")
-    response = await lab.ask(
+    await lab.control.create_secret("db")
+    response = await lab.request(
         "PUT", "/v1/secrets/db/schedule", {"generator": "rsa", "length": 2048, "every_s": 3600}
     )
     assert response.body["schedule"]["generator"] == "rsa"
-    changed = await lab.ask("PUT", "/v1/secrets/db/schedule", {"every_s": 7200})
+    changed = await lab.request("PUT", "/v1/secrets/db/schedule", {"every_s": 7200})
     assert changed.body["schedule"] | {"next_at": ""} == {
         "every_s": 7200,
         "generator": "rsa",
@@ -130,14 +130,14 @@ async def test_rotation_schedule_can_be_set_changed_and_removed(lab: ApiLab) -> 
         "hook": "",
         "next_at": "",
     }
-    assert (await lab.ask("DELETE", "/v1/secrets/db/schedule")).status == 200
-    assert (await lab.ask("GET", "/v1/secrets/db")).body["schedule"] is None
+    assert (await lab.request("DELETE", "/v1/secrets/db/schedule")).status == 200
+    assert (await lab.request("GET", "/v1/secrets/db")).body["schedule"] is None
 
 
 async def test_rotation_long_poll_returns_when_the_rotation_finishes(lab: ApiLab) -> None:
     control = lab.control
-    await control.secret("db")
-    started = await lab.ask("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
+    await control.create_secret("db")
+    started = await lab.request("POST", "/v1/secrets/db/rotation", {"generator": "hex"})
     assert started.status == 202
     assert started.body["queued"] is False
     assert (await fetch_rotation(lab, 0.05))["settled"] is False
@@ -149,14 +149,14 @@ async def test_rotation_long_poll_returns_when_the_rotation_finishes(lab: ApiLab
         seen = await waiting
     assert seen["operation"] == started.body["operation"]
     assert seen["step"] == "done"
-    assert (await lab.ask("GET", "/v1/secrets/db/rotation?wait=31")).status == 400
+    assert (await lab.request("GET", "/v1/secrets/db/rotation?wait=31")).status == 400
 
 
 async def test_manager_without_hook_directory_lists_no_hooks_and_says_why(lab: ApiLab) -> None:
-    assert (await lab.ask("GET", "/v1/hooks")).body == {"hooks": []}
-    tested = await lab.ask("POST", "/v1/hooks/party/test")
+    assert (await lab.request("GET", "/v1/hooks")).body == {"hooks": []}
+    tested = await lab.request("POST", "/v1/hooks/party/test")
     assert tested.status == 200
     assert tested.body["name"] == "party"
     assert "this manager has no hook directory" in str(tested.body["problem"])
-    missing = await lab.ask("DELETE", "/v1/secrets/db/rotation")
+    missing = await lab.request("DELETE", "/v1/secrets/db/rotation")
     assert missing.status == 404

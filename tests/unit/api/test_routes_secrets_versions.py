@@ -11,18 +11,20 @@ AFTER = "2026-01-01T00:10:00.000Z"
 
 
 async def create_secret(lab: ApiLab, terms: str = "") -> None:
-    response = await lab.ask("POST", f"/v1/secrets?name=db{terms}", VALUE)
+    response = await lab.request("POST", f"/v1/secrets?name=db{terms}", VALUE)
     assert response.status == 201, response.body
 
 
 async def list_versions(lab: ApiLab) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = (await lab.ask("GET", "/v1/secrets/db/versions")).body["versions"]
+    found: list[dict[str, Any]] = (await lab.request("GET", "/v1/secrets/db/versions")).body[
+        "versions"
+    ]
     return found
 
 
 async def test_overlap_expiry_and_keep_parameters_are_applied(lab: ApiLab) -> None:
     await create_secret(lab, "&keep=3&expires_at=2026-02-01")
-    response = await lab.ask(
+    response = await lab.request(
         "POST", "/v1/secrets/db/versions?overlap_s=600&expires_in_s=3600", VALUE
     )
     assert response.status == 200
@@ -31,18 +33,18 @@ async def test_overlap_expiry_and_keep_parameters_are_applied(lab: ApiLab) -> No
     assert first["retire_at"] == AFTER
     assert first["expires_at"] == "2026-02-01T00:00:00.000Z"
     assert second["expires_at"] == "2026-01-01T01:00:00.000Z"
-    assert (await lab.ask("GET", "/v1/secrets/db")).body["keep"] == 3
+    assert (await lab.request("GET", "/v1/secrets/db")).body["keep"] == 3
 
 
 async def test_rollback_and_prune_work_without_returning_a_value(lab: ApiLab) -> None:
     await create_secret(lab)
     responses = [
-        await lab.ask("POST", "/v1/secrets/db/versions", VALUE + b"2"),
-        await lab.ask("POST", "/v1/secrets/db/rollback", {}),
-        await lab.ask("POST", "/v1/secrets/db/rollback", {"version": 2}),
-        await lab.ask("PATCH", "/v1/secrets/db", {"keep": 0}),
-        await lab.ask("POST", "/v1/secrets/db/prune", {"keep": 0}),
-        await lab.ask("GET", "/v1/secrets/db/versions"),
+        await lab.request("POST", "/v1/secrets/db/versions", VALUE + b"2"),
+        await lab.request("POST", "/v1/secrets/db/rollback", {}),
+        await lab.request("POST", "/v1/secrets/db/rollback", {"version": 2}),
+        await lab.request("PATCH", "/v1/secrets/db", {"keep": 0}),
+        await lab.request("POST", "/v1/secrets/db/prune", {"keep": 0}),
+        await lab.request("GET", "/v1/secrets/db/versions"),
     ]
     assert [response.status for response in responses] == [200] * 6
     assert responses[1].body["version"] == 1
@@ -74,7 +76,7 @@ async def test_bad_input_is_refused_and_the_old_version_stays(
     lab: ApiLab, method: str, path: str, body: object, status: int
 ) -> None:
     await create_secret(lab)
-    response = await lab.ask(method, path, body)
+    response = await lab.request(method, path, body)
     assert response.status == status
     assert b"value-canary" not in response.content
     assert [version["state"] for version in await list_versions(lab)] == ["primary"]

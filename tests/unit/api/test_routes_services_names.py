@@ -15,29 +15,29 @@ async def team_lab(lab: ApiLab) -> ApiLab:
     )  # fmt: skip
     await lab.control.write(red)
     for name in ("api", "pay"):
-        await lab.ask("POST", "/v1/services", {"name": name, "labels": {"team": "blue"}})
-        assert (await lab.ask("DELETE", f"/v1/services/{name}")).status == 200
+        await lab.request("POST", "/v1/services", {"name": name, "labels": {"team": "blue"}})
+        assert (await lab.request("DELETE", f"/v1/services/{name}")).status == 200
     return lab
 
 
 async def test_names_of_removed_services_can_be_listed_and_released(team_lab: ApiLab) -> None:
-    page = (await team_lab.ask("GET", "/v1/service-names?limit=1")).body
+    page = (await team_lab.request("GET", "/v1/service-names?limit=1")).body
     assert [entry["name"] for entry in page["names"]] == ["api"]
     assert page["next"] == "api"
     assert page["names"][0]["labels"] == {"team": "blue"}
-    page = (await team_lab.ask("GET", "/v1/service-names?limit=1&after=api")).body
+    page = (await team_lab.request("GET", "/v1/service-names?limit=1&after=api")).body
     assert [entry["name"] for entry in page["names"]] == ["pay"]
     assert page["next"] is None
-    assert (await team_lab.ask("DELETE", "/v1/service-names/pay")).status == 200
-    left = (await team_lab.ask("GET", "/v1/service-names")).body
+    assert (await team_lab.request("DELETE", "/v1/service-names/pay")).status == 200
+    left = (await team_lab.request("GET", "/v1/service-names")).body
     assert [entry["name"] for entry in left["names"]] == ["api"]
 
 
 @pytest.mark.threat("T-65")
 async def test_reserved_service_names_are_hidden_from_other_teams(team_lab: ApiLab) -> None:
-    assert (await team_lab.ask("GET", "/v1/service-names", as_="rose")).body == {"names": []}
+    assert (await team_lab.request("GET", "/v1/service-names", as_="rose")).body == {"names": []}
     refused = [
-        await team_lab.ask("DELETE", f"/v1/service-names/{name}", as_="rose")
+        await team_lab.request("DELETE", f"/v1/service-names/{name}", as_="rose")
         for name in ("pay", "never")
     ]
     assert refused[0].status == 403
@@ -45,7 +45,7 @@ async def test_reserved_service_names_are_hidden_from_other_teams(team_lab: ApiL
 
 
 async def test_removal_with_keep_name_false_does_not_reserve_the_name(team_lab: ApiLab) -> None:
-    await team_lab.ask("POST", "/v1/services", {"name": "preview-7"})
-    await team_lab.ask("DELETE", "/v1/services/preview-7?keep_name=false")
-    left = (await team_lab.ask("GET", "/v1/service-names")).body
+    await team_lab.request("POST", "/v1/services", {"name": "preview-7"})
+    await team_lab.request("DELETE", "/v1/services/preview-7?keep_name=false")
+    left = (await team_lab.request("GET", "/v1/service-names")).body
     assert [entry["name"] for entry in left["names"]] == ["api", "pay"]

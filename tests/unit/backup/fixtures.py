@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import founded_cluster
+from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.unit.backup.lab import BackupLab
 
 
 @pytest.fixture
 async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
+    async with initialise_cluster(tmp_path, clock, seed) as founded:
         yield BackupLab(founded, tmp_path)

@@ -19,23 +19,23 @@ from strongroom.cluster.protocol.ids import Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
-from tests.servers.manager.founded import TRUST_DOMAIN, Founded
+from tests.servers.manager.initialised_cluster import TRUST_DOMAIN, InitialisedCluster
 
 
-def operator(name: str, role: Role) -> Principal:
+def build_operator(name: str, role: Role) -> Principal:
     """Return an operator's principal."""
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, name)
     return Principal(identity, str(identity), role)
 
 
-ADA = operator("ada", Role.ADMIN)
+ADA = build_operator("ada", Role.ADMIN)
 
 
 @dataclass
 class BackupLab:
     """A test cluster, with methods that write its backups into `directory`."""
 
-    founded: Founded
+    founded: InitialisedCluster
     directory: Path
 
     @property
@@ -102,7 +102,7 @@ class BackupLab:
         return path
 
 
-def verified(path: Path, key: OpeningKey, *increments: Path) -> Verification:
+def verify_backup(path: Path, key: OpeningKey, *increments: Path) -> Verification:
     """Verify a backup and its increments, and return the result."""
     verification = Verification(OpenBackup.open(path, key, *increments))
     assert list(verification.run())

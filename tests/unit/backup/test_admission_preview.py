@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.dispatcher.held_files import (
@@ -14,12 +14,12 @@ from tests.unit.dispatcher.held_files import (
     build_lost_versions,
     report_unadmitted,
 )
-from tests.unit.dispatcher.lab import DispatchLab, FakeLink
+from tests.unit.dispatcher.lab import DispatchLab, FakeAgentConnection
 
 
 @pytest.fixture
 async def lab(tmp_path, seed):
-    async with sqlite_lab(tmp_path, seed) as stores:
+    async with open_sqlite_store(tmp_path, seed) as stores:
         lab = DispatchLab(stores, await stores.open("m1"))
         await lab.initialise()
         yield lab
@@ -30,8 +30,8 @@ def read_preview(lab, field="secrets"):
 
 
 async def test_preview_omits_only_versions_that_the_node_reports_holding(lab):
-    node_id = await lab.running("card", "same", "later", "rotated")
-    await lab.mounted("red", node_id, {"card": 1, "same": 1, "rotated": 1})
+    node_id = await lab.deploy_service("card", "same", "later", "rotated")
+    await lab.report_mounted("red", node_id, {"card": 1, "same": 1, "rotated": 1})
     await begin_incarnation(lab)
     assert read_preview(lab) == {"red": ["card:1", "later:1", "rotated:1", "same:1"]}
     assert read_preview(lab, "reported") == {"red": False}
@@ -50,9 +50,9 @@ async def test_preview_omits_only_versions_that_the_node_reports_holding(lab):
 
 
 async def test_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
-    node_id = await lab.running("card")
-    await lab.service("removed", "card", uid=21_001, certificate=True)
-    await lab.settle(lab.duty())
+    node_id = await lab.deploy_service("card")
+    await lab.create_service("removed", "card", uid=21_001, certificate=True)
+    await lab.run_placement(lab.duty())
     await begin_incarnation(lab)
     await report_unadmitted(lab, node_id, build_held_file(lab, "card", 1))
     assert read_preview(lab) == {"removed": ["card:1"]}
@@ -60,9 +60,9 @@ async def test_preview_lists_a_secret_for_each_service_that_lacks_it(lab):
 
 
 async def test_preview_uses_hello_versions_if_the_agent_sends_no_inventory(lab):
-    node_id = await lab.running("card", "same")
+    node_id = await lab.deploy_service("card", "same")
     await begin_incarnation(lab)
-    link = FakeLink(None, NodeKeys.generate(node_id))
+    link = FakeAgentConnection(None, NodeKeys.generate(node_id))
     hello = build_hello_with_files(node_id, (build_held_file(lab, "same", 1),))
     await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     assert read_preview(lab) == {"red": ["card:1"]}
@@ -70,18 +70,18 @@ async def test_preview_uses_hello_versions_if_the_agent_sends_no_inventory(lab):
 
 @pytest.mark.parametrize("is_confined_again", [False, True])
 async def test_preview_matches_the_tasks_placed_after_admission(lab, is_confined_again):
-    node_id = await lab.running("card")
+    node_id = await lab.deploy_service("card")
     await begin_incarnation(lab)
-    await lab.service("single", "card", uid=21_001)
-    await lab.service("global", "card", uid=21_002, is_global=True)
-    await lab.service("elsewhere", "card", uid=21_003, constraints=("node.name==other",))
+    await lab.create_service("single", "card", uid=21_001)
+    await lab.create_service("global", "card", uid=21_002, is_global=True)
+    await lab.create_service("elsewhere", "card", uid=21_003, constraints=("node.name==other",))
     if is_confined_again:
         card = lab.view.secret_by_name("card").record
         await lab.write(replace(card, confined_to=("node.labels.env==prod",)))
-    await lab.settle(lab.duty())
+    await lab.run_placement(lab.duty())
     shown = read_preview(lab, "placed")
     assert shown == ({} if is_confined_again else {"red": True, "single": False, "global": False})
     await admit(lab, node_id)
-    await lab.state(node_id, NodeState.READY)
-    await lab.settle(lab.duty())
-    assert set(filter(lab.placed, ("red", "single", "global", "elsewhere"))) == set(shown)
+    await lab.set_node_state(node_id, NodeState.READY)
+    await lab.run_placement(lab.duty())
+    assert set(filter(lab.get_placed_nodes, ("red", "single", "global", "elsewhere"))) == set(shown)

@@ -24,14 +24,14 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind as RecordKind
 from strongroom.cluster.store.records.secrets import SecretValueRecord
-from tests.unit.backup.lab import ADA, BackupLab, operator, verified
+from tests.unit.backup.lab import ADA, BackupLab, build_operator, verify_backup
 
 
 async def test_backup_contains_the_whole_store(lab: BackupLab) -> None:
     await lab.add_secret("db", b"first")
     await lab.add_secret("token")
     path = await lab.create()
-    found = verified(path, lab.founded.unlock_key)
+    found = verify_backup(path, lab.founded.unlock_key)
     store = lab.founded.store
     assert found.records["secret"] == found.records["secret-value"] == 2
     assert sum(found.records.values()) == len(store.generations())
@@ -63,7 +63,7 @@ async def test_backup_excludes_changes_made_while_it_is_streamed(lab: BackupLab)
     await founded.cases.keys.rotate(lab.context())
     await founded.started.engine.compact(founded.store.view.revision)
     path = await lab.write(at)
-    found = verified(path, founded.unlock_key)
+    found = verify_backup(path, founded.unlock_key)
     assert found.records["secret"] == 1
     assert read_cover(path).head.revision.endswith(f".{revision}")
 
@@ -84,7 +84,7 @@ async def test_backup_fails_if_the_audit_log_is_trimmed_meanwhile(
     await trim.trim((), lambda detail: msgspec.structs.replace(entry, detail=detail))
     with pytest.raises(Unavailable, match="trimmed"):
         await lab.write(parts)
-    found = verified(await lab.create(), founded.unlock_key)
+    found = verify_backup(await lab.create(), founded.unlock_key)
     assert found.checkpoint is not None
 
 
@@ -93,8 +93,8 @@ async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
     key = await lab.add_recovery_key()
     path = await lab.create()
     assert RecoveryKey.parse(key.text()).public_key == key.public_key
-    assert verified(path, key).records["recovery-key"] == 1
-    assert verified(path, lab.founded.unlock_key).audit_record_count
+    assert verify_backup(path, key).records["recovery-key"] == 1
+    assert verify_backup(path, lab.founded.unlock_key).audit_record_count
     with pytest.raises(PermissionDenied, match="opens with unlock key"):
         OpenBackup.open(before, key)
     (shown,) = lab.recovery_keys.list(ADA)["recovery_keys"]
@@ -130,7 +130,7 @@ async def test_damaged_store_is_not_backed_up(lab: BackupLab) -> None:
 async def test_backup_role_can_only_create_backups_and_renew_its_certificate(
     lab: BackupLab,
 ) -> None:
-    principal = operator("cron", Role.BACKUP)
+    principal = build_operator("cron", Role.BACKUP)
     allowed = set()
     for action in Action:
         resource = Resource("any", owner="cron")
@@ -140,10 +140,10 @@ async def test_backup_role_can_only_create_backups_and_renew_its_certificate(
             continue
         allowed.add(action)
     assert allowed == {Action.BACKUP_CREATE, Action.OPERATOR_RENEW}
-    verified(await lab.write(await lab.backups.create(principal)), lab.founded.unlock_key)
+    verify_backup(await lab.write(await lab.backups.create(principal)), lab.founded.unlock_key)
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.NODE):
         with pytest.raises(PermissionDenied):
-            await lab.backups.create(operator("eve", role))
+            await lab.backups.create(build_operator("eve", role))
 
 
 async def test_operator_can_be_added_with_the_backup_role(lab: BackupLab) -> None:

@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.ids import Incarnation, Revision
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
-from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.unit.backup.lab import ADA, BackupLab, verify_backup
 
 Content = list[tuple[str, bytes, int, bytes]]
 
@@ -114,4 +114,4 @@ async def test_increment_with_a_forged_base_fails_verification(lab: BackupLab) -
     false = Base(read_base(new).revision, digest_of(old))
     path = await lab.write(await lab.backups.create(ADA, base=false), "false")
     with pytest.raises(IntegrityError, match="need records"):
-        verified(old, lab.founded.unlock_key, path)
+        verify_backup(old, lab.founded.unlock_key, path)

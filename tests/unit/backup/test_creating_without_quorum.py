@@ -9,8 +9,13 @@ from strongroom.cluster.cli.main import main
 from strongroom.cluster.control.callers import LOCAL_ROOT
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.protocol.errors import NoQuorum, Unavailable
-from tests.unit.backup.lab import ADA, BackupLab, verified
-from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
+from tests.unit.backup.lab import ADA, BackupLab, verify_backup
+from tests.unit.features.backup_schedule.schedules import (
+    DAY_S,
+    build_schedule,
+    build_scheduler,
+    list_backup_files,
+)
 
 
 async def test_backup_by_root_without_quorum_is_audited_when_quorum_returns(lab: BackupLab) -> None:
@@ -19,7 +24,7 @@ async def test_backup_by_root_without_quorum_is_audited_when_quorum_returns(lab:
     store.majority.record(is_lost=True)
     path = await lab.write(await lab.backups.create(LOCAL_ROOT))
     assert read_cover(path).head.without_quorum
-    assert verified(path, lab.founded.unlock_key).records["secret"] == 1
+    assert verify_backup(path, lab.founded.unlock_key).records["secret"] == 1
     store.majority.record(is_lost=False)
     await cases.refusals.flush(store)
     (entry,) = (await AuditQuery(cases.requests).read(ADA, AuditFilter(action="backup")))["entries"]
@@ -50,7 +55,9 @@ async def test_backup_made_without_quorum_can_be_the_base_of_an_increment(lab: B
     base = await lab.write(await lab.backups.create(LOCAL_ROOT), "base")
     lab.founded.store.majority.record(is_lost=False)
     await lab.add_secret("later")
-    found = verified(base, lab.founded.unlock_key, await lab.create_increment(base, "increment"))
+    found = verify_backup(
+        base, lab.founded.unlock_key, await lab.create_increment(base, "increment")
+    )
     assert found.records["secret"] == 2
     assert found.audit_record_count == 4
 
@@ -65,22 +72,22 @@ async def test_operator_cannot_create_a_backup_without_quorum(
     with pytest.raises(NoQuorum, match="backup create DIRECTORY --admin-socket"):
         await lab.create()
     monkeypatch.setattr(creating, "require_local_caller", lambda *_arguments: None)
-    verified(await lab.create(), lab.founded.unlock_key)
+    verify_backup(await lab.create(), lab.founded.unlock_key)
 
 
 async def test_schedule_without_quorum_writes_one_backup_and_deletes_none(lab: BackupLab) -> None:
-    schedule = schedule_of(lab, keep=1)
-    backups = scheduled(lab, schedule)
+    schedule = build_schedule(lab, keep=1)
+    backups = build_scheduler(lab, schedule)
     await backups.attempt(schedule)
     await lab.add_secret("db")
     lab.founded.store.majority.record(is_lost=True)
     for _day in range(3):
         lab.founded.clock.advance(DAY_S)
         await backups.attempt(schedule)
-    _before, last = files(schedule)
-    assert verified(last, lab.founded.unlock_key).records["secret"] == 1
+    _before, last = list_backup_files(schedule)
+    assert verify_backup(last, lab.founded.unlock_key).records["secret"] == 1
     lab.founded.store.majority.record(is_lost=False)
     await lab.founded.cases.refusals.flush(lab.founded.store)
     await backups.attempt(schedule)
-    (only,) = files(schedule)
+    (only,) = list_backup_files(schedule)
     assert not read_cover(only).head.without_quorum

@@ -10,13 +10,13 @@ from strongroom.cluster.backup.reading import read_cover
 from strongroom.cluster.control.operations.keys import UnlockKeys
 from strongroom.cluster.features.backup_schedule import schedule
 from strongroom.cluster.protocol.api.backup_files import StoredBackup
-from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.unit.backup.lab import ADA, BackupLab, verify_backup
 from tests.unit.features.backup_schedule.schedules import (
     DAY_S,
-    files,
-    findings,
-    schedule_of,
-    scheduled,
+    build_schedule,
+    build_scheduler,
+    list_backup_files,
+    read_status_findings,
 )
 
 
@@ -50,21 +50,23 @@ async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
     for name, change in CHANGES.items():
         before = read_cover(await lab.create()).head
         assert not before.due
-        assert "a backup is due" not in await findings(lab)
+        assert "a backup is due" not in await read_status_findings(lab)
         await change(lab)
         await due.record_first_keys(lab.founded.store)  # as after a restart
         advice = f"since the last one: {name}; create one with `strongroom backup create"
-        assert advice in await findings(lab)
+        assert advice in await read_status_findings(lab)
         assert (await lab.backups.record_stored(ADA, StoredBackup(keys=before.keys)))[
             "changed"
         ] == [name]
         after = read_cover(await lab.create()).head
         assert after.due
-        assert advice in await findings(lab), "it was sent, but may not have been stored"
+        assert advice in await read_status_findings(lab), (
+            "it was sent, but may not have been stored"
+        )
         assert (await lab.backups.record_stored(ADA, StoredBackup(keys=after.keys)))[
             "changed"
         ] == []
-    assert "a backup is due" not in await findings(lab)
+    assert "a backup is due" not in await read_status_findings(lab)
 
 
 async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
@@ -74,8 +76,8 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
     monkeypatch.setattr(schedule, "POLL_S", DAY_S)
     monkeypatch.setattr(schedule, "DEBOUNCE_S", 0.0)
     await due.record_first_keys(lab.founded.store)
-    daily = schedule_of(lab)
-    backups = scheduled(lab, daily)
+    daily = build_schedule(lab)
+    backups = build_scheduler(lab, daily)
     await backups.attempt(daily)
     running = asyncio.create_task(backups.run())
     key = await rotate_unlock_key(lab)
@@ -85,10 +87,10 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
             await asyncio.sleep(0.01)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-    before, after = files(daily)
+    before, after = list_backup_files(daily)
     assert (
-        verified(before, lab.founded.unlock_key).audit_record_count
-        < verified(after, key).audit_record_count
+        verify_backup(before, lab.founded.unlock_key).audit_record_count
+        < verify_backup(after, key).audit_record_count
     )
     assert not due.list_changed_keys(lab.founded.store)
 
@@ -96,12 +98,12 @@ async def test_unlock_key_rotation_triggers_a_scheduled_backup_at_once(
 async def test_restarted_schedule_detects_key_change_since_its_last_backup(lab: BackupLab) -> None:
     """The schedule reads its own last file, because another manager's backup is no substitute, and
     store format 2 does not record backups."""
-    daily = schedule_of(lab)
-    await scheduled(lab, daily).attempt(daily)
+    daily = build_schedule(lab)
+    await build_scheduler(lab, daily).attempt(daily)
     await rotate_authority(lab)
     await lab.backups.record_stored(
         ADA, StoredBackup(keys=read_cover(await lab.create()).head.keys)
     )
-    restarted = scheduled(lab, daily)
+    restarted = build_scheduler(lab, daily)
     await restarted.load_keys(daily)
     assert restarted.is_due(daily)

@@ -16,8 +16,8 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FORMAT_2, new_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
-from tests.servers.manager.founded import founded_cluster
-from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.servers.manager.initialised_cluster import initialise_cluster
+from tests.unit.backup.lab import ADA, BackupLab, verify_backup
 from tests.unit.cli.canned import Canned, admin_manager
 
 
@@ -60,7 +60,7 @@ async def test_increment_adds_audit_exports_of_a_manager_that_was_down(
     serve_exports(other, paths)
     increment = await lab.create_increment(whole, "increment")
     assert read_cover(increment).head.exported == 2
-    assert verified(whole, lab.founded.unlock_key, increment).exports == {
+    assert verify_backup(whole, lab.founded.unlock_key, increment).exports == {
         path.name for path in paths
     }
     assert list_exports(lab.exports.directory) == list_exports(paths[0].parent)
@@ -93,7 +93,7 @@ async def test_backup_of_a_format_2_store_contains_no_audit_exports(
     monkeypatch.setattr(new_cluster, "new_keyring", partial(new_keyring, store_format=FORMAT_2))
     directory = lab.directory / "format-2"
     directory.mkdir()
-    async with founded_cluster(directory, lab.founded.clock, 1) as founded:
+    async with initialise_cluster(directory, lab.founded.clock, 1) as founded:
         old = BackupLab(founded, directory)
         await old.trim_audit()
         path = await old.create()

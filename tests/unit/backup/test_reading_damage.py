@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.protocol.errors import IntegrityError
-from tests.unit.backup.lab import BackupLab, verified
+from tests.unit.backup.lab import BackupLab, verify_backup
 
 
 async def test_error_for_a_flipped_bit_advises_another_copy_of_the_backup(lab: BackupLab) -> None:
@@ -13,4 +13,4 @@ async def test_error_for_a_flipped_bit_advises_another_copy_of_the_backup(lab: B
     for at in range(8, len(content), 199):
         path.write_bytes(content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :])
         with pytest.raises(IntegrityError, match="use another copy of it"):
-            verified(path, lab.founded.unlock_key)
+            verify_backup(path, lab.founded.unlock_key)

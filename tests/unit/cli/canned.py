@@ -11,14 +11,14 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
-from tests.harness.documentation.api_schema import canned_errors
+from tests.harness.documentation.api_schema import find_canned_errors
 
 Reply = tuple[int, Any]
 """An HTTP status and a JSON body. Bytes are sent unchanged; None closes the connection instead."""
 
 
 @dataclass
-class Asked:
+class ReceivedRequest:
     """A request that the fake manager received."""
 
     method: str
@@ -36,7 +36,7 @@ class Canned:
     """A fake manager's canned responses, by method and path, and the requests that it received."""
 
     endpoint: str = ""
-    asked: list[Asked] = field(default_factory=list)
+    requests: list[ReceivedRequest] = field(default_factory=list)
     revision: str = ""
     managers: str = ""
     asks_to_renew: bool = False
@@ -44,14 +44,16 @@ class Canned:
     follows_declarations: bool = True
     """Whether a successful response with an undeclared or mistyped field fails the test."""
     mismatches: list[str] = field(default_factory=list)
-    _responses: dict[str, list[Reply | Callable[[Asked], Reply]]] = field(default_factory=dict)
+    _responses: dict[str, list[Reply | Callable[[ReceivedRequest], Reply]]] = field(
+        default_factory=dict
+    )
 
-    def on(self, request: str, *responses: Reply | Callable[[Asked], Reply]) -> None:
+    def on(self, request: str, *responses: Reply | Callable[[ReceivedRequest], Reply]) -> None:
         """Set the responses to `METHOD /path`, whatever its query. The last one is repeated."""
         self._responses[request] = list(responses)
 
-    def respond(self, request: Asked) -> Reply:
-        self.asked.append(request)
+    def respond(self, request: ReceivedRequest) -> Reply:
+        self.requests.append(request)
         known = self._responses.get(f"{request.method} {request.path.partition('?')[0]}")
         if known is None and request.path.endswith("/preview"):  # imitate an older manager
             return 404, {"code": "not_found", "message": "there is no such path; see /openapi.json"}
@@ -61,12 +63,12 @@ class Canned:
         status, content = response(request) if callable(response) else response
         if status < 300 and isinstance(content, dict):
             sent = json.loads(json.dumps(content))
-            self.mismatches += canned_errors(request.method, request.path, sent)
+            self.mismatches += find_canned_errors(request.method, request.path, sent)
         return status, content
 
-    def only(self) -> Asked:
+    def get_only_request(self) -> ReceivedRequest:
         """Return the only request received, and fail if there are more or none."""
-        (request,) = self.asked
+        (request,) = self.requests
         return request
 
 
@@ -78,7 +80,7 @@ class _Handler(BaseHTTPRequestHandler):
         size = int(self.headers.get("content-length", 0))
         headers = {key.lower(): value for key, value in self.headers.items()}
         body = self.rfile.read(size)
-        status, content = canned.respond(Asked(self.command, self.path, headers, body))
+        status, content = canned.respond(ReceivedRequest(self.command, self.path, headers, body))
         self.close_connection = True
         if content is None:
             return

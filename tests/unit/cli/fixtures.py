@@ -26,7 +26,7 @@ from tests.unit.cli.canned import Canned, admin_manager, tls_manager
 
 
 @dataclass
-class Transcript:
+class CommandResult:
     """A finished command's exit code, standard output and standard error."""
 
     code: int
@@ -34,7 +34,7 @@ class Transcript:
     err: str
 
 
-Run = Callable[..., Transcript]
+Run = Callable[..., CommandResult]
 
 
 @pytest.fixture(scope="session")
@@ -59,14 +59,14 @@ def files(home: Path) -> ContextFiles:
 def run(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
     """A function that runs a command in this process: `run("secret", "ls", stdin=b"...")`."""
 
-    def run_command(*words: str, stdin: bytes = b"") -> Transcript:
+    def run_command(*words: str, stdin: bytes = b"") -> CommandResult:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
         try:
             code = main(words)
         except SystemExit as end:
             code = int(end.code or 0)
         out, err = capsys.readouterr()
-        return Transcript(int(code), out, err)
+        return CommandResult(int(code), out, err)
 
     return run_command
 
@@ -95,7 +95,7 @@ def admin(tmp_path: Path) -> Iterator[Canned]:
         yield canned
 
 
-def context_for(
+def build_client_context(
     authority: ClusterAuthority,
     endpoints: tuple[str, ...],
     *,
@@ -124,7 +124,7 @@ def context_for(
 @pytest.fixture
 def context(authority: ClusterAuthority, files: ContextFiles, manager: Canned) -> Context:
     """A saved client context that connects the operator `alice` to the fixture `manager`."""
-    context = context_for(authority, (manager.endpoint,))
+    context = build_client_context(authority, (manager.endpoint,))
     files.save(context)
     return context
 
@@ -135,7 +135,7 @@ def enter_dev(context: Context, directory: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv(dev_paths.VARIABLE, str(directory))
 
 
-def reply_to(
+def build_enrolment_reply(
     authority: ClusterAuthority, csr: str, endpoint: str, subject: str = "alice"
 ) -> dict[str, Any]:
     """Return a manager's response to an operator's certificate request."""

@@ -11,7 +11,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.protocol.errors import IntegrityError
-from tests.unit.cli.canned import Asked, Canned
+from tests.unit.cli.canned import Canned, ReceivedRequest
 from tests.unit.cli.fixtures import Run
 
 ON_TERMINAL = "import sys; from strongroom.cluster.cli.main import main; sys.exit(main())"
@@ -151,7 +151,7 @@ def test_secret_label_accepts_a_bare_pair_label_add_and_add(
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db"}))
     assert run("secret", "label", "db", *words, "--label-rm", "c").code == 0
-    assert manager.only().json == {"add": {"a": "b"}, "remove": ["c"]}
+    assert manager.get_only_request().json == {"add": {"a": "b"}, "remove": ["c"]}
 
 
 def test_service_update_without_changes_succeeds_even_if_rollouts_are_damaged(
@@ -208,7 +208,7 @@ def test_secret_create_prompts_for_the_value_without_echo(
     typing = Terminal("secret", "create", "db")
     typing.reply(b"Value: ", b"canary-4711")
     assert typing.end() == 0, typing.shown
-    assert manager.only().body == b"canary-4711"
+    assert manager.get_only_request().body == b"canary-4711"
     assert b"canary" not in typing.shown
     assert b"secret db created" in typing.shown
     assert b"\x1b" not in typing.shown, "a dumb terminal gets no control sequence"
@@ -224,15 +224,15 @@ def test_removing_a_node_in_use_asks_on_a_terminal(
     typing.reply(b"[y/N] ", typed)
     assert typing.end() == code, typing.shown
     assert b"n1 is ready and has 2 tasks" in typing.shown
-    assert [request.method for request in manager.asked] == ["GET", "DELETE"][: 2 - code]
+    assert [request.method for request in manager.requests] == ["GET", "DELETE"][: 2 - code]
 
 
 def test_node_rm_needs_no_confirmation_without_a_terminal(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    def respond(_asked: Asked) -> tuple[int, Any]:
+    def respond(_asked: ReceivedRequest) -> tuple[int, Any]:
         return 200, {"name": "n1"}
 
     manager.on("DELETE /v1/nodes/n1", respond)
     assert run("node", "rm", "n1").code == 0
-    assert manager.only().method == "DELETE"
+    assert manager.get_only_request().method == "DELETE"

@@ -31,7 +31,7 @@ def test_empty_name_is_refused_before_any_request(
     assert done.code == 1
     assert done.out == ""
     assert "is a variable not set?" in done.err
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_http_redirect_makes_the_command_fail(run: Run, manager: Canned, context: Context) -> None:
@@ -52,14 +52,14 @@ def test_secret_create_accepts_the_file_before_or_after_flags(
     (tmp_path / "value").write_bytes(b"from the file")
     given = [str(tmp_path / "value") if word == "FILE" else word for word in words]
     assert run("secret", "create", "db", *given).code == 0
-    assert manager.only().body == b"from the file"
+    assert manager.get_only_request().body == b"from the file"
     assert run("secret", "create", "db", *given, "one-more").code == 2
 
 
 def test_a_dash_after_flags_is_standard_input(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", "--label", "a=b", "-", stdin=b"piped").code == 0
-    assert manager.only().body == b"piped"
+    assert manager.get_only_request().body == b"piped"
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_trailing_newline_or_byte_order_mark_is_stored_with_a_warning(
     manager.on("POST /v1/secrets", CREATED)
     done = run("secret", "create", "db", stdin=value)
     assert done.code == 0
-    assert manager.only().body == value
+    assert manager.get_only_request().body == value
     assert message in done.err
     assert bool(message) == bool(done.err)
 
@@ -122,7 +122,7 @@ def test_constraint_rm_and_label_rm_remove_matches_and_warn_of_the_rest(
     flags = ["--constraint-rm", "node.labels.zone == a", "--constraint-rm", "node.id==x"]
     flags += ["--label-rm", "team=red", "--label-rm", "env=test"]
     done = run("service", "update", "web", *flags, "--detach")
-    sent = next(request for request in manager.asked if request.method == "PUT").json["spec"]
+    sent = next(request for request in manager.requests if request.method == "PUT").json["spec"]
     assert sent["constraints"] == ["node.name!=n1"]
     assert sent["labels"] == {"env": "prod"}
     assert "has no constraint node.id==x; it has node.labels.zone==a, node.name!=n1" in done.err
@@ -136,7 +136,7 @@ def test_command_flag_with_spaces_is_refused_and_a_json_list_is_suggested(
     done = run("service", "create", "web", flag, "/usr/sbin/nginx -s reload")
     assert done.code == 1
     assert '\'["/usr/sbin/nginx", "-s", "reload"]\'' in done.err
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_on_change_command_accepts_repeated_flags_or_a_json_list(
@@ -145,10 +145,10 @@ def test_on_change_command_accepts_repeated_flags_or_a_json_list(
     manager.on("POST /v1/services", (201, {"name": "web", "spec_number": 1, "rollout": "r"}))
     for words in (["/bin/a b", "x y"], ["/bin/nginx", "-s"]):
         run("service", "create", "web", "--on-change-command", json.dumps(words), "--detach")
-        assert manager.asked.pop().json["on_change"] == {"command": words}
+        assert manager.requests.pop().json["on_change"] == {"command": words}
     flags = ["--on-change-command", "/bin/a", "--on-change-command", "x y"]
     run("service", "create", "web", *flags, "--detach")
-    assert manager.asked.pop().json["on_change"] == {"command": ["/bin/a", "x y"]}
+    assert manager.requests.pop().json["on_change"] == {"command": ["/bin/a", "x y"]}
 
 
 def test_secret_rm_of_several_names_prints_one_json_list(
@@ -166,7 +166,7 @@ def test_audit_since_reads_eight_digits_as_a_date(
 ) -> None:
     manager.on("GET /v1/audit", (200, {"entries": [], "up_to": 0}))
     assert run("audit", "query", "--since", "20261218").code == 0
-    assert "since=2026-12-18T00" in manager.only().path
+    assert "since=2026-12-18T00" in manager.get_only_request().path
     assert run("audit", "query", "--since", "99999999").code == 2
 
 
@@ -194,7 +194,7 @@ def test_closed_output_is_refused_before_anything_changes(
     done = run_in_shell('exec "$0" -c "$1" secret rm db >&-')
     assert done.returncode == 1
     assert b"standard output is closed" in done.stderr
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_characters_outside_the_output_encoding_are_escaped(

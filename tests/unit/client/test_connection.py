@@ -21,9 +21,9 @@ from strongroom.cluster.protocol.https_client import request
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.fakes.screen import on_screen
-from tests.unit.cli.canned import Asked, Canned, tls_manager
-from tests.unit.cli.fixtures import Run, context_for, reply_to
+from tests.harness.fakes.screen import capture_screen
+from tests.unit.cli.canned import Canned, ReceivedRequest, tls_manager
+from tests.unit.cli.fixtures import Run, build_client_context, build_enrolment_reply
 
 CREATED = (201, {"id": "x", "name": "db", "version": 1})
 LOCKED = (503, {"code": "locked", "message": "the manager is locked", "retryable": True})
@@ -43,7 +43,7 @@ def dead_endpoint() -> Iterator[str]:
 def test_client_skips_an_unreachable_manager(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned, dead_endpoint: str
 ) -> None:
-    files.save(context_for(authority, (dead_endpoint, manager.endpoint)))
+    files.save(build_client_context(authority, (dead_endpoint, manager.endpoint)))
     manager.on("GET /v1/secrets", NO_SECRETS)
     assert run("secret", "ls").code == 0
 
@@ -55,13 +55,13 @@ def test_client_skips_a_locked_manager(
     manager: Canned,
     second_manager: Canned,
 ) -> None:
-    files.save(context_for(authority, (manager.endpoint, second_manager.endpoint)))
+    files.save(build_client_context(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on("POST /v1/secrets", LOCKED)
     second_manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
     assert (
-        manager.only().headers["strongroom-request-id"]
-        == (second_manager.only().headers["strongroom-request-id"])
+        manager.get_only_request().headers["strongroom-request-id"]
+        == (second_manager.get_only_request().headers["strongroom-request-id"])
     )
 
 
@@ -72,11 +72,11 @@ def test_write_is_resent_with_the_same_request_id_after_a_lost_response(
     manager: Canned,
     second_manager: Canned,
 ) -> None:
-    files.save(context_for(authority, (manager.endpoint, second_manager.endpoint)))
+    files.save(build_client_context(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on("POST /v1/secrets", (0, None))
     second_manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", stdin=b"v").out == "secret db created, version 1\n"
-    first, second = manager.only(), second_manager.only()
+    first, second = manager.get_only_request(), second_manager.get_only_request()
     assert first.headers["strongroom-request-id"] == second.headers["strongroom-request-id"]
     assert first.body == second.body == b"v"
 
@@ -85,14 +85,14 @@ def test_each_write_has_its_own_request_id(run: Run, manager: Canned, context: C
     manager.on("POST /v1/secrets", CREATED)
     for _ in range(2):
         run("secret", "create", "db", stdin=b"v")
-    first, second = (received.headers["strongroom-request-id"] for received in manager.asked)
+    first, second = (received.headers["strongroom-request-id"] for received in manager.requests)
     assert first != second
 
 
 def test_command_exits_5_if_no_manager_is_reachable(
     run: Run, files: ContextFiles, authority: ClusterAuthority, dead_endpoint: str
 ) -> None:
-    files.save(context_for(authority, (dead_endpoint,)))
+    files.save(build_client_context(authority, (dead_endpoint,)))
     done = run("secret", "ls")
     assert done.code == 5
     assert done.out == ""
@@ -108,7 +108,7 @@ def test_error_on_manager_host_suggests_new_address_only_with_several_managers(
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         others = (f"127.0.0.1:{other.getsockname()[1]}",) if has_several else ()
-        files.save(context := context_for(authority, (dead_endpoint, *others)))
+        files.save(context := build_client_context(authority, (dead_endpoint, *others)))
         with pytest.raises(Unavailable) as failed:
             Connection(files, context, Clock(), Entropy()).send(read_status())
     message, _ = explanation(failed.value, str(tmp_path / "admin.sock"))
@@ -132,9 +132,9 @@ def test_unlock_with_empty_input_suggests_unlock_key_file_flag(run, tmp_path):
 def test_terminal_shows_progress_while_waiting_for_a_manager(
     files: ContextFiles, authority: ClusterAuthority, dead_endpoint: str
 ) -> None:
-    context = context_for(authority, (dead_endpoint,))
+    context = build_client_context(authority, (dead_endpoint,))
     files.save(context)
-    with on_screen() as screen, contextlib.redirect_stderr(screen), pytest.raises(Unavailable):
+    with capture_screen() as screen, contextlib.redirect_stderr(screen), pytest.raises(Unavailable):
         Connection(files, context, Clock(), Entropy()).send(read_status())
     assert screen.getvalue().endswith("waiting for a manager to respond\r\x1b[J")
 
@@ -177,7 +177,7 @@ def test_command_retries_and_exits_5_if_all_managers_are_locked(
     done = run("secret", "ls")
     assert done.code == 5
     assert done.err.startswith("strongroom: error: the manager is locked (request ")
-    assert len(manager.asked) > 1
+    assert len(manager.requests) > 1
 
 
 def test_client_sends_the_newest_revision_that_it_has_seen(
@@ -189,7 +189,7 @@ def test_client_sends_the_newest_revision_that_it_has_seen(
     manager.revision = OLD
     run("secret", "ls")
     run("secret", "ls")
-    sent = [received.headers.get("strongroom-revision") for received in manager.asked]
+    sent = [received.headers.get("strongroom-revision") for received in manager.requests]
     assert sent == [None, NEW, NEW]
     assert files.seen("lab").revision == NEW
 
@@ -222,7 +222,7 @@ def test_permission_denied_exits_3_and_prints_the_request_id(
 ) -> None:
     manager.on("GET /v1/secrets", (403, {"code": "permission_denied", "message": "not permitted"}))
     done = run("secret", "ls")
-    sent = manager.asked[-1].headers["strongroom-request-id"]
+    sent = manager.requests[-1].headers["strongroom-request-id"]
     assert done.code == 3
     assert done.err == f"strongroom: error: not permitted (request {sent})\n"
 
@@ -236,10 +236,10 @@ def test_client_sends_no_secret_to_a_server_without_a_manager_certificate(
     context = server_context(impostor.chain_pem, impostor.key_pem, authority.control_der)
     with tls_manager(context) as canned:
         canned.on("POST /v1/secrets", CREATED)
-        files.save(context_for(authority, (canned.endpoint,)))
+        files.save(build_client_context(authority, (canned.endpoint,)))
         done = run("secret", "create", "db", stdin=b"v")
     assert done.code in {3, 5}
-    assert canned.asked == []
+    assert canned.requests == []
 
 
 def test_client_sends_no_secret_to_a_manager_of_another_cluster(
@@ -249,30 +249,32 @@ def test_client_sends_no_secret_to_a_manager_of_another_cluster(
     served = foreign.issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
         canned.on("POST /v1/secrets", CREATED)
-        files.save(context_for(authority, (canned.endpoint,)))
+        files.save(build_client_context(authority, (canned.endpoint,)))
         done = run("secret", "create", "db", stdin=b"v")
     assert done.code == 5
-    assert canned.asked == []
+    assert canned.requests == []
 
 
 def test_expired_operator_certificate_suggests_enrol_again(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    files.save(context_for(authority, (manager.endpoint,), ends_in_s=-1)._replace(role="member"))
+    files.save(
+        build_client_context(authority, (manager.endpoint,), ends_in_s=-1)._replace(role="member")
+    )
     done = run("secret", "ls")
     assert done.code == 3
-    assert manager.asked == []
+    assert manager.requests == []
     assert "`strongroom operator enrol --again --context " in done.err
 
 
 def test_command_renews_certificate_when_due_or_when_the_manager_asks(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    before = context_for(authority, (manager.endpoint,), renew_in_s=-1)
+    before = build_client_context(authority, (manager.endpoint,), renew_in_s=-1)
     files.save(before)
 
-    def renew(received: Asked) -> tuple[int, object]:
-        return 200, reply_to(authority, received.json["csr"], manager.endpoint)
+    def renew(received: ReceivedRequest) -> tuple[int, object]:
+        return 200, build_enrolment_reply(authority, received.json["csr"], manager.endpoint)
 
     manager.on("POST /v1/renew", renew)
     manager.on("GET /v1/secrets", NO_SECRETS)
@@ -283,16 +285,16 @@ def test_command_renews_certificate_when_due_or_when_the_manager_asks(
     assert after.key_pem != before.key_pem
     assert after.renew_at > authority.clock.now_s()
     run("secret", "ls")
-    assert [received.path for received in manager.asked].count("/v1/renew") == 1
+    assert [received.path for received in manager.requests].count("/v1/renew") == 1
     manager.asks_to_renew = True
     assert run("secret", "ls").code == 0
-    assert [received.path for received in manager.asked].count("/v1/renew") == 2
+    assert [received.path for received in manager.requests].count("/v1/renew") == 2
     assert files.load("lab").chain_pem != after.chain_pem
 
 
 def test_streamed_response_can_trigger_certificate_renewal(files, authority, manager, context):
     def renew(received):
-        return 200, reply_to(authority, received.json["csr"], manager.endpoint)
+        return 200, build_enrolment_reply(authority, received.json["csr"], manager.endpoint)
 
     manager.on("POST /v1/renew", renew)
     manager.on("GET /v1/backup", (200, b"data"))
@@ -304,10 +306,10 @@ def test_streamed_response_can_trigger_certificate_renewal(files, authority, man
 def test_command_retries_with_certificate_that_another_process_renewed(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
-    files.save(context_for(authority, (manager.endpoint,)))
+    files.save(build_client_context(authority, (manager.endpoint,)))
 
-    def refused(_request: Asked) -> tuple[int, object]:
-        files.save(context_for(authority, (manager.endpoint,), renew_in_s=1200.0))
+    def refused(_request: ReceivedRequest) -> tuple[int, object]:
+        files.save(build_client_context(authority, (manager.endpoint,), renew_in_s=1200.0))
         return 401, {"code": "unauthenticated", "message": "not accepted", "retryable": False}
 
     manager.on("GET /v1/secrets", refused, NO_SECRETS)
@@ -331,14 +333,17 @@ def test_failed_certificate_renewal_warns_and_is_not_retried(
     manager: Canned,
     response: tuple[int, object],
 ) -> None:
-    before = context_for(authority, (manager.endpoint,), renew_in_s=-1)
+    before = build_client_context(authority, (manager.endpoint,), renew_in_s=-1)
     files.save(before)
     manager.on("POST /v1/renew", response)
     manager.on("GET /v1/secrets", NO_SECRETS)
     done = run("secret", "ls")
     assert done.code == 0
     assert "was not renewed" in done.err
-    assert [received.path for received in manager.asked] == ["/v1/renew", "/v1/secrets?limit=1000"]
+    assert [received.path for received in manager.requests] == [
+        "/v1/renew",
+        "/v1/secrets?limit=1000",
+    ]
     assert files.load("lab").chain_pem == before.chain_pem
 
 
@@ -349,9 +354,9 @@ def test_renewed_certificate_for_another_key_is_rejected(
 
     from strongroom.cluster.pki.csr import make_csr, new_key
 
-    files.save(context_for(authority, (manager.endpoint,), renew_in_s=-1))
+    files.save(build_client_context(authority, (manager.endpoint,), renew_in_s=-1))
     other = b64encode(make_csr(new_key())).decode()
-    manager.on("POST /v1/renew", (200, reply_to(authority, other, manager.endpoint)))
+    manager.on("POST /v1/renew", (200, build_enrolment_reply(authority, other, manager.endpoint)))
     manager.on("GET /v1/secrets", NO_SECRETS)
     done = run("secret", "ls")
     assert "not for the requested key" in done.err
@@ -381,10 +386,10 @@ def test_client_sends_no_secret_to_a_node_with_a_server_certificate(
     forged = authority.forge([f"spiffe://{authority.trust_domain}/node/n1"])
     with tls_manager(server_context(forged.chain_pem, forged.key_pem, None)) as canned:
         canned.on("POST /v1/secrets", CREATED)
-        files.save(context_for(authority, (canned.endpoint,)))
+        files.save(build_client_context(authority, (canned.endpoint,)))
         done = run("secret", "create", "db", stdin=b"v")
     assert done.code == 3
-    assert canned.asked == []
+    assert canned.requests == []
     assert "not a manager" in done.err
 
 
@@ -407,8 +412,8 @@ def test_lost_response_followed_by_an_outage_raises_outcome_unknown(
     connection = Connection(files, context, FastClock(), Entropy())
     with pytest.raises(OutcomeUnknown, match="check the object before"):
         connection.send(create_secret(body=SecretBytes(b"v"), name="db"))
-    assert len(manager.asked) > 1
-    assert len({received.headers["strongroom-request-id"] for received in manager.asked}) == 1
+    assert len(manager.requests) > 1
+    assert len({received.headers["strongroom-request-id"] for received in manager.requests}) == 1
 
 
 def test_refusal_after_a_lost_response_warns_that_the_write_may_still_apply(run, manager, context):
@@ -422,6 +427,6 @@ def test_refusal_after_a_lost_response_warns_that_the_write_may_still_apply(run,
 def test_verbose_flag_prints_the_request_id(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     done = run("secret", "ls", "-v")
-    sent = manager.only().headers["strongroom-request-id"]
+    sent = manager.get_only_request().headers["strongroom-request-id"]
     assert done.err == f"strongroom: GET /v1/secrets: request {sent}\n"
     assert run("secret", "ls").err == ""

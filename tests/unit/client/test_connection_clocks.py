@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.cli.canned import tls_manager
-from tests.unit.cli.fixtures import context_for, reply_to
+from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
 
 
 def build_clock_ahead(hours):
@@ -25,14 +25,14 @@ def serve_renewals(manager, authority, hours_ahead=0):
     issuer.clock = build_clock_ahead(hours_ahead)
     manager.on(
         "POST /v1/renew",
-        lambda request: (200, reply_to(issuer, request.json["csr"], manager.endpoint)),
+        lambda request: (200, build_enrolment_reply(issuer, request.json["csr"], manager.endpoint)),
     )
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
 
 
 def save_context_due_for_renewal(files, authority, *managers):
     endpoints = tuple(manager.endpoint for manager in managers)
-    files.save(context := context_for(authority, endpoints, renew_in_s=-86_400))
+    files.save(context := build_client_context(authority, endpoints, renew_in_s=-86_400))
     return context
 
 
@@ -92,7 +92,7 @@ def test_client_with_slow_clock_renews_once_and_context_removal_deletes_all_keys
     for _ in range(2):
         Connection(files, files.load("lab"), build_clock_ahead(-2), Entropy()).send(list_secrets())
     assert files.load("lab").chain_pem != before.chain_pem
-    assert [request.path for request in manager.asked].count("/v1/renew") == 1
+    assert [request.path for request in manager.requests].count("/v1/renew") == 1
     files.remove("lab")
     assert not any(b"KEY" in path.read_bytes() for path in home.rglob("*") if path.is_file())
 
@@ -102,9 +102,9 @@ def test_clock_skew_error_shows_the_dates_of_the_managers_certificate(run, files
     shown = authority.issue(Kind.MANAGER, "m1", clock=build_clock_ahead(hours))
     context = server_context(shown.chain_pem, shown.key_pem, authority.control_der)
     with tls_manager(context) as manager:
-        files.save(context_for(authority, (manager.endpoint,)))
+        files.save(build_client_context(authority, (manager.endpoint,)))
         errors = run("secret", "ls").err
     assert f"{shown.certificate.not_valid_after_utc:%FT%TZ}, and this machine's time is" in errors
     assert "unlock" not in errors
     assert "new address" not in errors
-    assert manager.asked == []
+    assert manager.requests == []

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol import fallback_addresses, https_client
 from strongroom.cluster.protocol.api.secrets import list_secrets
 from strongroom.cluster.protocol.identity import Kind
 from tests.unit.cli.canned import tls_manager
-from tests.unit.cli.fixtures import context_for, reply_to
+from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
 
 LIST, EMPTY = "GET /v1/secrets", (200, {"secrets": []})
 NO_QUORUM = (503, {"code": "no_quorum", "message": "no majority"})
@@ -23,7 +23,7 @@ OLD, NEW = (f"100.{'a' * 26}.{number}" for number in (7, 9))
 @pytest.fixture
 def two_managers(files, authority, manager, second_manager):
     """A context of two managers, of which the first has no majority."""
-    files.save(context_for(authority, (manager.endpoint, second_manager.endpoint)))
+    files.save(build_client_context(authority, (manager.endpoint, second_manager.endpoint)))
     manager.on(LIST, NO_QUORUM)
     second_manager.on(LIST, EMPTY)
 
@@ -54,8 +54,8 @@ def test_client_learns_manager_addresses_from_an_error_response(
 
 def test_manager_that_last_responded_is_tried_first(run, two_managers, manager, second_manager):
     assert [run("secret", "ls").code for _ in range(3)] == [0, 0, 0]
-    assert len(manager.asked) == 1
-    assert len(second_manager.asked) == 3
+    assert len(manager.requests) == 1
+    assert len(second_manager.requests) == 3
 
 
 def test_address_from_manager_flag_is_tried_first_once_per_connection(
@@ -66,7 +66,7 @@ def test_address_from_manager_flag_is_tried_first_once_per_connection(
         connection = Connection(files, files.load("lab"), Clock(), Entropy())
         connection.send(list_secrets())
         connection.send(list_secrets())
-        assert len(manager.asked) == count
+        assert len(manager.requests) == count
 
 
 def test_working_forwarded_address_is_tried_before_the_advertised_address(
@@ -89,7 +89,7 @@ def test_long_command_keeps_newer_context_state_saved_by_another_process(context
 
 
 def test_command_succeeds_if_the_context_directory_is_not_writable(run, files, authority, manager):
-    files.save(context_for(authority, (manager.endpoint,), renew_in_s=-1))
+    files.save(build_client_context(authority, (manager.endpoint,), renew_in_s=-1))
     for name in ("seen", "pending"):  # modes would not stop root
         (files.directory.parent / name).touch()
     manager.revision = NEW
@@ -97,14 +97,14 @@ def test_command_succeeds_if_the_context_directory_is_not_writable(run, files, a
     done = run("secret", "create", "db", stdin=b"v")
     assert done.code == 0
     assert "was not renewed" in done.err
-    assert manager.only().body == b"v"
+    assert manager.get_only_request().body == b"v"
 
 
 def test_client_skips_a_manager_that_hangs(run, files, authority, manager, hung_socket):
-    files.save(context_for(authority, (format_address(hung_socket), manager.endpoint)))
+    files.save(build_client_context(authority, (format_address(hung_socket), manager.endpoint)))
     manager.on("POST /v1/secrets", CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
-    assert manager.only().body == b"v"
+    assert manager.get_only_request().body == b"v"
     assert files.seen("lab").last_good == manager.endpoint
 
 
@@ -116,7 +116,7 @@ def test_slow_handshake_continues_while_the_next_manager_is_tried(
     tls.sni_callback = lambda *_: next_tried.append(hung_socket.accept()[0])
     with tls_manager(tls) as slow:
         slow.on(LIST, EMPTY)
-        files.save(context_for(authority, (slow.endpoint, format_address(hung_socket))))
+        files.save(build_client_context(authority, (slow.endpoint, format_address(hung_socket))))
         assert run("secret", "ls").code == 0
     (abandoned,) = next_tried
     abandoned.close()
@@ -125,10 +125,10 @@ def test_slow_handshake_continues_while_the_next_manager_is_tried(
 def test_client_waits_for_a_slow_response_without_resending(
     run, files, authority, manager, hung_socket
 ):
-    files.save(context_for(authority, (manager.endpoint, format_address(hung_socket))))
+    files.save(build_client_context(authority, (manager.endpoint, format_address(hung_socket))))
     manager.on("POST /v1/secrets", lambda _: threading.Event().wait(0.2) or CREATED)
     assert run("secret", "create", "db", stdin=b"v").code == 0
-    assert len(manager.asked) == 1
+    assert len(manager.requests) == 1
 
 
 @pytest.mark.parametrize(("has_leader", "shown"), [(True, "second"), (False, "first")])
@@ -169,7 +169,10 @@ def test_certificate_renewal_is_retried_after_refusal_but_not_lost_response(
     manager.on("POST /v1/renew", response)
     second_manager.on(
         "POST /v1/renew",
-        lambda request: (200, reply_to(authority, request.json["csr"], second_manager.endpoint)),
+        lambda request: (
+            200,
+            build_enrolment_reply(authority, request.json["csr"], second_manager.endpoint),
+        ),
     )
     assert run("secret", "ls").code == 0
     assert (files.load("lab").chain_pem != before.chain_pem) is is_renewed
@@ -189,7 +192,7 @@ def test_client_on_manager_host_falls_back_to_loopback_and_then_prefers_it(
     settings = tmp_path / "manager.toml"
     monkeypatch.setattr(fallback_addresses, "MANAGER_PATHS", (str(settings),))
     manager.managers = outdated = manager.endpoint.replace("127.0.0.1", "127.0.0.9")
-    files.save(context_for(authority, (outdated,)))
+    files.save(build_client_context(authority, (outdated,)))
     manager.on(LIST, EMPTY)
     assert "`strongroom context use lab --manager HOST`" in run("secret", "ls").err
     settings.touch()

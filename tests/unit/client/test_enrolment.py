@@ -4,13 +4,13 @@ import pytest
 
 from strongroom.cluster.client.enrolment import new_name
 from strongroom.cluster.protocol.errors import AlreadyExists
-from tests.unit.cli.fixtures import context_for, reply_to
+from tests.unit.cli.fixtures import build_client_context, build_enrolment_reply
 
 
 @pytest.fixture
 def expiry(run, files, authority, manager):
     """The expiry time of a saved context whose certificate is due for renewal."""
-    files.save(context_for(authority, (manager.endpoint,), renew_in_s=-1))
+    files.save(build_client_context(authority, (manager.endpoint,), renew_in_s=-1))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     return run("context", "ls").out.split()[-1]
 
@@ -19,7 +19,7 @@ def build_renewal_handler(authority, manager, role="admin"):
     """Return the handler of a request for renewal."""
     return lambda request: (
         200,
-        {**reply_to(authority, request.json["csr"], manager.endpoint), "role": role},
+        {**build_enrolment_reply(authority, request.json["csr"], manager.endpoint), "role": role},
     )
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.client.terminal import Span, Tone, fit_names, write_line, write_wrapped
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 
 
 @pytest.mark.parametrize(
@@ -15,13 +15,13 @@ from tests.harness.fakes.screen import on_screen
     ],
 )
 def test_no_color_and_dumb_terminal_disable_colour(env, line):
-    with on_screen(**env) as screen:
+    with capture_screen(**env) as screen:
         write_line(Span("down", Tone.BAD))
     assert screen.getvalue() == line
 
 
 def test_wrapping_never_splits_a_quoted_command():
-    with on_screen(20) as screen:
+    with capture_screen(20) as screen:
         write_wrapped("one two three four: run `strongroom node admit n1`, then wait", first="> ")
     assert screen.lines() == [
         "> one two three",

@@ -1,11 +1,11 @@
 """A table that is too wide for the terminal drops columns, or prints them below its rows."""
 
 from strongroom.cluster.client.terminal_table import print_fitted
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 
 
 def render_table(width, headings, rows, **how):
-    with on_screen(width) as screen:
+    with capture_screen(width) as screen:
         print_fitted(headings, rows, **how)
     return screen.lines()
 

@@ -5,27 +5,27 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.components.stores import StoreLab, skip_threads_and_disk, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store, skip_threads_and_disk
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import RotationLab
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield skip_threads_and_disk(lab)
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> ControlLab:
+async def lab(stores: StoreFixture) -> ControlLab:
     lab = ControlLab(stores, await stores.open("m1"))
     await lab.initialise()
     return lab
 
 
 @pytest.fixture
-async def second(lab: ControlLab, stores: StoreLab) -> ControlLab:
+async def second(lab: ControlLab, stores: StoreFixture) -> ControlLab:
     """A second manager that shares its storage engine with `lab`."""
     return ControlLab(stores, await stores.open("m2", "b2"))
 

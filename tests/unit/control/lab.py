@@ -49,7 +49,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 
 TRUST_DOMAIN = "lab.example"
 MANAGER = "m1"
@@ -69,7 +69,7 @@ DEPLOYER = operator("dan", Role.DEPLOYER, team="red")
 class ControlLab:
     """One manager's operations, which tests call directly instead of through the API."""
 
-    def __init__(self, stores: StoreLab, store: SealedStore) -> None:
+    def __init__(self, stores: StoreFixture, store: SealedStore) -> None:
         self.clock = stores.clock
         self.entropy = stores.entropy
         self.store = store
@@ -137,18 +137,20 @@ class ControlLab:
         step = Create(record) if before is None else Replace(before, record)
         await self.store.commit(Write((step,)))
 
-    async def secret(self, name: str, value: bytes = b"value", **labels: str) -> None:
+    async def create_secret(self, name: str, value: bytes = b"value", **labels: str) -> None:
         await self.secrets.create(self.context(), name, labels, SecretBytes(value))
 
-    async def service(self, name: str, *sources: str, **fields: object) -> Stored[ServiceRecord]:
+    async def create_service(
+        self, name: str, *sources: str, **fields: object
+    ) -> Stored[ServiceRecord]:
         """Create a service that uses the primary versions of the secrets in `sources`."""
-        draft = drafted(name, *sources, **fields)
+        draft = build_service_draft(name, *sources, **fields)
         await self.services.create(self.context(), draft)
         found = self.view.service_by_name(name)
         assert found is not None
         return found
 
-    async def token(self, role: TokenRole = TokenRole.WORKER, **fields: object) -> JoinToken:
+    async def create_token(self, role: TokenRole = TokenRole.WORKER, **fields: object) -> JoinToken:
         """Create a join token."""
         draft = TokenDraft(role=role.value, **{"ttl_s": 1800, **fields})
         response = await self.tokens.create(self.context(), draft)
@@ -159,13 +161,15 @@ class ControlLab:
     ) -> NodeId:
         """Join a node. If `ready`, also record a session between it and the first manager."""
         request = csr.make_csr(key or csr.new_key())
-        reply = await self.enrolment.join_node(await self.token(), request, name, "127.0.0.1")
+        reply = await self.enrolment.join_node(
+            await self.create_token(), request, name, "127.0.0.1"
+        )
         node_id = NodeId(str(reply["node_id"]))
         if ready:
-            await self.state(node_id, NodeState.READY)
+            await self.set_node_state(node_id, NodeState.READY)
         return node_id
 
-    async def state(self, node_id: NodeId, state: NodeState, **fields: object) -> None:
+    async def set_node_state(self, node_id: NodeId, state: NodeState, **fields: object) -> None:
         """Write a node's status record, as the dispatcher would."""
         options = cast("dict[str, Any]", {"manager_id": ManagerId(MANAGER), **fields})
         since = self.clock.now_s()
@@ -173,7 +177,7 @@ class ControlLab:
             NodeStatusRecord(id=node_id, state=state, session_id="s", since=since, **options)
         )
 
-    async def mounted(
+    async def report_mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
         """Record that an agent reported a service's files, by secret name and version."""
@@ -205,13 +209,13 @@ class ControlLab:
         """Return a new placement duty for this manager."""
         return PlacementDuty(self.holder())
 
-    async def settle(self, duty: PlacementDuty, rounds: int = 3) -> None:
+    async def run_rounds(self, duty: PlacementDuty, rounds: int = 3) -> None:
         """Run several rounds of the placement duty; three usually finish all pending work."""
         for _ in range(rounds):
             duty.look_again()
             await duty.round()
 
-    def placed(self, service: str) -> set[str]:
+    def get_placed_nodes(self, service: str) -> set[str]:
         """Return the names of the nodes a service is placed on."""
         stored = self.view.service_by_name(service)
         assert stored is not None
@@ -229,7 +233,9 @@ class ControlLab:
         return principal_of(Caller(identity, int(serial, 16), "f", 0.0), self.view)
 
 
-def drafted(name: str, *sources: str, is_global: bool = False, **fields: object) -> ServiceDraft:
+def build_service_draft(
+    name: str, *sources: str, is_global: bool = False, **fields: object
+) -> ServiceDraft:
     """Return a service draft that uses the primary versions of the secrets in `sources`."""
     references = tuple(ReferenceDraft(source=source) for source in sources)
     options = {

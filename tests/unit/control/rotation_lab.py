@@ -31,10 +31,10 @@ class RotationLab:
         """Create the node, the secret, its service and its rotation schedule."""
         control = self.control
         self.node_id = await control.join("n1")
-        await control.secret("db", b"first")
+        await control.create_secret("db", b"first")
         self.party.accepted.add(b"first")
-        await control.service("web", "db")
-        await control.settle(control.duty())
+        await control.create_service("web", "db")
+        await control.run_rounds(control.duty())
         await self.apply()
         draft = ScheduleDraft(every_s=every_s, generator="password", hook=hook)
         await self.scheduled.set_schedule(control.context(), "db", draft)
@@ -52,7 +52,7 @@ class RotationLab:
         body = RotationDraft(**draft) if draft else None
         return (await self.scheduled.start(self.control.context(), name, body)).body
 
-    def shown(self, operation: str = "") -> dict[str, Any]:
+    def inspect_rotation(self, operation: str = "") -> dict[str, Any]:
         """Return the data that `strongroom secret rotation db` displays."""
         return self.scheduled.inspect(ADMIN, "db", operation)
 
@@ -63,8 +63,8 @@ class RotationLab:
 
     async def apply(self) -> None:
         """Report that the node has the primary version, then run the placement duty."""
-        await self.control.mounted("web", self.node_id, {"db": self.secret.primary.number})
-        await self.control.settle(self.control.duty())
+        await self.control.report_mounted("web", self.node_id, {"db": self.secret.primary.number})
+        await self.control.run_rounds(self.control.duty())
 
     async def carry_out(self, moves: int = MOVES, step_s: float = 0.0) -> None:
         """Repeat `moves` times: run the rotation duty, deliver the secret, and wait `step_s`."""

@@ -22,7 +22,7 @@ from strongroom.cluster.store.records.members import (
     OperatorRole,
     TeamRecord,
 )
-from tests.harness.components.stores import cluster_record, view_of
+from tests.harness.components.stores import build_cluster_record, build_store_view
 from tests.unit.control.lab import ADMIN, DEPLOYER, TRUST_DOMAIN, ControlLab
 
 SERIAL = (1 << 144) + 0xABC
@@ -121,15 +121,20 @@ async def test_write_is_refused_if_operator_was_demoted_during_the_request(lab: 
 
 
 def test_certificate_is_refused_unless_it_has_the_clusters_trust_domain() -> None:
-    other = msgspec.structs.replace(cluster_record(), trust_domain="other.example")
-    assert principal_of(build_caller(Kind.NODE), view_of(cluster_record(), NODE)).role is Role.NODE
-    for view in (view_of(other, NODE), view_of(NODE)):
+    other = msgspec.structs.replace(build_cluster_record(), trust_domain="other.example")
+    assert (
+        principal_of(build_caller(Kind.NODE), build_store_view(build_cluster_record(), NODE)).role
+        is Role.NODE
+    )
+    for view in (build_store_view(other, NODE), build_store_view(NODE)):
         with pytest.raises(Unauthenticated):
             principal_of(build_caller(Kind.NODE), view)
 
 
 def test_pending_admission_is_revealed_only_to_the_operators_own_certificate() -> None:
-    view = view_of(cluster_record(), build_operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED))
+    view = build_store_view(
+        build_cluster_record(), build_operator(OperatorRole.ADMIN, removed_at=NOT_ADMITTED)
+    )
     with pytest.raises(Unauthenticated, match="backup rights ls"):
         principal_of(build_caller(Kind.OPERATOR), view)
     with pytest.raises(Unauthenticated) as refused:
@@ -144,8 +149,8 @@ def build_team(name: str, grants: dict[str, Level], **levels: dict[str, Level]) 
 
 @pytest.mark.parametrize("role", OperatorRole)
 def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> None:
-    view = view_of(
-        cluster_record(), build_operator(role), build_team("reds", {"team=red": Level.USE})
+    view = build_store_view(
+        build_cluster_record(), build_operator(role), build_team("reds", {"team=red": Level.USE})
     )
     principal = principal_of(build_caller(Kind.OPERATOR), view)
     has_teams = role in {OperatorRole.DEPLOYER, OperatorRole.MEMBER}
@@ -154,7 +159,7 @@ def test_teams_give_rights_only_to_deployers_and_members(role: OperatorRole) -> 
 
 
 def test_operator_rights_have_a_role_but_no_identity() -> None:
-    principal = operator_rights(view_of(), build_operator(OperatorRole.ADMIN))
+    principal = operator_rights(build_store_view(), build_operator(OperatorRole.ADMIN))
     assert principal.role == Role.ADMIN
     assert principal.identity is None
     assert principal.name == ""
@@ -175,5 +180,5 @@ def test_grant_is_capped_by_membership_level_and_highest_team_grant_wins() -> No
 
 def test_operator_gets_grants_from_at_most_32_teams() -> None:
     teams = [build_team(f"t{number:02}", {f"k={number}": Level.VIEW}) for number in range(33)]
-    principal = operator_rights(view_of(*teams), build_operator(OperatorRole.MEMBER))
+    principal = operator_rights(build_store_view(*teams), build_operator(OperatorRole.MEMBER))
     assert principal.grants.keys() == {("k", str(number)) for number in range(32)}

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Caller, Kind, SpiffeId
 from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import RotationSchedule
-from tests.harness.components.stores import secret
+from tests.harness.components.stores import build_secret_record
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -330,7 +330,7 @@ def test_operators_scopes_follow_from_role_labels_and_grants() -> None:
 
 
 def test_only_an_admin_may_choose_the_value_of_a_secret_with_a_hook() -> None:
-    plain = msgspec.structs.replace(secret("db", 1), labels={"team": "red"})
+    plain = msgspec.structs.replace(build_secret_record("db", 1), labels={"team": "red"})
     hooked = msgspec.structs.replace(plain, schedule=RotationSchedule(0.0, "hex", hook="postgres"))
     assert hook_of(plain) == ""
     assert hook_of(hooked) == "postgres"

@@ -99,7 +99,7 @@ async def test_cancelled_flush_loses_no_refusal(lab: ControlLab) -> None:
 
 
 async def test_write_is_committed_with_its_audit_entry(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     (entry,) = await read_audit(lab)
     assert entry.action == "secret.create"
     assert entry.resource == "secret/db"

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import Conflict, InvariantViolation
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
 from strongroom.cluster.store.records.codec import INTRODUCED
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ControlLab
 
 
@@ -21,7 +21,7 @@ from tests.unit.control.lab import ControlLab
 async def stores(tmp_path, seed, monkeypatch):
     """A store whose format lacks the name of a join token, and the records of nodes."""
     monkeypatch.setitem(INTRODUCED, NEWEST_FORMAT, {"join-token.name", "node"})
-    async with sqlite_lab(tmp_path, seed, NEWEST_FORMAT - 1) as stores:
+    async with open_sqlite_store(tmp_path, seed, NEWEST_FORMAT - 1) as stores:
         yield stores
 
 
@@ -31,13 +31,13 @@ def list_token_names(lab: ControlLab):
 
 async def test_request_with_a_new_field_is_refused_until_the_upgrade_is_finished(lab: ControlLab):
     with pytest.raises(Conflict) as refusal:
-        await lab.token(name="n1")
+        await lab.create_token(name="n1")
     assert refusal.value.message == (
         "the field `name` needs the upgrade to be finished; once every manager runs this release, "
         "run `strongroom upgrade finish`"
     )
     await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=NEWEST_FORMAT))
-    await lab.token(name="n2")
+    await lab.create_token(name="n2")
     assert list_token_names(lab) == ["n2"]
 
 
@@ -53,7 +53,7 @@ async def test_join_that_writes_a_new_kind_of_record_is_refused(lab: ControlLab)
 
 
 async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: ControlLab):
-    requests = (lab.token(), lab.token(name="n1"), lab.token())
+    requests = (lab.create_token(), lab.create_token(name="n1"), lab.create_token())
     _, refusal, _ = await asyncio.gather(*requests, return_exceptions=True)
     assert isinstance(refusal, Conflict)
     assert list_token_names(lab) == ["", ""]
@@ -61,7 +61,7 @@ async def test_refusal_of_a_new_field_does_not_fail_concurrent_requests(lab: Con
 
 async def test_background_write_of_a_new_field_is_a_bug_and_not_a_conflict(lab: ControlLab):
     """Duties handle a Conflict as an ordinary event, which would hide the missing check."""
-    await lab.token()
+    await lab.create_token()
     (stored,) = lab.view.join_tokens.values()
     with pytest.raises(InvariantViolation, match=r"join-token\.name needs format"):
         await lab.write(replace(stored.record, name="n1"))

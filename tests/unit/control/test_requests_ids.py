@@ -21,7 +21,7 @@ from strongroom.cluster.store.records.secrets import (
 )
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Write
-from tests.unit.control.lab import ControlLab, drafted
+from tests.unit.control.lab import ControlLab, build_service_draft
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
@@ -50,22 +50,22 @@ async def test_version_stores_id_of_request_that_made_it_primary_until_retired(l
     await lab.secrets.create(create, "db", {}, SecretBytes(b"one"))
     await lab.secrets.rotate(rotate, "db", SecretBytes(b"two"))
     assert get_request_ids(lab) == {1: create.request_id, 2: rotate.request_id}
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert get_secret(lab).versions[0].state is VersionState.RETIRED
     assert get_request_ids(lab) == {1: "", 2: rotate.request_id}
     await lab.versions.rollback(back, "db", Rollback())
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert get_request_ids(lab) == {1: back.request_id, 2: ""}
 
 
 async def test_service_stores_id_of_request_that_set_its_spec(lab: ControlLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
-    await lab.secret("further")
+    await lab.create_secret("further")
     update = lab.context()
     await lab.services.update(update, "app", fleet.draft("db", "further"))
     assert get_service(lab).request_id == update.request_id
-    await fleet.settle()
+    await fleet.run_placement()
     (rollout,) = [
         stored for stored in lab.view.rollouts.values() if stored.record.finished_at is None
     ]
@@ -87,8 +87,8 @@ async def test_automatic_rollback_stores_no_request_id(lab: ControlLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
-    await lab.mounted("app", fleet.changed(), {"db": 2}, error="refused")
-    await fleet.settle()
+    await lab.report_mounted("app", fleet.find_canary(), {"db": 2}, error="refused")
+    await fleet.run_placement()
     assert get_secret(lab).primary.number == 1
     assert get_secret(lab).primary.request_id == ""
 
@@ -157,7 +157,7 @@ async def test_request_id_is_optional_in_records_and_adds_a_fixed_size(rotating:
     """Records of release 0.1.0 lack the id. With padding, the id adds at most 64 bytes."""
     await rotating.start()
     control = rotating.control
-    await control.services.create(control.context(), drafted("red", "db", uid=21_001))
+    await control.services.create(control.context(), build_service_draft("red", "db", uid=21_001))
     records: list[VersionedRecord | ServiceRecord | RotationRecord] = [
         get_secret(control), get_service(control, "red"), rotating.rotation,
     ]  # fmt: skip

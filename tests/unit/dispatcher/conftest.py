@@ -8,25 +8,25 @@ import pytest
 
 from strongroom.cluster.engine.interface import Engine
 from strongroom.cluster.seal.keyring import NEWEST_FORMAT
-from tests.harness.components.stores import StoreLab, skip_threads_and_disk, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store, skip_threads_and_disk
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 @pytest.fixture
 async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
-) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
+) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
         yield skip_threads_and_disk(lab)
 
 
 @pytest.fixture
-async def engine(stores: StoreLab) -> WatchedEngine:
+async def engine(stores: StoreFixture) -> WatchedEngine:
     return WatchedEngine(stores.engine, stores.clock)
 
 
 @pytest.fixture
-async def lab(stores: StoreLab, engine: WatchedEngine) -> DispatchLab:
+async def lab(stores: StoreFixture, engine: WatchedEngine) -> DispatchLab:
     store = await stores.open("m1", engine=cast("Engine", engine))
     lab = DispatchLab(stores, store)
     await lab.initialise()

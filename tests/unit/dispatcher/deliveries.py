@@ -16,15 +16,17 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId, SecretId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import TaskStatusRecord
-from tests.harness.components.stores import StoreLab
-from tests.unit.control.lab import drafted
+from tests.harness.components.stores import StoreFixture
+from tests.unit.control.lab import build_service_draft
 from tests.unit.dispatcher.lab import DispatchLab, Hook, WatchedEngine
 
 PAIR = wire.RevisionPair(1, "first", 1)
 WHERE = {"constraints": ("node.name==node-of-red",)}
 
 
-async def issue(lab: DispatchLab, node_id: NodeId, service: str, secret: str) -> tuple[int, bytes]:
+async def issue_secret(
+    lab: DispatchLab, node_id: NodeId, service: str, secret: str
+) -> tuple[int, bytes]:
     """Request a secret on behalf of a node, and return its version and decrypted value."""
     keys = NodeKeys.generate(node_id)
     recipient = Recipient.choose(keys.public_keys(), node_id, ISSUE)
@@ -40,7 +42,7 @@ def get_assignments(lab: DispatchLab, node_id: NodeId) -> dict[str, wire.Service
 
 async def place_and_issue(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str]:
     """Place the service `red` and write its receipts; return the ids of node and service."""
-    node_id = await lab.running(*secrets)
+    node_id = await lab.deploy_service(*secrets)
     found = get_assignments(lab, node_id)
     await lab.receipts.ensure(node_id, found.values())
     (service_id,) = found
@@ -60,7 +62,7 @@ def get_task_status(lab: DispatchLab) -> TaskStatusRecord:
 
 @asynccontextmanager
 async def run_lagging_manager(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> AsyncIterator[tuple[DispatchLab, WatchedEngine]]:
     """Run a second manager whose view of the store receives no updates."""
     engine = WatchedEngine(stores.engine)
@@ -88,12 +90,12 @@ class InterruptedEngine(WatchedEngine):
 
 
 @pytest.fixture
-async def hooked_engine(stores: StoreLab) -> InterruptedEngine:
+async def hooked_engine(stores: StoreFixture) -> InterruptedEngine:
     return InterruptedEngine(stores.engine)
 
 
 @pytest.fixture
-async def hooked_lab(stores: StoreLab, hooked_engine: InterruptedEngine) -> DispatchLab:
+async def hooked_lab(stores: StoreFixture, hooked_engine: InterruptedEngine) -> DispatchLab:
     """A dispatcher whose engine lets the test run a hook before each transaction."""
     store = await stores.open("m1", engine=cast("Engine", hooked_engine))
     lab = DispatchLab(stores, store)
@@ -108,14 +110,16 @@ async def ensure_receipts(lab: DispatchLab, nodes: Sequence[NodeId]) -> list[Bas
     return await asyncio.gather(*requests, return_exceptions=True)
 
 
-async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
+async def rotate_with_overlap(lab: DispatchLab) -> tuple[NodeId, SecretId]:
     """Rotate `db` with an overlap, for a service that also mounts the previous version."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
-    await lab.services.update(lab.context(), "red", drafted("red", references=both, **WHERE))
+    await lab.services.update(
+        lab.context(), "red", build_service_draft("red", references=both, **WHERE)
+    )
     terms = VersionTerms(overlap_s=60)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"), terms)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     stored = lab.view.secret_by_name("db")
     assert stored is not None
     return node_id, SecretId(stored.record.id)
@@ -123,6 +127,6 @@ async def rotated(lab: DispatchLab) -> tuple[NodeId, SecretId]:
 
 async def receive_changed_service(agent):
     delta = await agent.link.next(wire.Delta)
-    await agent.carry_out(delta)
+    await agent.acknowledge(delta)
     (service,) = delta.changed
     return service

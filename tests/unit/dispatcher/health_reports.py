@@ -9,14 +9,14 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.wire import HealthReport
 from strongroom.cluster.store.records.services import TaskStatusRecord
 from tests.unit.dispatcher.deliveries import build_ack, get_task_status, place_and_issue
-from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab, Talk
+from tests.unit.dispatcher.lab import TIMEOUT_S, ConnectedAgent, DispatchLab
 
 
 def build_health_notes(lab: DispatchLab, node_id: NodeId) -> HealthNotes:
     return HealthNotes(lab.store, lab.clock, node_id)
 
 
-def report(
+def build_health_report(
     service_id: str,
     *mounted: wire.VersionKey,
     healthy: bool = True,
@@ -26,7 +26,7 @@ def report(
     return HealthReport(service_id, spec_number, mounted, healthy, detail)
 
 
-async def mounted(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthNotes]:
+async def mount_service(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthNotes]:
     """Place the service `red` on a node, and acknowledge its secrets as mounted."""
     node_id, service_id = await place_and_issue(lab, *secrets)
     keys = [lab.key_of(name) for name in secrets]
@@ -34,19 +34,19 @@ async def mounted(lab: DispatchLab, *secrets: str) -> tuple[NodeId, str, HealthN
     return node_id, service_id, build_health_notes(lab, node_id)
 
 
-def verdict(lab: DispatchLab) -> tuple[bool | None, str, float]:
+def get_health(lab: DispatchLab) -> tuple[bool | None, str, float]:
     found = get_task_status(lab)
     return found.healthy, found.health_detail, found.health_at
 
 
-async def acknowledge_snapshot(lab: DispatchLab, agent: Talk) -> str:
+async def acknowledge_snapshot(lab: DispatchLab, agent: ConnectedAgent) -> str:
     snapshot = await agent.link.next(wire.Snapshot)
-    await agent.carry_out(snapshot)
+    await agent.acknowledge(snapshot)
     (service,) = snapshot.services
     return service.service_id
 
 
 async def wait_for_status(lab: DispatchLab, holds: Callable[[TaskStatusRecord], bool]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not holds(get_task_status(lab)):  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)

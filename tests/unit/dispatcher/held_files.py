@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.operations.rotating import FakeRotations
 from tests.unit.control.restored_lab import admit
-from tests.unit.dispatcher.lab import DispatchLab, FakeLink, Talk, hello_of
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, FakeAgentConnection, build_hello
 
 GONE = "b" * 26
 
@@ -21,16 +21,16 @@ GONE = "b" * 26
 async def fail_over_tasks(lab, replicas=1):
     """Take down the nodes of the service `web`; return them, followed by their replacements."""
     homes = [await lab.join(f"home{number}") for number in range(replicas)]
-    await lab.secret("db", b"one")
-    await lab.service("web", "db", replicas=replicas)
+    await lab.create_secret("db", b"one")
+    await lab.create_service("web", "db", replicas=replicas)
     duty = lab.duty()
-    await lab.settle(duty)
+    await lab.run_placement(duty)
     for home in homes:
-        await lab.mounted("web", home, {"db": 1})
-        await lab.state(home, NodeState.DOWN)
+        await lab.report_mounted("web", home, {"db": 1})
+        await lab.set_node_state(home, NodeState.DOWN)
     others = [await lab.join(f"other{number}") for number in range(replicas)]
     lab.clock.advance(DOWN_AFTER_S)
-    await lab.settle(duty)
+    await lab.run_placement(duty)
     assert get_nodes_with_tasks(lab) == set(others)
     return (*homes, *others)
 
@@ -51,7 +51,7 @@ def build_hello_with_files(
     node_id: NodeId, files: tuple[wire.HeldFile, ...], *capabilities: str
 ) -> wire.Hello:
     keys = (wire.VersionKey(file.secret_id, file.version) for file in files)
-    hello = hello_of(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
+    hello = build_hello(*keys, envelope_keys=NodeKeys.generate(node_id).public_keys())
     names = {file.secret_id: file.name for file in files}
     return msgspec.structs.replace(hello, renders=True, names=names, capabilities=capabilities)
 
@@ -59,24 +59,26 @@ def build_hello_with_files(
 @asynccontextmanager
 async def connect_with_files(
     lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile, is_released: bool = False
-) -> AsyncIterator[Talk]:
+) -> AsyncIterator[ConnectedAgent]:
     """Admit a node, and open the session of an agent that has these files."""
     await admit(lab, node_id)
     hello = build_hello_with_files(node_id, files, *(() if is_released else (wire.INVENTORY,)))
-    async with lab.talk(node_id, hello=hello) as agent:
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         if not is_released:
-            agent.link.say(wire.Inventory(files, is_last=True))
-        await agent.heard()
+            agent.link.send_as_agent(wire.Inventory(files, is_last=True))
+        await agent.wait_until_processed()
         agent.link._read = 0  # a manifest may have come before the lease
         yield agent
 
 
-async def report_unadmitted(lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile) -> FakeLink:
+async def report_unadmitted(
+    lab: DispatchLab, node_id: NodeId, *files: wire.HeldFile
+) -> FakeAgentConnection:
     async def ignore(_message: wire.FromManager) -> None:
         return
 
-    link = FakeLink(ignore, NodeKeys.generate(node_id))
-    link.say(wire.Inventory(files, is_last=True))
+    link = FakeAgentConnection(ignore, NodeKeys.generate(node_id))
+    link.send_as_agent(wire.Inventory(files, is_last=True))
     hello = build_hello_with_files(node_id, files, wire.INVENTORY)
     await lab.presence.lost.receive_unadmitted(node_id, link, hello)
     return link

@@ -22,12 +22,12 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.barrier import FRESH_S
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.harness.fakes.clock import ManualClock
 from tests.unit.control.lab import MANAGER, ControlLab
 
 M = TypeVar("M")
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 Hook = Callable[[], Awaitable[None]]
 
 
@@ -69,7 +69,7 @@ class WatchedEngine:
             yield batch
 
 
-class FakeLink:
+class FakeAgentConnection:
     """A fake connection that records the manager's messages and lets a test send the agent's."""
 
     def __init__(
@@ -96,13 +96,13 @@ class FakeLink:
             raise message
         return message
 
-    def say(self, message: wire.FromAgent | Exception) -> None:
+    def send_as_agent(self, message: wire.FromAgent | Exception) -> None:
         """Queue a message from the agent, or an exception that ends the connection."""
         self._incoming.put_nowait(message)
 
     async def next(self, kind: type[M]) -> M:
         """Wait for the manager's next message of this type, skipping messages of other types."""
-        async with asyncio.timeout(PATIENCE_S), self._news:
+        async with asyncio.timeout(TIMEOUT_S), self._news:
             while True:
                 while self._read < len(self.sent):
                     message = self.sent[self._read]
@@ -113,9 +113,11 @@ class FakeLink:
 
     def values(self) -> list[bytes]:
         """Decrypt and return all secret values that the manager has sent."""
-        return [value for m in self.sent if isinstance(m, wire.Values) for value in self.opened(m)]
+        return [
+            value for m in self.sent if isinstance(m, wire.Values) for value in self.open_values(m)
+        ]
 
-    def opened(self, message: wire.Values) -> list[bytes]:
+    def open_values(self, message: wire.Values) -> list[bytes]:
         """Decrypt and return the secret values in one message."""
         (welcome,) = [message for message in self.sent if isinstance(message, wire.Welcome)]
         sealed = staged(message, welcome.suite, welcome.session_id)
@@ -123,20 +125,22 @@ class FakeLink:
             return [open_value(value).reveal() for value in sealed.values()]
 
 
-class Talk:
+class ConnectedAgent:
     """Lets a test act as the agent in a running session."""
 
-    def __init__(self, session: AgentSession, link: FakeLink, running: asyncio.Task[None]) -> None:
+    def __init__(
+        self, session: AgentSession, link: FakeAgentConnection, running: asyncio.Task[None]
+    ) -> None:
         self.session = session
         self.link = link
         self.running = running
 
-    async def ended(self) -> None:
+    async def wait_until_ended(self) -> None:
         """Wait until the session ends, and raise its exception if it failed."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await self.running
 
-    async def carry_out(self, manifest: wire.Snapshot | wire.Delta) -> None:
+    async def acknowledge(self, manifest: wire.Snapshot | wire.Delta) -> None:
         """Acknowledge all files of a manifest, and wait until the manager has processed that."""
         changed = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
         removed = () if isinstance(manifest, wire.Snapshot) else manifest.removed
@@ -148,12 +152,12 @@ class Talk:
             )
             for assignment in changed
         )
-        self.link.say(wire.Ack(manifest.revision, results, removed))
-        await self.heard()
+        self.link.send_as_agent(wire.Ack(manifest.revision, results, removed))
+        await self.wait_until_processed()
 
-    async def heard(self) -> None:
+    async def wait_until_processed(self) -> None:
         """Wait until the manager has processed all messages that the agent has sent."""
-        self.link.say(wire.LeaseRequest(77))
+        self.link.send_as_agent(wire.LeaseRequest(77))
         while (await self.link.next(wire.Lease)).number != 77:
             pass
 
@@ -161,7 +165,7 @@ class Talk:
 class DispatchLab(ControlLab):
     """A `ControlLab` that also has the manager's dispatcher, so tests can open agent sessions."""
 
-    def __init__(self, stores: StoreLab, store: SealedStore, manager_id: str = MANAGER) -> None:
+    def __init__(self, stores: StoreFixture, store: SealedStore, manager_id: str = MANAGER) -> None:
         super().__init__(stores, store)
         self.stores = stores
         own = ManagerId(manager_id)
@@ -181,16 +185,16 @@ class DispatchLab(ControlLab):
         self.on_values: Hook | None = None
         store.view.subscribe(self.presence.on_change)
 
-    async def running(self, *secrets: str, service: str = "red") -> NodeId:
+    async def deploy_service(self, *secrets: str, service: str = "red") -> NodeId:
         """Create the secrets and a service that uses them on a new node; return the node's id."""
         node_id = await self.join(f"node-of-{service}")
         for name in secrets:
-            await self.secret(name, name.encode())
-        await self.service(service, *secrets, constraints=(f"node.name==node-of-{service}",))
-        await self.settle(self.duty())
+            await self.create_secret(name, name.encode())
+        await self.create_service(service, *secrets, constraints=(f"node.name==node-of-{service}",))
+        await self.run_rounds(self.duty())
         return node_id
 
-    async def mounted(
+    async def report_mounted(
         self, service: str, node_id: NodeId, versions: Mapping[str, int], error: str = ""
     ) -> None:
         """Issue these versions to a node and acknowledge them. Do nothing if it is evicted."""
@@ -218,7 +222,7 @@ class DispatchLab(ControlLab):
     async def remove_service(self, name: str) -> None:
         """Remove a service and its tasks."""
         await self.services.remove(self.context(), name)
-        await self.settle(self.duty())
+        await self.run_rounds(self.duty())
 
     async def evict(self, node_id: NodeId) -> None:
         """Remove a node."""
@@ -249,14 +253,14 @@ class DispatchLab(ControlLab):
         return found.record if found else None
 
     @asynccontextmanager
-    async def talk(
+    async def connect_agent(
         self,
         node_id: NodeId,
         *held: wire.VersionKey,
         highest: wire.RevisionPair | None = None,
         hello: wire.FromAgent | None = None,
         serial: str = "",
-    ) -> AsyncIterator[Talk]:
+    ) -> AsyncIterator[ConnectedAgent]:
         """Open an agent session, asserting that each value has a stored receipt before it is
         sent."""
 
@@ -268,17 +272,19 @@ class DispatchLab(ControlLab):
                     await self.on_values()
 
         keys = NodeKeys.generate(node_id)
-        link = FakeLink(before_send, keys)
+        link = FakeAgentConnection(before_send, keys)
         session = AgentSession(self.parts, node_id, link, "127.0.0.1", serial)
-        link.say(hello or hello_of(*held, highest=highest, envelope_keys=keys.public_keys()))
+        link.send_as_agent(
+            hello or build_hello(*held, highest=highest, envelope_keys=keys.public_keys())
+        )
         running = asyncio.create_task(session.run())
-        agent = Talk(session, link, running)
+        agent = ConnectedAgent(session, link, running)
         try:
             yield agent
         finally:
-            link.say(SessionExpired())
+            link.send_as_agent(SessionExpired())
             with suppress(Exception):
-                await agent.ended()
+                await agent.wait_until_ended()
 
     async def _has_receipt_on_disk(self, node_id: NodeId, value: wire.Value) -> bool:
         """Return whether a second manager would find an open receipt for this value."""
@@ -290,7 +296,7 @@ class DispatchLab(ControlLab):
         )
 
 
-def hello_of(
+def build_hello(
     *held: wire.VersionKey,
     highest: wire.RevisionPair | None = None,
     formats: tuple[int, ...] = (1,),

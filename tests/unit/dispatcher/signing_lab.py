@@ -24,11 +24,11 @@ from strongroom.cluster.protocol.api.signing import (
 )
 from strongroom.cluster.protocol.api.teams import TeamDraft, TeamUpdate
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole
-from tests.harness.clients.signing import SshSigner, digest
+from tests.harness.clients.signing import SshSigner, make_digest
 from tests.unit.control.lab import ADMIN, operator
-from tests.unit.dispatcher.lab import PATIENCE_S, hello_of
+from tests.unit.dispatcher.lab import TIMEOUT_S, build_hello
 
-OLD, NEW = digest("old"), digest("new")
+OLD, NEW = make_digest("old"), make_digest("new")
 RED = {"team": "red"}
 
 
@@ -52,10 +52,10 @@ class SigningLab:
             await self.add_signer(name)
             await self.create_team(team, **{name: "view"})
         self.node_id = await self.lab.join("n1", ready=False)
-        await self.lab.state(self.node_id, NodeState.READY, checks_images=True)
-        await self.lab.secret("password", b"hunter2", **RED)
-        await self.lab.service("db", "password", labels=RED)
-        await self.lab.settle(self.lab.duty())
+        await self.lab.set_node_state(self.node_id, NodeState.READY, checks_images=True)
+        await self.lab.create_secret("password", b"hunter2", **RED)
+        await self.lab.create_service("db", "password", labels=RED)
+        await self.lab.run_placement(self.lab.duty())
         return self
 
     async def add_signer(self, name, **fields):
@@ -110,23 +110,23 @@ class SigningLab:
     async def damage(self, kind, record_id):
         stores = self.lab.stores
         revision = await stores.put_raw(stores.key(kind, record_id), b"damaged")
-        await self.lab.view.wait_for(revision, PATIENCE_S)
+        await self.lab.view.wait_for(revision, TIMEOUT_S)
 
     @asynccontextmanager
     async def talk(self, *, checks_images=True) -> AsyncIterator:
         """Open the node's agent session. Tests can count its values, but cannot decrypt them."""
         hello = msgspec.structs.replace(
-            hello_of(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
+            build_hello(envelope_keys=NodeKeys.generate(self.node_id).public_keys()),
             capabilities=(wire.SIGNED_IMAGES,) if checks_images else (),
         )
-        async with self.lab.talk(self.node_id, hello=hello) as agent:
+        async with self.lab.connect_agent(self.node_id, hello=hello) as agent:
             yield agent
 
     async def snapshot(self, *, checks_images=True):
         """Open a session; return its assigned services by name, and the number of values sent."""
         async with self.talk(checks_images=checks_images) as agent:
             snapshot = await agent.link.next(wire.Snapshot)
-            await agent.carry_out(snapshot)
+            await agent.acknowledge(snapshot)
         values = sum(
             len(message.values) for message in agent.link.sent if isinstance(message, wire.Values)
         )

@@ -18,11 +18,11 @@ async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference
     monkeypatch.setattr(module, "FEW_TASKS", 0)
     fleet = Fleet(lab)
     await fleet.set_up(UpdateDraft())
-    await lab.service(
+    await lab.create_service(
         "other", references=(ReferenceDraft(source="db", **reference),), uid=21_001,
         constraints=("node.name==n1",),
     )  # fmt: skip
-    await fleet.settle()
+    await fleet.run_placement()
     assigned = {node_id: assignments_of(lab.view, node_id) for node_id in fleet.nodes}
     seen = []
 
@@ -41,7 +41,7 @@ async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference
         response = await lab.secrets.rotate(
             lab.context(), "db", SecretBytes(b"next"), VersionTerms(overlap_s=5.0), change
         )
-        await fleet.settle()
+        await fleet.run_placement()
         return response.body["rollout"]
 
     lab.view.subscribe(compare)
@@ -52,7 +52,7 @@ async def test_nodes_are_woken_if_their_files_change(lab, monkeypatch, reference
     await rotate(AT_ONCE)
     await fleet.report()
     lab.clock.advance(10.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert [woken for _, woken, _ in seen] == [changed for changed, _, _ in seen]
     assert all(with_lost == set(fleet.nodes) for _, _, with_lost in seen)
     assert {0, 3} < {len(changed) for changed, _, _ in seen}

@@ -45,7 +45,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View
-from tests.harness.components.stores import view_of
+from tests.harness.components.stores import build_store_view
 
 SERVICE, NODE, OTHER = ServiceId("web"), NodeId("n1"), NodeId("n2")
 BOTH = SecretReference(SecretId("s"), "db", "password", mode=0o400, uid=7, previous=True)
@@ -89,7 +89,7 @@ def build_rollout(held: int) -> RolloutRecord:
 def build_view(secret: SecretRecord, *references: SecretReference, held: int | None = None) -> View:
     """Return a store view in which one service runs on two nodes."""
     rollouts = [] if held is None else [build_rollout(held)]
-    return view_of(
+    return build_store_view(
         secret, build_service(*references), build_task(NODE), build_task(OTHER), *rollouts
     )
 
@@ -238,15 +238,15 @@ def test_a_secret_that_is_gone_yields_no_file(secret: SecretRecord) -> None:
 
 def test_a_refused_or_removed_service_is_not_assigned(secret: SecretRecord) -> None:
     reserved = NodeRecord(id=NODE, name="n1", created_at=0.0, reserved_for=("team=blue",))
-    records = view_of(secret, build_service(BOTH), build_task(NODE), reserved)
+    records = build_store_view(secret, build_service(BOTH), build_task(NODE), reserved)
     assert assignments_of(records, NODE) == assignments_of(records, NODE, refused={SERVICE}) == {}
     assert assignments_of(records, NODE, refused=()).keys() == {SERVICE}
-    assert assignments_of(view_of(secret, build_task(NODE)), NODE) == {}
+    assert assignments_of(build_store_view(secret, build_task(NODE)), NODE) == {}
 
 
 def assign_with_spec(*records: Record, **spec: object) -> wire.ServiceAssignment:
     record = replace(build_service(), spec=ServiceSpec(**spec), spec_number=2)
-    return assignments_of(view_of(record, build_task(NODE), *records), NODE)[SERVICE]
+    return assignments_of(build_store_view(record, build_task(NODE), *records), NODE)[SERVICE]
 
 
 def test_task_held_by_a_rollout_keeps_old_spec_but_loses_removed_account(

@@ -9,29 +9,29 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store.records.services import UpdatePolicy
-from tests.unit.control.lab import ADMIN, drafted
+from tests.unit.control.lab import ADMIN, build_service_draft
 from tests.unit.control.operations.teams import PROD, confine, reserve
-from tests.unit.dispatcher.deliveries import issue
+from tests.unit.dispatcher.deliveries import issue_secret
 
 
 async def assert_withheld(lab, restrict):
     """Assert that `restrict` stops delivery while the task is still placed; return the node."""
     node_id = await lab.join("n1")
-    await lab.secret("db", b"hunter2")
-    service = (await lab.service("red", "db", certificate=True)).record
-    await lab.settle(lab.duty())
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    await lab.create_secret("db", b"hunter2")
+    service = (await lab.create_service("red", "db", certificate=True)).record
+    await lab.run_placement(lab.duty())
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         await restrict()
         assert (await agent.link.next(wire.Delta)).removed == (service.id,)
-        agent.link.say(wire.ServiceSigningRequest(service.id, make_csr(new_key())))
+        agent.link.send_as_agent(wire.ServiceSigningRequest(service.id, make_csr(new_key())))
         await agent.link.next(wire.ServiceCertificateRefused)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         assert (await agent.link.next(wire.Snapshot)).services == ()
         assert agent.link.values() == []
     with pytest.raises(PermissionDenied):
-        await issue(lab, node_id, "red", "db")
-    assert lab.placed("red") == {"n1"}
+        await issue_secret(lab, node_id, "red", "db")
+    assert lab.get_placed_nodes("red") == {"n1"}
     return node_id
 
 
@@ -39,55 +39,55 @@ async def assert_withheld(lab, restrict):
 async def test_reserving_a_node_stops_delivery_to_its_existing_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: reserve(lab, "n1", "team=blue"))
     monkeypatch.setattr(restrictions, "accepts", lambda *_: True)
-    assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
+    assert await issue_secret(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
 @pytest.mark.control("T-142", without="cluster/control/rules/delivery/restrictions.py::may_hold")
 async def test_confining_a_secret_stops_delivery_to_an_existing_task(lab, monkeypatch):
     node_id = await assert_withheld(lab, lambda: confine(lab, "db", PROD))
     monkeypatch.setattr(restrictions, "may_hold", lambda *_: True)
-    assert await issue(lab, node_id, "red", "db") == (1, b"hunter2")
+    assert await issue_secret(lab, node_id, "red", "db") == (1, b"hunter2")
 
 
 async def test_old_spec_in_a_rollout_does_not_bypass_secret_confinement(lab):
     prod, laptop = await lab.join("prod"), await lab.join("laptop")
     await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
-    await lab.secret("db", b"hunter2")
+    await lab.create_secret("db", b"hunter2")
     await confine(lab, "db", PROD)
-    await lab.service("red", "db", is_global=True)
-    await lab.settle(lab.duty())
-    await lab.mounted("red", prod, {"db": 1})
-    without_secret = drafted("red", is_global=True, update=UpdatePolicy(canary=1))
+    await lab.create_service("red", "db", is_global=True)
+    await lab.run_placement(lab.duty())
+    await lab.report_mounted("red", prod, {"db": 1})
+    without_secret = build_service_draft("red", is_global=True, update=UpdatePolicy(canary=1))
     await lab.services.update(lab.context(), "red", without_secret)
-    await lab.settle(lab.duty())
+    await lab.run_placement(lab.duty())
     (task,) = (task for task in lab.services.tasks(ADMIN, "red") if task["node"] == "laptop")
     assert task["error"] == "secret db is confined to other nodes than laptop"
     with pytest.raises(PermissionDenied):
-        await issue(lab, laptop, "red", "db")
+        await issue_secret(lab, laptop, "red", "db")
 
 
 @pytest.mark.threat("T-142")
 async def test_confinement_removes_a_file_left_by_a_failed_update(lab):
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         for _ in range(2):  # then not even the previous spec has the secret
-            await lab.services.update(lab.context(), "red", drafted("red"))
+            await lab.services.update(lab.context(), "red", build_service_draft("red"))
             delta = await agent.link.next(wire.Delta)
             (service,) = delta.changed
             failed = wire.ServiceResult(service.service_id, (lab.key_of("db"),), "no space", 1)
-            agent.link.say(wire.Ack(delta.revision, (failed,)))
-            await agent.heard()
+            agent.link.send_as_agent(wire.Ack(delta.revision, (failed,)))
+            await agent.wait_until_processed()
         assert [task["service"] for task in (await confine(lab, "db", PROD))["tasks"]] == ["red"]
         removal = await agent.link.next(wire.Delta)
         assert removal.removed == (service.service_id,)
-        await agent.carry_out(removal)
+        await agent.acknowledge(removal)
         assert (await agent.link.next(wire.Delta)).changed == (service,)
 
 
 async def test_stale_receipt_of_a_confined_secret_withholds_a_service_only_once(lab):
-    node_id = await lab.running("db")
-    await lab.mounted("red", node_id, {"db": 1}, error="no space")
+    node_id = await lab.deploy_service("db")
+    await lab.report_mounted("red", node_id, {"db": 1}, error="no space")
     await confine(lab, "db", PROD)
     assigned, files = {lab.view.service_by_name("red").record.id: None}, ConfinedFiles()
     assert files.withhold(lab.view, node_id, assigned) == {}

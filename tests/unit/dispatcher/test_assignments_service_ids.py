@@ -15,22 +15,22 @@ from strongroom.cluster.protocol.wire import (
 from strongroom.cluster.store.records.services import ServiceRecord
 from tests.unit.dispatcher.deliveries import get_task_status
 from tests.unit.dispatcher.health_reports import acknowledge_snapshot, wait_for_status
-from tests.unit.dispatcher.lab import DispatchLab, hello_of
+from tests.unit.dispatcher.lab import DispatchLab, build_hello
 
 COMMAND = ("/bin/told",)
 
 
 async def place_service(lab: DispatchLab, **changes: object) -> str:
     """Place a service with health and on-change commands, and apply `changes` to its spec."""
-    await lab.secret("db")
+    await lab.create_secret("db")
     node_id = await lab.join("n1")
-    made = await lab.service(
+    made = await lab.create_service(
         "red", "db", health=HealthDraft(command=COMMAND), on_change=OnChangeDraft(command=COMMAND)
     )
     spec = msgspec.structs.replace(made.record.spec, **changes)
     record: ServiceRecord = msgspec.structs.replace(made.record, spec=spec)
     await lab.write(record)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     return node_id
 
 
@@ -44,7 +44,7 @@ def list_commands(service: ServiceAssignment) -> list[tuple[str, ...]]:
 async def test_old_agent_gets_no_commands_for_uid_or_gid_outside_the_range(
     lab: DispatchLab, changes: dict[str, int]
 ) -> None:
-    async with lab.talk(await place_service(lab, **changes)) as agent:
+    async with lab.connect_agent(await place_service(lab, **changes)) as agent:
         (service,) = (await agent.link.next(Snapshot)).services
         assert [file.name for file in service.files] == ["db"]
         assert list_commands(service) == [("true",), ()]
@@ -53,15 +53,15 @@ async def test_old_agent_gets_no_commands_for_uid_or_gid_outside_the_range(
 async def test_health_detail_says_the_check_was_skipped_because_of_the_uid(
     lab: DispatchLab,
 ) -> None:
-    async with lab.talk(await place_service(lab, uid=1_000)) as agent:
+    async with lab.connect_agent(await place_service(lab, uid=1_000)) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
-        agent.link.say(HealthReport(service_id, 1, (lab.key_of("db"),), healthy=True))
+        agent.link.send_as_agent(HealthReport(service_id, 1, (lab.key_of("db"),), healthy=True))
         await wait_for_status(lab, lambda found: found.healthy is True)
         assert get_task_status(lab).health_detail.startswith("not asked: its uid or gid is outside")
 
 
 async def test_old_agent_gets_commands_for_ids_inside_the_range(lab: DispatchLab) -> None:
-    async with lab.talk(await place_service(lab)) as agent:
+    async with lab.connect_agent(await place_service(lab)) as agent:
         (service,) = (await agent.link.next(Snapshot)).services
         assert list_commands(service) == [COMMAND, COMMAND]
 
@@ -72,8 +72,8 @@ async def test_agent_with_id_checks_or_given_mounts_gets_commands_for_any_uid(
 ) -> None:
     node_id = await place_service(lab, uid=1_000)
     keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(hello_of(envelope_keys=keys), **changes)
-    async with lab.talk(node_id, hello=hello) as agent:
+    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), **changes)
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         (service,) = (await agent.link.next(Snapshot)).services
         assert service.uid == 1_000
         assert list_commands(service) == [COMMAND, COMMAND]
@@ -83,11 +83,11 @@ async def test_agent_with_id_checks_or_given_mounts_gets_commands_for_any_uid(
 async def test_an_old_agent_refuses_a_service_with_an_account_and_says_why(
     lab: DispatchLab,
 ) -> None:
-    async with lab.talk(await place_service(lab, account="postgres")) as agent:
+    async with lab.connect_agent(await place_service(lab, account="postgres")) as agent:
         snapshot = await agent.link.next(Snapshot)
         (service,) = snapshot.services
         assert service.uid == -1
         refused = ServiceResult(service.service_id, (), "a uid or gid is out of range", 1)
-        agent.link.say(Ack(snapshot.revision, (refused,)))
-        await agent.heard()
+        agent.link.send_as_agent(Ack(snapshot.revision, (refused,)))
+        await agent.wait_until_processed()
         assert "upgrade the agent" in get_task_status(lab).error

@@ -10,7 +10,7 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.message_parts import split_manifest
-from tests.unit.dispatcher.lab import DispatchLab, hello_of
+from tests.unit.dispatcher.lab import DispatchLab, build_hello
 
 LARGEST = bytes(511_999)
 REVISION = wire.RevisionPair(1, "first", 1)
@@ -19,7 +19,7 @@ REVISION = wire.RevisionPair(1, "first", 1)
 def build_current_hello(node_id: NodeId, *held: wire.VersionKey, **changes: object) -> wire.Hello:
     keys = NodeKeys.generate(node_id).public_keys()
     today = {"knows_ids": True, "renders": True, "capabilities": (wire.PARTS,)}
-    return replace(hello_of(*held, envelope_keys=keys), **(today | changes))
+    return replace(build_hello(*held, envelope_keys=keys), **(today | changes))
 
 
 def build_assignment(name: str, files: int, inserts: int = 0) -> wire.ServiceAssignment:
@@ -79,8 +79,8 @@ async def test_old_agent_gets_large_assignments_in_several_manifests(
 async def test_the_largest_new_services_are_refused_first(
     lab: DispatchLab, capacity: Capacity, reason: str
 ) -> None:
-    node_id = await lab.running("db")
-    await lab.mounted("red", node_id, {"db": 1})
+    node_id = await lab.deploy_service("db")
+    await lab.report_mounted("red", node_id, {"db": 1})
     mounted = replace(
         build_assignment("zzz", 64), service_id=lab.view.service_by_name("red").record.id
     )
@@ -107,22 +107,22 @@ async def test_the_largest_new_services_are_refused_first(
 
 async def test_large_delivery_is_split_into_rounds_with_separate_receipts(lab: DispatchLab) -> None:
     """A service that is deferred to a later round has no receipt yet, and shows no error."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     names = [f"s{number}" for number in range(10)]
     for name in names:
-        await lab.secret(name, LARGEST)
-    await lab.service("heavy", *names[:9], uid=21_001)
-    await lab.service("heavier", *names, uid=21_002)
-    await lab.settle(lab.duty())
-    async with lab.talk(node_id, hello=build_current_hello(node_id)) as agent:
+        await lab.create_secret(name, LARGEST)
+    await lab.create_service("heavy", *names[:9], uid=21_001)
+    await lab.create_service("heavier", *names, uid=21_002)
+    await lab.run_rounds(lab.duty())
+    async with lab.connect_agent(node_id, hello=build_current_hello(node_id)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         (waiting,) = [assignment for assignment in snapshot.services if assignment.fault]
         assert waiting.name == "heavier"
         assert waiting.spec_number == wire.DEFERRED
-        await agent.heard()
+        await agent.wait_until_processed()
         assert lab.receipt(node_id, "s9", service="heavier") is None
         refused = wire.ServiceResult(waiting.service_id, (), waiting.fault, wire.DEFERRED)
-        agent.link.say(wire.Ack(snapshot.revision, (refused,)))
+        agent.link.send_as_agent(wire.Ack(snapshot.revision, (refused,)))
         delta = await agent.link.next(wire.Delta)
         assert [(assignment.name, len(assignment.files)) for assignment in delta.changed] == [
             ("heavier", 10)
@@ -130,17 +130,17 @@ async def test_large_delivery_is_split_into_rounds_with_separate_receipts(lab: D
         assert not any(status.record.error for status in lab.view.task_statuses.values())
 
     # Now all receipts exist and no ack changes a record. Agents ignore a Delta of their revision.
-    async with lab.talk(node_id, hello=build_current_hello(node_id)) as agent:
+    async with lab.connect_agent(node_id, hello=build_current_hello(node_id)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
-        agent.link.say(wire.Ack(snapshot.revision, (refused,)))
+        agent.link.send_as_agent(wire.Ack(snapshot.revision, (refused,)))
         delta = await agent.link.next(wire.Delta)
         assert delta.revision.number > delta.base.number == snapshot.revision.number
 
 
 async def test_delivery_round_contains_only_a_few_large_templates(lab: DispatchLab) -> None:
     """Rendering all templates at once would block the node's connection."""
-    await lab.secret("large", LARGEST)
-    await lab.secret("text", b'{{ secret "large" | yaml }}')
+    await lab.create_secret("large", LARGEST)
+    await lab.create_secret("text", b'{{ secret "large" | yaml }}')
     large, text = lab.key_of("large"), lab.key_of("text")
     inserted = (wire.Inserted("large", large.secret_id, 1, False, None),)
     file = wire.FileSpec("t", text.secret_id, "t", 1, None, None, 0o440, False, template=inserted)
@@ -151,8 +151,8 @@ async def test_delivery_round_contains_only_a_few_large_templates(lab: DispatchL
 
 
 async def test_already_mounted_service_adds_no_bytes_to_a_delivery_round(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    await lab.mounted("red", node_id, {"db": 1})
+    node_id = await lab.deploy_service("db")
+    await lab.report_mounted("red", node_id, {"db": 1})
     desired, rounds = assignments_of(lab.view, node_id), Rounds(node_id, accepts_parts=True)
     assert rounds.plan(lab.view, desired, None, {lab.key_of("db")}) == (desired, 0)
     assert rounds.plan(lab.view, desired, None, set()).size_bytes > 0
@@ -161,11 +161,13 @@ async def test_already_mounted_service_adds_no_bytes_to_a_delivery_round(lab: Di
 async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db")
-    await lab.secret("large", LARGEST)
-    await lab.service("heavy", "large", uid=21_001)
-    await lab.settle(lab.duty())
-    async with lab.talk(node_id, hello=build_current_hello(node_id, size_bytes=500_000)) as agent:
+    node_id = await lab.deploy_service("db")
+    await lab.create_secret("large", LARGEST)
+    await lab.create_service("heavy", "large", uid=21_001)
+    await lab.run_rounds(lab.duty())
+    async with lab.connect_agent(
+        node_id, hello=build_current_hello(node_id, size_bytes=500_000)
+    ) as agent:
         faults = {
             assignment.name: assignment.fault
             for assignment in (await agent.link.next(wire.Snapshot)).services
@@ -184,27 +186,31 @@ async def test_a_service_larger_than_a_mount_gets_neither_value_nor_receipt(
 
 async def test_service_that_fills_its_tmpfs_is_withheld_from_an_old_agent(lab: DispatchLab) -> None:
     """The files are withheld until the service changes. `service ps` keeps the agent's error."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     reason = "the tmpfs of service red is full; raise size_bytes"
-    async with lab.talk(node_id, hello=build_current_hello(node_id, capabilities=())) as agent:
+    async with lab.connect_agent(
+        node_id, hello=build_current_hello(node_id, capabilities=())
+    ) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         result = wire.ServiceResult(snapshot.services[0].service_id, (), reason, 1)
-        agent.link.say(wire.Ack(snapshot.revision, (result,)))
+        agent.link.send_as_agent(wire.Ack(snapshot.revision, (result,)))
         delta = await agent.link.next(wire.Delta)
         assert [assignment.files for assignment in delta.changed] == [()]
-        agent.link.say(wire.Ack(delta.revision, (replace(result, error="uid out of range"),)))
-        await agent.heard()
+        agent.link.send_as_agent(
+            wire.Ack(delta.revision, (replace(result, error="uid out of range"),))
+        )
+        await agent.wait_until_processed()
         assert [status.record.error for status in lab.view.task_statuses.values()] == [reason]
         await lab.rotate("db", b"smaller")
         assert (await agent.link.next(wire.Values)).values[0].version == 2
 
 
 async def test_versions_reported_as_held_after_the_hello_are_not_resent(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "api")
-    async with lab.talk(
+    node_id = await lab.deploy_service("db", "api")
+    async with lab.connect_agent(
         node_id, hello=build_current_hello(node_id, lab.key_of("db"), held_parts=1)
     ) as agent:
         assert wire.PARTS in (await agent.link.next(wire.Welcome)).capabilities
-        agent.link.say(wire.Held((lab.key_of("api"),), {}))
+        agent.link.send_as_agent(wire.Held((lab.key_of("api"),), {}))
         await agent.link.next(wire.Snapshot)
         assert not any(isinstance(message, wire.Values) for message in agent.link.sent)

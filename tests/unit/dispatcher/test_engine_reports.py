@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.wire import ENGINE_REPORTS, BlockedContainer, EngineReport, Welcome
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.dispatcher.lab import DispatchLab
 
@@ -27,11 +27,11 @@ def list_findings(lab: DispatchLab, principal=ADMIN, unstored=None) -> list[str]
 
 async def test_blocked_container_is_named_only_to_viewers_of_its_service(lab) -> None:
     node_id = await lab.join("n1")
-    await lab.service("db", labels={"team": "red"})
-    async with lab.talk(node_id) as agent:
+    await lab.create_service("db", labels={"team": "red"})
+    async with lab.connect_agent(node_id) as agent:
         assert ENGINE_REPORTS in (await agent.link.next(Welcome)).capabilities
-        agent.link.say(EngineReport((ELSEWHERE, MISSPELT)))
-        await until(lambda: bool(list_findings(lab)))
+        agent.link.send_as_agent(EngineReport((ELSEWHERE, MISSPELT)))
+        await poll_until(lambda: bool(list_findings(lab)))
 
         (held,) = lab.services.list_tasks(DEPLOYER, "db")["held"]
         assert held["node"] == "n1"
@@ -49,15 +49,15 @@ async def test_blocked_container_is_named_only_to_viewers_of_its_service(lab) ->
         with pytest.raises(ClusterError, match=r"\A(?!.*pay-web)"):
             lab.services.tasks(DEPLOYER, "paymnets")
 
-        agent.link.say(EngineReport())
-        await until(lambda: not list_findings(lab))
+        agent.link.send_as_agent(EngineReport())
+        await poll_until(lambda: not list_findings(lab))
 
 
 async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
     node_id = await lab.join("n1")
-    async with lab.talk(node_id) as agent:
-        agent.link.say(EngineReport((), "its agent has no --engine-socket"))
-        await until(lambda: bool(list_findings(lab)))
+    async with lab.connect_agent(node_id) as agent:
+        agent.link.send_as_agent(EngineReport((), "its agent has no --engine-socket"))
+        await poll_until(lambda: bool(list_findings(lab)))
         (named,), (counted,) = list_findings(lab), list_findings(lab, DEPLOYER)
         assert named.startswith(
             "node n1 cannot start containers (its agent has no --engine-socket)"
@@ -73,9 +73,9 @@ async def test_status_warns_of_a_node_that_cannot_start_containers(lab) -> None:
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
 async def test_engine_report_is_shown_but_not_stored_in_format_2(lab) -> None:
     node_id = await lab.join("n1")
-    async with lab.talk(node_id) as agent:
-        agent.link.say(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
-        await agent.heard()
+    async with lab.connect_agent(node_id) as agent:
+        agent.link.send_as_agent(EngineReport((MISSPELT,), "its agent has no --engine-socket"))
+        await agent.wait_until_processed()
         await agent.session.engine.write(lab.store, node_id, agent.session.session_id)
         assert lab.view.node_statuses.get(node_id).record.engine is None
         assert len(list_findings(lab, unstored=lab.presence.engine_states())) == 2
@@ -84,7 +84,7 @@ async def test_engine_report_is_shown_but_not_stored_in_format_2(lab) -> None:
 async def test_oversized_report_of_blocked_containers_is_truncated(lab) -> None:
     node_id = await lab.join("n1")
     huge = BlockedContainer(*(letter * 10_000 for letter in "cvsr"))
-    async with lab.talk(node_id) as agent:
-        agent.link.say(EngineReport((huge,) * 1_000, "e" * 10_000))
-        await until(lambda: bool(list_findings(lab)))
+    async with lab.connect_agent(node_id) as agent:
+        agent.link.send_as_agent(EngineReport((huge,) * 1_000, "e" * 10_000))
+        await poll_until(lambda: bool(list_findings(lab)))
         assert len(msgspec.msgpack.encode(lab.view.node_statuses.get(node_id).record)) < 60_000

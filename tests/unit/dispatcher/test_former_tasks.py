@@ -17,26 +17,26 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_3
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.components.running_agent import until
-from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.harness.components.running_agent import poll_until
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.held_files import fail_over_tasks, get_nodes_with_tasks
-from tests.unit.dispatcher.lab import hello_of
+from tests.unit.dispatcher.lab import build_hello
 
 
 @asynccontextmanager
 async def report_use(lab, node_id, use):
     """Connect a node that reports `use` for the service `web`; yield connection and Snapshot."""
-    hello = hello_of(envelope_keys=NodeKeys.generate(node_id).public_keys())
+    hello = build_hello(envelope_keys=NodeKeys.generate(node_id).public_keys())
     hello = msgspec.structs.replace(hello, capabilities=(wire.USE,))
-    async with lab.talk(node_id, hello=hello) as agent:
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         first = await agent.link.next(wire.UseRequest | wire.Snapshot)
         is_asked = isinstance(first, wire.UseRequest)
         uses = {lab.view.service_by_name("web").record.id: use}
-        agent.link.say(wire.UseReport(first.number if is_asked else 0, uses))
+        agent.link.send_as_agent(wire.UseReport(first.number if is_asked else 0, uses))
         if is_asked:
             await agent.link.next(wire.Snapshot)
-        await agent.heard()
-        agent.link.say(wire.Resync(()))  # its response is decided after the report
+        await agent.wait_until_processed()
+        agent.link.send_as_agent(wire.Resync(()))  # its response is decided after the report
         yield agent.link, await agent.link.next(wire.Snapshot)
 
 
@@ -110,20 +110,20 @@ async def test_each_failed_node_is_matched_to_a_distinct_replacement_task(lab):
 
 
 async def test_status_says_that_a_task_which_cannot_move_is_still_placed(lab):
-    await lab.state(await lab.running("db"), NodeState.DOWN)
+    await lab.set_node_state(await lab.deploy_service("db"), NodeState.DOWN)
     (finding,) = placement.shortages(lab.view, [lab.view.service_by_name("red").record])
     assert "lacks tasks (1 placed on nodes that are down): 1 of 1" in finding["why"]
 
 
 async def test_old_agent_keeps_files_of_a_moved_task_until_a_secret_is_detached(lab):
     home, _ = await fail_over_tasks(lab)
-    async with lab.talk(home, lab.key_of("db")) as agent:
+    async with lab.connect_agent(home, lab.key_of("db")) as agent:
         (kept,) = (await agent.link.next(wire.Snapshot)).services
         assert kept.spec_number == wire.FORMER_TASK
         assert kept.files == ()
         assert "home0 keeps" in next(returned_nodes.findings(lab.view, ADMIN))["why"]
         assert "web" not in next(returned_nodes.findings(lab.view, DEPLOYER))["why"]
-        await lab.services.update(lab.context(), "web", drafted("web"))
+        await lab.services.update(lab.context(), "web", build_service_draft("web"))
         assert (await agent.link.next(wire.Delta)).removed == (kept.service_id,)
 
 
@@ -131,9 +131,11 @@ async def test_program_running_without_files_is_named_only_to_permitted_viewers(
     def findings(principal):
         return [finding["why"] for finding in without_files_findings(lab.view, principal, {})]
 
-    async with lab.talk(await lab.join("n1")) as agent:
-        agent.link.say(wire.UseReport(0, {}, (wire.ProgramWithoutFiles("web", "process 7"),)))
-        await until(lambda: findings(ADMIN))
+    async with lab.connect_agent(await lab.join("n1")) as agent:
+        agent.link.send_as_agent(
+            wire.UseReport(0, {}, (wire.ProgramWithoutFiles("web", "process 7"),))
+        )
+        await poll_until(lambda: findings(ADMIN))
         assert findings(ADMIN)[0].startswith("process 7 on node n1 runs without the files of")
         assert findings(DEPLOYER) == [
             "programs that run without their files: 1; an admin sees which"

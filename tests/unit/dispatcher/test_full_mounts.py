@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from strongroom.cluster.dispatcher.full_mounts import FullMounts
 from strongroom.cluster.protocol import wire
-from tests.unit.dispatcher.lab import hello_of
+from tests.unit.dispatcher.lab import build_hello
 
 FILE = wire.FileSpec("db", "s1", "db", 1, None, None, 0o400, False)
 SENT = {"r1": wire.ServiceAssignment("r1", "red", 21_000, 21_000, 1, (FILE,))}
@@ -18,7 +18,7 @@ SENT = {"r1": wire.ServiceAssignment("r1", "red", 21_000, 21_000, 1, (FILE,))}
 def test_full_tmpfs_withholds_files_only_from_old_agent_with_kernel_mounts(
     mounts, capabilities, files
 ):
-    full = FullMounts.of(replace(hello_of(), mounts=mounts, capabilities=capabilities))
+    full = FullMounts.of(replace(build_hello(), mounts=mounts, capabilities=capabilities))
     result = wire.ServiceResult("r1", (), "the tmpfs of service red is full")
     full.note(wire.Ack(wire.RevisionPair(1, "first", 1), (result,)), SENT)
     assert full.refuse(SENT)["r1"].files == files

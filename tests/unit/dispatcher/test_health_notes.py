@@ -19,66 +19,70 @@ from tests.unit.dispatcher.deliveries import PAIR, build_ack, get_task_status
 from tests.unit.dispatcher.health_reports import (
     acknowledge_snapshot,
     build_health_notes,
-    mounted,
-    report,
-    verdict,
+    build_health_report,
+    get_health,
+    mount_service,
     wait_for_status,
 )
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 async def test_health_report_is_stored_with_its_time(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    assert verdict(lab) == (None, "", 0.0)
+    _, service_id, notes = await mount_service(lab, "db")
+    assert get_health(lab) == (None, "", 0.0)
     lab.clock.advance(5)
-    notes.take(report(service_id, lab.key_of("db")))
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     since = lab.clock.now_s()
-    assert verdict(lab) == (True, "", since)
+    assert get_health(lab) == (True, "", since)
     lab.clock.advance(5)
-    failed = report(service_id, lab.key_of("db"), healthy=False, detail="exit status 3")
+    failed = build_health_report(
+        service_id, lab.key_of("db"), healthy=False, detail="exit status 3"
+    )
     notes.take(failed)
     await notes.write()
-    assert verdict(lab) == (False, "exit status 3", since + 5)
+    assert get_health(lab) == (False, "exit status 3", since + 5)
 
 
 async def test_repeated_health_report_writes_nothing(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
+    _, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     since, revision = get_task_status(lab).health_at, await lab.store.barrier()
     lab.clock.advance(60)
-    notes.take(report(service_id, lab.key_of("db")))
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     assert await lab.store.barrier() == revision
     assert get_task_status(lab).health_at == since
 
 
 async def test_newest_health_report_wins(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
-    notes.take(report(service_id, lab.key_of("db"), healthy=False, detail="not running"))
+    _, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
+    notes.take(
+        build_health_report(service_id, lab.key_of("db"), healthy=False, detail="not running")
+    )
     await notes.write()
-    assert verdict(lab)[:2] == (False, "not running")
+    assert get_health(lab)[:2] == (False, "not running")
 
 
 async def test_repeated_ack_keeps_the_health_status(lab: DispatchLab) -> None:
     """An agent that reconnects acknowledges the files that it already had."""
-    node_id, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
+    node_id, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
-    before = verdict(lab)
+    before = get_health(lab)
     lab.clock.advance(60)
     again = build_ack(service_id, lab.key_of("db"), error="disk")
     await lab.receipts.acknowledge(node_id, again, {})
     assert get_task_status(lab).error == "disk"
-    assert verdict(lab) == before
+    assert get_health(lab) == before
 
 
 @pytest.mark.parametrize("what", ["version", "spec"])
 async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, what: str) -> None:
-    node_id, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
+    node_id, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     changed = build_ack(service_id, lab.key_of("db"), spec_number=0)
     if what == "version":
@@ -87,14 +91,14 @@ async def test_new_version_or_spec_resets_the_health_status(lab: DispatchLab, wh
         await lab.receipts.ensure(node_id, found.values())
         changed = build_ack(service_id, lab.key_of("db", 2))
     await lab.receipts.acknowledge(node_id, changed, {})
-    assert verdict(lab) == (None, "", 0.0)
+    assert get_health(lab) == (None, "", 0.0)
 
 
 @pytest.mark.threat("T-36")
 async def test_ack_that_both_mounts_and_drops_a_service_is_stored(lab: DispatchLab) -> None:
     """Acks share a write, so one node's contradictory ack must not make that write fail."""
-    node_id, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
+    node_id, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     message = build_ack(service_id, lab.key_of("db"), error="disk")
     both = msgspec.structs.replace(message, dropped=(service_id,))
@@ -115,48 +119,50 @@ async def test_ack_that_both_mounts_and_drops_a_service_is_stored(lab: DispatchL
 async def test_health_report_for_another_spec_or_version_is_ignored(
     lab: DispatchLab, change: Callable[[DispatchLab, HealthReport], HealthReport]
 ) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    truth = report(service_id, lab.key_of("db"))
+    _, service_id, notes = await mount_service(lab, "db")
+    truth = build_health_report(service_id, lab.key_of("db"))
     notes.take(change(lab, truth))
     await notes.write()
-    assert verdict(lab)[0] is None
+    assert get_health(lab)[0] is None
     notes.take(truth)
     await notes.write()
-    assert verdict(lab)[0] is True, "the control"
+    assert get_health(lab)[0] is True, "the control"
 
 
 @pytest.mark.threat("T-36")
 async def test_health_reports_for_foreign_or_invented_tasks_are_discarded(lab: DispatchLab) -> None:
-    node_id, service_id, own = await mounted(lab, "db")
+    node_id, service_id, own = await mount_service(lab, "db")
     stranger = build_health_notes(lab, await lab.join("other"))
-    lie = report(service_id, lab.key_of("db"), healthy=False, detail="made up")
+    lie = build_health_report(service_id, lab.key_of("db"), healthy=False, detail="made up")
     stranger.take(lie)
     for number in range(100):
-        own.take(report(f"made-up-{number}", lab.key_of("db")))
-        own.take(report(service_id, wire.VersionKey(f"made-up-{number}", 1)))
+        own.take(build_health_report(f"made-up-{number}", lab.key_of("db")))
+        own.take(build_health_report(service_id, wire.VersionKey(f"made-up-{number}", 1)))
     assert not stranger._reports
     assert not own._reports
     await stranger.write()
-    assert verdict(lab)[0] is None
+    assert get_health(lab)[0] is None
     notes_of_owner = build_health_notes(lab, node_id)
     notes_of_owner.take(lie)
     await notes_of_owner.write()
-    assert verdict(lab)[0] is False, "the control: only the owner may say so"
+    assert get_health(lab)[0] is False, "the control: only the owner may say so"
 
 
 async def test_health_detail_is_truncated_and_is_empty_when_healthy(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db"), healthy=False, detail="x" * 10_000))
+    _, service_id, notes = await mount_service(lab, "db")
+    notes.take(
+        build_health_report(service_id, lab.key_of("db"), healthy=False, detail="x" * 10_000)
+    )
     await notes.write()
-    assert verdict(lab)[1] == "x" * 200
-    notes.take(report(service_id, lab.key_of("db"), detail="fine"))
+    assert get_health(lab)[1] == "x" * 200
+    notes.take(build_health_report(service_id, lab.key_of("db"), detail="fine"))
     await notes.write()
-    assert verdict(lab)[:2] == (True, "")
+    assert get_health(lab)[:2] == (True, "")
 
 
 async def test_health_report_of_a_removed_task_is_dropped(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
-    notes.take(report(service_id, lab.key_of("db")))
+    _, service_id, notes = await mount_service(lab, "db")
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await lab.remove_service("red")
     await notes.write()
     assert len(lab.view.task_statuses) == 0
@@ -166,19 +172,21 @@ async def test_health_report_of_a_removed_task_is_dropped(lab: DispatchLab) -> N
 
 
 async def test_health_report_sent_in_a_session_is_stored(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.running("db")) as agent:
+    async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
-        agent.link.say(report(service_id, lab.key_of("db"), healthy=False, detail="exit status 1"))
+        agent.link.send_as_agent(
+            build_health_report(service_id, lab.key_of("db"), healthy=False, detail="exit status 1")
+        )
         await wait_for_status(lab, lambda found: found.healthy is False)
 
 
 async def test_on_change_error_is_shown_until_the_action_succeeds(lab: DispatchLab) -> None:
     events = Events(lab.requests)
-    async with lab.talk(await lab.running("db")) as agent:
+    async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
         since = str(lab.store.revision(lab.view.revision))
         for error in ("the command ended with exit status 1", ""):
-            agent.link.say(OnChangeResult(service_id, (lab.key_of("db"),), error))
+            agent.link.send_as_agent(OnChangeResult(service_id, (lab.key_of("db"),), error))
             await wait_for_status(lab, lambda found, error=error: found.on_change_error == error)
             (service,) = (stored.record for stored in lab.view.services.values())
             (task,) = responses.describe_tasks(lab.view, service)
@@ -196,10 +204,10 @@ async def test_on_change_error_is_shown_until_the_action_succeeds(lab: DispatchL
 async def test_reported_volumes_and_containers_appear_in_tasks_and_receipts(
     lab: DispatchLab,
 ) -> None:
-    async with lab.talk(await lab.running("db")) as agent:
+    async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
         use = wire.VolumeUse("shop_db", ("3f2a9c81d0e4",), "the tmpfs is full")
-        agent.link.say(wire.VolumeReport(service_id, (use,)))
+        agent.link.send_as_agent(wire.VolumeReport(service_id, (use,)))
         await wait_for_status(lab, lambda found: bool(found.volumes))
         (service,) = (stored.record for stored in lab.view.services.values())
         (task,) = responses.describe_tasks(lab.view, service)
@@ -209,12 +217,12 @@ async def test_reported_volumes_and_containers_appear_in_tasks_and_receipts(
         assert responses.describe_service(lab.view, service)["tasks_failing"] == 1
         (receipt,) = (stored.record for stored in lab.view.receipts.values())
         assert receipts_response(lab.view, [receipt])[0]["volumes"] == [shown]
-        agent.link.say(wire.VolumeReport(service_id, ()))
+        agent.link.send_as_agent(wire.VolumeReport(service_id, ()))
         await wait_for_status(lab, lambda found: not found.volumes)
 
 
 async def test_oversized_volume_report_is_truncated(lab: DispatchLab) -> None:
-    _, service_id, notes = await mounted(lab, "db")
+    _, service_id, notes = await mount_service(lab, "db")
     use = wire.VolumeUse("v" * 10_000, ("c" * 10_000,) * 1_000, "e" * 10_000)
     notes.take(wire.VolumeReport(service_id, (use,) * 1_000))
     await notes.write()
@@ -223,7 +231,7 @@ async def test_oversized_volume_report_is_truncated(lab: DispatchLab) -> None:
 
 async def test_change_of_mounted_versions_clears_the_on_change_error(lab: DispatchLab) -> None:
     """The old error is obsolete, because the agent notifies the program after each change."""
-    node_id, service_id, notes = await mounted(lab, "db")
+    node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
     await notes.write()
     await lab.receipts.acknowledge(node_id, build_ack(service_id, lab.key_of("db")), {})
@@ -234,7 +242,7 @@ async def test_change_of_mounted_versions_clears_the_on_change_error(lab: Dispat
 
 async def test_change_of_spec_clears_the_on_change_error(lab: DispatchLab) -> None:
     """The new spec may have another action. The agent reports the error again if it persists."""
-    node_id, service_id, notes = await mounted(lab, "db")
+    node_id, service_id, notes = await mount_service(lab, "db")
     failed = OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP")
     notes.take(failed)
     await notes.write()
@@ -248,9 +256,9 @@ async def test_change_of_spec_clears_the_on_change_error(lab: DispatchLab) -> No
 
 
 async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: DispatchLab) -> None:
-    node_id, service_id, notes = await mounted(lab, "db")
+    node_id, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    notes.take(report(service_id, lab.key_of("db"), healthy=False))
+    notes.take(build_health_report(service_id, lab.key_of("db"), healthy=False))
     await notes.write()
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
     await lab.receipts.ensure(node_id, assignments_of(lab.view, node_id).values())
@@ -262,9 +270,9 @@ async def test_task_that_returns_to_a_node_has_no_old_health_or_error(lab: Dispa
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
 async def test_on_change_error_is_not_stored_in_format_1(lab: DispatchLab) -> None:
     """Managers of release 0.1.0 do not know the field `on_change_error`, and would drop it."""
-    _, service_id, notes = await mounted(lab, "db")
+    _, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "no program handles SIGHUP"))
-    notes.take(report(service_id, lab.key_of("db")))
+    notes.take(build_health_report(service_id, lab.key_of("db")))
     await notes.write()
     assert get_task_status(lab).on_change_error == ""
     assert get_task_status(lab).healthy is True
@@ -273,7 +281,7 @@ async def test_on_change_error_is_not_stored_in_format_1(lab: DispatchLab) -> No
 async def test_health_write_is_retried_after_no_quorum_and_session_stays_open(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with lab.talk(await lab.running("db")) as agent:
+    async with lab.connect_agent(await lab.deploy_service("db")) as agent:
         service_id = await acknowledge_snapshot(lab, agent)
         refused = 0
         transact = engine._engine.transact  # the port of the test
@@ -286,10 +294,10 @@ async def test_health_write_is_retried_after_no_quorum_and_session_stays_open(
             return await transact(*args, **kwargs)  # type: ignore[arg-type]  # passed on as it came
 
         monkeypatch.setattr(engine, "transact", refuse_once)
-        agent.link.say(report(service_id, lab.key_of("db")))
+        agent.link.send_as_agent(build_health_report(service_id, lab.key_of("db")))
         await wait_for_status(lab, lambda found: found.healthy is True)
         assert refused > 1
-        await agent.heard()
+        await agent.wait_until_processed()
 
 
 # --- what nodes and operators are shown ---------------------------------------------------------
@@ -314,16 +322,16 @@ async def test_assignment_includes_the_health_check(
     lab: DispatchLab, draft: HealthDraft | None, check: HealthCheck | None
 ) -> None:
     node_id = await lab.join("one")
-    await lab.service("red", health=draft)
-    await lab.settle(lab.duty())
+    await lab.create_service("red", health=draft)
+    await lab.run_rounds(lab.duty())
     (found,) = assignments_of(lab.view, node_id).values()
     assert found.health == check
 
 
 async def test_health_is_shown_with_each_task(lab: DispatchLab) -> None:
     node_id = await lab.join("one")
-    red = await lab.service("red", health=HealthDraft(process=True))
-    await lab.settle(lab.duty())
+    red = await lab.create_service("red", health=HealthDraft(process=True))
+    await lab.run_rounds(lab.duty())
 
     def shown() -> tuple[object, ...]:
         (task,) = responses.describe_tasks(lab.view, red.record)
@@ -333,18 +341,18 @@ async def test_health_is_shown_with_each_task(lab: DispatchLab) -> None:
     await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, build_ack(red.record.id).services), {})
     assert shown() == ("unknown", "", None)
     notes = build_health_notes(lab, node_id)
-    notes.take(report(red.record.id, healthy=False, detail="not running"))
+    notes.take(build_health_report(red.record.id, healthy=False, detail="not running"))
     await notes.write()
     assert shown()[:2] == ("unhealthy", "not running")
     assert str(shown()[2]).endswith("Z")
-    notes.take(report(red.record.id))
+    notes.take(build_health_report(red.record.id))
     await notes.write()
     assert shown()[:2] == ("healthy", "")
 
 
 async def test_task_of_a_service_without_a_check_has_no_health(lab: DispatchLab) -> None:
     await lab.join("one")
-    red = await lab.service("red")
-    await lab.settle(lab.duty())
+    red = await lab.create_service("red")
+    await lab.run_rounds(lab.duty())
     (task,) = responses.describe_tasks(lab.view, red.record)
     assert task["health"] == ""

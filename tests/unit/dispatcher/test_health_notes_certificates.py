@@ -4,14 +4,14 @@ import pytest
 
 from strongroom.cluster.protocol.wire import OnChangeResult
 from strongroom.cluster.seal.keyring import FORMAT_6, FORMAT_7
-from tests.unit.dispatcher.health_reports import mounted
+from tests.unit.dispatcher.health_reports import mount_service
 
 
 @pytest.mark.parametrize(
     ("stores", "is_stored"), [(FORMAT_6, False), (FORMAT_7, True)], indirect=["stores"]
 )
 async def test_invalid_certificate_is_stored_only_from_format_7(lab, is_stored):
-    _, service_id, notes = await mounted(lab, "db")
+    _, service_id, notes = await mount_service(lab, "db")
     notes.take(OnChangeResult(service_id, (lab.key_of("db"),), "timeout", certificate_invalid=True))
     await notes.write()
     (status,) = (stored.record for stored in lab.view.task_statuses.values())

@@ -7,14 +7,14 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import OnChangeResult, VolumeReport, VolumeUse
 from strongroom.cluster.seal.keyring import FORMAT_4
-from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.deliveries import build_ack
-from tests.unit.dispatcher.health_reports import mounted
+from tests.unit.dispatcher.health_reports import mount_service
 
 
 async def report_programs(lab, programs, volumes, template="strongroom.sh", **of_db):
     """Report programs and volumes of a service with `db`, `api` and a template that uses `db`."""
-    node_id, service_id, notes = await mounted(lab, "db", "api")
+    node_id, service_id, notes = await mount_service(lab, "db", "api")
     text = SecretBytes(b'{{ secret "db" }}')
     await lab.configs.create(lab.context(), "text", {}, text, is_template=True)
     references = (
@@ -22,7 +22,9 @@ async def report_programs(lab, programs, volumes, template="strongroom.sh", **of
         ReferenceDraft(source="api"),
         ReferenceDraft(source="text", target=template, config=True),
     )
-    await lab.services.update(lab.context(), "red", drafted("red", references=references))
+    await lab.services.update(
+        lab.context(), "red", build_service_draft("red", references=references)
+    )
     keys = lab.key_of("db"), lab.key_of("api")
     notes.take(OnChangeResult(service_id, keys, "", programs))
     uses = tuple(VolumeUse("files", (), is_fixed=is_fixed) for is_fixed in volumes)

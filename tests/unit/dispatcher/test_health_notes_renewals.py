@@ -6,11 +6,11 @@ from strongroom.cluster.manager.reporting.object_findings import restarts_at_ren
 from strongroom.cluster.protocol.wire import VolumeReport, VolumeUse
 from strongroom.cluster.seal.keyring import FORMAT_5
 from tests.unit.control.lab import ADMIN, DEPLOYER
-from tests.unit.dispatcher.health_reports import mounted
+from tests.unit.dispatcher.health_reports import mount_service
 
 
 async def report_volume(lab, restarts):
-    _, service_id, notes = await mounted(lab, "db")
+    _, service_id, notes = await mount_service(lab, "db")
     notes.take(VolumeReport(service_id, (VolumeUse("files", (), restarts_at_renewal=restarts),)))
     await notes.write()
 

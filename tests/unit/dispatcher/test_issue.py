@@ -3,43 +3,43 @@
 import pytest
 
 from strongroom.cluster.protocol.errors import NoQuorum, PermissionDenied
-from tests.unit.dispatcher.deliveries import issue
+from tests.unit.dispatcher.deliveries import issue_secret
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 async def test_assigned_secret_is_issued_with_a_receipt(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    issued = await issue(lab, node_id, "red", "db")
+    node_id = await lab.deploy_service("db")
+    issued = await issue_secret(lab, node_id, "red", "db")
     assert issued == (1, b"db")
     assert lab.receipt(node_id, "db") is not None
 
 
 @pytest.mark.threat("T-05")
 async def test_unassigned_and_missing_secrets_get_the_same_error(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    await lab.running("theirs", service="blue")
+    node_id = await lab.deploy_service("db")
+    await lab.deploy_service("theirs", service="blue")
     errors = set()
     requests = [("blue", "theirs"), ("red", "theirs"), ("red", "none"), ("none", "db")]
     for service, secret in requests:
         with pytest.raises(PermissionDenied) as refused:
-            await issue(lab, node_id, service, secret)
+            await issue_secret(lab, node_id, service, secret)
         errors.add((type(refused.value), refused.value.message))
     assert len(errors) == 1
     assert len(lab.view.receipts) == 0
 
 
 async def test_evicted_node_is_issued_nothing(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await lab.evict(node_id)
     with pytest.raises(PermissionDenied):
-        await issue(lab, node_id, "red", "db")
+        await issue_secret(lab, node_id, "red", "db")
 
 
 @pytest.mark.threat("T-09")
 async def test_node_evicted_during_its_request_gets_no_value(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def evict() -> None:
         engine.before_barrier = None
@@ -47,32 +47,32 @@ async def test_node_evicted_during_its_request_gets_no_value(
 
     engine.before_barrier = evict
     with pytest.raises(PermissionDenied):
-        await issue(lab, node_id, "red", "db")
+        await issue_secret(lab, node_id, "red", "db")
 
 
 async def test_rotation_during_a_request_issues_the_new_version(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     """The new version has no receipt yet, which must not make it look unassigned."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def rotate() -> None:
         engine.before_barrier = None
         await lab.rotate("db", b"second")
 
     engine.before_barrier = rotate
-    issued = await issue(lab, node_id, "red", "db")
+    issued = await issue_secret(lab, node_id, "red", "db")
     assert issued == (2, b"second")
     assert lab.receipt(node_id, "db", 2) is not None
 
 
 @pytest.mark.threat("T-09")
 async def test_nothing_is_issued_without_a_quorum(lab: DispatchLab, engine: WatchedEngine) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def no_quorum() -> None:
         raise NoQuorum
 
     engine.before_barrier = no_quorum
     with pytest.raises(NoQuorum):
-        await issue(lab, node_id, "red", "db")
+        await issue_secret(lab, node_id, "red", "db")

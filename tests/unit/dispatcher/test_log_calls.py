@@ -107,17 +107,17 @@ async def test_log_request_fails_if_the_node_has_no_session_with_this_manager(
 
 
 async def test_log_lines_are_fetched_through_the_nodes_session(lab: DispatchLab) -> None:
-    node_id = await lab.running()
+    node_id = await lab.deploy_service()
     logs = NodeLogs(lab.presence)
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         assert logs.is_here(node_id)
         task = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, 3.5))
         request = await agent.link.next(wire.LogRequest)
         assert request.service_id == SERVICE
         assert request.tail == 10
         assert request.after_s == 3.5
-        agent.link.say(build_chunk(request.number, "a"))
+        agent.link.send_as_agent(build_chunk(request.number, "a"))
         assert (await task).lines[0].text == "a"
         waiting = asyncio.create_task(logs.fetch(node_id, SERVICE, 10, None))
         await agent.link.next(wire.LogRequest)

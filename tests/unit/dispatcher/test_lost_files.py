@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.api.service_specs import HealthDraft, UpdateDra
 from strongroom.cluster.protocol.errors import NotFound, PermissionDenied
 from strongroom.cluster.protocol.ids import FORMER_MANAGER, ManagerId
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
-from tests.unit.control.duties.rotation_steps import in_overlap
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted
-from tests.unit.control.operations.rotating import FakeRotations, schedule
+from tests.unit.control.duties.rotation_steps import rotate_with_overlap
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_service_draft
+from tests.unit.control.operations.rotating import FakeRotations, add_schedule
 from tests.unit.control.restored_lab import FORMER, begin_incarnation
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 from tests.unit.dispatcher.held_files import (
@@ -30,17 +30,17 @@ from tests.unit.dispatcher.held_files import (
     fail_over_tasks,
     report_unadmitted,
 )
-from tests.unit.dispatcher.lab import DispatchLab, Talk
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 
 async def test_backup_lost_advises_discard_for_a_detached_secret(lab):
     """The previous spec still refers to the secret, but no rotation reaches the node."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False)
     async with connect_with_files(lab, node_id, build_held_file(lab, "db", 2)):
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert "--discard" not in row["detail"]
-        await lab.services.update(lab.context(), "red", drafted("red"))
+        await lab.services.update(lab.context(), "red", build_service_draft("red"))
         for outcome in ("must be rotated", "not assigned"):
             (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
             assert row["outcome"] == outcome
@@ -52,7 +52,7 @@ async def test_backup_lost_advises_discard_for_a_detached_secret(lab):
         assert list_outcomes(lab) == {}
 
 
-async def deliver_manifests(agent: Talk) -> list[wire.Snapshot | wire.Delta]:
+async def deliver_manifests(agent: ConnectedAgent) -> list[wire.Snapshot | wire.Delta]:
     await agent.session._deliver()
     return [
         message for message in agent.link.sent if isinstance(message, wire.Snapshot | wire.Delta)
@@ -67,8 +67,8 @@ def list_outcomes(lab: DispatchLab) -> dict[str, str]:
 async def test_lost_versions_of_an_unadmitted_node_are_listed_but_not_rotated(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db", "same")
-    await schedule(lab, "db")
+    node_id = await lab.deploy_service("db", "same")
+    await add_schedule(lab, "db")
     await begin_incarnation(lab)
     assert build_lost_versions(lab).list(ADMIN)["not_reported"] == ["node-of-red"]
     revision = lab.view.revision
@@ -98,7 +98,7 @@ async def test_number_of_lost_files_that_a_node_can_report_is_limited(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the limit, a node could fill the manager's memory with invented versions."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     files = [build_held_file(lab, "\x1b[2J", 1, lab.entropy.id()) for _ in range(700)]
     await report_unadmitted(lab, node_id, *files)
@@ -117,7 +117,7 @@ async def test_number_of_lost_files_that_a_node_can_report_is_limited(
 async def test_node_retains_a_lost_version_until_it_is_rotated_or_discarded(
     lab: DispatchLab, is_restore: bool
 ) -> None:
-    node_id = await lab.running("db", "same", "again")
+    node_id = await lab.deploy_service("db", "same", "again")
     await begin_incarnation(lab, is_restore=is_restore)
     # `again` was removed and created again after the backup.
     files = (
@@ -145,17 +145,17 @@ async def test_node_retains_a_lost_version_until_it_is_rotated_or_discarded(
 
 
 async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     status, duty = RolloutStatus(lab.requests), lab.duty()
     health = HealthDraft(command=("/bin/true",))
-    spec = drafted("red", "db", health=health, update=UpdateDraft(parallelism=1))
+    spec = build_service_draft("red", "db", health=health, update=UpdateDraft(parallelism=1))
     async with connect_with_files(
         lab, node_id, build_held_file(lab, "db", 1), build_held_file(lab, "api-key", 1, GONE)
     ) as agent:
         rollout = str((await lab.services.update(lab.context(), "red", spec)).body["rollout"])
-        await lab.settle(duty)
-        await lab.mounted("red", node_id, {"db": 1})
+        await lab.run_rounds(duty)
+        await lab.report_mounted("red", node_id, {"db": 1})
 
         def explain(principal=ADMIN) -> tuple[str, str]:
             progress = status.inspect(ADMIN, rollout)
@@ -163,7 +163,7 @@ async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: Dispat
             return progress["state"], progress.get("retained", "")
 
         for expected in ("running", "paused"):
-            await lab.settle(duty)
+            await lab.run_rounds(duty)
             state, cause = explain()
             assert state == expected
             assert all(
@@ -178,8 +178,8 @@ async def test_rollout_names_the_retained_files_that_keep_it_waiting(lab: Dispat
 
 
 async def test_task_says_that_retained_files_keep_its_health_unknown(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    spec = drafted("red", "db", health=HealthDraft(command=("/bin/true",)))
+    node_id = await lab.deploy_service("db")
+    spec = build_service_draft("red", "db", health=HealthDraft(command=("/bin/true",)))
     await lab.services.update(lab.context(), "red", spec)
     await begin_incarnation(lab)
 
@@ -198,7 +198,7 @@ async def test_task_says_that_retained_files_keep_its_health_unknown(lab: Dispat
 
 
 async def test_old_agent_gets_no_manifest_while_it_holds_a_lost_version(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     async with connect_with_files(
         lab, node_id, build_held_file(lab, "db", 2), is_released=True
@@ -213,7 +213,7 @@ async def test_old_agent_gets_no_manifest_while_it_holds_a_lost_version(lab: Dis
 async def test_lost_version_is_not_confused_with_a_new_version_of_equal_number(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     await lab.rotate("db", b"fresh")
     number = lab.view.secret_by_name("db").record.primary.number
@@ -228,7 +228,7 @@ async def test_lost_version_is_not_confused_with_a_new_version_of_equal_number(
 async def test_lost_version_pauses_scheduled_but_not_requested_rotation(lab: DispatchLab) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await begin_incarnation(lab)
     async with connect_with_files(
         lab, rotating.node_id, build_held_file(lab, "db", 3, service="web")
@@ -264,7 +264,7 @@ async def test_backup_lost_does_not_advise_exporting_an_exposed_secret(lab: Disp
     def advice() -> list[str]:
         return [row["detail"] for row in build_lost_versions(lab).list(ADMIN)["lost"]]
 
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     await report_unadmitted(
         lab, node_id, build_held_file(lab, "db", 2), build_held_file(lab, "late", 1, GONE)
@@ -291,7 +291,7 @@ async def test_lost_version_that_a_node_no_longer_reports_is_not_listed_as_held(
         assert "db 5 on" in has["why"]
         assert "db 2 on" in gone["why"]
 
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=is_restore)
     async with connect_with_files(lab, node_id, build_held_file(lab, "db", 2)):
         pass
@@ -302,7 +302,7 @@ async def test_lost_version_that_a_node_no_longer_reports_is_not_listed_as_held(
     async with connect_with_files(lab, node_id, build_held_file(lab, "db", 5)):
         check()
     async with connect_with_files(lab, node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         (row,) = build_lost_versions(lab).list(ADMIN)["lost"]
         assert row["outcome"] == "must be rotated"
         assert row["held"] == []

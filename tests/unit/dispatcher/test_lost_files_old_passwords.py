@@ -6,8 +6,8 @@ import pytest
 from strongroom.cluster.backup.old_passwords import findings
 from strongroom.cluster.store.records.secrets import RotationSchedule
 from tests.unit.control.lab import ADMIN, DEPLOYER
-from tests.unit.control.operations.rotating import schedule
-from tests.unit.control.operations.trust_tokens import spend, token_for
+from tests.unit.control.operations.rotating import add_schedule
+from tests.unit.control.operations.trust_tokens import create_trust_token, spend_trust_token
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.dispatcher.held_files import (
     build_held_file,
@@ -19,8 +19,8 @@ from tests.unit.dispatcher.held_files import (
 @pytest.fixture
 async def node_id(lab):
     """A node with the secrets `db` (rotated by a hook), `key` (scheduled, no hook) and `plain`."""
-    node_id = await lab.running("db", "key", "plain")
-    await schedule(lab, "key")
+    node_id = await lab.deploy_service("db", "key", "plain")
+    await add_schedule(lab, "key")
     hooked = RotationSchedule(60.0, "hex", hook="party")
     await lab.write(msgspec.structs.replace(lab.view.secret_by_name("db").record, schedule=hooked))
     return node_id
@@ -38,7 +38,7 @@ async def test_restored_password_is_unhealthy_until_rotated_if_no_node_survived(
     await begin_incarnation(lab)
     assert list_old_passwords(lab) == ["db"], "a drill cannot rotate"
     assert list_finding_levels(lab) == [], "a drill cannot rotate"
-    await spend(lab, await token_for(lab, "node-of-red"), node_id)
+    await spend_trust_token(lab, await create_trust_token(lab, "node-of-red"), node_id)
     assert list_old_passwords(lab) == ["db"]
     assert list_finding_levels(lab) == ["unhealthy"]
     assert list_finding_levels(lab, DEPLOYER) == []

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol import wire
 from tests.unit.control.lab import ADMIN, DEPLOYER
 from tests.unit.control.restored_lab import begin_incarnation
 from tests.unit.dispatcher.deliveries import receive_changed_service
-from tests.unit.dispatcher.lab import hello_of
+from tests.unit.dispatcher.lab import build_hello
 from tests.unit.dispatcher.signing_lab import OLD, SigningLab
 
 
@@ -27,13 +27,13 @@ async def signing(lab, tmp_path):
 async def report_policies(signing, *policies):
     """Connect a node that reports these policies; yield the agent and its assigned policy."""
     hello = msgspec.structs.replace(
-        hello_of(envelope_keys=NodeKeys.generate(signing.node_id).public_keys()),
+        build_hello(envelope_keys=NodeKeys.generate(signing.node_id).public_keys()),
         capabilities=(wire.SIGNED_IMAGES, wire.INVENTORY),
     )
-    async with signing.lab.talk(signing.node_id, hello=hello) as agent:
-        agent.link.say(wire.Inventory((), is_last=True, policies=policies))
+    async with signing.lab.connect_agent(signing.node_id, hello=hello) as agent:
+        agent.link.send_as_agent(wire.Inventory((), is_last=True, policies=policies))
         snapshot = await agent.link.next(wire.Snapshot)
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         yield agent, snapshot.services[0].signing
 
 

@@ -26,9 +26,9 @@ NODE = "node-of-red"
 async def test_eviction_requires_rotating_secrets_reported_after_a_restore(
     lab: DispatchLab, state: str
 ) -> None:
-    node_id = await lab.running("newer")
-    await lab.secret("unassigned")
-    await lab.secret("elsewhere")
+    node_id = await lab.deploy_service("newer")
+    await lab.create_secret("unassigned")
+    await lab.create_secret("elsewhere")
     await begin_incarnation(lab)
     files = (
         build_held_file(lab, "newer", 2),
@@ -85,7 +85,7 @@ async def test_eviction_rotates_a_lost_password_without_claiming_it_is_revoked(
 async def test_eviction_counts_more_lost_files_than_fit_in_one_transaction(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await begin_incarnation(lab)
     await report_unadmitted(
         lab, node_id, *(build_held_file(lab, "x", 1, lab.entropy.id()) for _ in range(150))
@@ -98,7 +98,7 @@ async def test_eviction_counts_more_lost_files_than_fit_in_one_transaction(
 async def test_exposure_is_marked_incomplete_after_the_store_lost_writes(
     lab: DispatchLab, is_migration: bool
 ) -> None:
-    await lab.running("db")
+    await lab.deploy_service("db")
     await begin_incarnation(lab, is_restore=False, is_complete=is_migration)
     await lab.join("new")
     assert lab.exposure.of_node(ADMIN, NODE)["incomplete"] is not is_migration

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.ids import NodeId, is_id
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.secrets import VersionedRecord
 from strongroom.cluster.store.records.services import ServiceRecord
-from tests.unit.control.lab import drafted
+from tests.unit.control.lab import build_service_draft
 from tests.unit.control.rollout_lab import Fleet
 from tests.unit.dispatcher.lab import DispatchLab
 
@@ -54,33 +54,33 @@ async def rotate_secret(lab: DispatchLab, name: str = "db") -> str:
 async def test_first_snapshot_has_request_ids_of_the_service_and_its_secrets(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db", "tls")
+    node_id = await lab.deploy_service("db", "tls")
     made = {
         version.request_id for name in ("db", "tls") for version in get_secret(lab, name).versions
     }
     made.add(get_service(lab, "red").request_id)
     assert len(made) == 3
     assert all(map(is_id, made))
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
     assert set(snapshot.request_ids) == made
 
 
 async def test_delta_has_only_the_id_of_the_request_that_caused_it(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         rotation = await rotate_secret(lab)
         delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (rotation,)
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
         update = lab.context()
         here = ("node.name==node-of-red",)
-        draft = drafted("red", "db", "tls", uid=21_234, constraints=here)
+        draft = build_service_draft("red", "db", "tls", uid=21_234, constraints=here)
         await lab.services.update(update, "red", draft)
         delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (update.request_id,)
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
         back = lab.context()
         await lab.versions.rollback(back, "db", Rollback())
         assert (await agent.link.next(wire.Delta)).request_ids == (back.request_id,)
@@ -89,13 +89,13 @@ async def test_delta_has_only_the_id_of_the_request_that_caused_it(lab: Dispatch
 async def test_snapshot_after_reconnect_has_only_request_ids_of_missed_changes(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
         assert (await agent.link.next(wire.Snapshot)).request_ids == ()
     rotation = await rotate_secret(lab)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         assert (await agent.link.next(wire.Snapshot)).request_ids == (rotation,)
 
 
@@ -103,19 +103,19 @@ async def test_rollback_to_the_version_in_the_previous_file_has_its_request_id(
     lab: DispatchLab,
 ) -> None:
     """The node already has that version in `db.previous`, which adds no request id of its own."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     both = (ReferenceDraft(source="db", previous=True),)
     here = ("node.name==node-of-red",)
     await lab.services.update(
-        lab.context(), "red", drafted("red", references=both, constraints=here)
+        lab.context(), "red", build_service_draft("red", references=both, constraints=here)
     )
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         rotation = await rotate_secret(lab)
         delta = await agent.link.next(wire.Delta)
         assert delta.request_ids == (rotation,)
         assert sorted(file.version for file in delta.changed[0].files) == [1, 2]
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
         back = lab.context()
         await lab.versions.rollback(back, "db", Rollback())
         assert (await agent.link.next(wire.Delta)).request_ids == (back.request_id,)
@@ -124,14 +124,14 @@ async def test_rollback_to_the_version_in_the_previous_file_has_its_request_id(
 async def test_request_id_of_a_failed_update_is_resent_in_the_next_session(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     update = lab.context()
     here = ("node.name==node-of-red",)
-    draft = drafted("red", "db", uid=21_234, constraints=here)
+    draft = build_service_draft("red", "db", uid=21_234, constraints=here)
     await lab.services.update(update, "red", draft)
-    await lab.mounted("red", node_id, {"db": 1}, error="no room")
+    await lab.report_mounted("red", node_id, {"db": 1}, error="no room")
     assert await fetch_request_ids(lab, node_id) == (update.request_id,)
-    await lab.mounted("red", node_id, {"db": 1})
+    await lab.report_mounted("red", node_id, {"db": 1})
     assert await fetch_request_ids(lab, node_id) == ()
 
 
@@ -141,11 +141,11 @@ async def test_node_gets_a_rotations_request_id_when_the_rollout_reaches_it(
     fleet = Fleet(lab)
     await fleet.set_up()
     early = fleet.nodes[0]
-    async with lab.talk(early) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(early) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         rollout = await fleet.rotate()
         rotation = get_secret(lab).primary.request_id
-        canary = fleet.changed()
+        canary = fleet.find_canary()
         waiting = next(node for node in fleet.nodes if node not in {canary, early})
         assert await fetch_request_ids(lab, waiting) == ()
         assert await fetch_request_ids(lab, canary) == (rotation,)
@@ -160,9 +160,9 @@ async def test_only_the_canary_gets_the_request_id_of_a_staged_service_update(
     fleet = Fleet(lab)
     await fleet.set_up()
     update = lab.context()
-    await lab.secret("further", b"further")
+    await lab.create_secret("further", b"further")
     await lab.services.update(update, "app", fleet.draft("db", "further"))
-    await fleet.settle()
+    await fleet.run_placement()
     seen = sorted([await fetch_request_ids(lab, node) for node in fleet.nodes])
     assert seen[:2] == [(), ()]
     assert set(seen[2]) == {update.request_id, get_secret(lab, "further").primary.request_id}
@@ -172,19 +172,19 @@ async def test_automatic_rollback_has_no_request_id(lab: DispatchLab) -> None:
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
-    canary = fleet.changed()
-    async with lab.talk(canary) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
-        await lab.mounted("app", canary, {"db": 2}, error="refused")
-        await fleet.settle()
+    canary = fleet.find_canary()
+    async with lab.connect_agent(canary) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
+        await lab.report_mounted("app", canary, {"db": 2}, error="refused")
+        await fleet.run_placement()
         assert (await agent.link.next(wire.Delta)).request_ids == ()
 
 
 async def test_status_of_an_earlier_task_does_not_suppress_request_ids(lab: DispatchLab) -> None:
     """A node can get the service again before the old task's status has been cleaned up."""
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
     (task,) = lab.view.tasks_of_node(node_id)
     lab.clock.advance(5.0)
     await lab.write(msgspec.structs.replace(task.record, created_at=lab.clock.now_s()))
@@ -198,10 +198,10 @@ async def test_number_of_request_ids_in_a_manifest_is_limited(lab: DispatchLab) 
     node_id = await lab.join("n1")
     names = [f"s{number}" for number in range(135)]
     for name in names:
-        await lab.secret(name, b"v")
+        await lab.create_secret(name, b"v")
     for number in range(3):
-        await lab.service(f"red{number}", *names[number::3], uid=21_000 + number)
-    await lab.settle(lab.duty())
+        await lab.create_service(f"red{number}", *names[number::3], uid=21_000 + number)
+    await lab.run_rounds(lab.duty())
     desired = assignments_of(lab.view, node_id)
     plan = difference({}, desired)
     manifest = manifest_of(lab.view, node_id, (None, REVISION), desired, plan, {})
@@ -225,5 +225,5 @@ def test_release_0_1_0_and_this_one_read_each_others_manifests() -> None:
 
 async def fetch_request_ids(lab: DispatchLab, node_id: NodeId) -> tuple[str, ...]:
     """Open a session and return its Snapshot's request ids, without acknowledging it."""
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         return (await agent.link.next(wire.Snapshot)).request_ids

@@ -22,8 +22,8 @@ from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.records.services import task_id
 from tests.unit.control.lab import ADMIN, DEPLOYER
-from tests.unit.dispatcher.deliveries import issue
-from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
+from tests.unit.dispatcher.deliveries import issue_secret
+from tests.unit.dispatcher.lab import TIMEOUT_S, DispatchLab
 
 SOURCES = [Kind.SECRET, Kind.SECRET_VALUE]
 
@@ -33,9 +33,9 @@ async def node_id(lab: DispatchLab) -> NodeId:
     """A node with the services `red` and `blue`, each with the secret of its name."""
     node_id = await lab.join("n1")
     for uid, name in enumerate(("red", "blue"), 23_001):
-        await lab.secret(name, name.encode())
-        await lab.service(name, name, uid=uid, gid=uid)
-    await lab.settle(lab.duty())
+        await lab.create_secret(name, name.encode())
+        await lab.create_service(name, name, uid=uid, gid=uid)
+    await lab.run_rounds(lab.duty())
     return node_id
 
 
@@ -48,7 +48,7 @@ async def damage_record(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
         Kind.TASK_STATUS: task, Kind.TASK_HISTORY: service.id,
     }  # fmt: skip
     key = lab.stores.key(kind, ids.get(kind, "any"))
-    await lab.view.wait_for(await lab.stores.put_raw(key, b"damaged"), PATIENCE_S)
+    await lab.view.wait_for(await lab.stores.put_raw(key, b"damaged"), TIMEOUT_S)
     assert [fault.kind for fault in lab.view.faults] == [kind]
 
 
@@ -56,14 +56,14 @@ async def damage_record(lab: DispatchLab, kind: Kind, node_id: NodeId) -> None:
 async def test_damaged_record_does_not_stop_rotation_for_another_service(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         await damage_record(lab, kind, node_id)
         await lab.rotate("blue", b"second")
         delta = await agent.link.next(wire.Delta)
         assert [assignment.name for assignment in delta.changed] == ["blue"]
         assert delta.removed == ()
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
     assert lab.receipt(node_id, "blue", 2, "blue").acked_at is not None
 
 
@@ -72,7 +72,7 @@ async def test_snapshot_marks_only_the_service_with_a_damaged_secret_as_faulty(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert {assignment.name: assignment.fault for assignment in snapshot.services} == {
             "red": DAMAGED,
@@ -85,17 +85,17 @@ async def test_damaged_task_status_does_not_block_the_ack_of_another_task(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     await damage_record(lab, Kind.TASK_STATUS, node_id)
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
     assert lab.receipt(node_id, "blue", 1, "blue").acked_at is not None
 
 
 async def test_new_version_replaces_a_damaged_value(lab: DispatchLab, node_id: NodeId) -> None:
     await damage_record(lab, Kind.SECRET_VALUE, node_id)
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         await lab.rotate("red", b"second")
-        assert agent.link.opened(await agent.link.next(wire.Values)) == [b"second"]
+        assert agent.link.open_values(await agent.link.next(wire.Values)) == [b"second"]
 
 
 @pytest.mark.parametrize("kind", [Kind.ROLLOUT, Kind.DELIVERY])
@@ -103,14 +103,14 @@ async def test_leases_and_wipes_still_work_when_damage_suspends_deliveries(
     lab: DispatchLab, node_id: NodeId, kind: Kind
 ) -> None:
     await damage_record(lab, kind, node_id)
-    async with lab.talk(node_id) as agent:
-        await agent.heard()
+    async with lab.connect_agent(node_id) as agent:
+        await agent.wait_until_processed()
         await lab.evict(node_id)
         await agent.link.next(wire.Wipe)
         assert not any(
             isinstance(message, wire.Snapshot | wire.Values) for message in agent.link.sent
         )
-        agent.link.say(wire.Ack(wire.RevisionPair(1, "first", 0), ()))
+        agent.link.send_as_agent(wire.Ack(wire.RevisionPair(1, "first", 0), ()))
 
 
 @pytest.mark.parametrize("kind", [Kind.SECRET, Kind.ROLLOUT])
@@ -119,8 +119,8 @@ async def test_damaged_manager_ends_the_session_if_another_manager_is_intact(
 ) -> None:
     await damage_record(lab, kind, node_id)
     lab.view.suspensions.has_intact_peer = True
-    async with lab.talk(node_id) as agent:
-        await agent.ended()
+    async with lab.connect_agent(node_id) as agent:
+        await agent.wait_until_ended()
 
 
 @pytest.mark.parametrize(
@@ -142,17 +142,17 @@ async def test_only_tasks_whose_files_can_be_delivered_move(
     if cause == "drained":
         await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     else:
-        await lab.state(node_id, NodeState.DOWN)
+        await lab.set_node_state(node_id, NodeState.DOWN)
     await damage_record(lab, kind, node_id)
     duty = lab.duty()
     lab.clock.advance(DOWN_AFTER_S)
-    await lab.settle(duty)
-    assert lab.placed("red") == {red}
-    assert lab.placed("blue") == {blue}
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("red") == {red}
+    assert lab.get_placed_nodes("blue") == {blue}
 
 
 async def wait_for_suspension(lab: DispatchLab) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while "deliveries" not in lab.view.suspensions.reasons:  # noqa: ASYNC110  # it has no event
             await asyncio.sleep(0.01)
 
@@ -193,10 +193,10 @@ async def test_deliveries_are_reported_as_suspended_only_until_they_work(
     row = lab.view.secret_values.rows[key]
     changed = row.sealed[:-1] + bytes([row.sealed[-1] ^ 1])
     lab.view.secret_values.rows[key] = msgspec.structs.replace(row, sealed=changed)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await wait_for_suspension(lab)
         await lab.rotate("blue", b"second")
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
     (finding,) = list_damage_findings(lab)
     assert "(version 1 of red)" in finding
 
@@ -205,8 +205,8 @@ async def test_agents_are_not_blamed_for_suspended_deliveries(
     lab: DispatchLab, node_id: NodeId
 ) -> None:
     await damage_record(lab, Kind.TASK, node_id)
-    async with lab.talk(node_id) as agent:
-        await agent.heard()
+    async with lab.connect_agent(node_id) as agent:
+        await agent.wait_until_processed()
         await wait_for_suspension(lab)
         lab.clock.advance(unacknowledged.OVERDUE_S)
         (finding,) = (
@@ -239,6 +239,6 @@ async def test_damage_finding_advises_audit_verify_only_to_permitted_callers(
 @pytest.mark.parametrize("kind", SOURCES)
 async def test_damaged_secret_does_not_stop_issuing_another_services_secret(lab, node_id, kind):
     await damage_record(lab, kind, node_id)
-    assert await issue(lab, node_id, "blue", "blue") == (1, b"blue")
+    assert await issue_secret(lab, node_id, "blue", "blue") == (1, b"blue")
     with pytest.raises(IntegrityError):
-        await issue(lab, node_id, "red", "red")
+        await issue_secret(lab, node_id, "red", "red")

@@ -18,14 +18,14 @@ def get_node_status(lab: DispatchLab, node_id: NodeId) -> NodeStatusRecord:
 async def connect_and_disconnect(lab: DispatchLab) -> NodeId:
     """Return a node whose session has just ended."""
     node_id = await lab.join("one", ready=False)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
     return node_id
 
 
 async def test_open_session_makes_a_node_ready(lab: DispatchLab) -> None:
     node_id = await lab.join("one", ready=False)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         found = get_node_status(lab, node_id)
         assert found.state == NodeState.READY
@@ -52,7 +52,7 @@ async def test_reconnecting_resets_the_timer_that_marks_a_node_down(lab: Dispatc
     node_id = await connect_and_disconnect(lab)
     await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         await lab.presence._mark_silent_nodes_down()
     lab.clock.advance(DOWN_AFTER_S - 1)
@@ -63,7 +63,7 @@ async def test_reconnecting_resets_the_timer_that_marks_a_node_down(lab: Dispatc
 async def test_node_that_moved_to_another_manager_is_not_marked_down(lab: DispatchLab) -> None:
     node_id = await connect_and_disconnect(lab)
     await lab.presence._mark_silent_nodes_down()
-    await lab.state(node_id, NodeState.READY, manager_id=ManagerId("m2"))
+    await lab.set_node_state(node_id, NodeState.READY, manager_id=ManagerId("m2"))
     lab.clock.advance(DOWN_AFTER_S * 2)
     await lab.presence._mark_silent_nodes_down()
     assert get_node_status(lab, node_id).state is NodeState.READY
@@ -75,7 +75,7 @@ async def test_node_that_came_back_to_the_same_manager_is_not_marked_down(
     """The node reconnects after it was found absent, but before that finding is written."""
     node_id = await connect_and_disconnect(lab)
     before = get_node_status(lab, node_id)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         await mark_down(lab.store, before, lab.clock)
         assert get_node_status(lab, node_id).state is NodeState.READY
@@ -97,9 +97,9 @@ async def test_restarted_manager_marks_down_nodes_that_do_not_reconnect(lab: Dis
 async def test_rotation_removal_and_eviction_are_pushed_to_the_node(
     lab: DispatchLab, what: str
 ) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         if what == "rotate":
             await lab.rotate("db", b"second")
         elif what == "remove":

@@ -8,9 +8,9 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import SessionExpired
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN
-from tests.unit.dispatcher.lab import DispatchLab, hello_of
+from tests.unit.dispatcher.lab import DispatchLab, build_hello
 
 
 def get_rival(lab: DispatchLab, node_id: NodeId) -> str:
@@ -25,22 +25,22 @@ def is_acked(lab: DispatchLab, node_id: NodeId, number: int) -> bool:
 
 
 async def test_ack_does_not_count_while_two_agents_share_an_identity(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as copy:
-        await copy.carry_out(await copy.link.next(wire.Snapshot))
-        async with lab.talk(node_id) as original:
-            await original.carry_out(await original.link.next(wire.Snapshot))
-            await copy.carry_out(await copy.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as copy:
+        await copy.acknowledge(await copy.link.next(wire.Snapshot))
+        async with lab.connect_agent(node_id) as original:
+            await original.acknowledge(await original.link.next(wire.Snapshot))
+            await copy.acknowledge(await copy.link.next(wire.Snapshot))
             assert get_rival(lab, node_id).endswith(copy.session.session_id)
             await lab.rotate("db", b"new")
-            await original.carry_out(await original.link.next(wire.Delta))
+            await original.acknowledge(await original.link.next(wire.Delta))
             assert not is_acked(lab, node_id, 2)
             await copy.link.next(wire.Delta)
-            copy.link.say(SessionExpired())
-            await copy.ended()
+            copy.link.send_as_agent(SessionExpired())
+            await copy.wait_until_ended()
             await lab.presence._clear_departed_rivals()
             assert not get_rival(lab, node_id)
-            await original.carry_out(await original.link.next(wire.Snapshot))
+            await original.acknowledge(await original.link.next(wire.Snapshot))
             assert is_acked(lab, node_id, 2)
 
 
@@ -49,36 +49,36 @@ async def test_ack_does_not_count_while_two_agents_share_an_identity(lab: Dispat
 async def test_cloned_agent_cannot_acknowledge_for_the_original_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as original:
-        await original.carry_out(await original.link.next(wire.Snapshot))
-        async with lab.talk(node_id) as copy:
-            await copy.carry_out(await copy.link.next(wire.Snapshot))
-            await original.carry_out(await original.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as original:
+        await original.acknowledge(await original.link.next(wire.Snapshot))
+        async with lab.connect_agent(node_id) as copy:
+            await copy.acknowledge(await copy.link.next(wire.Snapshot))
+            await original.acknowledge(await original.link.next(wire.Snapshot))
             assert get_rival(lab, node_id)
             await lab.rotate("db", b"new")
-            await copy.carry_out(await copy.link.next(wire.Delta))
+            await copy.acknowledge(await copy.link.next(wire.Delta))
             assert not is_acked(lab, node_id, 2)
             # Without the mechanism the copy's word is taken for the node's.
             monkeypatch.setattr(Presence, "is_contested", lambda *_: False)
             await lab.rotate("db", b"newer")
-            await copy.carry_out(await copy.link.next(wire.Delta))
+            await copy.acknowledge(await copy.link.next(wire.Delta))
             assert is_acked(lab, node_id, 3)
 
 
 async def test_cloned_agents_are_detected_on_different_managers(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """Both agents have the same boot id, and no manager sees both sessions."""
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     since, events = str(lab.store.revision(lab.view.revision)), Events(lab.requests)
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await other.store.barrier()
-    async with lab.talk(node_id) as original:
-        await original.carry_out(await original.link.next(wire.Snapshot))
-        async with other.talk(node_id) as copy:
-            await copy.carry_out(await copy.link.next(wire.Snapshot))
-            await original.carry_out(await original.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as original:
+        await original.acknowledge(await original.link.next(wire.Snapshot))
+        async with other.connect_agent(node_id) as copy:
+            await copy.acknowledge(await copy.link.next(wire.Snapshot))
+            await original.acknowledge(await original.link.next(wire.Snapshot))
             assert get_rival(lab, node_id) == f"m1/{original.session.session_id}"
         await other.store.barrier()  # in a manager, the next sweep makes up for a view that lags
         await other.presence._clear_departed_rivals()
@@ -89,18 +89,18 @@ async def test_cloned_agents_are_detected_on_different_managers(
 
 
 async def test_renewed_session_on_another_manager_is_not_taken_for_a_clone(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await other.store.barrier()
-    hello = hello_of(envelope_keys=NodeKeys.generate(node_id).public_keys())
-    async with lab.talk(node_id, hello=hello) as before:
-        await before.carry_out(await before.link.next(wire.Snapshot))
-        async with other.talk(node_id, hello=hello) as renewed:
-            await renewed.carry_out(await renewed.link.next(wire.Snapshot))
+    hello = build_hello(envelope_keys=NodeKeys.generate(node_id).public_keys())
+    async with lab.connect_agent(node_id, hello=hello) as before:
+        await before.acknowledge(await before.link.next(wire.Snapshot))
+        async with other.connect_agent(node_id, hello=hello) as renewed:
+            await renewed.acknowledge(await renewed.link.next(wire.Snapshot))
             await lab.store.barrier()
-            await before.heard()
+            await before.wait_until_processed()
             assert (
                 len([message for message in before.link.sent if isinstance(message, wire.Snapshot)])
                 == 1
@@ -110,12 +110,12 @@ async def test_renewed_session_on_another_manager_is_not_taken_for_a_clone(
 
 async def test_restarted_agent_is_not_taken_for_a_clone(lab: DispatchLab) -> None:
     """The agent's earlier session may still be open, but it no longer responds."""
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as before:
-        await before.carry_out(await before.link.next(wire.Snapshot))
-        async with lab.talk(node_id) as after:
-            await after.carry_out(await after.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as before:
+        await before.acknowledge(await before.link.next(wire.Snapshot))
+        async with lab.connect_agent(node_id) as after:
+            await after.acknowledge(await after.link.next(wire.Snapshot))
             assert not get_rival(lab, node_id)
             await lab.rotate("db", b"new")
-            await after.carry_out(await after.link.next(wire.Delta))
+            await after.acknowledge(await after.link.next(wire.Delta))
             assert is_acked(lab, node_id, 2)

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, NEWEST_FORMAT
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.deliveries import (
     PAIR,
     build_ack,
@@ -39,7 +39,7 @@ async def test_receipt_is_open_until_the_agent_acks(lab: DispatchLab) -> None:
 
 
 async def test_issuing_leaves_no_assigned_version_without_a_receipt(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     before = lab.view.revision
     await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     assert lab.view.revision > before
@@ -141,7 +141,7 @@ async def test_agent_error_is_truncated_and_stored_in_the_open_receipt(lab: Disp
 
 async def test_ack_of_versions_that_were_never_issued_is_ignored(lab: DispatchLab) -> None:
     node_id, service_id = await place_and_issue(lab, "db")
-    await lab.secret("other")
+    await lab.create_secret("other")
     made_up = (lab.key_of("db"), lab.key_of("db", 7), lab.key_of("other"))
     await lab.receipts.acknowledge(node_id, build_ack(service_id, *made_up), {})
     assert [(m.secret_id, m.version) for m in get_task_status(lab).mounted] == [
@@ -153,7 +153,7 @@ async def test_ack_of_versions_that_were_never_issued_is_ignored(lab: DispatchLa
 async def drain_node(lab: DispatchLab) -> None:
     """Take every task off the node of service `red`."""
     await lab.nodes.update(lab.context(), "node-of-red", NodeChange(availability="drain"))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
 
 
 def get_version_pair(lab: DispatchLab, name: str) -> tuple[str, int]:
@@ -208,9 +208,9 @@ async def test_ack_of_many_versions_is_written_in_pieces(lab: DispatchLab) -> No
 @pytest.mark.threat("T-09")
 @pytest.mark.parametrize("what", ["node", "service", "task"])
 async def test_lagging_manager_cannot_issue_after_a_removal(
-    lab: DispatchLab, stores: StoreLab, what: str
+    lab: DispatchLab, stores: StoreFixture, what: str
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     async with run_lagging_manager(lab, stores) as (behind, engine):
         before = get_assignments(behind, node_id)
         if what == "node":
@@ -233,9 +233,9 @@ async def test_receipts_of_many_nodes_share_a_write_that_excludes_evicted_nodes(
     lab: DispatchLab,
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(4)]
-    await lab.secret("db", b"x")
-    await lab.service("red", "db", is_global=True)
-    await lab.settle(lab.duty())
+    await lab.create_secret("db", b"x")
+    await lab.create_service("red", "db", is_global=True)
+    await lab.run_rounds(lab.duty())
     found = [get_assignments(lab, node_id) for node_id in nodes]
     await lab.evict(nodes[0])
     before = lab.view.revision
@@ -258,9 +258,9 @@ async def test_concurrent_eviction_does_not_block_receipts_of_other_nodes(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(3)]
-    await lab.secret("db", b"x")
-    await lab.service("red", "db", is_global=True)
-    await lab.settle(lab.duty())
+    await lab.create_secret("db", b"x")
+    await lab.create_service("red", "db", is_global=True)
+    await lab.run_rounds(lab.duty())
     found = [get_assignments(lab, node_id) for node_id in nodes]
     before = await engine.barrier()
     engine.flowing.clear()
@@ -283,9 +283,9 @@ async def test_concurrent_eviction_does_not_block_receipts_of_other_nodes(
 
 async def test_acks_of_many_nodes_at_once_are_one_write(lab: DispatchLab) -> None:
     nodes = [await lab.join(f"node-{number}") for number in range(6)]
-    await lab.secret("db", b"x")
-    await lab.service("red", "db", is_global=True)
-    await lab.settle(lab.duty())
+    await lab.create_secret("db", b"x")
+    await lab.create_service("red", "db", is_global=True)
+    await lab.run_rounds(lab.duty())
     for node_id in nodes:
         await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     (service_id,) = get_assignments(lab, nodes[0])

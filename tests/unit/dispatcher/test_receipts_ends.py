@@ -9,7 +9,7 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.deliveries import (
     InterruptedEngine,
@@ -46,7 +46,7 @@ def get_revision(lab: DispatchLab) -> wire.RevisionPair:
 async def test_receipt_of_a_version_replaced_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def rotate() -> None:
         if lab.receipt(node_id, "db") is not None:  # the receipt is there, the value not yet sent
@@ -54,10 +54,10 @@ async def test_receipt_of_a_version_replaced_before_sending_is_closed(
             await lab.rotate("db", b"second")
 
     engine.before_barrier = rotate
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert list_pending_versions(lab, node_id) == [1, 2]
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
     assert list_pending_versions(lab, node_id) == []
     assert [get_receipt_state(lab, node_id, number) for number in (1, 2)] == [
         (False, True),
@@ -69,15 +69,15 @@ async def test_receipt_whose_ack_was_lost_is_closed_but_still_counts_as_issued(
     lab: DispatchLab,
 ) -> None:
     """The value was sent and may have been read, so the exposure report must keep it."""
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
     sent = lab.receipt(node_id, "db")
     assert sent is not None
     lab.clock.advance(60)
     await lab.rotate("db", b"second")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
     assert list_pending_versions(lab, node_id) == []
     ended_at = lab.clock.now_s()
     assert lab.receipt(node_id, "db") == msgspec.structs.replace(sent, dropped_at=ended_at)
@@ -96,28 +96,30 @@ async def test_receipt_whose_ack_was_lost_is_closed_but_still_counts_as_issued(
 @pytest.mark.parametrize("report", ["gone", "removal failed", "late"])
 async def test_clean_current_ack_closes_the_receipt_of_a_removed_service(lab, report):
     """After a restore, recovery or reboot, the agent has no files left to report as dropped."""
-    node_id = await lab.running("db")
-    await lab.mounted("red", node_id, {"db": 1})
+    node_id = await lab.deploy_service("db")
+    await lab.report_mounted("red", node_id, {"db": 1})
     receipt, earlier = lab.receipt(node_id, "db"), get_revision(lab)
     await lab.remove_service("red")
     failure = wire.ServiceResult(receipt.service_id, (lab.key_of("db"),), "busy")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         revision = earlier if report == "late" else snapshot.revision
-        agent.link.say(wire.Ack(revision, (failure,) if report == "removal failed" else ()))
-        await agent.heard()
+        agent.link.send_as_agent(
+            wire.Ack(revision, (failure,) if report == "removal failed" else ())
+        )
+        await agent.wait_until_processed()
     assert (lab.view.receipts.get(receipt.id).record.dropped_at is not None) == (report == "gone")
 
 
 async def test_rollback_reopens_the_receipt_before_resending_the_version(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
     first = lab.receipt(node_id, "db")
     assert first is not None
     await lab.rotate("db", b"second")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         lab.clock.advance(60)
         await lab.versions.rollback(lab.context(), "db", Rollback(version=1))
         delta = await agent.link.next(wire.Delta)
@@ -126,14 +128,14 @@ async def test_rollback_reopens_the_receipt_before_resending_the_version(lab: Di
         assert again is not None
         assert again.first_issued_at == first.issued_at
         assert again.dropped_at is None
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
     assert get_receipt_state(lab, node_id, 1) == (True, False)
 
 
 async def test_receipt_of_a_service_removed_before_sending_is_closed(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def remove() -> None:
         if list_pending_versions(lab, node_id):
@@ -141,11 +143,11 @@ async def test_receipt_of_a_service_removed_before_sending_is_closed(
             await lab.remove_service("red")
 
     engine.before_barrier = remove
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert snapshot.services == ()
         assert list_pending_versions(lab, node_id) == [1]
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
     assert list_pending_versions(lab, node_id) == []
 
 
@@ -153,9 +155,9 @@ async def test_empty_delta_is_sent_to_close_the_receipt_of_an_unsent_value(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     """Without the empty Delta, the node would never send the ack that closes the receipt."""
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
 
         async def remove() -> None:
             if list_pending_versions(lab, node_id):
@@ -164,23 +166,23 @@ async def test_empty_delta_is_sent_to_close_the_receipt_of_an_unsent_value(
                 raise NoQuorum
 
         engine.before_barrier = remove
-        await lab.service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
-        await lab.settle(lab.duty())
+        await lab.create_service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
+        await lab.run_rounds(lab.duty())
         delta = await agent.link.next(wire.Delta)
         assert delta.changed == ()
         assert delta.removed == ()
         assert list_pending_versions(lab, node_id) == [1]
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
         assert list_pending_versions(lab, node_id) == []
-        await agent.heard()
+        await agent.wait_until_processed()
         assert sum(isinstance(message, wire.Delta) for message in agent.link.sent) == 1
 
 
 async def test_no_delta_is_sent_while_an_ack_is_being_written(
-    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     """Otherwise a version could be sent under a receipt that the ack is about to close."""
-    node_id = await hooked_lab.running("db")
+    node_id = await hooked_lab.deploy_service("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     held, released = asyncio.Event(), asyncio.Event()
 
@@ -189,10 +191,10 @@ async def test_no_delta_is_sent_while_an_ack_is_being_written(
             held.set()
             await released.wait()
 
-    async with hooked_lab.talk(node_id) as agent:
+    async with hooked_lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         hooked_engine.before_transaction = hold
-        acking = asyncio.create_task(agent.carry_out(snapshot))
+        acking = asyncio.create_task(agent.acknowledge(snapshot))
         await held.wait()
         await other.rotate("db", b"second")
         await hooked_lab.view.wait_for(other.view.revision, 30.0)
@@ -263,9 +265,9 @@ async def test_receipt_stays_open_if_the_ack_omits_an_assigned_version(lab: Disp
 
 async def test_ack_for_one_service_leaves_receipts_of_another_open(lab: DispatchLab) -> None:
     """Two services on one node use the secret, and one manifest gave both its new version."""
-    node_id = await lab.running("db")
-    await lab.service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
-    await lab.settle(lab.duty())
+    node_id = await lab.deploy_service("db")
+    await lab.create_service("blue", "db", uid=22_000, constraints=("node.name==node-of-red",))
+    await lab.run_rounds(lab.duty())
     await lab.receipts.ensure(node_id, get_assignments(lab, node_id).values())
     await lab.rotate("db", b"second")
     sent = get_assignments(lab, node_id)

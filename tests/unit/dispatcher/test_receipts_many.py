@@ -15,8 +15,8 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
-from tests.harness.components.stores import StoreLab
-from tests.unit.control.lab import drafted
+from tests.harness.components.stores import StoreFixture
+from tests.unit.control.lab import build_service_draft
 from tests.unit.dispatcher.deliveries import (
     PAIR,
     InterruptedEngine,
@@ -40,22 +40,22 @@ async def place_service_per_node(lab: DispatchLab, count: int, *sources: str) ->
     """Give each of `count` nodes a service with `db`. The first service also uses `sources`."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     for name in dict.fromkeys(("db", *sources)):
-        await lab.secret(name, b"x")
+        await lab.create_secret(name, b"x")
     for number in range(count):
         named = ("db", *sources) if number == 0 else ("db",)
         where = (f"node.name==node-{number}",)
-        await lab.service(f"service-{number}", *named, constraints=where)
-    await lab.settle(lab.duty())
+        await lab.create_service(f"service-{number}", *named, constraints=where)
+    await lab.run_rounds(lab.duty())
     return nodes
 
 
 async def test_service_with_the_maximum_of_references_gets_all_secrets(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running(*NAMES)
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service(*NAMES)
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
     assert len(snapshot.services[0].files) == MAX_REFERENCES
     assert set(agent.link.values()) == {name.encode() for name in NAMES}
     receipts = [stored.record for stored in lab.view.receipts_of_node(node_id)]
@@ -66,15 +66,15 @@ async def test_service_with_the_maximum_of_references_gets_all_secrets(
 async def test_maximum_of_references_with_previous_versions_all_get_receipts(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running(*NAMES)
+    node_id = await lab.deploy_service(*NAMES)
     both = tuple(ReferenceDraft(source=name, previous=True) for name in NAMES)
     where = ("node.name==node-of-red",)
-    draft = drafted("red", references=both, constraints=where)
+    draft = build_service_draft("red", references=both, constraints=where)
     await lab.services.update(lab.context(), "red", draft)
     for name in NAMES:
         value = SecretBytes(b"new " + name.encode())
         await lab.secrets.rotate(lab.context(), name, value, VersionTerms(overlap_s=60))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     (assignment,) = get_assignments(lab, node_id).values()
     assert len(assignment.files) == 2 * MAX_REFERENCES
     await lab.receipts.ensure(node_id, (assignment,))
@@ -117,7 +117,7 @@ async def commit_unseen(
 
 
 async def test_write_conflicts_of_one_node_do_not_block_receipts_of_others(
-    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
     nodes = await place_service_per_node(hooked_lab, 3)
     other = await stores.open("m2", "b2")
@@ -145,9 +145,9 @@ def build_conflict_hook(store: SealedStore, node_id: NodeId) -> Hook:
 
 
 async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
-    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreLab
+    hooked_lab: DispatchLab, hooked_engine: InterruptedEngine, stores: StoreFixture
 ) -> None:
-    node_id = await hooked_lab.running("db")
+    node_id = await hooked_lab.deploy_service("db")
     other = DispatchLab(stores, await stores.open("m2", "b2"), "m2")
     refused = asyncio.Event()
 
@@ -155,8 +155,8 @@ async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
         refused.set()
         raise TransactionTooLarge
 
-    async with hooked_lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with hooked_lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         hooked_engine.before_transaction = too_large
         await other.rotate("db", b"second")
         await asyncio.wait_for(refused.wait(), 30)
@@ -165,7 +165,7 @@ async def test_a_write_that_the_engine_finds_too_large_does_not_end_the_session(
     assert [file.version for assignment in delta.changed for file in assignment.files] == [2]
 
 
-async def test_each_node_has_its_own_audit_entry(lab: DispatchLab, stores: StoreLab) -> None:
+async def test_each_node_has_its_own_audit_entry(lab: DispatchLab, stores: StoreFixture) -> None:
     nodes = await place_service_per_node(lab, 3, "other")
     assert await ensure_receipts(lab, nodes) == [None] * 3
     audited: dict[str, set[str]] = {}

@@ -23,7 +23,7 @@ from strongroom.cluster.store.records.services import TaskStatusRecord
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.deliveries import (
     PAIR,
     build_ack,
@@ -31,8 +31,8 @@ from tests.unit.dispatcher.deliveries import (
     get_assignments,
     run_lagging_manager,
 )
-from tests.unit.dispatcher.health_reports import build_health_notes, report
-from tests.unit.dispatcher.lab import DispatchLab, Talk
+from tests.unit.dispatcher.health_reports import build_health_notes, build_health_report
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab
 
 COUNT = 5
 
@@ -41,9 +41,9 @@ async def place_global_service(lab: DispatchLab, count: int = COUNT) -> list[Nod
     """Place service `red` with two secrets on some nodes."""
     nodes = [await lab.join(f"node-{number}") for number in range(count)]
     for name in ("db", "key"):
-        await lab.secret(name, b"x")
-    await lab.service("red", "db", "key", is_global=True)
-    await lab.settle(lab.duty())
+        await lab.create_secret(name, b"x")
+    await lab.create_service("red", "db", "key", is_global=True)
+    await lab.run_rounds(lab.duty())
     return nodes
 
 
@@ -56,23 +56,27 @@ def read_receipts_and_statuses(
 
 
 @asynccontextmanager
-async def connect_all(lab: DispatchLab, nodes: Sequence[NodeId]) -> AsyncIterator[list[Talk]]:
+async def connect_all(
+    lab: DispatchLab, nodes: Sequence[NodeId]
+) -> AsyncIterator[list[ConnectedAgent]]:
     async with AsyncExitStack() as sessions:
-        agents = [await sessions.enter_async_context(lab.talk(node_id)) for node_id in nodes]
+        agents = [
+            await sessions.enter_async_context(lab.connect_agent(node_id)) for node_id in nodes
+        ]
         await acknowledge_all(agents, wire.Snapshot)
         yield agents
 
 
 async def acknowledge_all(
-    agents: Sequence[Talk], kind: type[wire.Snapshot] | type[wire.Delta]
+    agents: Sequence[ConnectedAgent], kind: type[wire.Snapshot] | type[wire.Delta]
 ) -> None:
     manifests = [await agent.link.next(kind) for agent in agents]
-    acks = (agent.carry_out(manifest) for agent, manifest in zip(agents, manifests, strict=True))
+    acks = (agent.acknowledge(manifest) for agent, manifest in zip(agents, manifests, strict=True))
     await asyncio.gather(*acks)
 
 
 async def test_newly_started_manager_sees_the_same_receipts_and_statuses(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """A starting manager reads the records in a different order than they were written."""
     nodes = await place_global_service(lab)
@@ -86,8 +90,8 @@ async def test_newly_started_manager_sees_the_same_receipts_and_statuses(
         refused = await agents[0].link.next(wire.Delta)
         (service_id,) = (assignment.service_id for assignment in refused.changed)
         result = wire.ServiceResult(service_id, (), "no room", 1)
-        agents[0].link.say(wire.Ack(refused.revision, (result,)))
-        await agents[0].heard()
+        agents[0].link.send_as_agent(wire.Ack(refused.revision, (result,)))
+        await agents[0].wait_until_processed()
     receipts, statuses = read_receipts_and_statuses(lab.view)
     assert {status.error for status in statuses.values()} == {"", "no room"}
     mounted = {tuple(m.version for m in status.mounted) for status in statuses.values()}
@@ -103,7 +107,7 @@ async def test_newly_started_manager_sees_the_same_receipts_and_statuses(
 
 
 async def test_ack_split_into_writes_never_shows_old_health_for_a_new_version(
-    lab: DispatchLab, stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: DispatchLab, stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a canary could pass because it was healthy with the previous version."""
     monkeypatch.setattr(written, "STEPS_PER_WRITE", 1)
@@ -113,7 +117,7 @@ async def test_ack_split_into_writes_never_shows_old_health_for_a_new_version(
     await ensure_receipts(lab, [node_id])
     await lab.receipts.acknowledge(node_id, build_ack(service_id, *keys), {})
     notes = build_health_notes(lab, node_id)
-    notes.take(report(service_id, *keys))
+    notes.take(build_health_report(service_id, *keys))
     await notes.write()
     seen: list[tuple[set[int], bool | None]] = []
 
@@ -147,7 +151,7 @@ async def test_acknowledging_a_new_versions_receipt_resets_the_task_health(
     await lab.rotate("db", b"second")
     await ensure_receipts(lab, [node_id])
     notes = build_health_notes(lab, node_id)
-    notes.take(report(service_id, *keys))
+    notes.take(build_health_report(service_id, *keys))
     await notes.write()
     assert [stored.record.healthy for stored in lab.view.task_statuses.values()] == [True]
     steps = Steps(lab.view.deliveries)
@@ -162,7 +166,7 @@ async def roll_back(lab: DispatchLab) -> None:
 
 
 async def test_concurrent_acks_through_two_managers_are_all_stored(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """The nodes' receipts share one record, which both managers write."""
     nodes = await place_global_service(lab, 8)
@@ -182,7 +186,7 @@ async def test_concurrent_acks_through_two_managers_are_all_stored(
 
 
 async def test_one_ack_updates_duplicate_receipts_from_two_managers(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """A node reports a removal only once, so a missed duplicate would stay open for ever."""
     nodes = await place_global_service(lab, 1)
@@ -201,7 +205,7 @@ async def test_one_ack_updates_duplicate_receipts_from_two_managers(
 
 @pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=True)
 async def test_receipts_from_format_1_are_still_updated_after_the_upgrade(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     nodes = await place_global_service(lab)
     async with connect_all(lab, nodes) as agents:

@@ -17,14 +17,16 @@ NODES, SERVICES = 32, 20
 async def test_rotation_overtakes_queued_receipts_of_new_tasks(lab, monkeypatch, hurries):
     if not hurries:
         monkeypatch.setattr(Receipts, "hurry", lambda *_: None)
-    small = await lab.running("db")
+    small = await lab.deploy_service("db")
     nodes = [await lab.join(f"n{number}") for number in range(NODES)]
-    await lab.secret("bulk")
+    await lab.create_secret("bulk")
     elsewhere = ("node.name!=node-of-red",)
     for number in range(SERVICES):
         uid = 30_000 + number
-        await lab.service(f"bulk-{number}", "bulk", global_=True, uid=uid, constraints=elsewhere)
-    await lab.settle(lab.duty(), rounds=1)
+        await lab.create_service(
+            f"bulk-{number}", "bulk", global_=True, uid=uid, constraints=elsewhere
+        )
+    await lab.run_placement(lab.duty(), rounds=1)
 
     def issued():
         return len(lab.view.receipts_of_secret(lab.key_of("bulk").secret_id))
@@ -35,8 +37,8 @@ async def test_rotation_overtakes_queued_receipts_of_new_tasks(lab, monkeypatch,
         if lab.receipt(small, "db", 2) is not None:
             issued_before.append(issued())
 
-    async with lab.talk(small) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(small) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         lab.view.subscribe(note)
         bulk = [lab.receipts.ensure(n, assignments_of(lab.view, n).values()) for n in nodes]
         await asyncio.gather(*bulk, lab.rotate("db", b"new"))
@@ -47,12 +49,12 @@ async def test_rotation_overtakes_queued_receipts_of_new_tasks(lab, monkeypatch,
 
 
 async def test_a_rotation_is_sent_although_another_service_of_the_node_changed_meanwhile(lab):
-    node_id = await lab.running("db")
-    await lab.secret("other", b"other")
-    await lab.service("blue", "other", uid=30_000)
-    await lab.settle(lab.duty())
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    await lab.create_secret("other", b"other")
+    await lab.create_service("blue", "other", uid=30_000)
+    await lab.run_placement(lab.duty())
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         async with agent.session._ack_lock:  # as while an ack is written
             await lab.rotate("db", b"db 2")
             while lab.receipt(node_id, "db", 2) is None:

@@ -4,7 +4,7 @@ from strongroom.cluster.control.rules.recovery.admission import NodeCertificate
 from strongroom.cluster.control.rules.recovery.nodes_ahead import UNKNOWN_NODE
 from strongroom.cluster.dispatcher.refused_nodes import NOT_ACCEPTED, hear_refused
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ControlLab
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
@@ -19,7 +19,7 @@ async def test_node_without_a_record_is_unknown(lab: DispatchLab) -> None:
 
 
 async def test_node_that_has_just_joined_at_another_manager_is_not_called_unknown(
-    lab: DispatchLab, stores: StoreLab, engine: WatchedEngine
+    lab: DispatchLab, stores: StoreFixture, engine: WatchedEngine
 ) -> None:
     engine.flowing.clear()
     node_id = await ControlLab(stores, await stores.open("m2", "b2")).join("n1", ready=False)

@@ -12,13 +12,13 @@ from strongroom.cluster.protocol.errors import (
     SessionExpired,
     Unavailable,
 )
-from tests.harness.components.stores import StoreLab
-from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine, hello_of
+from tests.harness.components.stores import StoreFixture
+from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine, build_hello
 
 
 async def test_session_sends_welcome_then_values_then_snapshot(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         kinds = [type(message) for message in agent.link.sent]
         assert kinds == [wire.Welcome, wire.Values, wire.Snapshot]
@@ -26,39 +26,39 @@ async def test_session_sends_welcome_then_values_then_snapshot(lab: DispatchLab)
 
 
 async def test_welcome_names_the_active_managers(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.join("one")) as agent:
+    async with lab.connect_agent(await lab.join("one")) as agent:
         welcome = await agent.link.next(wire.Welcome)
         assert welcome.managers == ("127.0.0.1:7443",)
         assert welcome.join_addresses == ("127.0.0.1:7444",)
 
 
 async def test_rotation_sends_the_new_version_alone(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         await lab.rotate("db", b"second")
         values = await agent.link.next(wire.Values)
         delta = await agent.link.next(wire.Delta)
     assert [value.version for value in values.values] == [2]
-    assert agent.link.opened(values) == [b"second"]
+    assert agent.link.open_values(values) == [b"second"]
     assert delta.base == snapshot.revision
     assert delta.revision.number > delta.base.number
 
 
 async def test_unacknowledged_value_is_sent_again(lab: DispatchLab) -> None:
     """The agent may have refused the value, so only an ack proves that the node has it."""
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         await lab.rotate("db", b"second")
         values = await agent.link.next(wire.Values)
-    assert set(agent.link.opened(values)) == {b"second", b"tls"}
+    assert set(agent.link.open_values(values)) == {b"second", b"tls"}
 
 
 async def test_version_that_the_agent_already_holds_is_not_sent(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id, lab.key_of("db")) as agent:
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id, lab.key_of("db")) as agent:
         await agent.link.next(wire.Snapshot)
         assert agent.link.values() == [b"tls"]
     assert lab.receipt(node_id, "db") is not None
@@ -66,36 +66,36 @@ async def test_version_that_the_agent_already_holds_is_not_sent(lab: DispatchLab
 
 @pytest.mark.threat("T-05")
 async def test_node_gets_no_secrets_of_services_on_other_nodes(lab: DispatchLab) -> None:
-    await lab.running("db")
+    await lab.deploy_service("db")
     other = await lab.join("other")
-    async with lab.talk(other) as agent:
+    async with lab.connect_agent(other) as agent:
         assert (await agent.link.next(wire.Snapshot)).services == ()
         await lab.rotate("db", b"second")
-        await agent.heard()
+        await agent.wait_until_processed()
         assert agent.link.values() == []
 
 
 async def test_value_is_sent_again_when_a_removed_service_is_recreated(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         await lab.remove_service("red")
         removal = await agent.link.next(wire.Delta)
         assert len(removal.removed) == 1
-        await lab.service("red", "db")
-        await lab.settle(lab.duty())
+        await lab.create_service("red", "db")
+        await lab.run_rounds(lab.duty())
         values = await agent.link.next(wire.Values)
-    assert agent.link.opened(values) == [b"db"]
+    assert agent.link.open_values(values) == [b"db"]
 
 
 async def test_resync_gets_a_snapshot_and_only_the_missing_values(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "tls")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
-        agent.link.say(wire.Resync((lab.key_of("tls"),)))
+    node_id = await lab.deploy_service("db", "tls")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
+        agent.link.send_as_agent(wire.Resync((lab.key_of("tls"),)))
         values = await agent.link.next(wire.Values)
         again = await agent.link.next(wire.Snapshot)
-    assert agent.link.opened(values) == [b"db"]
+    assert agent.link.open_values(values) == [b"db"]
     assert len(again.services) == 1
 
 
@@ -103,16 +103,16 @@ async def test_resync_restarts_a_delivery_in_progress(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
     """The earlier delivery's barrier may have missed writes that completed before the resync."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     barriers = 0
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
 
         async def resync() -> None:
             nonlocal barriers
             barriers += 1
             if barriers == 1:
-                agent.link.say(wire.Resync(()))
+                agent.link.send_as_agent(wire.Resync(()))
                 for _ in range(10):
                     await asyncio.sleep(0)  # let the session process the resync
 
@@ -126,10 +126,10 @@ async def test_resync_restarts_a_delivery_in_progress(
 
 async def test_large_values_are_split_over_messages(lab: DispatchLab) -> None:
     names = [f"large-{number}" for number in range(5)]
-    node_id = await lab.running(*names)
+    node_id = await lab.deploy_service(*names)
     for name in names:
         await lab.rotate(name, b"x" * 500_000)
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
     messages = [m for m in agent.link.sent if isinstance(m, wire.Values)]
     assert [len(message.values) for message in messages] == [2, 2, 1]
@@ -140,32 +140,32 @@ async def test_large_values_are_split_over_messages(lab: DispatchLab) -> None:
 
 @pytest.mark.threat("T-10")
 async def test_evicted_node_gets_a_wipe_order_and_no_more_values(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         count = len(agent.link.values())
         await lab.evict(node_id)
         await agent.link.next(wire.Wipe)
         await lab.rotate("db", b"second")
-        agent.link.say(wire.Ack(wire.RevisionPair(0, "", 0), ()))
-        await agent.ended()
+        agent.link.send_as_agent(wire.Ack(wire.RevisionPair(0, "", 0), ()))
+        await agent.wait_until_ended()
     assert len(agent.link.values()) == count
     assert lab.receipt(node_id, "db", 2) is None
     assert lab.presence.connected() == 0
 
 
 async def test_reported_wipe_is_recorded_before_the_connection_is_cut(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "key")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
-        agent.link.say(wire.Ack(wire.RevisionPair(0, "", 0), ()))
-        await agent.heard()
+    node_id = await lab.deploy_service("db", "key")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
+        agent.link.send_as_agent(wire.Ack(wire.RevisionPair(0, "", 0), ()))
+        await agent.wait_until_processed()
         receipts = [lab.receipt(node_id, name) for name in ("db", "key")]
         assert [r.dropped_at for r in receipts if r] == [None, None], "it was not told to wipe"
         await lab.evict(node_id)
         await agent.link.next(wire.Wipe)
-        agent.link.say(wire.Ack(wire.RevisionPair(0, "", 0), ()))
-        await agent.ended()
+        agent.link.send_as_agent(wire.Ack(wire.RevisionPair(0, "", 0), ()))
+        await agent.wait_until_ended()
     receipts = [lab.receipt(node_id, name) for name in ("db", "key")]
     assert [r.dropped_at for r in receipts if r] == [lab.clock.now_s()] * 2
 
@@ -175,22 +175,22 @@ async def test_late_manifest_ack_does_not_confirm_a_wipe(
 ) -> None:
     """The connection stays open until the agent confirms the wipe, or the timeout expires."""
     monkeypatch.setattr(sessions, "WIPE_TIMEOUT_S", 2.0)
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         await lab.evict(node_id)
         await agent.link.next(wire.Wipe)
         service = snapshot.services[0].service_id
-        agent.link.say(wire.Ack(snapshot.revision, (wire.ServiceResult(service, ()),)))
+        agent.link.send_as_agent(wire.Ack(snapshot.revision, (wire.ServiceResult(service, ()),)))
         await asyncio.sleep(0.05)
         assert not agent.running.done()
-        await agent.ended()
+        await agent.wait_until_ended()
 
 
 @pytest.mark.threat("T-10")
 async def test_eviction_in_the_middle_of_a_delivery_stops_it(lab: DispatchLab) -> None:
     names = [f"large-{number}" for number in range(3)]
-    node_id = await lab.running(*names)
+    node_id = await lab.deploy_service(*names)
     for name in names:
         await lab.rotate(name, b"x" * 500_000)
 
@@ -199,7 +199,7 @@ async def test_eviction_in_the_middle_of_a_delivery_stops_it(lab: DispatchLab) -
         await lab.evict(node_id)
 
     lab.on_values = evict
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Wipe)
         assert len(agent.link.values()) == 2
         assert not any(isinstance(m, wire.Snapshot) for m in agent.link.sent)
@@ -208,12 +208,12 @@ async def test_eviction_in_the_middle_of_a_delivery_stops_it(lab: DispatchLab) -
 @pytest.mark.threat("T-09")
 async def test_evicted_node_gets_no_lease(lab: DispatchLab) -> None:
     node_id = await lab.join("one")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         await lab.evict(node_id)
-        agent.link.say(wire.LeaseRequest(5))
-        agent.link.say(wire.Ack(wire.RevisionPair(0, "", 0), ()))
-        await agent.ended()
+        agent.link.send_as_agent(wire.LeaseRequest(5))
+        agent.link.send_as_agent(wire.Ack(wire.RevisionPair(0, "", 0), ()))
+        await agent.wait_until_ended()
     assert not any(isinstance(m, wire.Lease) for m in agent.link.sent)
     assert any(isinstance(m, wire.Wipe) for m in agent.link.sent)
 
@@ -225,7 +225,7 @@ async def test_evicted_node_gets_no_lease(lab: DispatchLab) -> None:
 async def test_service_removed_during_a_delivery_is_not_sent(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def remove() -> None:
         if lab.receipt(node_id, "db") is not None:  # the receipt is there, the value not yet sent
@@ -233,7 +233,7 @@ async def test_service_removed_during_a_delivery_is_not_sent(
             await lab.remove_service("red")
 
     engine.before_barrier = remove
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
     assert len(lab.view.receipts) == 1
     assert snapshot.services == ()
@@ -243,7 +243,7 @@ async def test_service_removed_during_a_delivery_is_not_sent(
 async def test_rotation_during_a_delivery_sends_only_the_new_version(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
 
     async def rotate() -> None:
         if lab.receipt(node_id, "db") is not None:
@@ -251,7 +251,7 @@ async def test_rotation_during_a_delivery_sends_only_the_new_version(
             await lab.rotate("db", b"second")
 
     engine.before_barrier = rotate
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
     assert [file.version for file in snapshot.services[0].files] == [2]
     assert agent.link.values() == [b"second"]
@@ -261,7 +261,7 @@ async def test_rotation_during_a_delivery_sends_only_the_new_version(
 async def test_without_a_quorum_nothing_is_issued_until_it_is_back(
     lab: DispatchLab, engine: WatchedEngine
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     refused = asyncio.Event()
 
     async def no_quorum() -> None:
@@ -269,9 +269,9 @@ async def test_without_a_quorum_nothing_is_issued_until_it_is_back(
         raise NoQuorum
 
     engine.before_barrier = no_quorum
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await asyncio.wait_for(refused.wait(), 30)
-        agent.link.say(wire.LeaseRequest(1))
+        agent.link.send_as_agent(wire.LeaseRequest(1))
         await asyncio.sleep(0.05)
         assert [type(message) for message in agent.link.sent] == [wire.Welcome]
         engine.before_barrier = None
@@ -282,18 +282,18 @@ async def test_without_a_quorum_nothing_is_issued_until_it_is_back(
 
 
 async def test_second_hello_ends_the_session(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.join("one")) as agent:
+    async with lab.connect_agent(await lab.join("one")) as agent:
         await agent.link.next(wire.Snapshot)
-        agent.link.say(hello_of())
-        await agent.ended()
+        agent.link.send_as_agent(build_hello())
+        await agent.wait_until_ended()
     assert lab.presence.connected() == 0
 
 
 async def test_session_that_does_not_start_with_hello_is_refused(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
-    async with lab.talk(node_id, hello=wire.Resync(())) as agent:
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id, hello=wire.Resync(())) as agent:
         with pytest.raises(PermissionDenied):
-            await agent.ended()
+            await agent.wait_until_ended()
     assert agent.link.sent == []
 
 
@@ -302,7 +302,7 @@ async def test_session_times_out_if_the_agent_sends_no_hello(
 ) -> None:
     monkeypatch.setattr(sessions, "HELLO_TIMEOUT_S", 0.05)
     node_id = await lab.join("one")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
     link = agent.link
     with pytest.raises(SessionExpired):
@@ -310,11 +310,11 @@ async def test_session_times_out_if_the_agent_sends_no_hello(
 
 
 async def test_agent_with_an_unsupported_wire_format_is_refused(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.join("one"), hello=hello_of(formats=(2, 3))) as agent:
+    async with lab.connect_agent(await lab.join("one"), hello=build_hello(formats=(2, 3))) as agent:
         refusal = await agent.link.next(wire.Refusal)
         assert "upgrade" in refusal.message
         with pytest.raises(SessionExpired):
-            await agent.ended()
+            await agent.wait_until_ended()
 
 
 def build_revision(lab: DispatchLab, number: int, counter: int = 1) -> wire.RevisionPair:
@@ -324,14 +324,14 @@ def build_revision(lab: DispatchLab, number: int, counter: int = 1) -> wire.Revi
 async def test_agent_that_saw_a_newer_revision_than_the_store_gets_nothing(
     lab: DispatchLab,
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     for seen, waits in (
         (build_revision(lab, 1, counter=2), False),
         (build_revision(lab, 10_000), True),
     ):
-        async with lab.talk(node_id, highest=seen) as agent:
+        async with lab.connect_agent(node_id, highest=seen) as agent:
             with pytest.raises(Unavailable):
-                await agent.ended()
+                await agent.wait_until_ended()
         assert agent.link.sent == []
         assert lab.view.nodes[node_id].record.waits is waits
 
@@ -339,38 +339,38 @@ async def test_agent_that_saw_a_newer_revision_than_the_store_gets_nothing(
 async def test_report_of_a_newer_store_incarnation_is_shown_but_blocks_no_others(
     lab: DispatchLab,
 ) -> None:
-    node_id, other = await lab.running("db"), await lab.join("two")
+    node_id, other = await lab.deploy_service("db"), await lab.join("two")
     later = wire.RevisionPair(2, "b" * 26, 1)
     presence = lab.parts.presence
     for seen in (wire.RevisionPair(9, "\x1b[2J", 1), later):
-        async with lab.talk(node_id, highest=seen) as agent:
+        async with lab.connect_agent(node_id, highest=seen) as agent:
             with pytest.raises(Unavailable):
-                await agent.ended()
+                await agent.wait_until_ended()
     name = lab.view.nodes.rows[node_id].record.name
     assert presence.later_incarnations() == [(f"2.{later.unique}", [name])]
-    async with lab.talk(other) as agent:
+    async with lab.connect_agent(other) as agent:
         await agent.link.next(wire.Snapshot)
-    async with lab.talk(node_id, highest=build_revision(lab, 1)) as agent:
+    async with lab.connect_agent(node_id, highest=build_revision(lab, 1)) as agent:
         await agent.link.next(wire.Snapshot)
     assert presence.later_incarnations() == []
 
 
 async def test_agent_from_an_older_store_incarnation_is_served(lab: DispatchLab) -> None:
-    async with lab.talk(
+    async with lab.connect_agent(
         await lab.join("one"), highest=build_revision(lab, 10_000, counter=0)
     ) as agent:
         await agent.link.next(wire.Snapshot)
 
 
 async def test_session_catches_up_to_a_revision_that_changed_no_record(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     """An election for a duty raises the engine's revision without updating any manager's view."""
     node_id = await lab.join("one")
     await stores.engine.campaign("some-duty", "m9", 5.0)
     seen = await stores.engine.barrier()
     assert lab.view.revision < seen
-    async with lab.talk(node_id, highest=build_revision(lab, seen)) as agent:
+    async with lab.connect_agent(node_id, highest=build_revision(lab, seen)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
     assert snapshot.revision.number >= seen
 
@@ -380,10 +380,10 @@ async def test_session_catches_up_to_a_revision_that_changed_no_record(
 
 async def test_two_sessions_of_one_node_are_both_served(lab: DispatchLab) -> None:
     """After renewing its certificate, an agent opens a new session before it closes the old."""
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as first:
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as first:
         await first.link.next(wire.Snapshot)
-        async with lab.talk(node_id) as second:
+        async with lab.connect_agent(node_id) as second:
             await second.link.next(wire.Snapshot)
             assert lab.presence.connected() == 1
             await lab.rotate("db", b"second")
@@ -397,16 +397,16 @@ async def test_two_sessions_of_one_node_are_both_served(lab: DispatchLab) -> Non
 async def test_session_that_cannot_be_stored_is_not_counted_as_connected(lab: DispatchLab) -> None:
     node_id = await lab.join("one")
     await lab.store.close()
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         with pytest.raises(Unavailable):
-            await agent.ended()
+            await agent.wait_until_ended()
     assert lab.presence.connected() == 0
 
 
 async def test_malformed_csr_is_refused_without_ending_the_session(lab: DispatchLab) -> None:
-    async with lab.talk(await lab.join("one")) as agent:
+    async with lab.connect_agent(await lab.join("one")) as agent:
         await agent.link.next(wire.Snapshot)
-        agent.link.say(wire.SigningRequest(b"junk"))
+        agent.link.send_as_agent(wire.SigningRequest(b"junk"))
         refusal = await agent.link.next(wire.Refusal)
         assert refusal.code == "invalid_request"
-        await agent.heard()
+        await agent.wait_until_processed()

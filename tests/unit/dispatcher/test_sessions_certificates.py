@@ -15,14 +15,14 @@ from strongroom.cluster.pki.node_envelope import NodeKeys
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.steps import Write
-from tests.unit.dispatcher.lab import DispatchLab, Talk, hello_of
+from tests.unit.dispatcher.lab import ConnectedAgent, DispatchLab, build_hello
 
 
 async def place_certificate_service(lab: DispatchLab, name: str) -> ServiceRecord:
     """Place a service that needs a certificate on the existing node `node-of-NAME`."""
     constraints = (f"node.name==node-of-{name}",)
-    stored = await lab.service(name, certificate=True, constraints=constraints, uid=21_001)
-    await lab.settle(lab.duty())
+    stored = await lab.create_service(name, certificate=True, constraints=constraints, uid=21_001)
+    await lab.run_rounds(lab.duty())
     return stored.record
 
 
@@ -31,12 +31,12 @@ async def test_node_gets_the_service_certificate_that_its_manifest_announces(
 ) -> None:
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert [
             (assignment.service_id, assignment.certificate) for assignment in snapshot.services
         ] == [(red.id, True)]
-        agent.link.say(wire.ServiceSigningRequest(red.id, make_csr(new_key())))
+        agent.link.send_as_agent(wire.ServiceSigningRequest(red.id, make_csr(new_key())))
         response = await agent.link.next(wire.ServiceCertificate)
         assert response.service_id == red.id
         assert len(response.chain) == 2
@@ -44,20 +44,20 @@ async def test_node_gets_the_service_certificate_that_its_manifest_announces(
 
 @pytest.mark.threat("T-30")
 async def test_refused_certificate_request_does_not_end_the_session(lab: DispatchLab) -> None:
-    node_id = await lab.running()
+    node_id = await lab.deploy_service()
     await lab.join("node-of-blue")
     blue = await place_certificate_service(lab, "blue")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         for service_id in (blue.id, "no-such-service"):
-            agent.link.say(wire.ServiceSigningRequest(service_id, make_csr(new_key())))
+            agent.link.send_as_agent(wire.ServiceSigningRequest(service_id, make_csr(new_key())))
             refused = await agent.link.next(wire.ServiceCertificateRefused)
             assert refused.service_id == service_id
             assert refused.code == "permission_denied"
-        await agent.heard()
+        await agent.wait_until_processed()
 
 
-async def renew_certificate(agent: Talk, service_id: str) -> None:
-    agent.link.say(wire.ServiceSigningRequest(service_id, make_csr(new_key())))
+async def renew_certificate(agent: ConnectedAgent, service_id: str) -> None:
+    agent.link.send_as_agent(wire.ServiceSigningRequest(service_id, make_csr(new_key())))
     await agent.link.next(wire.ServiceCertificate)
 
 
@@ -67,8 +67,8 @@ async def test_agent_is_asked_for_new_certificates_in_each_step_of_a_rotation(
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
     keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(hello_of(envelope_keys=keys), renews_early=True)
-    async with lab.talk(node_id, hello=hello) as agent:
+    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         await renew_certificate(agent, red.id)
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), WORKLOAD)
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((red.id,))
@@ -83,11 +83,11 @@ async def test_old_agent_is_not_asked_to_renew_early(lab: DispatchLab) -> None:
     """An old agent would end its session on the unknown message `RenewEarly`."""
     node_id = await lab.join("node-of-red")
     red = await place_certificate_service(lab, "red")
-    async with lab.talk(node_id) as agent:
+    async with lab.connect_agent(node_id) as agent:
         await renew_certificate(agent, red.id)
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), WORKLOAD)
-        await lab.service("blue", constraints=("node.name==node-of-red",), uid=21_002)
-        await lab.settle(lab.duty())
+        await lab.create_service("blue", constraints=("node.name==node-of-red",), uid=21_002)
+        await lab.run_rounds(lab.duty())
         await agent.link.next(wire.Delta)
         assert not any(isinstance(message, wire.RenewEarly) for message in agent.link.sent)
 
@@ -95,13 +95,13 @@ async def test_old_agent_is_not_asked_to_renew_early(lab: DispatchLab) -> None:
 async def test_agent_is_asked_once_to_renew_the_nodes_certificate(lab: DispatchLab) -> None:
     node_id = await lab.join("n1")
     keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(hello_of(envelope_keys=keys), renews_early=True)
-    async with lab.talk(node_id, hello=hello) as agent:
+    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         await Authorities(lab.requests, lab.entropy).rotate(lab.context(), CONTROL)
         assert await agent.link.next(wire.RenewEarly) == wire.RenewEarly((), node=True)
-        agent.link.say(wire.SigningRequest(make_csr(new_key())))
+        agent.link.send_as_agent(wire.SigningRequest(make_csr(new_key())))
         assert len((await agent.link.next(wire.Certificate)).control) == 2
-        await agent.heard()
+        await agent.wait_until_processed()
         assert sum(isinstance(message, wire.RenewEarly) for message in agent.link.sent) == 1
 
 
@@ -109,14 +109,14 @@ async def test_agent_is_asked_again_if_its_new_certificate_did_not_arrive(lab: D
     """A CA rotation waits for the node's new certificate, which a restart can lose."""
     node_id = await lab.join("n1")
     keys = NodeKeys.generate(node_id).public_keys()
-    hello = msgspec.structs.replace(hello_of(envelope_keys=keys), renews_early=True)
+    hello = msgspec.structs.replace(build_hello(envelope_keys=keys), renews_early=True)
     await Authorities(lab.requests, lab.entropy).rotate(lab.context(), CONTROL)
     await lab.enrolment.renew_node(node_id, make_csr(new_key()))
     new, old = lab.view.nodes[node_id].record.serials
     for serial, is_asked in ((old, True), (new, False)):
-        async with lab.talk(node_id, hello=hello, serial=serial) as agent:
+        async with lab.connect_agent(node_id, hello=hello, serial=serial) as agent:
             await agent.link.next(wire.Snapshot)
-            await agent.heard()
+            await agent.wait_until_processed()
             assert (wire.RenewEarly((), node=True) in agent.link.sent) is is_asked
 
 
@@ -127,11 +127,11 @@ async def test_agent_from_another_incarnation_renews_all_certificates(lab: Dispa
     keys = NodeKeys.generate(node_id).public_keys()
     own = wire.RevisionPair(*lab.store.incarnation, 1)
     for highest, expected in ((own, []), (wire.RevisionPair(0, "lost", 9), [(red.id,)])):
-        hello = hello_of(highest=highest, envelope_keys=keys)
+        hello = build_hello(highest=highest, envelope_keys=keys)
         hello = msgspec.structs.replace(hello, renews_early=True)
-        async with lab.talk(node_id, hello=hello) as agent:
+        async with lab.connect_agent(node_id, hello=hello) as agent:
             await agent.link.next(wire.Snapshot)
             await renew_certificate(agent, red.id)
-            await agent.heard()
+            await agent.wait_until_processed()
             early = [message for message in agent.link.sent if isinstance(message, wire.RenewEarly)]
             assert early == [wire.RenewEarly(ids) for ids in expected]

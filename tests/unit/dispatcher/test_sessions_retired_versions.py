@@ -5,28 +5,28 @@ import pytest
 from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.protocol.errors import PermissionDenied, VersionNotFound
 from strongroom.cluster.protocol.ids import VersionNumber
-from tests.unit.dispatcher.deliveries import issue, rotated
+from tests.unit.dispatcher.deliveries import issue_secret, rotate_with_overlap
 from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.mark.threat("T-39")
 async def test_a_version_is_issued_until_it_is_retired_and_not_after(lab: DispatchLab) -> None:
     """A retired version is refused even though the node had it and its value is still stored."""
-    node_id, secret_id = await rotated(lab)
-    assert await issue(lab, node_id, "red", "db.previous") == (1, b"db")
+    node_id, secret_id = await rotate_with_overlap(lab)
+    assert await issue_secret(lab, node_id, "red", "db.previous") == (1, b"db")
     lab.clock.advance(60)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     with pytest.raises(PermissionDenied):
-        await issue(lab, node_id, "red", "db.previous")
-    assert await issue(lab, node_id, "red", "db") == (2, b"new")
+        await issue_secret(lab, node_id, "red", "db.previous")
+    assert await issue_secret(lab, node_id, "red", "db") == (2, b"new")
     assert lab.store.open_value(secret_id, VersionNumber(1)).reveal() == b"db"
 
 
 @pytest.mark.threat("T-39")
 async def test_prune_removes_a_retired_value_from_the_store(lab: DispatchLab) -> None:
-    node_id, secret_id = await rotated(lab)
+    node_id, secret_id = await rotate_with_overlap(lab)
     lab.clock.advance(60)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.store.open_value(secret_id, VersionNumber(1)).reveal() == b"db"
     await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     with pytest.raises(VersionNotFound):

@@ -10,9 +10,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.services import LeaseLoss
-from tests.unit.control.lab import drafted
-from tests.unit.dispatcher.deliveries import get_task_status, issue
-from tests.unit.dispatcher.lab import DispatchLab, hello_of
+from tests.unit.control.lab import build_service_draft
+from tests.unit.dispatcher.deliveries import get_task_status, issue_secret
+from tests.unit.dispatcher.lab import DispatchLab, build_hello
 
 TEXT = b'{{ config "ca" }} {{ secret "pw" | json }} {{ secret "api" }}'
 WHERE = {"constraints": ("node.name==node-of-red",)}
@@ -20,7 +20,7 @@ WHERE = {"constraints": ("node.name==node-of-red",)}
 
 async def deploy_with_template(lab: DispatchLab) -> NodeId:
     """Return a node whose service `red` has a template that inserts two secrets and a config."""
-    node_id = await lab.running("db", "api")
+    node_id = await lab.deploy_service("db", "api")
     text = SecretBytes(TEXT)
     await lab.configs.create(lab.context(), "app", {}, text, is_template=True)
     await lab.configs.create(lab.context(), "ca", {}, SecretBytes(b"ca"))
@@ -30,21 +30,21 @@ async def deploy_with_template(lab: DispatchLab) -> NodeId:
         ReferenceDraft(source="app", config=True),
         ReferenceDraft(source="ca", config=True),
     )
-    draft = drafted("red", references=references, **WHERE)
+    draft = build_service_draft("red", references=references, **WHERE)
     await lab.services.update(lab.context(), "red", draft)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     return node_id
 
 
 def build_rendering_hello(node_id: NodeId) -> wire.Hello:
     keys = NodeKeys.generate(node_id).public_keys()
-    return msgspec.structs.replace(hello_of(envelope_keys=keys), knows_ids=True, renders=True)
+    return msgspec.structs.replace(build_hello(envelope_keys=keys), knows_ids=True, renders=True)
 
 
 async def test_manifest_lists_the_versions_to_insert_into_a_template(lab: DispatchLab) -> None:
     """After a rotation, the node gets the new version, but not the template's text again."""
     node_id = await deploy_with_template(lab)
-    async with lab.talk(node_id, hello=build_rendering_hello(node_id)) as agent:
+    async with lab.connect_agent(node_id, hello=build_rendering_hello(node_id)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
         files = {file.target: file for file in service.files}
@@ -55,7 +55,7 @@ async def test_manifest_lists_the_versions_to_insert_into_a_template(lab: Dispat
             wire.Inserted("ca", files["ca"].secret_id, 1, False, None, config=True),
         )
         assert files["pw"].template is None
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         await lab.rotate("db", b"new")
         values = await agent.link.next(wire.Values)
         assert [(value.secret_id, value.version) for value in values.values] == [(db.secret_id, 2)]
@@ -69,14 +69,14 @@ async def test_an_agent_that_cannot_render_gets_nothing_and_service_ps_says_why(
     lab: DispatchLab,
 ) -> None:
     """An agent without template support would write the template's text unrendered."""
-    async with lab.talk(await deploy_with_template(lab)) as agent:
+    async with lab.connect_agent(await deploy_with_template(lab)) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         (service,) = snapshot.services
         assert service.uid == -1
         assert service.files == ()
         refused = wire.ServiceResult(service.service_id, (), "a uid or gid is out of range", 2)
-        agent.link.say(wire.Ack(snapshot.revision, (refused,)))
-        await agent.heard()
+        agent.link.send_as_agent(wire.Ack(snapshot.revision, (refused,)))
+        await agent.wait_until_processed()
         assert agent.link.values() == []
         assert get_task_status(lab).error == (
             "this agent cannot render the service's templates; upgrade the agent"
@@ -86,22 +86,24 @@ async def test_an_agent_that_cannot_render_gets_nothing_and_service_ps_says_why(
 async def test_template_cannot_be_fetched_on_demand(lab: DispatchLab) -> None:
     node_id = await deploy_with_template(lab)
     with pytest.raises(InvalidRequest, match="read its file"):
-        await issue(lab, node_id, "red", "app")
-    assert await issue(lab, node_id, "red", "pw") == (1, b"db")
+        await issue_secret(lab, node_id, "red", "app")
+    assert await issue_secret(lab, node_id, "red", "pw") == (1, b"db")
 
 
 @pytest.mark.parametrize("capabilities", [(), ("template:dotenv",)])
 async def test_dotenv_template_is_sent_only_to_agents_that_support_it(
     lab: DispatchLab, capabilities: tuple[str, ...]
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     text = SecretBytes(b'PASSWORD={{ secret "db" | dotenv }}\n')
     await lab.configs.create(lab.context(), "env", {}, text, is_template=True)
     references = (ReferenceDraft(source="db"), ReferenceDraft(source="env", config=True))
-    await lab.services.update(lab.context(), "red", drafted("red", references=references, **WHERE))
-    await lab.settle(lab.duty())
+    await lab.services.update(
+        lab.context(), "red", build_service_draft("red", references=references, **WHERE)
+    )
+    await lab.run_rounds(lab.duty())
     hello = msgspec.structs.replace(build_rendering_hello(node_id), capabilities=capabilities)
-    async with lab.talk(node_id, hello=hello) as agent:
+    async with lab.connect_agent(node_id, hello=hello) as agent:
         (service,) = (await agent.link.next(wire.Snapshot)).services
         has_values = any(isinstance(message, wire.Values) for message in agent.link.sent)
     refusal = "this agent cannot render env (dotenv); upgrade the agent"

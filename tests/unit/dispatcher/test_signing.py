@@ -12,9 +12,9 @@ from strongroom.cluster.protocol.errors import IntegrityError, PermissionDenied
 from strongroom.cluster.protocol.wire import ContainerImage, SigningPolicy, TeamSignatures
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.members import NodeState, name_id
-from tests.harness.clients.signing import digest
-from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
-from tests.unit.dispatcher.deliveries import issue, receive_changed_service
+from tests.harness.clients.signing import make_digest
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
+from tests.unit.dispatcher.deliveries import issue_secret, receive_changed_service
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 
 
@@ -26,7 +26,7 @@ async def signing(lab, tmp_path):
 async def test_policy_and_signatures_reach_the_node_without_a_rollout(lab, signing):
     async with signing.talk() as agent:
         snapshot = await agent.link.next(wire.Snapshot)
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         (plain,) = snapshot.services
         assert plain.signing is None
         rollouts = len(lab.view.rollouts)
@@ -75,31 +75,33 @@ async def test_signature_stays_valid_after_its_key_signer_and_team_are_removed(l
 async def test_signing_policy_of_a_secret_also_covers_pinned_versions(lab, signing):
     await signing.require("secret", "PASSWORD", "release")
     pinned = (ReferenceDraft(source="password", target="other", version=1),)
-    await lab.service("web", references=pinned, uid=21_001)
-    await lab.service("plain", uid=21_002)
-    await lab.settle(lab.duty())
+    await lab.create_service("web", references=pinned, uid=21_001)
+    await lab.create_service("plain", uid=21_002)
+    await lab.run_placement(lab.duty())
     services, _ = await signing.snapshot()
     assert {name for name, assignment in services.items() if assignment.signing} == {"db", "web"}
     with pytest.raises(PermissionDenied, match="signing policy"):
-        await issue(lab, signing.node_id, "web", "other")
+        await issue_secret(lab, signing.node_id, "web", "other")
 
 
 @pytest.mark.threat("T-121")
 async def test_signing_policy_applies_until_the_node_drops_a_detached_secret(lab, signing):
     await signing.require("secret", "password", "release")
     async with signing.talk() as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
-        await lab.services.update(lab.context(DEPLOYER), "db", drafted("db", labels=RED))
-        await lab.settle(lab.duty())
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
+        await lab.services.update(
+            lab.context(DEPLOYER), "db", build_service_draft("db", labels=RED)
+        )
+        await lab.run_placement(lab.duty())
         delta = await agent.link.next(wire.Delta)
         (service,) = delta.changed
         assert service.files == ()
         assert len(service.signing.teams) == 1
         failed = wire.ServiceResult(service.service_id, (lab.key_of("password"),), "full", 2)
-        agent.link.say(wire.Ack(delta.revision, (failed,)))
-        await agent.heard()
+        agent.link.send_as_agent(wire.Ack(delta.revision, (failed,)))
+        await agent.wait_until_processed()
         assert agent.session.assignments.compute({}, set())[service.service_id].signing is not None
-        await agent.carry_out(delta)
+        await agent.acknowledge(delta)
         assert (await receive_changed_service(agent)).signing is None
 
 
@@ -107,29 +109,29 @@ async def test_agent_without_image_checks_loses_a_task_under_a_signing_policy(la
     await signing.require("secret", "password", "release")
     assert (await signing.snapshot())[1] == 1
     assert await signing.snapshot(checks_images=False) == ({}, 0)
-    await lab.settle(lab.duty())
-    assert lab.placed("db") == set()
+    await lab.run_placement(lab.duty())
+    assert lab.get_placed_nodes("db") == set()
     assert [task["reason"] for task in lab.services.list_tasks(ADMIN, "db")["ended"]] == [
         NO_IMAGE_CHECK
     ]
     assert "no free node can check images" in lab.services.list_tasks(ADMIN, "db")["waiting"]
     other = await lab.join("n2")
-    await lab.settle(lab.duty())
-    assert lab.placed("db") == set()
-    await lab.state(other, NodeState.READY, checks_images=True)
-    await lab.settle(lab.duty())
-    assert lab.placed("db") == {"n2"}
+    await lab.run_placement(lab.duty())
+    assert lab.get_placed_nodes("db") == set()
+    await lab.set_node_state(other, NodeState.READY, checks_images=True)
+    await lab.run_placement(lab.duty())
+    assert lab.get_placed_nodes("db") == {"n2"}
 
 
 async def test_agent_without_image_checks_must_drop_a_protected_secret_first(lab, signing):
     await signing.snapshot()
-    await lab.services.update(lab.context(), "db", drafted("db"))
-    await lab.settle(lab.duty())
+    await lab.services.update(lab.context(), "db", build_service_draft("db"))
+    await lab.run_placement(lab.duty())
     await signing.require("secret", "password", "release")
     async with signing.talk(checks_images=False) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert snapshot.services == ()
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         service = await receive_changed_service(agent)
         assert service.name == "db"
         assert service.files == ()
@@ -140,9 +142,9 @@ async def test_agent_without_image_checks_must_drop_a_protected_secret_first(lab
 async def test_global_service_reports_nodes_skipped_for_lack_of_image_checks(lab, signing):
     await lab.join("n2")
     await signing.require("service", "everywhere", "release")
-    await lab.service("everywhere", global_=True, uid=21_001)
-    await lab.settle(lab.duty())
-    assert lab.placed("everywhere") == {"n1"}
+    await lab.create_service("everywhere", global_=True, uid=21_001)
+    await lab.run_placement(lab.duty())
+    assert lab.get_placed_nodes("everywhere") == {"n1"}
     assert "missing on 1 of the nodes" in lab.services.list_tasks(ADMIN, "everywhere")["waiting"]
 
 
@@ -152,8 +154,8 @@ async def test_node_keeps_its_task_while_its_image_check_support_is_unrecorded(l
         status = lab.view.node_statuses[signing.node_id].record
         await lab.write(msgspec.structs.replace(status, checks_images=None))
         await signing.require("service", "db", "release")
-        await lab.settle(lab.duty())
-        assert lab.placed("db") == {"n1"}
+        await lab.run_placement(lab.duty())
+        assert lab.get_placed_nodes("db") == {"n1"}
         await lab.presence.record_image_checks()
         assert lab.view.node_statuses[signing.node_id].record.checks_images is True
 
@@ -161,16 +163,16 @@ async def test_node_keeps_its_task_while_its_image_check_support_is_unrecorded(l
 async def report_volume(lab, signing, use):
     async with signing.talk() as agent:
         snapshot = await agent.link.next(wire.Snapshot)
-        await agent.carry_out(snapshot)
-        agent.link.say(wire.VolumeReport(snapshot.services[0].service_id, (use,)))
-        await agent.heard()
+        await agent.acknowledge(snapshot)
+        agent.link.send_as_agent(wire.VolumeReport(snapshot.services[0].service_id, (use,)))
+        await agent.wait_until_processed()
         while not lab.services.tasks(ADMIN, "db")[0]["volumes"]:
-            await agent.heard()
+            await agent.wait_until_processed()
 
 
 @pytest.mark.threat("T-123")
 async def test_withdrawal_preview_lists_other_signatures_of_the_image_if_known(lab, signing):
-    manifest = digest("manifest")
+    manifest = make_digest("manifest")
     earlier = await signing.sign("rita", OLD)
     rebuilt = await signing.sign("rita", NEW, manifest)
 
@@ -236,9 +238,9 @@ async def test_damaged_signature_does_not_count_and_wipes_nothing(signing):
 async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_images):
     await signing.require("secret", "password", "release")
     await signing.damage(Kind.SIGNING_POLICY, name_id(Kind.SECRET, "password"))
-    await lab.secret("other")
-    await lab.service("web", "other", uid=21_001)
-    await lab.settle(lab.duty())
+    await lab.create_secret("other")
+    await lab.create_service("web", "other", uid=21_001)
+    await lab.run_placement(lab.duty())
     services, values = await signing.snapshot(checks_images=checks_images)
     assert services["web"].fault == ""
     assert services["web"].signing is None
@@ -247,7 +249,7 @@ async def test_damaged_policy_stops_its_own_service_alone(lab, signing, checks_i
     assert "policy is damaged" in services["db"].signing.fault
     assert lab.services.inspect(ADMIN, "db")["signed_by"] is None
     with pytest.raises(PermissionDenied):
-        await issue(lab, signing.node_id, "db", "password")
+        await issue_secret(lab, signing.node_id, "db", "password")
     with pytest.raises(IntegrityError):
         signing.missing(OLD)
 
@@ -256,9 +258,9 @@ async def test_service_requiring_over_16_signing_teams_gets_no_files(lab, signin
     teams = [f"team-{number}" for number in range(dispatched.MAX_SERVICE_TEAMS + 1)]
     for team in teams:
         await signing.create_team(team)
-    await lab.secret("other")
-    await lab.service("web", "password", "other", uid=21_001)
-    await lab.settle(lab.duty())
+    await lab.create_secret("other")
+    await lab.create_service("web", "password", "other", uid=21_001)
+    await lab.run_placement(lab.duty())
     await signing.require("service", "web", *teams[:8])
     await signing.require("secret", "other", *teams[8:16])
     assert len((await signing.snapshot())[0]["web"].signing.teams) == 16

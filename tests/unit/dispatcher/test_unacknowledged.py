@@ -32,9 +32,9 @@ async def start_second_manager(lab: DispatchLab) -> DispatchLab:
 async def test_node_is_reported_while_its_ack_is_overdue(
     lab: DispatchLab,
 ) -> None:
-    node_id, other = await lab.running("db"), await start_second_manager(lab)
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         for value in (b"second", b"third"):
             lab.clock.advance(10 * OVERDUE_S)
             assert await check_overdue(lab, other) == [False, False]
@@ -44,30 +44,30 @@ async def test_node_is_reported_while_its_ack_is_overdue(
             assert await check_overdue(lab, other) == [False, False]
             lab.clock.advance(1)
             assert await check_overdue(lab, other) == [True, True]
-            await agent.carry_out(delta)
+            await agent.acknowledge(delta)
             assert await check_overdue(lab, other) == [False, False]
 
 
 async def test_overdue_warning_survives_reconnects_until_any_manager_gets_an_ack(
     lab: DispatchLab,
 ) -> None:
-    node_id, other = await lab.running("db"), await start_second_manager(lab)
+    node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
     for _ in range(3):
-        async with lab.talk(node_id) as agent:
+        async with lab.connect_agent(node_id) as agent:
             await agent.link.next(wire.Snapshot)
         lab.clock.advance(OVERDUE_S / 3)
     assert await check_overdue(lab, other) == [True, True]
-    async with other.talk(node_id) as agent:
+    async with other.connect_agent(node_id) as agent:
         snapshot = await agent.link.next(wire.Snapshot)
         assert await check_overdue(other, lab) == [True, True]
-        await agent.carry_out(snapshot)
+        await agent.acknowledge(snapshot)
         assert await check_overdue(other, lab) == [False, False]
         assert await check_overdue(lab, other) == [False, False]
 
 
 async def test_ack_clears_an_overdue_warning_that_is_being_written(lab: DispatchLab) -> None:
-    node_id, other = await lab.running("db"), await start_second_manager(lab)
-    async with lab.talk(node_id) as agent:
+    node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         lab.clock.advance(OVERDUE_S)
         writing = asyncio.create_task(check_overdue(lab))
@@ -81,17 +81,17 @@ async def test_ack_clears_an_overdue_warning_that_is_being_written(lab: Dispatch
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
 async def test_format_2_shows_an_overdue_ack_only_on_the_sessions_manager(lab: DispatchLab) -> None:
-    node_id, other = await lab.running("db"), await start_second_manager(lab)
-    async with lab.talk(node_id) as agent:
+    node_id, other = await lab.deploy_service("db"), await start_second_manager(lab)
+    async with lab.connect_agent(node_id) as agent:
         await agent.link.next(wire.Snapshot)
         lab.clock.advance(OVERDUE_S)
         assert await check_overdue(lab, other) == [True, False]
 
 
 async def test_overdue_warning_written_after_the_last_ack_is_cleared(lab):
-    node_id = await lab.running("db")
-    async with lab.talk(node_id) as agent:
-        await agent.carry_out(await agent.link.next(wire.Snapshot))
+    node_id = await lab.deploy_service("db")
+    async with lab.connect_agent(node_id) as agent:
+        await agent.acknowledge(await agent.link.next(wire.Snapshot))
         assert await check_overdue(lab) == [False]
         stored = lab.view.node_statuses[node_id]
         late = replace(stored.record, unacknowledged_since=lab.clock.now_s())

@@ -10,7 +10,7 @@ import pytest
 
 from strongroom.cluster.host import supervisor
 from strongroom.cluster.host.supervisor import Supervisor
-from tests.harness.host.notified import Notified, notify_socket
+from tests.harness.host.notified import NotifySocket, notify_socket
 
 
 @pytest.fixture(autouse=True)
@@ -18,10 +18,10 @@ def short_poll_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "POLL_S", 0.005)
 
 
-async def wait_for_notifications(notifications: Notified, *lines: str) -> None:
+async def wait_for_notifications(notifications: NotifySocket, *lines: str) -> None:
     async with asyncio.timeout(10):
         while any(  # noqa: ASYNC110  # there is no event to wait for
-            notifications.heard().count(line) < lines.count(line) for line in lines
+            notifications.read_lines().count(line) < lines.count(line) for line in lines
         ):
             await asyncio.sleep(0.005)
 
@@ -37,14 +37,14 @@ async def test_ready_is_sent_once_and_status_on_every_change(
             Supervisor.of({"NOTIFY_SOCKET": address}).run(lambda: states[-1])
         )
         await asyncio.sleep(0.05)
-        assert notifications.heard() == []
+        assert notifications.read_lines() == []
         states.append("locked")
         await wait_for_notifications(notifications, "STATUS=locked")
         states.append("not ready:\n two\n lines")
         await wait_for_notifications(notifications, "STATUS=not ready: two lines")
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        assert notifications.heard() == [
+        assert notifications.read_lines() == [
             "READY=1", "STATUS=locked", "STATUS=not ready: two lines", "STOPPING=1",
             "STATUS=stopping",
         ]  # fmt: skip
@@ -83,7 +83,7 @@ async def test_no_watchdog_ping_is_sent_unless_configured_for_this_process(
         await asyncio.sleep(0.05)
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        assert "WATCHDOG=1" not in notifications.heard()
+        assert "WATCHDOG=1" not in notifications.read_lines()
 
 
 async def test_notify_does_not_raise_without_a_notify_socket(tmp_path: Path) -> None:

@@ -11,14 +11,14 @@ import pytest
 
 from strongroom.lab.apps import third_party_api
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 PROGRAM = (sys.executable, "-I", third_party_api.__file__)
 
 
 @pytest.fixture
 def console(tmp_path: Path) -> Iterator[Path]:
-    socket, (port,) = tmp_path / "console", free_ports(1)
+    socket, (port,) = tmp_path / "console", find_free_ports(1)
     with subprocess.Popen([*PROGRAM, "serve", str(port), str(socket)]) as party:
         wait_until(socket.exists, "the third party serves")
         yield socket

@@ -11,14 +11,14 @@ import pytest
 from strongroom.lab.tasks import membership
 from strongroom.lab.tasks.results import Class, Student
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 CLASS = (sys.executable, "-m", "strongroom", "lab", "class")
 
 
 @pytest.fixture
 def board(tmp_path: Path) -> Iterator[tuple[str, str]]:
-    file, (port,) = tmp_path / "class.key", free_ports(1)
+    file, (port,) = tmp_path / "class.key", find_free_ports(1)
 
     def listens() -> bool:
         with socket.socket() as probe:

@@ -13,7 +13,7 @@ from strongroom.lab.tasks import board, ctfd
 from strongroom.lab.tasks.registry import TASKS
 from strongroom.lab.tasks.results import Class, Student
 from strongroom.lab.terminal.shell import LabError
-from tests.unit.features.ui.browser import Browser, Seen
+from tests.unit.features.ui.browser import Browser, PageResponse
 
 HOSTILE = '<script>alert(1)</script> & "co"'
 
@@ -90,7 +90,7 @@ def test_terminal_board_marks_and_counts_solved_exercises(group: Class) -> None:
     assert other.startswith(HOSTILE)
 
 
-def hand_in(browser: Browser, line: str) -> Seen:
+def hand_in(browser: Browser, line: str) -> PageResponse:
     return browser.send("POST", "/hand-in", urlencode({"line": line}).encode())
 
 

@@ -39,7 +39,7 @@ def test_only_root_ca_may_sign_other_cas(cluster: ClusterAuthority) -> None:
 
 
 def test_two_control_cas_have_different_subjects(cluster: ClusterAuthority) -> None:
-    second = cluster.new_intermediate_of_control()
+    second = cluster.create_control_authority()
     assert second.certificate.subject != cluster.control.certificate.subject
 
 
@@ -95,7 +95,7 @@ def test_intermediate_never_outlives_the_root(
     cluster: ClusterAuthority, clock: ManualClock
 ) -> None:
     clock.advance(timedelta(days=15 * 365))
-    late = cluster.new_intermediate_of_control().certificate
+    late = cluster.create_control_authority().certificate
     assert late.not_valid_after_utc == cluster.root.certificate.not_valid_after_utc
 
 

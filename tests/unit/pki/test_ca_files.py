@@ -15,7 +15,7 @@ from strongroom.cluster.pki.ca_files import (
     tls_context,
 )
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.servers.hook_endpoint import system_bundle
+from tests.harness.servers.hook_endpoint import read_system_ca_bundle
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +35,7 @@ def certificates(tmp_path_factory) -> Path:
     }.items():
         run_script(f"{new} -subj /CN={name} -keyout {name}.key -out {name}.pem {more}", directory)
     run_script("cat server.pem issuing.pem >chain.pem", directory)
-    (directory / "system.pem").write_bytes(system_bundle())
+    (directory / "system.pem").write_bytes(read_system_ca_bundle())
     (directory / "bom").write_bytes(codecs.BOM_UTF8)
     return directory
 

@@ -16,11 +16,11 @@ from strongroom.cluster.pki.audit_statement import encode_for_dsse
 from strongroom.cluster.pki.image_signatures import MAX_DIGESTS, verify_signature
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import ForeignSignature, MalformedSignature
-from tests.harness.clients.signing import VECTORS, SshSigner, digest
+from tests.harness.clients.signing import VECTORS, SshSigner, make_digest
 
 pytestmark = pytest.mark.threat("T-124")
 
-GOOD, EVIL = VECTORS["digest"], digest("evil")
+GOOD, EVIL = VECTORS["digest"], make_digest("evil")
 COSIGN = VECTORS["cosign"]
 BUNDLE = COSIGN["bundle"]
 COSIGN_KEY = parse_signing_key(COSIGN["public_key"])
@@ -65,7 +65,7 @@ def test_an_ssh_signature_gives_its_key_and_digests(tmp_path, kind, bits, hash_n
     with pytest.raises(ForeignSignature):
         verify_signature(document, KEYS)
     with pytest.raises(MalformedSignature, match="changed after signing"):
-        verify_with(signer, document.replace(EVIL, digest("other")))
+        verify_with(signer, document.replace(EVIL, make_digest("other")))
 
 
 def test_a_cosign_bundle_gives_its_key_and_digest():
@@ -163,7 +163,7 @@ def test_ssh_signature_with_wrong_namespace_or_content_is_refused(signer):
         (signer.sign(f"do not run {GOOD}"), "not a list of digests"),
         (signer.sign(GOOD.upper()), "not a list of digests"),
         (signer.sign(f"\x1b[2J@{GOOD}"), "not a list of digests"),
-        (signer.sign(*(digest(str(n)) for n in range(MAX_DIGESTS + 1))), "at most 32"),
+        (signer.sign(*(make_digest(str(n)) for n in range(MAX_DIGESTS + 1))), "at most 32"),
         (whole.removeprefix(f"{GOOD}\n"), "list of digests is missing"),
         (f"{EVIL}\n{whole}", "changed after signing"),
         (f"{whole}{EVIL}\n", "must end after"),
@@ -173,5 +173,5 @@ def test_ssh_signature_with_wrong_namespace_or_content_is_refused(signer):
     ):
         with pytest.raises(MalformedSignature, match=message):
             verify_with(signer, document)
-    most = signer.sign(*(digest(str(number)) for number in range(MAX_DIGESTS)))
+    most = signer.sign(*(make_digest(str(number)) for number in range(MAX_DIGESTS)))
     assert len(verify_with(signer, most).digests) == MAX_DIGESTS

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from strongroom.cluster.pki.signing_keys import parse_signing_key
 from strongroom.cluster.protocol.errors import MalformedSigningKey
-from tests.harness.clients.signing import VECTORS, SshSigner, need_ssh_keygen
+from tests.harness.clients.signing import VECTORS, SshSigner, require_ssh_keygen
 
 PEM = VECTORS["cosign"]["public_key"]
 LINE = VECTORS["ssh"]["ed25519"]["public_key"]
@@ -40,7 +40,7 @@ def test_the_fingerprint_is_that_of_ssh_keygen(tmp_path, kind, bits, algorithm):
 
 def test_pem_and_openssh_forms_parse_to_same_key(tmp_path):
     (tmp_path / "cosign.pub").write_text(PEM)
-    convert = [need_ssh_keygen(), "-i", "-m", "PKCS8", "-f", tmp_path / "cosign.pub"]
+    convert = [require_ssh_keygen(), "-i", "-m", "PKCS8", "-f", tmp_path / "cosign.pub"]
     line = subprocess.run(convert, capture_output=True, text=True, check=True).stdout
     key = parse_signing_key(PEM)
     for text in (line, f"\ufeff {line.strip()} Jürgen's key\r\n", PEM.replace("\n", "\r\n")):

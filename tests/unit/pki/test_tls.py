@@ -181,7 +181,7 @@ def test_reloaded_context_serves_the_new_certificate(cluster: ClusterAuthority) 
 
 def test_reloaded_context_trusts_new_ca_and_rejects_old_ca(cluster: ClusterAuthority) -> None:
     old_node = cluster.issue(Kind.NODE)
-    later = cluster.new_intermediate_of_control()
+    later = cluster.create_control_authority()
     new_manager = cluster.issue(Kind.MANAGER, authority=later)
     new_node = cluster.issue(Kind.NODE, authority=later)
     trusted = [later.to_der()[0]]

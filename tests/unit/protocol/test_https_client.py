@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.https_client import request, stream_lines
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.harness.components.serving import Receive, Scope, Send, Serving, serving
+from tests.harness.components.serving import Receive, RunningListener, Scope, Send, run_listener
 
 CANARY = b"canary-7f3a9b"
 
@@ -80,16 +80,16 @@ def cluster() -> ClusterAuthority:
 
 
 @pytest.fixture(scope="module")
-def server(cluster: ClusterAuthority) -> Iterator[Serving]:
+def server(cluster: ClusterAuthority) -> Iterator[RunningListener]:
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
-    with serving(echo, context) as running:
+    with run_listener(echo, context) as running:
         yield running
 
 
 @pytest.mark.parametrize("size", [0, 1, 700_000])
 def test_body_round_trips_through_echo_server(
-    cluster: ClusterAuthority, server: Serving, size: int
+    cluster: ClusterAuthority, server: RunningListener, size: int
 ) -> None:
     body = bytes(range(256)) * (size // 256) + bytes(size % 256)
     response = request(
@@ -105,13 +105,15 @@ def test_body_round_trips_through_echo_server(
     assert response.body == body
 
 
-def test_endpoint_may_be_a_host_name(cluster: ClusterAuthority, server: Serving) -> None:
+def test_endpoint_may_be_a_host_name(cluster: ClusterAuthority, server: RunningListener) -> None:
     context = tls.client_context(cluster.control_der)
     response = request([f"localhost:{server.port}"], "GET", "/", context=context)
     assert response.status == 200
 
 
-def test_status_403_is_returned_instead_of_raised(cluster: ClusterAuthority, server: Serving):
+def test_status_403_is_returned_instead_of_raised(
+    cluster: ClusterAuthority, server: RunningListener
+):
     """The client leaves the interpretation of HTTP status codes to its caller."""
     response = request(
         [server.endpoint],
@@ -133,7 +135,7 @@ def find_closed_endpoint() -> str:
 
 
 def test_request_fails_over_to_next_reachable_manager(
-    cluster: ClusterAuthority, server: Serving, tmp_path: Path
+    cluster: ClusterAuthority, server: RunningListener, tmp_path: Path
 ) -> None:
     response = request(
         [find_closed_endpoint(), f"unix:{tmp_path / 'missing'}", server.endpoint],
@@ -161,7 +163,7 @@ def test_malformed_address_is_refused(cluster: ClusterAuthority, endpoint: str) 
         request([endpoint], "GET", "/", context=tls.client_context(cluster.control_der))
 
 
-def test_tcp_request_without_tls_is_refused(server: Serving) -> None:
+def test_tcp_request_without_tls_is_refused(server: RunningListener) -> None:
     with pytest.raises(InvalidRequest, match="needs TLS"):
         request([server.endpoint], "GET", "/")
 
@@ -305,7 +307,7 @@ def test_rejected_client_certificate_raises_unauthenticated(
     manager, foreign = cluster.issue(Kind.MANAGER), ClusterAuthority().issue(Kind.NODE)
     closed = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
     refused = tls.client_context(cluster.control_der, foreign.chain_pem, foreign.key_pem)
-    with serving(echo, closed) as running, pytest.raises(Unauthenticated, match="expired"):
+    with run_listener(echo, closed) as running, pytest.raises(Unauthenticated, match="expired"):
         request([running.endpoint], method, "/", context=refused, trust_domain=TRUST_DOMAIN)
 
 
@@ -321,9 +323,9 @@ def test_next_manager_is_tried_after_certificate_is_rejected(
     accepting = tls.server_context(manager.chain_pem, manager.key_pem, cluster.control_der)
     client = tls.client_context(cluster.control_der, node.chain_pem, node.key_pem)
     reached: list[str] = []
-    with serving(echo, refusing) as first, socket.socket() as down:
+    with run_listener(echo, refusing) as first, socket.socket() as down:
         down.bind(("127.0.0.1", 0))
-        with serving(echo, accepting) as second:
+        with run_listener(echo, accepting) as second:
             both = [first.endpoint, second.endpoint]
             response = request(both, method, "/", context=client, on_connect=reached.append)
         assert response.status == 200
@@ -345,7 +347,7 @@ def test_connection_lost_after_authenticated_post_raises_outcome_unknown(cluster
             registry.cut("spiffe://lab.test/node/one")
         await echo(scope, receive, send)
 
-    with serving(cut_changes, context, registry=registry) as running:
+    with run_listener(cut_changes, context, registry=registry) as running:
         assert request([running.endpoint], "GET", "/", context=client).status == 200
         with pytest.raises(OutcomeUnknown):
             request([running.endpoint], "POST", "/", context=client)
@@ -361,6 +363,6 @@ def test_status_413_is_received_while_large_body_is_still_being_sent(cluster: Cl
     manager = cluster.issue(Kind.MANAGER)
     context = tls.server_context(manager.chain_pem, manager.key_pem, None)
     client = tls.client_context(cluster.control_der)
-    with serving(too_large, context, loop_factory=uvloop.new_event_loop) as running:
+    with run_listener(too_large, context, loop_factory=uvloop.new_event_loop) as running:
         response = request([running.endpoint], "POST", "/", body=bytes(4_000_000), context=client)
     assert response.status == 413

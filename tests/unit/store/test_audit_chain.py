@@ -15,7 +15,7 @@ from strongroom.cluster.store.records.codec import encode
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.components.audit_chains import verify_chain
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 
 START = ChainHead(ManagerId("m1"), "b1", 0)
 
@@ -88,20 +88,24 @@ def test_audit_record_lists_all_written_keys_and_generations() -> None:
     assert sorted(writes_of(record)) == [(b"a", 1), (b"b", 2), (b"c", 4)]
 
 
-async def read_audit_records(lab: StoreLab, store: SealedStore, stream: str) -> list[AuditRecord]:
+async def read_audit_records(
+    lab: StoreFixture, store: SealedStore, stream: str
+) -> list[AuditRecord]:
     return [link async for link in read_chain(lab.engine, store.keyring, stream)]
 
 
 async def commit_audited_writes(store: SealedStore, count: int) -> str:
     """Commit `count` audited writes, and return the id of an audit stream that has several."""
     for number in range(count):
-        await store.commit(Write((Create(node(f"n{number}")),), audit=(build_entry(f"n{number}"),)))
+        await store.commit(
+            Write((Create(build_node_record(f"n{number}")),), audit=(build_entry(f"n{number}"),))
+        )
     await store.barrier()
     return next(iter(store.view.audit_streams))
 
 
 async def test_all_committed_audit_records_are_read_back_and_verify(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     await commit_audited_writes(store, 30)
     records = []
@@ -113,7 +117,7 @@ async def test_all_committed_audit_records_are_read_back_and_verify(
 
 
 async def test_audit_record_deleted_from_the_engine_breaks_the_chain(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     stream = await commit_audited_writes(store, 30)
     assert len(await read_audit_records(lab, store, stream)) > 3
@@ -123,7 +127,7 @@ async def test_audit_record_deleted_from_the_engine_breaks_the_chain(
 
 
 async def test_moved_or_damaged_audit_record_cannot_be_read(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     stream = await commit_audited_writes(store, 30)
     second, third = (store.keyring.stream_key(stream, number) for number in (2, 3))

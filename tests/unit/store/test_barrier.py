@@ -19,7 +19,7 @@ from strongroom.cluster.store import barrier
 from strongroom.cluster.store.barrier import FRESH_S
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 class CountingEngine:
@@ -53,16 +53,16 @@ class CountingEngine:
             yield batch
 
 
-async def open_counting_store(lab: StoreLab) -> tuple[CountingEngine, SealedStore]:
+async def open_counting_store(lab: StoreFixture) -> tuple[CountingEngine, SealedStore]:
     engine = CountingEngine(lab.engine)
     return engine, await lab.open(engine=cast("Engine", engine))
 
 
 async def create_node(store: SealedStore, name: str) -> int:
-    return await store.commit(Write((Create(node(name)),)))
+    return await store.commit(Write((Create(build_node_record(name)),)))
 
 
-async def test_barrier_needs_no_quorum_read_after_a_fresh_commit(lab: StoreLab) -> None:
+async def test_barrier_needs_no_quorum_read_after_a_fresh_commit(lab: StoreFixture) -> None:
     engine, store = await open_counting_store(lab)
     begun = store.moment()
     revision = await create_node(store, "n1")
@@ -70,7 +70,9 @@ async def test_barrier_needs_no_quorum_read_after_a_fresh_commit(lab: StoreLab) 
     assert engine.barriers == 0
 
 
-async def test_commit_used_as_barrier_shows_earlier_writes_of_other_managers(lab: StoreLab) -> None:
+async def test_commit_used_as_barrier_shows_earlier_writes_of_other_managers(
+    lab: StoreFixture,
+) -> None:
     _, store = await open_counting_store(lab)
     other = await lab.open("m2", "b2")
     for number in range(10):
@@ -81,7 +83,9 @@ async def test_commit_used_as_barrier_shows_earlier_writes_of_other_managers(lab
         assert store.view.nodes.get(f"theirs-{number}") is not None
 
 
-async def test_commit_before_the_since_moment_does_not_replace_a_quorum_read(lab: StoreLab) -> None:
+async def test_commit_before_the_since_moment_does_not_replace_a_quorum_read(
+    lab: StoreFixture,
+) -> None:
     engine, store = await open_counting_store(lab)
     await create_node(store, "n1")
     begun = store.moment()
@@ -91,7 +95,7 @@ async def test_commit_before_the_since_moment_does_not_replace_a_quorum_read(lab
     assert engine.barriers == 1
 
 
-async def test_stale_commit_does_not_replace_a_quorum_read(lab: StoreLab) -> None:
+async def test_stale_commit_does_not_replace_a_quorum_read(lab: StoreFixture) -> None:
     """A manager that was suspended after its commit must not decide from old state."""
     engine, store = await open_counting_store(lab)
     begun = store.moment()
@@ -103,7 +107,7 @@ async def test_stale_commit_does_not_replace_a_quorum_read(lab: StoreLab) -> Non
 
 @pytest.mark.parametrize(("waited_s", "barriers"), [(FRESH_S, 1), (FRESH_S / 2, 0)])
 async def test_commit_that_reaches_the_view_late_does_not_replace_a_quorum_read(
-    lab: StoreLab, waited_s: float, barriers: int
+    lab: StoreFixture, waited_s: float, barriers: int
 ) -> None:
     """Another manager may have acknowledged a removal while the view caught up."""
     engine, store = await open_counting_store(lab)
@@ -119,7 +123,7 @@ async def test_commit_that_reaches_the_view_late_does_not_replace_a_quorum_read(
     assert engine.barriers == barriers
 
 
-async def test_barrier_without_since_always_reads_from_the_quorum(lab: StoreLab) -> None:
+async def test_barrier_without_since_always_reads_from_the_quorum(lab: StoreFixture) -> None:
     engine, store = await open_counting_store(lab)
     await create_node(store, "n1")
     await store.barrier()
@@ -127,7 +131,7 @@ async def test_barrier_without_since_always_reads_from_the_quorum(lab: StoreLab)
 
 
 async def test_barriers_between_two_quorum_reads_share_the_second(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(barrier, "REST_S", 0.2)
     engine, store = await open_counting_store(lab)
@@ -140,7 +144,7 @@ async def test_barriers_between_two_quorum_reads_share_the_second(
     assert engine.barriers == 2
 
 
-async def test_commit_detects_a_rolled_back_engine(lab: StoreLab) -> None:
+async def test_commit_detects_a_rolled_back_engine(lab: StoreFixture) -> None:
     engine, store = await open_counting_store(lab)
     engine.restored = True
     with pytest.raises(StoreRolledBack):

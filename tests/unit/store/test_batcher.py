@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.components.audit_chains import verify_chain
-from tests.harness.components.stores import StoreLab, UnreliableEngine, node
+from tests.harness.components.stores import StoreFixture, UnreliableEngine, build_node_record
 
 
 def build_entry(resource: str) -> AuditEntry:
@@ -26,10 +26,10 @@ def build_entry(resource: str) -> AuditEntry:
 
 
 def build_write(node_id: str) -> Write:
-    return Write((Create(node(node_id)),), audit=(build_entry(node_id),))
+    return Write((Create(build_node_record(node_id)),), audit=(build_entry(node_id),))
 
 
-async def read_audit_records(lab: StoreLab, store: SealedStore) -> list[AuditRecord]:
+async def read_audit_records(lab: StoreFixture, store: SealedStore) -> list[AuditRecord]:
     """Verify each audit chain, and return the records of all chains."""
     await store.barrier()
     every = []
@@ -44,13 +44,13 @@ def list_resources(records: list[AuditRecord]) -> list[str]:
     return sorted(entry.resource for record in records for entry in record.entries)
 
 
-async def open_unreliable_store(lab: StoreLab) -> tuple[UnreliableEngine, SealedStore]:
+async def open_unreliable_store(lab: StoreFixture) -> tuple[UnreliableEngine, SealedStore]:
     engine = UnreliableEngine(lab.engine)
     store = await lab.open(engine=engine)  # type: ignore[arg-type]  # an engine wrapper
     return engine, store
 
 
-async def test_concurrent_writes_share_transactions(lab: StoreLab, store: SealedStore) -> None:
+async def test_concurrent_writes_share_transactions(lab: StoreFixture, store: SealedStore) -> None:
     before = await store.barrier()
     names = [f"n{number:03}" for number in range(200)]
     revisions = await asyncio.gather(*(store.commit(build_write(name)) for name in names))
@@ -60,7 +60,7 @@ async def test_concurrent_writes_share_transactions(lab: StoreLab, store: Sealed
 
 
 async def test_only_the_conflicting_writes_of_a_batch_fail(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     await asyncio.gather(*(store.commit(build_write(f"n{number}")) for number in range(0, 60, 3)))
     results = await asyncio.gather(
@@ -77,12 +77,15 @@ async def test_only_one_concurrent_replacement_of_a_record_succeeds(store: Seale
     await store.commit(build_write("n1"))
     stored = store.view.nodes.get("n1")
     assert stored is not None
-    rivals = [Write((Replace(stored, node("n1", name=f"r{number}")),)) for number in range(10)]
+    rivals = [
+        Write((Replace(stored, build_node_record("n1", name=f"r{number}")),))
+        for number in range(10)
+    ]
     results = await asyncio.gather(*map(store.commit, rivals), return_exceptions=True)
     assert sum(isinstance(result, int) for result in results) == 1
 
 
-async def test_write_whose_reply_is_lost_succeeds_exactly_once(lab: StoreLab) -> None:
+async def test_write_whose_reply_is_lost_succeeds_exactly_once(lab: StoreFixture) -> None:
     engine, store = await open_unreliable_store(lab)
     engine.lose_next = 1
     await store.commit(build_write("n1"))
@@ -90,7 +93,7 @@ async def test_write_whose_reply_is_lost_succeeds_exactly_once(lab: StoreLab) ->
     assert list_resources(await read_audit_records(lab, store)) == ["n1", "n2"]
 
 
-async def test_a_lost_transaction_is_sent_again(lab: StoreLab) -> None:
+async def test_a_lost_transaction_is_sent_again(lab: StoreFixture) -> None:
     engine, store = await open_unreliable_store(lab)
     engine.drop_next = 3
     await store.commit(build_write("n1"))
@@ -100,33 +103,35 @@ async def test_a_lost_transaction_is_sent_again(lab: StoreLab) -> None:
 
 @pytest.mark.parametrize("applied", [True, False])
 async def test_unresolved_write_raises_outcome_unknown_and_keeps_the_chain_valid(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch, *, applied: bool
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch, *, applied: bool
 ) -> None:
     monkeypatch.setattr(batcher, "RESOLVE_RETRY_S", 0.01)
     engine, store = await open_unreliable_store(lab)
     engine.lose_next, engine.drop_next = (1, 0) if applied else (0, 1)
-    engine.unsettled = 5
+    engine.cancels_to_lose = 5
     with pytest.raises(OutcomeUnknown):
         await store.commit(build_write("n1"))
     for number in range(2, 8):
         await store.commit(build_write(f"n{number}"))
     async with asyncio.timeout(60):
-        await engine.settled.wait()
+        await engine.cancel_forwarded.wait()
     await asyncio.gather(*(store.commit(build_write(f"m{number}")) for number in range(100)))
     assert ("n1" in list_resources(await read_audit_records(lab, store))) is applied
     assert ("n1" in store.view.nodes) is applied
 
 
-async def test_writes_use_the_second_audit_chain_while_an_outcome_is_unknown(lab: StoreLab) -> None:
+async def test_writes_use_the_second_audit_chain_while_an_outcome_is_unknown(
+    lab: StoreFixture,
+) -> None:
     engine, store = await open_unreliable_store(lab)
-    engine.drop_next, engine.unsettled = 1, 1_000_000
+    engine.drop_next, engine.cancels_to_lose = 1, 1_000_000
     with pytest.raises(OutcomeUnknown):
         await store.commit(build_write("n1"))
     await asyncio.gather(*(store.commit(build_write(f"m{number}")) for number in range(100)))
     assert {record.lane for record in await read_audit_records(lab, store)} == {1}
 
 
-async def test_one_transaction_is_under_way_at_a_time(lab: StoreLab) -> None:
+async def test_one_transaction_is_under_way_at_a_time(lab: StoreFixture) -> None:
     class Counting(UnreliableEngine):
         under_way = most = 0
 
@@ -145,7 +150,7 @@ async def test_one_transaction_is_under_way_at_a_time(lab: StoreLab) -> None:
 
 
 async def queue_behind_slow_commit(
-    lab: StoreLab, callers: int
+    lab: StoreFixture, callers: int
 ) -> tuple[SealedStore, asyncio.Task[int]]:
     """Queue a write during a slow transaction of `callers` writes; return store and task."""
     engine, store = await open_unreliable_store(lab)
@@ -165,7 +170,7 @@ async def queue_behind_slow_commit(
 
 
 async def test_queued_write_waits_to_share_a_commit_with_many_recent_writers(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
     store, queued = await queue_behind_slow_commit(lab, batcher.MANY_CALLERS)
@@ -174,7 +179,7 @@ async def test_queued_write_waits_to_share_a_commit_with_many_recent_writers(
 
 
 async def test_queued_write_is_sent_even_if_recent_writers_do_not_write_again(
-    lab: StoreLab,
+    lab: StoreFixture,
 ) -> None:
     store, queued = await queue_behind_slow_commit(lab, batcher.MANY_CALLERS)
     await queued
@@ -182,7 +187,7 @@ async def test_queued_write_is_sent_even_if_recent_writers_do_not_write_again(
 
 
 async def test_queued_write_is_not_delayed_after_a_small_batch(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batcher, "COLLECT_S", 60.0)
     store, queued = await queue_behind_slow_commit(lab, batcher.MANY_CALLERS - 1)
@@ -191,21 +196,21 @@ async def test_queued_write_is_not_delayed_after_a_small_batch(
 
 
 async def test_write_that_times_out_before_sending_raises_no_quorum(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine, store = await open_unreliable_store(lab)
-    engine.drop_next, engine.unsettled = 2, 1_000_000
+    engine.drop_next, engine.cancels_to_lose = 2, 1_000_000
     for number in range(2):
         with pytest.raises(OutcomeUnknown):
             await store.commit(build_write(f"n{number}"))
     monkeypatch.setattr(batcher, "COMMIT_S", 0.2)
     with pytest.raises(NoQuorum):
         await store.commit(build_write("never"))
-    engine.unsettled = 0
+    engine.cancels_to_lose = 0
 
 
 async def test_full_storage_fails_every_write_and_keeps_the_audit_chain_valid(
-    lab: StoreLab,
+    lab: StoreFixture,
 ) -> None:
     class Full(UnreliableEngine):
         full = True
@@ -227,7 +232,7 @@ async def test_full_storage_fails_every_write_and_keeps_the_audit_chain_valid(
 
 
 async def test_cancelled_writes_do_not_affect_other_writes(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     leaving = [asyncio.create_task(store.commit(build_write(f"l{number}"))) for number in range(50)]
     staying = [asyncio.create_task(store.commit(build_write(f"s{number}"))) for number in range(50)]
@@ -247,7 +252,7 @@ async def test_cancelled_writes_do_not_affect_other_writes(
     )
 
 
-async def test_second_writer_of_the_same_audit_chain_is_refused(lab: StoreLab) -> None:
+async def test_second_writer_of_the_same_audit_chain_is_refused(lab: StoreFixture) -> None:
     first = await lab.open("m1", "same")
     impostor = await lab.open("m1", "same")
     await asyncio.gather(*(first.commit(build_write(f"n{number}")) for number in range(80)))
@@ -256,9 +261,9 @@ async def test_second_writer_of_the_same_audit_chain_is_refused(lab: StoreLab) -
     assert impostor.view.nodes.get("x") is None
 
 
-async def test_closed_store_fails_queued_and_new_writes(lab: StoreLab) -> None:
+async def test_closed_store_fails_queued_and_new_writes(lab: StoreFixture) -> None:
     engine, store = await open_unreliable_store(lab)
-    engine.drop_next, engine.unsettled = 2, 1_000_000
+    engine.drop_next, engine.cancels_to_lose = 2, 1_000_000
     for number in range(2):
         with pytest.raises(OutcomeUnknown):
             await store.commit(build_write(f"n{number}"))
@@ -271,19 +276,21 @@ async def test_closed_store_fails_queued_and_new_writes(lab: StoreLab) -> None:
         await store.commit(build_write("late"))
 
 
-async def test_write_with_only_an_audit_entry_is_stored(lab: StoreLab, store: SealedStore) -> None:
+async def test_write_with_only_an_audit_entry_is_stored(
+    lab: StoreFixture, store: SealedStore
+) -> None:
     refusal = AuditEntry(at=0.0, caller="c", action="a", resource="refused", allowed=False)
     await store.commit(Write(audit=(refusal,)))
     assert list_resources(await read_audit_records(lab, store)) == ["refused"]
 
 
 async def test_audit_records_list_every_written_generation(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     await store.commit(build_write("n1"))
     stored = store.view.nodes.get("n1")
     assert stored is not None
-    await store.commit(Write((Replace(stored, node("n1", name="b")),)))
+    await store.commit(Write((Replace(stored, build_node_record("n1", name="b")),)))
     key = store.keyring.engine_key("node", "n1")
     records = await read_audit_records(lab, store)
     assert [e.writes for record in records for e in record.entries] == [((key, 1),)]

@@ -20,7 +20,12 @@ from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Write
-from tests.harness.components.stores import StoreLab, UnreliableEngine, cluster_record, node
+from tests.harness.components.stores import (
+    StoreFixture,
+    UnreliableEngine,
+    build_cluster_record,
+    build_node_record,
+)
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
 
@@ -28,7 +33,9 @@ from tests.harness.fakes.entropy import SeededEntropy
 class CompactedEngine(UnreliableEngine):
     """Wraps a real engine whose history is compacted during the first listing."""
 
-    def __init__(self, lab: StoreLab, after: int, meanwhile: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self, lab: StoreFixture, after: int, meanwhile: Callable[[], Awaitable[None]]
+    ) -> None:
         super().__init__(lab.engine)
         self._left = after
         self._meanwhile = meanwhile
@@ -44,14 +51,14 @@ class CompactedEngine(UnreliableEngine):
 
 
 @pytest.mark.parametrize("after", [2, 5, 9, 14])
-async def test_initial_load_restarts_after_a_compaction(lab: StoreLab, after: int) -> None:
+async def test_initial_load_restarts_after_a_compaction(lab: StoreFixture, after: int) -> None:
     store = await lab.open()
-    await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(6))))
+    await store.commit(Write(tuple(Create(build_node_record(f"n{number}")) for number in range(6))))
 
     async def change() -> None:
         stored = store.view.nodes.get("n0")
         assert stored is not None
-        await store.commit(Write((Remove(stored), Create(node("later")))))
+        await store.commit(Write((Remove(stored), Create(build_node_record("later")))))
 
     engine = CompactedEngine(lab, after, change)
     other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
@@ -63,7 +70,7 @@ async def test_initial_load_restarts_after_a_compaction(lab: StoreLab, after: in
 class StallingEngine(UnreliableEngine):
     """Wraps a real engine, and fails `pages` page reads, starting with read number `after`."""
 
-    def __init__(self, lab: StoreLab, *, after: int, pages: int) -> None:
+    def __init__(self, lab: StoreFixture, *, after: int, pages: int) -> None:
         super().__init__(lab.engine)
         self._still = range(after, after + pages)
         self.page_reads = 0
@@ -78,11 +85,11 @@ class StallingEngine(UnreliableEngine):
 
 
 async def test_initial_load_resumes_at_the_page_that_failed(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "RETRY_S", 0)
     store = await lab.open()
-    await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(6))))
+    await store.commit(Write(tuple(Create(build_node_record(f"n{number}")) for number in range(6))))
     whole = StallingEngine(lab, after=0, pages=0)
     await lab.open("m2", "b2", engine=whole)  # type: ignore[arg-type]  # an engine wrapper
     engine = StallingEngine(lab, after=5, pages=4)
@@ -92,11 +99,13 @@ async def test_initial_load_resumes_at_the_page_that_failed(
 
 
 async def test_next_page_is_prefetched_while_a_page_is_processed(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "PAGE", 2)
     store = await lab.open()
-    revision = await store.commit(Write(tuple(Create(node(f"n{number}")) for number in range(5))))
+    revision = await store.commit(
+        Write(tuple(Create(build_node_record(f"n{number}")) for number in range(5)))
+    )
     engine = StallingEngine(lab, after=0, pages=0)
     other = await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
     engine.page_reads = 0
@@ -109,7 +118,7 @@ async def test_next_page_is_prefetched_while_a_page_is_processed(
 
 
 async def test_initial_load_fails_if_the_quorum_never_returns(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ingest, "RETRY_S", 0)
     await lab.open()
@@ -118,7 +127,7 @@ async def test_initial_load_fails_if_the_quorum_never_returns(
         await lab.open("m2", "b2", engine=engine)  # type: ignore[arg-type]  # an engine wrapper
 
 
-async def test_garbage_collector_is_reenabled_after_a_failed_load(lab: StoreLab) -> None:
+async def test_garbage_collector_is_reenabled_after_a_failed_load(lab: StoreFixture) -> None:
     async def nothing() -> None:
         raise RuntimeError("the engine is gone")
 
@@ -128,7 +137,7 @@ async def test_garbage_collector_is_reenabled_after_a_failed_load(lab: StoreLab)
 
 
 async def test_closed_store_is_garbage_collected(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that changes its engine must not keep two stores in memory."""
     monkeypatch.setattr(ingest, "FREEZE_RECORDS", 1)
@@ -154,7 +163,7 @@ async def test_reloading_an_initially_empty_store_notifies_subscribers(
     engine = await SqliteEngine.open(tmp_path / "store.db", ManualClock())
     entropy = SeededEntropy(seed)
     root_key, keyring = SecretBytes(entropy.token(32)), new_keyring(entropy)
-    lab = StoreLab(engine, keyring, root_key, seed)
+    lab = StoreFixture(engine, keyring, root_key, seed)
     try:
         store = await lab.open()
         changed_ids: list[str] = []
@@ -162,7 +171,7 @@ async def test_reloading_an_initially_empty_store_notifies_subscribers(
             lambda change: changed_ids.extend(record_change.id for record_change in change.changed)
         )
         wrapped = keyring.wrap(root_key, entropy)
-        await bootstrap_store(engine, keyring, wrapped, [cluster_record()], entropy)
+        await bootstrap_store(engine, keyring, wrapped, [build_cluster_record()], entropy)
         await store._ingest.load()
         assert changed_ids == [CLUSTER_ID]
     finally:

@@ -18,27 +18,35 @@ from strongroom.cluster.store.key_epochs import (
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import StoreLab, cluster_record, node, secret, value
+from tests.harness.components.stores import (
+    StoreFixture,
+    build_cluster_record,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+)
 
 
 async def fill_store(store: SealedStore, count: int) -> None:
-    writes = [Write((Create(node(f"n{number}")),)) for number in range(count)]
-    writes.append(Write((Create(secret("s", 1)), Create(value("s", 1, b"v")))))
+    writes = [Write((Create(build_node_record(f"n{number}")),)) for number in range(count)]
+    writes.append(
+        Write((Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, b"v"))))
+    )
     await asyncio.gather(*map(store.commit, writes))
 
 
-async def rotate_key(lab: StoreLab, store: SealedStore) -> int:
+async def rotate_key(lab: StoreFixture, store: SealedStore) -> int:
     return await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
 
 
-async def trim_audit(lab: StoreLab, store: SealedStore) -> None:
+async def trim_audit(lab: StoreFixture, store: SealedStore) -> None:
     """Delete all audit records from the engine, as trimming the audit log does."""
     for stream in store.view.audit_streams:
         page = await lab.engine.list_page(store.keyring.stream_prefix(stream))
         await lab.write_raw(*(Delete(entry.key) for entry in page.entries))
 
 
-async def test_a_store_is_initialised_once(lab: StoreLab) -> None:
+async def test_a_store_is_initialised_once(lab: StoreFixture) -> None:
     before = await load_wrapped_keyring(lab.engine)
     other = new_keyring(lab.entropy)
     with pytest.raises(AlreadyExists):
@@ -46,24 +54,24 @@ async def test_a_store_is_initialised_once(lab: StoreLab) -> None:
             lab.engine,
             other,
             other.wrap(lab.root_key, lab.entropy),
-            [cluster_record()],
+            [build_cluster_record()],
             lab.entropy,
         )
     assert await load_wrapped_keyring(lab.engine) == before
 
 
-async def test_the_wrapped_keyring_opens_the_store(lab: StoreLab) -> None:
+async def test_the_wrapped_keyring_opens_the_store(lab: StoreFixture) -> None:
     wrapped = await load_wrapped_keyring(lab.engine)
     assert wrapped is not None
     store = await lab.open(keyring=Keyring.unwrap(lab.root_key, wrapped))
-    assert store.cluster == cluster_record()
+    assert store.cluster == build_cluster_record()
 
 
-async def test_every_manager_learns_a_new_epoch(lab: StoreLab) -> None:
+async def test_every_manager_learns_a_new_epoch(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     await fill_store(first, 5)
     await second.view.wait_for(await rotate_key(lab, first), 30)
-    await second.commit(Write((Create(node("new")),)))
+    await second.commit(Write((Create(build_node_record("new")),)))
     await first.barrier()
     stored = first.view.nodes.get("new")
     assert stored is not None
@@ -71,9 +79,11 @@ async def test_every_manager_learns_a_new_epoch(lab: StoreLab) -> None:
     assert (await lab.open("m3")).view.nodes.get("new") == stored
 
 
-async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(lab: StoreLab) -> None:
+async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(
+    lab: StoreFixture,
+) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    writes = [Write((Create(node(f"n{number}")),)) for number in range(100)]
+    writes = [Write((Create(build_node_record(f"n{number}")),)) for number in range(100)]
     rotation = asyncio.create_task(rotate_key(lab, first))
     await asyncio.gather(*(second.commit(write) for write in writes), rotation)
     await second.barrier()
@@ -82,7 +92,7 @@ async def test_writes_in_flight_across_a_rotation_land_under_the_new_epoch(lab: 
     assert second.view.faults == ()
 
 
-async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreLab) -> None:
+async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     results = await asyncio.gather(
         rotate_key(lab, first), rotate_key(lab, second), return_exceptions=True
@@ -91,7 +101,7 @@ async def test_two_rotations_at_once_do_not_undo_each_other(lab: StoreLab) -> No
     assert any(isinstance(result, StaleVersion) for result in results)
 
 
-async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: StoreLab) -> None:
+async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: StoreFixture) -> None:
     store = await lab.open()
     await fill_store(store, 90)
     before = store.view.secrets["s"].record
@@ -112,7 +122,7 @@ async def test_resealing_moves_all_records_to_the_new_epoch_unchanged(lab: Store
     assert [done async for done in reseal(store)] == []
 
 
-async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: StoreLab) -> None:
+async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     await fill_store(first, 50)
     await second.view.wait_for(await rotate_key(lab, first), 30)
@@ -123,7 +133,7 @@ async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: Stor
         for number in range(50):
             await second.update(
                 lambda view, n=number: Write(  # type: ignore[misc]  # mypy cannot infer it
-                    (Replace(view.nodes.get(f"n{n}"), node(f"n{n}", name="renamed")),)
+                    (Replace(view.nodes.get(f"n{n}"), build_node_record(f"n{n}", name="renamed")),)
                 )
             )
 
@@ -137,7 +147,7 @@ async def test_interrupted_resealing_resumes_despite_concurrent_writes(lab: Stor
     assert {s.epoch for s in first.view.nodes.values()} == {2}
 
 
-async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreLab) -> None:
+async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreFixture) -> None:
     store, other = await lab.open("m1"), await lab.open("m2")
     await fill_store(store, 10)
     await rotate_key(lab, store)
@@ -152,13 +162,13 @@ async def test_an_epoch_is_dropped_once_nothing_needs_it(lab: StoreLab) -> None:
     await trim_audit(lab, store)
     await other.view.wait_for(await drop_epoch(store, 1), 30)
     assert set(other.keyring.epochs) == {2}
-    await other.commit(Write((Create(node("after")),)))
+    await other.commit(Write((Create(build_node_record("after")),)))
     fresh = await lab.open("m3", keyring=other.keyring)
     assert len(fresh.view.nodes) == 11
     assert fresh.view.faults == ()
 
 
-async def test_rolled_back_keyring_is_reported_as_a_fault(lab: StoreLab) -> None:
+async def test_rolled_back_keyring_is_reported_as_a_fault(lab: StoreFixture) -> None:
     store = await lab.open()
     old = await load_wrapped_keyring(lab.engine)
     assert old is not None
@@ -168,7 +178,9 @@ async def test_rolled_back_keyring_is_reported_as_a_fault(lab: StoreLab) -> None
     assert store.keyring.current == 2
 
 
-async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(lab: StoreLab) -> None:
+async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(
+    lab: StoreFixture,
+) -> None:
     lab.root_key, root_key = None, lab.root_key  # type: ignore[assignment]  # opened without it
     store = await lab.open()
     lab.root_key = root_key
@@ -177,7 +189,7 @@ async def test_a_manager_without_the_root_key_does_not_replace_the_keyring(lab: 
 
 
 async def test_number_of_table_scans_in_resealing_is_independent_of_batch_size(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open()
     await fill_store(store, 30)

@@ -11,7 +11,7 @@ from strongroom.cluster.store import majority
 from strongroom.cluster.store.majority import Majority, MajorityWatch
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 from tests.harness.simulation.skipping_loop import SkippingLoop
 
 
@@ -66,20 +66,20 @@ async def test_unrelated_timeout_is_not_converted_to_no_quorum() -> None:
             raise TimeoutError
 
 
-async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreLab) -> None:
+async def test_writes_are_refused_at_once_while_there_is_no_quorum(lab: StoreFixture) -> None:
     """Otherwise each write would time out, and might still take effect when the quorum returns."""
     store = await lab.open("m1")
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
-        await store.commit(Write((Create(node("cut-off")),)))
+        await store.commit(Write((Create(build_node_record("cut-off")),)))
     store.majority.record(is_lost=False)
-    await store.commit(Write((Create(node("back")),)))
+    await store.commit(Write((Create(build_node_record("back")),)))
     assert set(store.view.nodes) == {"back"}
 
 
 @pytest.mark.parametrize("active", [1, 2, 3])
 async def test_give_way_fails_writes_only_if_other_managers_form_a_majority(
-    lab: StoreLab, active
+    lab: StoreFixture, active
 ) -> None:
     store = await lab.open("m1")
     for number, name in enumerate(("m1", "m2", "m3")):
@@ -88,7 +88,7 @@ async def test_give_way_fails_writes_only_if_other_managers_form_a_majority(
             id=name, name=name, state=state, api_address="", join_address="", joined_at=0.0
         )
         await store.commit(Write((Create(record),)))
-    writing = asyncio.create_task(store.commit(Write((Create(node("queued")),))))
+    writing = asyncio.create_task(store.commit(Write((Create(build_node_record("queued")),))))
     await asyncio.sleep(0)
     store.give_way()
     (result,) = await asyncio.gather(writing, return_exceptions=True)

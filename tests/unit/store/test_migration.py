@@ -17,7 +17,13 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import StoreLab, node, secret, sqlite_lab, value
+from tests.harness.components.stores import (
+    StoreFixture,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+    open_sqlite_store,
+)
 from tests.harness.fakes.clock import ManualClock
 
 CANARY = b"canary-value"
@@ -39,7 +45,7 @@ async def read_content(engine: Engine, keyring: Keyring) -> Content:
 class Migration:
     """A filled store, and the empty engine and new keyring for its copy."""
 
-    lab: StoreLab
+    lab: StoreFixture
     target: SqliteEngine
     fresh: Keyring
 
@@ -59,16 +65,21 @@ class Migration:
 
 @pytest.fixture
 async def migration(tmp_path: Path, seed: int) -> AsyncIterator[Migration]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         store = await lab.open("m1")
         entry = AuditEntry(at=0.0, caller="c", action="a", resource="r", allowed=True)
-        await store.commit(Write((Create(secret("s", 1)), Create(value("s", 1, CANARY))), (entry,)))
+        await store.commit(
+            Write(
+                (Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, CANARY))),
+                (entry,),
+            )
+        )
         for number in range(120):
-            await store.commit(Write((Create(node(f"n{number}")),), (entry,)))
+            await store.commit(Write((Create(build_node_record(f"n{number}")),), (entry,)))
         for name in ("one", "two", "three"):
             stored = store.view.nodes.get("n0")
             assert stored is not None
-            await store.commit(Write((Replace(stored, node("n0", name=name)),)))
+            await store.commit(Write((Replace(stored, build_node_record("n0", name=name)),)))
         await store.close()
         (tmp_path / "target").mkdir()
         target = await SqliteEngine.open(tmp_path / "target" / "store.db", ManualClock())
@@ -96,7 +107,7 @@ async def test_copied_store_has_the_same_records_and_valid_audit_chains(
     chains = await summarize_chains(copied)
     assert chains.wrong == []
     assert chains.audit_record_count > 120
-    await copied.commit(Write((Create(node("after")),)))
+    await copied.commit(Write((Create(build_node_record("after")),)))
     assert (await summarize_chains(copied)).wrong == []
 
 
@@ -118,7 +129,7 @@ async def test_copy_keeps_the_commit_order_of_audit_records_across_chains(
 ) -> None:
     other = await migration.lab.open("m2")
     for number in range(3):
-        await other.commit(Write((Create(node(f"by-m2-{number}")),)))
+        await other.commit(Write((Create(build_node_record(f"by-m2-{number}")),)))
         stored = other.view.nodes.get("n0")
         assert stored is not None
     await other.close()

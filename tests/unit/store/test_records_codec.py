@@ -14,7 +14,7 @@ from strongroom.cluster.seal.keyring import (
 )
 from strongroom.cluster.store.records.codec import INTRODUCED, RECORD_TYPES, check_writable, encode
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.components.stores import node
+from tests.harness.components.stores import build_node_record
 
 NEW = {FORMAT_2: {"node.labels.zone", "name.rows.since", "config"}, FORMAT_3: {"node.later"}}
 
@@ -46,7 +46,7 @@ def test_a_field_of_format_3_is_refused_in_every_older_format(older: int) -> Non
 
 
 def test_record_without_new_fields_is_writable_in_the_first_format() -> None:
-    check_writable(Kind.NODE, encode(node("n1")), FIRST_FORMAT, NEW)
+    check_writable(Kind.NODE, encode(build_node_record("n1")), FIRST_FORMAT, NEW)
 
 
 def test_every_entry_of_the_format_table_names_an_existing_kind_or_field() -> None:

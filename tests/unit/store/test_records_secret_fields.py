@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.directory import Directory
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretValueRecord
 from tests.harness.documentation.declared_fields import list_fields
-from tests.harness.security.leaks import forms
+from tests.harness.security.leaks import list_encodings
 
 KEY = b'\x00\xffa key\'s "content"\x80'
 TEXT = "a client's secret"
@@ -126,7 +126,9 @@ def test_logging_the_fields_of_a_record_shows_no_key(
     def find_secrets() -> set[bytes]:
         logged = capfd.readouterr().err.encode()
         assert b"planted" in logged
-        return {form for form in forms(KEY) | forms(TEXT.encode()) if form in logged}
+        return {
+            form for form in list_encodings(KEY) | list_encodings(TEXT.encode()) if form in logged
+        }
 
     configure_logs(log_format)
     log = structlog.get_logger()

@@ -61,7 +61,12 @@ from strongroom.cluster.store.steps import (
     Write,
 )
 from strongroom.cluster.store.view import RecordChange, Stored, View
-from tests.harness.components.stores import StoreLab, node, secret, value
+from tests.harness.components.stores import (
+    StoreFixture,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+)
 from tests.harness.fakes.clock import ManualClock
 
 WAIT_S = 30.0
@@ -75,22 +80,26 @@ async def create_node(store: SealedStore, record: NodeRecord) -> Stored[NodeReco
 
 
 async def test_a_committed_record_is_in_the_view_at_once(store: SealedStore) -> None:
-    revision = await store.commit(Write((Create(node("n1")),)))
+    revision = await store.commit(Write((Create(build_node_record("n1")),)))
     assert store.view.revision >= revision
-    assert store.view.nodes.get("n1") == Stored(node("n1"), 1, revision, 1)
+    assert store.view.nodes.get("n1") == Stored(build_node_record("n1"), 1, revision, 1)
 
 
-async def test_second_manager_sees_a_write_after_waiting_for_its_revision(lab: StoreLab) -> None:
+async def test_second_manager_sees_a_write_after_waiting_for_its_revision(
+    lab: StoreFixture,
+) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     for number in range(20):
-        revision = await first.commit(Write((Create(node(f"n{number}")),)))
+        revision = await first.commit(Write((Create(build_node_record(f"n{number}")),)))
         await second.view.wait_for(revision, WAIT_S)
         assert second.view.nodes.get(f"n{number}") is not None
 
 
-async def test_a_store_opened_later_shows_what_was_written(lab: StoreLab) -> None:
+async def test_a_store_opened_later_shows_what_was_written(lab: StoreFixture) -> None:
     first = await lab.open("m1")
-    await first.commit(Write((Create(secret("s", 1)), Create(value("s", 1, b"v")))))
+    await first.commit(
+        Write((Create(build_secret_record("s", 1)), Create(build_value_record("s", 1, b"v"))))
+    )
     second = await lab.open("m2")
     assert second.view.secrets.get("s") == first.view.secrets.get("s")
     assert second.open_value("s", 1).reveal() == b"v"  # type: ignore[arg-type]  # plain ids
@@ -98,7 +107,7 @@ async def test_a_store_opened_later_shows_what_was_written(lab: StoreLab) -> Non
 
 
 async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> None:
-    stored = await create_node(store, node("n1"))
+    stored = await create_node(store, build_node_record("n1"))
     renamed = msgspec.structs.replace(stored.record, name="other")
     await store.commit(Write((Replace(stored, renamed),)))
     now = store.view.nodes.get("n1")
@@ -107,14 +116,16 @@ async def test_replacing_raises_the_generation_by_one(store: SealedStore) -> Non
     assert now.generation == stored.generation + 1
 
 
-async def test_stale_replacement_fails_with_the_conflicting_revision(lab: StoreLab) -> None:
+async def test_stale_replacement_fails_with_the_conflicting_revision(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    stored = await create_node(first, node("n1"))
+    stored = await create_node(first, build_node_record("n1"))
     newer = await second.update(
-        lambda view: Write((Replace(view.nodes.get("n1") or stored, node("n1", name="b")),))
+        lambda view: Write(
+            (Replace(view.nodes.get("n1") or stored, build_node_record("n1", name="b")),)
+        )
     )
     with pytest.raises(StaleVersion) as caught:
-        await first.commit(Write((Replace(stored, node("n1", name="c")),)))
+        await first.commit(Write((Replace(stored, build_node_record("n1", name="c")),)))
     assert caught.value.revision == newer
     current = first.view.nodes.get("n1") if first.view.revision >= newer else None
     await first.view.wait_for(newer, WAIT_S)
@@ -124,19 +135,19 @@ async def test_stale_replacement_fails_with_the_conflicting_revision(lab: StoreL
 
 
 async def test_creating_an_existing_record_raises_already_exists(store: SealedStore) -> None:
-    stored = await create_node(store, node("n1"))
+    stored = await create_node(store, build_node_record("n1"))
     with pytest.raises(AlreadyExists) as caught:
-        await store.commit(Write((Create(node("n1")),)))
+        await store.commit(Write((Create(build_node_record("n1")),)))
     assert caught.value.revision == stored.mod_revision
 
 
-async def test_removed_record_cannot_be_replaced(lab: StoreLab) -> None:
+async def test_removed_record_cannot_be_replaced(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    stored = await create_node(first, node("n1"))
+    stored = await create_node(first, build_node_record("n1"))
     await second.view.wait_for(stored.mod_revision, WAIT_S)
     removal = await second.commit(Write((Remove(stored),)))
     with pytest.raises(StaleVersion) as caught:
-        await first.commit(Write((Replace(stored, node("n1", name="c")),)))
+        await first.commit(Write((Replace(stored, build_node_record("n1", name="c")),)))
     # A removed record has no revision, but the error's revision still includes the removal.
     assert caught.value.revision >= removal
     assert first.view.nodes.get("n1") is None
@@ -146,21 +157,25 @@ async def test_removed_record_cannot_be_replaced(lab: StoreLab) -> None:
 async def test_a_write_whose_requirement_fails_changes_nothing(
     store: SealedStore, changed: str
 ) -> None:
-    stored = await create_node(store, node("n1"))
-    await store.commit(Write((Replace(stored, node("n1", name="b")),)))
+    stored = await create_node(store, build_node_record("n1"))
+    await store.commit(Write((Replace(stored, build_node_record("n1", name="b")),)))
     wrong = Require(stored) if changed == "required" else RequireAbsent(Kind.NODE, "n1")
     with pytest.raises(StaleVersion):
-        await store.commit(Write((wrong, Create(node("n2")))))
+        await store.commit(Write((wrong, Create(build_node_record("n2")))))
     assert store.view.nodes.get("n2") is None
     fresh = store.view.nodes.get("n1")
     assert fresh is not None
-    await store.commit(Write((Require(fresh), RequireAbsent(Kind.NODE, "x"), Create(node("n2")))))
+    await store.commit(
+        Write((Require(fresh), RequireAbsent(Kind.NODE, "x"), Create(build_node_record("n2"))))
+    )
     assert store.view.nodes.get("n2") is not None
 
 
-async def test_update_retries_conflicts_between_managers_until_it_succeeds(lab: StoreLab) -> None:
+async def test_update_retries_conflicts_between_managers_until_it_succeeds(
+    lab: StoreFixture,
+) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
-    await create_node(first, node("n1"))
+    await create_node(first, build_node_record("n1"))
 
     def relabel(view: View) -> Write:
         stored = view.nodes.get("n1")
@@ -179,12 +194,14 @@ async def test_update_retries_conflicts_between_managers_until_it_succeeds(lab: 
 
 
 async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -> None:
-    await create_node(store, node("n1", name="0"))
+    await create_node(store, build_node_record("n1", name="0"))
 
     def count(view: View) -> Write:
         stored = view.nodes.get("n1")
         assert stored is not None
-        return Write((Replace(stored, node("n1", name=str(int(stored.record.name) + 1))),))
+        return Write(
+            (Replace(stored, build_node_record("n1", name=str(int(stored.record.name) + 1))),)
+        )
 
     await asyncio.gather(*(store.update(count) for _ in range(60)))
     final = store.view.nodes.get("n1")
@@ -192,16 +209,18 @@ async def test_many_updates_of_one_record_all_come_through(store: SealedStore) -
     assert final.record.name == "60"
 
 
-async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreLab) -> None:
+async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreFixture) -> None:
     """Other managers and new callers bypass the retry queue, so an update can lose many races."""
     rival = await lab.open("m1")
-    await create_node(rival, node("n1", name="0"))
+    await create_node(rival, build_node_record("n1", name="0"))
     lost: list[int] = []
 
     def count(view: View) -> Write:
         stored = view.nodes.get("n1")
         assert stored is not None
-        return Write((Replace(stored, node("n1", name=str(int(stored.record.name) + 1))),))
+        return Write(
+            (Replace(stored, build_node_record("n1", name=str(int(stored.record.name) + 1))),)
+        )
 
     class Overtaken:
         def __getattr__(self, name: str) -> object:
@@ -221,13 +240,13 @@ async def test_update_succeeds_after_twenty_conflicts_in_a_row(lab: StoreLab) ->
 
 
 async def test_update_gives_up_after_its_attempts(store: SealedStore) -> None:
-    stored = await create_node(store, node("n1"))
-    await store.commit(Write((Replace(stored, node("n1", name="b")),)))
+    stored = await create_node(store, build_node_record("n1"))
+    await store.commit(Write((Replace(stored, build_node_record("n1", name="b")),)))
     called = []
 
     def stubborn(view: View) -> Write:
         called.append(view.revision)
-        return Write((Replace(stored, node("n1", name="c")),))
+        return Write((Replace(stored, build_node_record("n1", name="c")),))
 
     with pytest.raises(StaleVersion):
         await store.update(stubborn, attempts=3)
@@ -240,7 +259,7 @@ async def test_update_with_nothing_to_do_writes_nothing(store: SealedStore) -> N
     assert await store.barrier() == before
 
 
-async def test_only_one_concurrent_claim_of_a_name_succeeds(lab: StoreLab) -> None:
+async def test_only_one_concurrent_claim_of_a_name_succeeds(lab: StoreFixture) -> None:
     stores = [await lab.open("m1"), await lab.open("m2")]
 
     async def claim(number: int) -> bool:
@@ -254,7 +273,7 @@ async def test_only_one_concurrent_claim_of_a_name_succeeds(lab: StoreLab) -> No
     assert sum(await asyncio.gather(*(claim(number) for number in range(30)))) == 1
 
 
-async def test_a_name_can_be_claimed_again_after_it_was_freed(lab: StoreLab) -> None:
+async def test_a_name_can_be_claimed_again_after_it_was_freed(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     name = NameRecord(id=name_id(Kind.SECRET, "db"), owner="s1")
     generations = []
@@ -273,34 +292,34 @@ async def test_a_name_can_be_claimed_again_after_it_was_freed(lab: StoreLab) -> 
 
 
 async def test_write_guarded_by_a_duty_fails_after_resigning_the_duty(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     duty = await lab.engine.campaign("placement", "m1", 10.0)
-    await store.commit(Write((Create(node("n1")),), guards=(duty.guard,)))
+    await store.commit(Write((Create(build_node_record("n1")),), guards=(duty.guard,)))
     await duty.resign()
     with pytest.raises(Conflict) as caught:
-        await store.commit(Write((Create(node("n2")),), guards=(duty.guard,)))
+        await store.commit(Write((Create(build_node_record("n2")),), guards=(duty.guard,)))
     assert not isinstance(caught.value, (StaleVersion, AlreadyExists))
     assert store.view.nodes.get("n2") is None
 
 
 async def test_a_barrier_returns_although_no_record_changed(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     duty = await lab.engine.campaign("placement", "m1", 10.0)
     await duty.resign()
     assert await store.barrier() <= store.view.revision
 
 
-async def test_a_barrier_shows_what_another_manager_acknowledged(lab: StoreLab) -> None:
+async def test_a_barrier_shows_what_another_manager_acknowledged(lab: StoreFixture) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     for number in range(20):
-        await first.commit(Write((Create(node(f"n{number}")),)))
+        await first.commit(Write((Create(build_node_record(f"n{number}")),)))
         await second.barrier()
         assert second.view.nodes.get(f"n{number}") is not None
 
 
-async def test_concurrent_barriers_share_two_quorum_reads(lab: StoreLab) -> None:
+async def test_concurrent_barriers_share_two_quorum_reads(lab: StoreFixture) -> None:
     called = []
     began = asyncio.Event()
 
@@ -331,7 +350,9 @@ async def test_a_value_that_does_not_exist_is_not_found(store: SealedStore) -> N
 
 
 async def test_a_removed_value_is_gone(store: SealedStore) -> None:
-    await store.commit(Write((Create(value("s", 1, b"v")), Create(value("s", 2, b"w")))))
+    await store.commit(
+        Write((Create(build_value_record("s", 1, b"v")), Create(build_value_record("s", 2, b"w"))))
+    )
     stored = store.view.secret_values.get("s/1")
     assert stored is not None
     await store.commit(Write((Remove(stored),)))
@@ -341,14 +362,14 @@ async def test_a_removed_value_is_gone(store: SealedStore) -> None:
 
 async def test_a_value_of_the_largest_size_is_stored(store: SealedStore) -> None:
     largest = bytes(511_999)
-    await store.commit(Write((Create(value("s", 1, largest)),)))
+    await store.commit(Write((Create(build_value_record("s", 1, largest)),)))
     assert store.open_value("s", 1).reveal() == largest  # type: ignore[arg-type]  # plain ids
 
 
 async def test_a_write_over_the_limits_is_refused_and_harms_no_other(store: SealedStore) -> None:
-    many = Write(tuple(Create(node(f"n{number}")) for number in range(126)))
-    huge = Write(tuple(Create(value("s", n, bytes(500_000))) for n in range(3)))
-    small = Write((Create(node("small")),))
+    many = Write(tuple(Create(build_node_record(f"n{number}")) for number in range(126)))
+    huge = Write(tuple(Create(build_value_record("s", n, bytes(500_000))) for n in range(3)))
+    small = Write((Create(build_node_record("small")),))
     results = await asyncio.gather(
         store.commit(many), store.commit(huge), store.commit(small), return_exceptions=True
     )
@@ -358,16 +379,18 @@ async def test_a_write_over_the_limits_is_refused_and_harms_no_other(store: Seal
 
 async def test_write_that_changes_a_record_twice_is_refused(store: SealedStore) -> None:
     with pytest.raises(InvariantViolation):
-        await store.commit(Write((Create(node("n1")), Create(node("n1")))))
+        await store.commit(
+            Write((Create(build_node_record("n1")), Create(build_node_record("n1"))))
+        )
 
 
-async def test_the_engine_holds_no_plaintext(tmp_path: Path, lab: StoreLab) -> None:
+async def test_the_engine_holds_no_plaintext(tmp_path: Path, lab: StoreFixture) -> None:
     store = await lab.open("manager-canary")
     entry = AuditEntry(
         at=0.0, caller="caller-canary", action="action-canary", resource="res", allowed=True
     )
     canary = Create(NodeRecord(id="id-canary", name="name-canary", created_at=0.0))
-    hidden = Create(value("s-canary", 1, b"value-canary"))
+    hidden = Create(build_value_record("s-canary", 1, b"value-canary"))
     await store.commit(Write((canary, hidden), audit=(entry,)))
     await lab.put_raw(b"control", b"plain-control")
     files = b"".join(path.read_bytes() for path in tmp_path.iterdir())
@@ -376,31 +399,31 @@ async def test_the_engine_holds_no_plaintext(tmp_path: Path, lab: StoreLab) -> N
 
 
 async def test_store_keeps_its_records_when_the_database_is_reopened(
-    tmp_path: Path, lab: StoreLab
+    tmp_path: Path, lab: StoreFixture
 ) -> None:
     store = await lab.open("m1", "b1")
-    await create_node(store, node("n1"))
+    await create_node(store, build_node_record("n1"))
     await store.close()
     await lab.engine.close()
     lab.engine = await SqliteEngine.open(tmp_path / "store.db", ManualClock())
     again = await lab.open("m1", "b2")
-    await create_node(again, node("n2"))
+    await create_node(again, build_node_record("n2"))
     assert set(again.view.nodes) == {"n1", "n2"}
     assert len(again.view.audit_streams) == 2
 
 
-async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: StoreLab) -> None:
+async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: StoreFixture) -> None:
     store, other = await lab.open("m1"), await lab.open("m2")
-    kept = await create_node(store, node("kept"))
-    gone = await create_node(store, node("gone"))
+    kept = await create_node(store, build_node_record("kept"))
+    gone = await create_node(store, build_node_record("gone"))
     await other.barrier()
     changes: list[RecordChange] = []
     other.view.subscribe(lambda change: changes.extend(change.changed))
     assert other._running is not None
     other._running.cancel()  # it falls behind
     await asyncio.wait([other._running])
-    await store.commit(Write((Replace(kept, node("kept", name="b")), Remove(gone))))
-    await create_node(store, node("new"))
+    await store.commit(Write((Replace(kept, build_node_record("kept", name="b")), Remove(gone))))
+    await create_node(store, build_node_record("new"))
     await lab.engine.compact(store.view.revision)
     other._running = asyncio.create_task(other._run())
     await other.view.wait_for(store.view.revision, WAIT_S)
@@ -433,7 +456,7 @@ async def test_view_is_reloaded_when_its_watch_falls_behind_a_compaction(lab: St
     ids=lambda record: record.kind,
 )  # fmt: skip
 async def test_record_with_a_reusable_id_can_be_removed_and_recreated(
-    lab: StoreLab, record: Record
+    lab: StoreFixture, record: Record
 ) -> None:
     """Neither running managers nor a newly started manager take the new record for a replay."""
     first, second = await lab.open("m1"), await lab.open("m2")
@@ -453,18 +476,18 @@ async def test_record_with_a_reusable_id_can_be_removed_and_recreated(
 
 
 async def test_id_of_a_removed_node_cannot_be_reused(store: SealedStore) -> None:
-    stored = await create_node(store, node("n1"))
+    stored = await create_node(store, build_node_record("n1"))
     await store.commit(Write((Remove(stored),)))
     with pytest.raises(StaleVersion):
-        await store.commit(Write((Create(node("n1")),)))
-    await create_node(store, node("n2"))
+        await store.commit(Write((Create(build_node_record("n1")),)))
+    await create_node(store, build_node_record("n2"))
     assert not store.view.faults
 
 
 class LaggingEngine:
     """An engine wrapper whose watch delivers nothing until the first call of `barrier`."""
 
-    def __init__(self, lab: StoreLab) -> None:
+    def __init__(self, lab: StoreFixture) -> None:
         self._engine = lab.engine
         self.flowing = asyncio.Event()
 
@@ -481,10 +504,10 @@ class LaggingEngine:
             yield batch
 
 
-async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreLab) -> None:
+async def test_a_manager_catches_up_with_what_a_caller_has_seen(lab: StoreFixture) -> None:
     port = LaggingEngine(lab)
     first, behind = await lab.open("m1"), await lab.open("m2", engine=port)
-    seen = first.revision(await first.commit(Write((Create(node("n1")),))))
+    seen = first.revision(await first.commit(Write((Create(build_node_record("n1")),))))
     await behind.catch_up(behind.revision(behind.view.revision))
     await behind.catch_up(Revision(Incarnation(0, "earlier"), 10**6))
     await behind.catch_up(Revision(Incarnation(1, "rival"), 10**6))
@@ -508,24 +531,26 @@ async def test_catch_up_fails_if_the_caller_saw_a_newer_store(
 
 
 async def test_commit_that_never_reaches_the_view_raises_outcome_unknown(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await lab.open(engine=LaggingEngine(lab))
     monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
     with pytest.raises(OutcomeUnknown):
-        await store.commit(Write((Create(node("n1")),)))
+        await store.commit(Write((Create(build_node_record("n1")),)))
     with pytest.raises(Unavailable):
         await store.mark()
 
 
 async def test_update_retries_only_after_the_view_shows_the_conflict(
-    lab: StoreLab, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     behind, decisions = await lab.open("m2", engine=LaggingEngine(lab)), []
-    await create_node(await lab.open("m1"), node("n1"))
+    await create_node(await lab.open("m1"), build_node_record("n1"))
     monkeypatch.setattr(sealed_store, "APPLY_S", 0.0)
     with pytest.raises(Unavailable):
-        await behind.update(lambda view: decisions.append(view) or Write((Create(node("n1")),)))
+        await behind.update(
+            lambda view: decisions.append(view) or Write((Create(build_node_record("n1")),))
+        )
     assert len(decisions) == 1
 
 
@@ -542,20 +567,26 @@ async def test_empty_write_is_skipped_but_audit_only_write_is_committed(
     entry = AuditEntry(at=0.0, caller="ada", action="node.list", resource="node", allowed=True)
     audited = await store.commit(Write(audit=(entry,)))
     assert audited > before
-    assert await store.commit(Write(shares=(Share((Create(node("n1")),), entry),))) > audited
+    assert (
+        await store.commit(Write(shares=(Share((Create(build_node_record("n1")),), entry),)))
+        > audited
+    )
 
 
 async def test_writes_and_barriers_fail_at_once_without_a_majority(store: SealedStore) -> None:
     store.majority.record(is_lost=True)
     with pytest.raises(NoQuorum):
-        await store.commit(Write((Create(node("n1")),)))
+        await store.commit(Write((Create(build_node_record("n1")),)))
     with pytest.raises(NoQuorum):
         await store.barrier()
 
 
-async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreLab) -> None:
+async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreFixture) -> None:
     store = await lab.open()
-    for number, content in ((1, encode(value("other", 1, b"v"))), (2, encode(value("s", 2, b"v")))):
+    for number, content in (
+        (1, encode(build_value_record("other", 1, b"v"))),
+        (2, encode(build_value_record("s", 2, b"v"))),
+    ):
         key = lab.key(Kind.SECRET_VALUE, f"s/{number}")
         sealed = seal_record(
             lab.keyring, kind=Kind.SECRET_VALUE.value, engine_key=key, generation=1,
@@ -569,22 +600,24 @@ async def test_a_value_that_was_altered_or_moved_is_not_issued(lab: StoreLab) ->
 
 
 @pytest.mark.parametrize("damaged", ["the record", "the keyring", "another record"])
-async def test_damage_stops_only_the_writes_that_depend_on_it(lab: StoreLab, damaged: str) -> None:
+async def test_damage_stops_only_the_writes_that_depend_on_it(
+    lab: StoreFixture, damaged: str
+) -> None:
     store = await lab.open()
     keys = {"the record": lab.key(Kind.NODE, "n1"), "another record": lab.key(Kind.NODE, "n2")}
     await store.view.wait_for(await lab.put_raw(keys.get(damaged, KEYRING_KEY), b"noise"), WAIT_S)
     refused = pytest.raises(IntegrityError)
     with contextlib.nullcontext() if damaged == "another record" else refused:
-        await store.commit(Write((Create(node("n1")),)))
+        await store.commit(Write((Create(build_node_record("n1")),)))
     assert store.view.faults
 
 
 async def test_keyring_can_be_replaced_within_a_write_and_under_a_new_root_key(
-    lab: StoreLab,
+    lab: StoreFixture,
 ) -> None:
     first, second = await lab.open("m1"), await lab.open("m2")
     keyring = first.keyring.with_new_epoch(lab.entropy)
-    await first.commit(Write((Create(node("n1")),), keyring=keyring))
+    await first.commit(Write((Create(build_node_record("n1")),), keyring=keyring))
     assert first.keyring.current == 2
     assert first.view.nodes.get("n1") is not None
     root_key = SecretBytes(bytes(32))
@@ -596,7 +629,9 @@ async def test_keyring_can_be_replaced_within_a_write_and_under_a_new_root_key(
     assert Keyring.unwrap(root_key, second.wrap(keyring)) == keyring
 
 
-async def test_keyring_cannot_be_replaced_if_the_stored_keyring_is_missing(lab: StoreLab) -> None:
+async def test_keyring_cannot_be_replaced_if_the_stored_keyring_is_missing(
+    lab: StoreFixture,
+) -> None:
     await lab.write_raw(Delete(KEYRING_KEY))
     store = await lab.open()
     with pytest.raises(Locked):
@@ -609,7 +644,7 @@ async def test_a_store_without_a_cluster_record_is_unavailable(store: SealedStor
         _ = store.cluster
 
 
-async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreLab) -> None:
+async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreFixture) -> None:
     called = asyncio.Event()
 
     class Silent(LaggingEngine):
@@ -628,7 +663,7 @@ async def test_a_closed_store_leaves_no_task_and_no_waiting_barrier(lab: StoreLa
     assert left == set()
 
 
-async def test_failure_raises_the_exception_that_stopped_the_store(lab: StoreLab) -> None:
+async def test_failure_raises_the_exception_that_stopped_the_store(lab: StoreFixture) -> None:
     class Broken(LaggingEngine):
         def watch(self, *arguments: Any):
             raise ZeroDivisionError
@@ -645,14 +680,14 @@ async def test_updates_queue_only_after_conflicts(store: SealedStore) -> None:
 
     def create(name: str, view: View) -> Write:
         seen.append(view.revision)
-        return Write((Create(node(name)),))
+        return Write((Create(build_node_record(name)),))
 
     await asyncio.gather(*(store.update(partial(create, name)) for name in ("n1", "n2")))
     assert seen[0] == seen[1]
 
     def touch(view: View) -> Write:
         seen.append(view.revision)
-        return Write((Replace(view.nodes["n1"], node("n1", name=str(len(seen)))),))
+        return Write((Replace(view.nodes["n1"], build_node_record("n1", name=str(len(seen)))),))
 
     await asyncio.gather(*(store.update(touch) for _ in range(20)))
     assert len(seen) < 20 * 6

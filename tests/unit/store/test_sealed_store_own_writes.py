@@ -10,7 +10,7 @@ from strongroom.cluster.seal.keyring import new_keyring
 from strongroom.cluster.store.batch import OwnWrites, Pending, PlainPut
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import StoreLab, node, secret
+from tests.harness.components.stores import StoreFixture, build_node_record, build_secret_record
 from tests.harness.fakes.entropy import SeededEntropy
 
 ENTROPY = SeededEntropy(1)
@@ -85,10 +85,12 @@ async def test_forgetting_a_write_keeps_a_later_write_of_the_same_key_cached() -
 
 
 async def test_writing_manager_and_other_manager_see_the_same_records(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
     other = await lab.open("m2")
-    revision = await store.commit(Write((Create(node("n1")), Create(secret("s", 1, 2)))))
+    revision = await store.commit(
+        Write((Create(build_node_record("n1")), Create(build_secret_record("s", 1, 2))))
+    )
     await other.view.wait_for(revision, 30.0)
     for mine, theirs in ((store.view.nodes, other.view.nodes),
                          (store.view.secrets, other.view.secrets)):  # fmt: skip
@@ -97,7 +99,7 @@ async def test_writing_manager_and_other_manager_see_the_same_records(
 
 
 async def test_manager_does_not_decrypt_its_own_writes(
-    lab: StoreLab, store: SealedStore, monkeypatch: pytest.MonkeyPatch
+    lab: StoreFixture, store: SealedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     other = await lab.open("m2")
     opened: list[bytes] = []
@@ -108,15 +110,15 @@ async def test_manager_does_not_decrypt_its_own_writes(
         return open_(self, sealed, associated)
 
     monkeypatch.setattr(aead.Opener, "open", counting)
-    revision = await store.commit(Write((Create(node("n1")),)))
+    revision = await store.commit(Write((Create(build_node_record("n1")),)))
     await other.view.wait_for(revision, 30.0)
-    key = lab.key(node("n1").kind, "n1")
+    key = lab.key(build_node_record("n1").kind, "n1")
     assert sum(key in associated for associated in opened) == 1, "by the other"
 
 
 @pytest.mark.parametrize("end", ["committed", "refused", "given up"])
 async def test_plaintext_cache_is_emptied_when_the_write_ends(store: SealedStore, end: str) -> None:
-    write = Write((Create(node("n1")),))
+    write = Write((Create(build_node_record("n1")),))
     if end == "refused":
         await store.commit(write)
         with pytest.raises(AlreadyExists):

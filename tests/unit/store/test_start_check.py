@@ -10,14 +10,14 @@ from strongroom.cluster.store.records.members import NameRecord, NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains
 from strongroom.cluster.store.steps import Create, Remove, Replace, Write
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 
 
 async def write_history(store: SealedStore) -> None:
     """Create ten nodes and a name, remove a node and the name, and create the name again."""
     name = NameRecord(id="node/a", owner="n1")
     for number in range(10):
-        await store.commit(Write((Create(node(f"n{number}")),)))
+        await store.commit(Write((Create(build_node_record(f"n{number}")),)))
     await store.commit(Write((Create(name),)))
     stored_name, stored_node = store.view.names.get(name.id), store.view.nodes.get("n0")
     assert stored_name is not None
@@ -33,21 +33,25 @@ async def revoke_node(store: SealedStore) -> None:
     await store.commit(Write((Replace(stored, revoked),)))
 
 
-async def list_faults_at_start(lab: StoreLab) -> list[str]:
+async def list_faults_at_start(lab: StoreFixture) -> list[str]:
     store = await lab.open("m2")
     assert not store.view.faults
     await check_against_chains(store)
     return [kind for kind, _ in store.view.faults]
 
 
-async def test_untampered_store_passes_the_start_check(lab: StoreLab, store: SealedStore) -> None:
+async def test_untampered_store_passes_the_start_check(
+    lab: StoreFixture, store: SealedStore
+) -> None:
     await write_history(store)
     await revoke_node(store)
     assert await check_against_chains(store) == 14
     assert await list_faults_at_start(lab) == []
 
 
-async def test_start_check_detects_a_rolled_back_record(lab: StoreLab, store: SealedStore) -> None:
+async def test_start_check_detects_a_rolled_back_record(
+    lab: StoreFixture, store: SealedStore
+) -> None:
     await write_history(store)
     key = lab.key(Kind.NODE, "n1")
     old = (await lab.entry(key)).value
@@ -57,7 +61,7 @@ async def test_start_check_detects_a_rolled_back_record(lab: StoreLab, store: Se
     assert await list_faults_at_start(lab) == [Kind.NODE]
 
 
-async def test_start_check_detects_a_deleted_record(lab: StoreLab, store: SealedStore) -> None:
+async def test_start_check_detects_a_deleted_record(lab: StoreFixture, store: SealedStore) -> None:
     await write_history(store)
     await store.close()
     await lab.write_raw(Delete(lab.key(Kind.NODE, "n5")))
@@ -65,9 +69,9 @@ async def test_start_check_detects_a_deleted_record(lab: StoreLab, store: Sealed
 
 
 async def test_start_check_detects_a_replayed_removed_record(
-    lab: StoreLab, store: SealedStore
+    lab: StoreFixture, store: SealedStore
 ) -> None:
-    await store.commit(Write((Create(node("n0")),)))
+    await store.commit(Write((Create(build_node_record("n0")),)))
     old = (await lab.entry(lab.key(Kind.NODE, "n0"))).value
     await store.barrier()
     stored = store.view.nodes.get("n0")
@@ -80,7 +84,7 @@ async def test_start_check_detects_a_replayed_removed_record(
 
 @pytest.mark.parametrize("cut", ["first", "middle", "all"])
 async def test_start_check_detects_deleted_audit_records(
-    lab: StoreLab, store: SealedStore, cut: str
+    lab: StoreFixture, store: SealedStore, cut: str
 ) -> None:
     await write_history(store)
     stream = next(iter(store.view.audit_streams))
@@ -91,7 +95,7 @@ async def test_start_check_detects_deleted_audit_records(
     assert "audit" in await list_faults_at_start(lab)
 
 
-async def test_barrier_detects_a_rolled_back_engine(lab: StoreLab) -> None:
+async def test_barrier_detects_a_rolled_back_engine(lab: StoreFixture) -> None:
     class Restored:
         back = False
 
@@ -103,7 +107,7 @@ async def test_barrier_detects_a_rolled_back_engine(lab: StoreLab) -> None:
 
     engine = Restored()
     store = await lab.open(engine=engine)  # type: ignore[arg-type]  # an engine wrapper
-    await store.commit(Write((Create(node("n1")),)))
+    await store.commit(Write((Create(build_node_record("n1")),)))
     await store.barrier()
     engine.back = True
     with pytest.raises(StoreRolledBack):

@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import ALL_KINDS, Stored, View, ViewChange
-from tests.harness.components.stores import node, secret
+from tests.harness.components.stores import build_node_record, build_secret_record
 
 
 @pytest.fixture
@@ -81,9 +81,9 @@ def list_ids(stored: tuple[Stored[Record], ...]) -> list[str]:
 def test_an_object_is_found_by_its_name_whatever_the_case(view: View) -> None:
     put_records(
         view,
-        secret("s1", 1),
+        build_secret_record("s1", 1),
         build_service("v1"),
-        node("n1"),
+        build_node_record("n1"),
         NameRecord(id=name_id(Kind.SECRET, "Db"), owner="s1"),
         NameRecord(id=name_id(Kind.SERVICE, "db"), owner="v1"),
         NameRecord(id=name_id(Kind.NODE, "DB"), owner="n1"),
@@ -137,7 +137,7 @@ def test_services_are_found_by_secrets_of_current_and_previous_spec(view: View) 
 
 
 def test_a_table_iterates_over_ids(view: View) -> None:
-    put_records(view, node("n1"), node("n2"))
+    put_records(view, build_node_record("n1"), build_node_record("n2"))
     assert list(view.nodes) == ["n1", "n2"]
     assert len(view.nodes) == 2
     assert "n1" in view.nodes
@@ -154,7 +154,10 @@ def test_every_kind_but_values_has_a_table(view: View) -> None:
 def test_subscriber_gets_each_revision_once_until_it_unsubscribes(view: View) -> None:
     changes: list[ViewChange] = []
     leave = view.subscribe(changes.append)
-    before, after = node("n1"), msgspec.structs.replace(node("n1"), name="b")
+    before, after = (
+        build_node_record("n1"),
+        msgspec.structs.replace(build_node_record("n1"), name="b"),
+    )
     view.publish(5, view.put(Stored(before, 1, 5)))
     view.publish(6, view.put(Stored(after, 2, 6)))
     leave()
@@ -165,7 +168,7 @@ def test_subscriber_gets_each_revision_once_until_it_unsubscribes(view: View) ->
 
 
 def test_integrity_fault_blocks_reads_of_that_record_kind_only(view: View) -> None:
-    put_records(view, node("n1"), secret("s1", 1), build_task("a", "n1"))
+    put_records(view, build_node_record("n1"), build_secret_record("s1", 1), build_task("a", "n1"))
     view.report_fault(Kind.NODE, "went back")
     reads: list[Callable[[], object]] = [
         lambda: view.nodes.get("n1"),

@@ -7,23 +7,23 @@ from typing import cast
 import pytest
 
 from strongroom.cluster.engine.interface import Engine
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
 @pytest.fixture
-async def engine(stores: StoreLab) -> WatchedEngine:
+async def engine(stores: StoreFixture) -> WatchedEngine:
     return WatchedEngine(stores.engine, stores.clock)
 
 
 @pytest.fixture
-async def lab(stores: StoreLab, engine: WatchedEngine) -> DispatchLab:
+async def lab(stores: StoreFixture, engine: WatchedEngine) -> DispatchLab:
     """The use cases and the dispatcher of one manager."""
     lab = DispatchLab(stores, await stores.open("m1", engine=cast("Engine", engine)))
     await lab.initialise()

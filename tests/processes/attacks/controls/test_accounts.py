@@ -14,12 +14,17 @@ from strongroom.cluster.dispatcher.manifests import AgentAbilities
 from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.components.running_agent import running, until
+from tests.harness.components.running_agent import poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.processes.attacks.account_theft import OWN_UID, build_thief_service, key, victim
-from tests.servers.agent.programs.services import config, placed, shared, told
-from tests.unit.control.lab import DEPLOYER, ControlLab, drafted
+from tests.servers.agent.programs.services import (
+    config,
+    run_agent_with,
+    shared,
+    wait_for_health_report,
+)
+from tests.unit.control.lab import DEPLOYER, ControlLab, build_service_draft
 
 __all__ = ["config", "key", "shared", "victim"]
 
@@ -44,12 +49,12 @@ async def test_health_check_cannot_read_file_of_local_account(
     """Without the agent's uid check, the health check copies the account's private file."""
     stolen_copy = shared / "took"
     service = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
-    async with placed(config, service) as manager:
-        await told(manager)
+    async with run_agent_with(config, service) as manager:
+        await wait_for_health_report(manager)
     assert not stolen_copy.exists()
     monkeypatch.setattr(NodeIds, "check", skip_id_check)
-    async with placed(config, service):
-        await until(lambda: stolen_copy.exists() and "tried" in stolen_copy.read_text())
+    async with run_agent_with(config, service):
+        await poll_until(lambda: stolen_copy.exists() and "tried" in stolen_copy.read_text())
     assert stolen_copy.read_text().startswith(key.read_text())
 
 
@@ -58,7 +63,7 @@ async def test_deployer_cannot_give_service_the_uid_of_a_login_user(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def create_with_uid(name: str) -> int:
-        draft = drafted(name, uid=1_000, labels=RED)
+        draft = build_service_draft(name, uid=1_000, labels=RED)
         await lab.services.create(lab.context(DEPLOYER), draft)
         stored = lab.view.service_by_name(name)
         assert stored is not None
@@ -89,19 +94,19 @@ async def test_old_agent_is_not_sent_commands_that_run_as_local_account(
             "red"
         ]
 
-    async with placed(config, build_assignment()) as manager:
-        assert (await told(manager)).healthy
+    async with run_agent_with(config, build_assignment()) as manager:
+        assert (await wait_for_health_report(manager)).healthy
     assert not stolen_copy.exists()
     monkeypatch.setattr(AgentAbilities, "assigned", lambda _, assignments, __: assignments)
-    async with placed(config, build_assignment()):
-        await until(stolen_copy.exists)
+    async with run_agent_with(config, build_assignment()):
+        await poll_until(stolen_copy.exists)
 
 
 @pytest.mark.control("T-63", without="cluster/control/rules/services/user_ids.py::action_for")
 async def test_deployer_cannot_run_service_as_named_account(
     lab: ControlLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    draft = drafted("web", labels=RED, account="postgres")
+    draft = build_service_draft("web", labels=RED, account="postgres")
     with pytest.raises(PermissionDenied):
         await lab.services.create(lab.context(DEPLOYER), draft)
     monkeypatch.setattr(
@@ -123,17 +128,17 @@ async def test_upgraded_agent_runs_no_health_check_before_checking_uids(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The agent is offline. A lease expires, which makes the agent revisit the mounted services."""
-    stolen_copy, clock = shared / "took", ManualClock.from_here()
+    stolen_copy, clock = shared / "took", ManualClock.from_real_time()
     left = build_thief_service(victim.pw_uid, victim.pw_gid, key, stolen_copy)
-    lapses = service("blue", ("b", 1), uid=OWN_UID, wipe=True)
+    lapses = build_service_assignment("blue", ("b", 1), uid=OWN_UID, wipe=True)
 
     async def runs_again(ticks: int) -> bool:
         with monkeypatch.context() as old:
             old.setattr(NodeIds, "check", skip_id_check)
-            async with placed(config, left, lapses):
-                await until(stolen_copy.exists)
+            async with run_agent_with(config, left, lapses):
+                await poll_until(stolen_copy.exists)
         stolen_copy.unlink()
-        async with running(config, clock):
+        async with run_agent(config, clock):
             for _ in range(ticks):
                 clock.advance(120.0)
                 await asyncio.sleep(TICK_S)

@@ -46,17 +46,17 @@ from strongroom.cluster.protocol.errors import HookFailed, InvalidName, MountRef
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import HealthCheck, RevisionPair, VersionKey
 from tests.harness.components.node import running_node
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.session_driver import FACTS
 from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
-    mounts_taken_away,
     reachable_directory,
+    unmount_afterwards,
 )
-from tests.servers.agent.programs.services import TAKES_TOO_MUCH, found_by, sleeping
+from tests.servers.agent.programs.services import TAKES_TOO_MUCH, hold_slot, run_health_check
 from tests.servers.hook.calls import CALL
-from tests.unit.agent.session.messages import opened, revision
+from tests.unit.agent.session.messages import open_session, revision
 
 OWNED = f"{MEMORY_ONLY},mode=2750,gid=61002"
 VALUE = b"canary-value"
@@ -64,7 +64,7 @@ VALUE = b"canary-value"
 
 @pytest.fixture
 def root() -> Iterator[Path]:
-    with reachable_directory() as parent, mounts_taken_away(parent / "volumes") as directory:
+    with reachable_directory() as parent, unmount_afterwards(parent / "volumes") as directory:
         yield directory
 
 
@@ -145,7 +145,7 @@ def test_tmpfs_that_contains_unknown_file_is_refused(
 def test_agent_ignores_snapshot_with_older_revision(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def applied() -> bool:
-        session = opened(Session(FACTS, revision(5), (), None, lambda: 0.5))
+        session = open_session(Session(FACTS, revision(5), (), None, lambda: 0.5))
         todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
         return "Apply" in {type(effect).__name__ for effect in todo}
 
@@ -160,7 +160,7 @@ def test_offline_agent_wipes_leased_file_when_lease_expires(
 ) -> None:
 
     def lapses() -> bool:
-        held = service("red", ("a", 1), wipe=True)
+        held = build_service_assignment("red", ("a", 1), wipe=True)
         session = Session(
             FACTS, RevisionPair(1, "first", 1), (held,), Grant(0.0, 60.0), lambda: 0.5
         )
@@ -185,10 +185,10 @@ async def test_health_check_url_must_be_on_loopback(monkeypatch: pytest.MonkeyPa
     elsewhere = await asyncio.start_server(on_call, "127.0.0.9", 0)
     port = elsewhere.sockets[0].getsockname()[1]
     check = HealthCheck("http", (), f"http://127.0.0.9:{port}/up", 0.5, 30.0, 1)
-    assert await found_by(check) == (False, "the url is not on loopback")
+    assert await run_health_check(check) == (False, "the url is not on loopback")
     assert received_requests == []
     monkeypatch.setattr(health_checks, "parse_loopback_url", parse_any_url)
-    assert await found_by(check) == (True, "")
+    assert await run_health_check(check) == (True, "")
     assert received_requests == [b"GET /up HTTP/1.1\r\n"]
     elsewhere.close()
 
@@ -268,7 +268,7 @@ async def test_reused_service_name_gets_new_socket_directory(
 ) -> None:
     """Otherwise a program that keeps the old directory open reaches the new service's socket."""
     config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
-    first = replace(service("web", uid=os.geteuid()), gid=os.getegid())
+    first = replace(build_service_assignment("web", uid=os.geteuid()), gid=os.getegid())
 
     async def seen() -> list[str]:
         sockets = ServiceSockets(config, LocalApi(config, MountTable(config), lambda _: True))
@@ -298,7 +298,7 @@ async def test_slow_health_checks_do_not_block_other_checks(
     async def last_begins() -> bool:
         scheduler, began = CommandScheduler(slot_s=0.01), []
         count = MAX_CONCURRENT + 1
-        tasks = [asyncio.create_task(sleeping(scheduler, began, n)) for n in range(count)]
+        tasks = [asyncio.create_task(hold_slot(scheduler, began, n)) for n in range(count)]
         for _ in range(1_000):
             await asyncio.sleep(0.001)
             if len(began) == count:

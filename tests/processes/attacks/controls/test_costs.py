@@ -6,17 +6,17 @@ from strongroom.cluster.control.operations.secrets import Secrets
 from strongroom.cluster.control.rules.secrets import generators
 from strongroom.cluster.pki.csr import ed25519_key
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.api.lab import ApiLab
 
 
 @pytest.mark.control("T-71", without="cluster/control/operations/secrets.py::Secrets.check_new")
 async def test_no_rsa_key_is_generated_if_secret_name_is_taken(
-    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab = ApiLab(stores, await stores.open("m1"))
     await lab.initialise()
-    await lab.control.secret("taken")
+    await lab.control.create_secret("taken")
     made: list[int] = []
 
     def rsa_key(bits: int) -> SecretBytes:
@@ -25,7 +25,7 @@ async def test_no_rsa_key_is_generated_if_secret_name_is_taken(
 
     async def attack() -> int:
         body = {"generator": "rsa", "length": 4096}
-        return (await lab.ask("POST", "/v1/secrets/taken/generated", body)).status
+        return (await lab.request("POST", "/v1/secrets/taken/generated", body)).status
 
     monkeypatch.setattr(generators, "rsa_key", rsa_key)
     assert await attack() == 409

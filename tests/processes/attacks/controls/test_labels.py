@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.errors import Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.unit.control.lab import DEPLOYER
 from tests.unit.control.rotation_lab import RotationLab
-from tests.unit.dispatcher.deliveries import issue
+from tests.unit.dispatcher.deliveries import issue_secret
 from tests.unit.dispatcher.lab import DispatchLab
 
 TYPED = b"'; ALTER ROLE red SUPERUSER; --"
@@ -40,15 +40,15 @@ async def test_secret_in_use_cannot_be_relabelled_to_another_team(
 ) -> None:
     """Without the check, team red's service receives the versions that team blue stores later."""
     node_id = await lab.join("n1")
-    await lab.secret("db", b"reds", team="red")
-    await lab.service("red", "db", labels={"team": "red"})
-    await lab.settle(lab.duty())
+    await lab.create_secret("db", b"reds", team="red")
+    await lab.create_service("red", "db", labels={"team": "red"})
+    await lab.run_rounds(lab.duty())
     with pytest.raises(Conflict):
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
     monkeypatch.setattr(contents, "check_label_change", lambda *_: None)
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add={"team": "blue"}))
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"blues"))
-    assert await issue(lab, node_id, "red", "db") == (2, b"blues")
+    assert await issue_secret(lab, node_id, "red", "db") == (2, b"blues")
 
 
 @pytest.mark.control(
@@ -57,8 +57,8 @@ async def test_secret_in_use_cannot_be_relabelled_to_another_team(
 async def test_secret_inspect_hides_service_names_of_other_teams(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await lab.secret("db", team="red")
-    await lab.service("plans-of-blue", "db", labels={"team": "blue"})
+    await lab.create_secret("db", team="red")
+    await lab.create_service("plans-of-blue", "db", labels={"team": "blue"})
     assert "plans" not in str(lab.secrets.inspect(DEPLOYER, "db"))
     monkeypatch.setattr(references, "in_reach", lambda *_: True)
     assert "plans" in str(lab.secrets.inspect(DEPLOYER, "db"))

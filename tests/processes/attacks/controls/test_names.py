@@ -11,8 +11,8 @@ from strongroom.cluster.store.records.deliveries import RolloutRecord
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
-from tests.unit.control.duties.counted_lines import Lines
-from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted
+from tests.unit.control.duties.counted_lines import LineCounter
+from tests.unit.control.lab import AUDITOR, DEPLOYER, build_service_draft
 from tests.unit.dispatcher.lab import DispatchLab
 
 
@@ -23,15 +23,17 @@ async def test_service_cannot_displace_another_by_taking_its_uid(
     """If creation time decided uid conflicts, an older service could displace a running one."""
 
     async def attack(old: str, holder: str, uid: int) -> set[str]:
-        await lab.service(old, uid=uid, is_global=True)
+        await lab.create_service(old, uid=uid, is_global=True)
         lab.clock.advance(1)
-        await lab.service(holder, uid=uid + 1, is_global=True)
+        await lab.create_service(holder, uid=uid + 1, is_global=True)
         duty = lab.duty()
-        await lab.settle(duty)
+        await lab.run_rounds(duty)
         lab.clock.advance(1)
-        await lab.services.update(lab.context(), old, drafted(old, uid=uid + 1, is_global=True))
-        await lab.settle(duty)
-        return lab.placed(holder)
+        await lab.services.update(
+            lab.context(), old, build_service_draft(old, uid=uid + 1, is_global=True)
+        )
+        await lab.run_rounds(duty)
+        return lab.get_placed_nodes(holder)
 
     def by_age(service: ServiceRecord) -> tuple[float, float, str]:
         return service.created_at, service.created_at, service.id
@@ -46,9 +48,9 @@ async def test_service_cannot_displace_another_by_taking_its_uid(
 async def test_other_team_cannot_reuse_name_of_removed_service(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await lab.service("pay", uid=22_000, labels={"team": "blue"})
+    await lab.create_service("pay", uid=22_000, labels={"team": "blue"})
     await lab.services.remove(lab.context(), "pay")
-    draft = drafted("pay", uid=23_000, labels={"team": "red"})
+    draft = build_service_draft("pay", uid=23_000, labels={"team": "red"})
     with pytest.raises(AlreadyExists):
         await lab.services.create(lab.context(DEPLOYER), draft)
     monkeypatch.setattr(services, "check_name_free", lambda *_: None)
@@ -75,15 +77,17 @@ async def test_service_inspect_does_not_compute_placement_of_all_services(
         run: list[int] = []
         for count in (10, 20):
             for number in range(count):
-                await lab.service(f"{prefix}-{count}-{number}", constraints=("node.name==x",))
-            lines = Lines()
+                await lab.create_service(
+                    f"{prefix}-{count}-{number}", constraints=("node.name==x",)
+                )
+            lines = LineCounter()
             with lines.counting():
                 lab.services.inspect(AUDITOR, "mine")
             run.append(lines.run)
         return (run[1] - run[0]) / 20
 
     await lab.join("n1")
-    await lab.service("mine", uid=22_000)
+    await lab.create_service("mine", uid=22_000)
     assert await measure_lines_per_service("a") < 6  # one look at the uid of each
     monkeypatch.setattr(services, "shortage_reason", whole_round)
     assert await measure_lines_per_service("b") > 30  # the work of placing each
@@ -93,9 +97,9 @@ async def test_service_inspect_does_not_compute_placement_of_all_services(
 async def test_reusing_service_name_does_not_reveal_earlier_rollouts(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await lab.service("pay", labels={"team": "blue"})
+    await lab.create_service("pay", labels={"team": "blue"})
     await lab.services.remove(lab.context(), "pay")
-    await lab.service("pay", labels={"team": "red"})
+    await lab.create_service("pay", labels={"team": "red"})
     status = RolloutStatus(lab.requests)
     assert len(status.list(DEPLOYER)["rollouts"]) == 1
 

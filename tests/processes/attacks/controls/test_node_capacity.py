@@ -7,8 +7,8 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.mounts.budget import MemoryBudget
 from strongroom.agent.mounts.table import MountTable
-from tests.harness.host.mounts import mounts_taken_away
-from tests.unit.agent.mounts.sized_services import KIB, apply, service, used_bytes
+from tests.harness.host.mounts import unmount_afterwards
+from tests.unit.agent.mounts.sized_services import KIB, apply, measure_used_bytes, service
 
 pytestmark = pytest.mark.needs_root
 
@@ -19,15 +19,15 @@ def test_services_together_cannot_exceed_node_memory_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
-    def measure_used_bytes(name: str) -> int:
-        with mounts_taken_away(tmp_path / name) as run_dir:
+    def fill_node(name: str) -> int:
+        with unmount_afterwards(tmp_path / name) as run_dir:
             config = AgentConfig(run_dir=run_dir, budget_bytes=1024 * KIB)
             table = MountTable(config)
             values = {f"{letter}1": bytes(400 * KIB) for letter in "abcd"}
             apply(table, *map(service, "abcd"), **values)
             table.close()
-            return used_bytes(config)
+            return measure_used_bytes(config)
 
-    assert measure_used_bytes("with") <= 1024 * KIB
+    assert fill_node("with") <= 1024 * KIB
     monkeypatch.setattr(MemoryBudget, "find_refusal", lambda *_: "")
-    assert measure_used_bytes("without") > 1024 * KIB
+    assert fill_node("without") > 1024 * KIB

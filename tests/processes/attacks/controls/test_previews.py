@@ -30,12 +30,12 @@ async def test_preview_does_not_reveal_whether_other_teams_objects_exist(stores,
         )
     )
     team = {"name": "red", "members": {"ann": "control"}, "grants": {"team=red": "control"}}
-    assert (await lab.ask("POST", "/v1/teams", team)).status == 201
+    assert (await lab.request("POST", "/v1/teams", team)).status == 201
 
     async def preview(operator):
         responses = {}
         for probe, (path, body) in PROBES.items():
-            response = await lab.ask("POST", f"/v1/{path}/preview", body, as_=operator)
+            response = await lab.request("POST", f"/v1/{path}/preview", body, as_=operator)
             responses[probe] = response.status, response.body
         return responses
 
@@ -43,10 +43,10 @@ async def test_preview_does_not_reveal_whether_other_teams_objects_exist(stores,
         return {probe for probe, (status, _) in (await preview(operator)).items() if status == 200}
 
     while_absent = await preview("ann")
-    await lab.node("n1")
-    await lab.control.secret("db", team="blue")
-    await lab.control.service("pay", "db", labels={"team": "blue"})
-    await lab.control.settle(lab.control.duty())
+    await lab.join_node("n1")
+    await lab.control.create_secret("db", team="blue")
+    await lab.control.create_service("pay", "db", labels={"team": "blue"})
+    await lab.control.run_rounds(lab.control.duty())
     assert await accepted("ada") == set(PROBES)
     assert await accepted("ann") == set()
     assert await preview("ann") == while_absent

@@ -26,9 +26,9 @@ from strongroom.cluster.store.view import View
 from tests.processes.attacks.controls.allowing import allow
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.control.rollout_lab import Fleet
-from tests.unit.dispatcher.deliveries import issue as ask
-from tests.unit.dispatcher.deliveries import rotated
-from tests.unit.dispatcher.health_reports import mounted, report, verdict
+from tests.unit.dispatcher.deliveries import issue_secret as ask
+from tests.unit.dispatcher.deliveries import rotate_with_overlap
+from tests.unit.dispatcher.health_reports import build_health_report, get_health, mount_service
 from tests.unit.dispatcher.lab import DispatchLab, WatchedEngine
 
 NODE = Principal(
@@ -42,7 +42,7 @@ async def test_node_cannot_remove_a_secret(
 ) -> None:
     with pytest.raises(PermissionDenied):
         await lab.secrets.remove(lab.context(NODE), "db")
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(PermissionDenied):
         await lab.secrets.remove(lab.context(NODE), "db")
     monkeypatch.setattr(requests, "authorize", allow)
@@ -54,7 +54,7 @@ async def test_node_cannot_remove_a_secret(
 async def test_label_scope_of_deployer_is_case_sensitive(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await lab.secret("db", team="Red")
+    await lab.create_secret("db", team="Red")
     with pytest.raises(ClusterError):
         await lab.secrets.remove(lab.context(DEPLOYER), "db")
     monkeypatch.setattr(requests, "authorize", allow)
@@ -66,7 +66,7 @@ async def test_label_scope_of_deployer_is_case_sensitive(
 async def test_deployer_cannot_read_audit_log(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     query = AuditQuery(lab.requests)
     with pytest.raises(PermissionDenied):
         await query.read(DEPLOYER, AuditFilter())
@@ -106,7 +106,7 @@ async def test_operator_certificate_with_unrecorded_serial_is_refused(
 async def test_single_use_join_token_admits_no_second_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    token = await lab.token()
+    token = await lab.create_token()
 
     async def join(name: str) -> object:
         request = csr.make_csr(csr.new_key())
@@ -128,8 +128,8 @@ async def test_single_use_join_token_admits_no_second_node(
 async def test_node_cannot_fetch_secret_assigned_to_another_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    thief = await lab.running("db")
-    victim = await lab.running("theirs", service="blue")
+    thief = await lab.deploy_service("db")
+    victim = await lab.deploy_service("theirs", service="blue")
     with pytest.raises(PermissionDenied):
         await ask(lab, thief, "blue", "theirs")
 
@@ -151,7 +151,7 @@ async def test_manager_without_quorum_issues_no_secret_to_evicted_node(
     lab: DispatchLab, engine: WatchedEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another manager evicted the node, so this manager's stale view still allows the request."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await ask(lab, node_id, "red", "db")
 
     async def no_majority() -> None:
@@ -176,9 +176,9 @@ async def test_manager_without_quorum_issues_no_secret_to_evicted_node(
 async def test_retired_version_is_not_assigned_to_nodes(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await rotated(lab)
+    await rotate_with_overlap(lab)
     lab.clock.advance(60)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     stored = lab.view.secret_by_name("db")
     assert stored is not None
     old = stored.record.versions[0]
@@ -192,15 +192,15 @@ async def test_retired_version_is_not_assigned_to_nodes(
 async def test_health_report_about_another_version_is_ignored(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, service_id, heard = await mounted(lab, "db")
-    lie = report(service_id, lab.key_of("db", 2))
+    _, service_id, heard = await mount_service(lab, "db")
+    lie = build_health_report(service_id, lab.key_of("db", 2))
     heard.take(lie)
     await heard.write()
-    assert verdict(lab)[0] is None
+    assert get_health(lab)[0] is None
     monkeypatch.setattr(health_notes, "is_about", lambda *_: True)
     heard.take(lie)
     await heard.write()
-    assert verdict(lab)[0] is True
+    assert get_health(lab)[0] is True
 
 
 @pytest.mark.control("T-34", without="cluster/dispatcher/receipts.py::Receipts")
@@ -208,10 +208,10 @@ async def test_secret_is_not_issued_unless_receipt_is_stored(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a receipt, the exposure report would miss that the node has the value."""
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await ask(lab, node_id, "red", "db")
     assert len(lab.view.receipts) == 1
-    other = await lab.running("more", service="blue")
+    other = await lab.deploy_service("more", service="blue")
     monkeypatch.setattr(lab.receipts.__class__, "ensure", _do_nothing)
     with pytest.raises(ClusterError):
         await ask(lab, other, "blue", "more")
@@ -227,7 +227,7 @@ async def test_node_gets_old_version_until_rollout_reaches_it(
     fleet = Fleet(lab)
     await fleet.set_up()
     await fleet.rotate()
-    other = next(node for node in fleet.nodes if node != fleet.changed())
+    other = next(node for node in fleet.nodes if node != fleet.find_canary())
     assert await ask(lab, other, "app", "db") == (1, b"value")
     monkeypatch.setattr(RolloutHolds, "version", lambda *_: None)
     assert await ask(lab, other, "app", "db") == (2, b"next")

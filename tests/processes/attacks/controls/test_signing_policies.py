@@ -6,8 +6,8 @@ from strongroom.cluster.control.operations import image_signatures
 from strongroom.cluster.control.rules.delivery import delivery
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.store import signing as stored_signing
-from tests.unit.control.lab import DEPLOYER, drafted
-from tests.unit.dispatcher.deliveries import issue
+from tests.unit.control.lab import DEPLOYER, build_service_draft
+from tests.unit.dispatcher.deliveries import issue_secret
 from tests.unit.dispatcher.signing_lab import OLD, RED, SigningLab
 
 
@@ -30,7 +30,7 @@ async def test_signature_counts_only_for_teams_of_the_signer(signing, monkeypatc
 async def test_signing_policy_of_secret_applies_to_new_service_using_it(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     await lab.services.create(
-        lab.context(DEPLOYER), drafted("web", "password", labels=RED, uid=None)
+        lab.context(DEPLOYER), build_service_draft("web", "password", labels=RED, uid=None)
     )
     assert signing.missing(OLD, service="web") == ["release"]
     monkeypatch.setattr(stored_signing, "secrets_referred_to", lambda _: ())
@@ -41,10 +41,10 @@ async def test_signing_policy_of_secret_applies_to_new_service_using_it(lab, sig
 async def test_secret_with_signing_policy_needs_agent_that_checks_images(lab, signing, monkeypatch):
     await signing.require("secret", "password", "release")
     with pytest.raises(PermissionDenied):
-        await issue(lab, signing.node_id, "db", "password")
+        await issue_secret(lab, signing.node_id, "db", "password")
     assert (await signing.snapshot(checks_images=False))[1] == 0
     monkeypatch.setattr(delivery._Signed, "explain", lambda *_: "")
-    assert await issue(lab, signing.node_id, "db", "password") == (1, b"hunter2")
+    assert await issue_secret(lab, signing.node_id, "db", "password") == (1, b"hunter2")
     assert (await signing.snapshot(checks_images=False))[1] == 1
 
 

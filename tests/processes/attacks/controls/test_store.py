@@ -22,7 +22,7 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.harness.fakes.clock import ManualClock
 
 CANARY = "canary-7f3a"
@@ -46,7 +46,7 @@ def any_file_contains(directory: Path, needle: str) -> bool:
 
 @pytest.mark.control("T-01", without="cluster/seal/envelope.py::seal_record")
 async def test_node_name_is_encrypted_on_disk(
-    stores: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await stores.open("m1")
     await store.commit(Write((Create(build_node(CANARY)),)))
@@ -79,7 +79,7 @@ def decrypt_ignoring_tag(
 
 @pytest.mark.control("T-02", without="cluster/seal/envelope.py::open_record")
 async def test_changed_byte_in_stored_record_is_detected(
-    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the authentication tag, an attacker with write access can rename a node."""
     store = await stores.open("m1")
@@ -98,7 +98,7 @@ async def test_changed_byte_in_stored_record_is_detected(
 
 @pytest.mark.control("T-03", without="cluster/seal/envelope.py::open_record")
 def test_sealed_record_does_not_open_under_another_engine_key(
-    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
     def exchanged() -> bytes:
@@ -116,7 +116,7 @@ def test_sealed_record_does_not_open_under_another_engine_key(
     assert exchanged() == b"mine"
 
 
-async def replay_evicted_node(stores: StoreLab, boot: str) -> SealedStore:
+async def replay_evicted_node(stores: StoreFixture, boot: str) -> SealedStore:
     """Evict a node, write its old record back, and return the store that saw both writes."""
     store = await stores.open("m1", boot)
     if store.view.nodes.get("n1") is None:
@@ -130,7 +130,7 @@ async def replay_evicted_node(stores: StoreLab, boot: str) -> SealedStore:
 
 @pytest.mark.control("T-04", without="cluster/store/history.py::History")
 async def test_replayed_record_does_not_undo_node_eviction(
-    stores: StoreLab, monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(IntegrityError):
         get_node(await replay_evicted_node(stores, "b1"))
@@ -164,7 +164,7 @@ def test_audit_entries_for_refusals_are_limited_per_minute(
 
 
 async def replay_after_migration(
-    stores: StoreLab, before: bytes, directory: Path, fresh: Keyring
+    stores: StoreFixture, before: bytes, directory: Path, fresh: Keyring
 ) -> NodeRecord:
     """Migrate the store to keyring `fresh`, insert the old node record `before`, and read it."""
     directory.mkdir()
@@ -184,7 +184,7 @@ async def replay_after_migration(
 
 @pytest.mark.control("T-51", without="cluster/store/migration.py::keyring_for_copy")
 async def test_record_from_before_migration_does_not_open_in_new_store(
-    stores: StoreLab, tmp_path: Path
+    stores: StoreFixture, tmp_path: Path
 ) -> None:
     """If the migration kept the keyring, a record from the old files could undo an eviction."""
     store = await stores.open("m1")

@@ -11,9 +11,9 @@ from strongroom.cluster.protocol.api.projects import ProjectDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import Level
-from tests.unit.control.lab import drafted
+from tests.unit.control.lab import build_service_draft
 from tests.unit.control.operations.teams import BLUE, SHARED, TeamLab
-from tests.unit.dispatcher.deliveries import issue
+from tests.unit.dispatcher.deliveries import issue_secret
 from tests.unit.dispatcher.lab import DispatchLab
 
 
@@ -28,7 +28,7 @@ async def team(lab: DispatchLab) -> TeamLab:
 async def test_member_with_use_grant_cannot_remove_secret(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    context = team.lab.context(team.who("ann"))
+    context = team.lab.context(team.get_principal("ann"))
     with pytest.raises(PermissionDenied):
         await team.lab.secrets.remove(context, "shared-db")
     monkeypatch.setattr(policy, "level_on", lambda *_: Level.CONTROL)
@@ -44,15 +44,15 @@ async def test_removing_grant_is_refused_while_team_uses_the_secret(
 ) -> None:
     """Without the check, the team's service still receives new versions of the secret."""
     node_id = await lab.join("n1")
-    ann = lab.context(team.who("ann"))
-    await lab.services.create(ann, drafted("web", "shared-db", labels=BLUE))
-    await lab.settle(lab.duty())
+    ann = lab.context(team.get_principal("ann"))
+    await lab.services.create(ann, build_service_draft("web", "shared-db", labels=BLUE))
+    await lab.run_rounds(lab.duty())
     with pytest.raises(Conflict):
-        await team.change(grants={"env=shared": "none"})
+        await team.update_team(grants={"env=shared": "none"})
     monkeypatch.setattr(teams, "check_team_change", lambda *_: None)
-    await team.change(grants={"env=shared": "none"})
+    await team.update_team(grants={"env=shared": "none"})
     await lab.secrets.rotate(lab.context(), "shared-db", SecretBytes(b"new"))
-    assert await issue(lab, node_id, "web", "shared-db") == (2, b"new")
+    assert await issue_secret(lab, node_id, "web", "shared-db") == (2, b"new")
 
 
 @pytest.mark.control(
@@ -61,7 +61,7 @@ async def test_removing_grant_is_refused_while_team_uses_the_secret(
 async def test_member_cannot_add_shared_label_to_own_secret(
     team: TeamLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    context = team.lab.context(team.who("ann"))
+    context = team.lab.context(team.get_principal("ann"))
     with pytest.raises(PermissionDenied):
         await team.lab.secrets.set_labels(context, "blue-db", LabelChange(add=SHARED))
     monkeypatch.setattr(write_checks, "check_labels_of_others", lambda *_: None)
@@ -77,9 +77,9 @@ async def test_member_cannot_exceed_secret_quota_of_project(
 ) -> None:
     lab, projects = team.lab, Projects(team.lab.requests)
     await projects.create(lab.context(), ProjectDraft(name="blue", label=BLUE, max_secrets=1))
-    context = lab.context(team.who("ann"))
+    context = lab.context(team.get_principal("ann"))
     with pytest.raises(QuotaReached):
         await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
     monkeypatch.setattr(write_checks, "charge", lambda *_: [])
     await lab.secrets.create(context, "more", BLUE, SecretBytes(b"x"))
-    assert projects.list(team.who("ann"))["projects"][0]["secrets"] == 2
+    assert projects.list(team.get_principal("ann"))["projects"][0]["secrets"] == 2

@@ -22,7 +22,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from tests.unit.control.lab import DEPLOYER, TRUST_DOMAIN
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.events.reading import brief, now, told
+from tests.unit.features.events.reading import get_current_revision, read_events, summarise_events
 
 CANARY = "canary-7f3a"
 
@@ -87,11 +87,13 @@ def test_unknown_http_method_does_not_become_metric_label(monkeypatch: pytest.Mo
 async def test_deployer_gets_no_events_of_other_teams(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    events, since = Events(lab.requests), now(lab)
-    await lab.secret("theirs", team="blue")
-    assert brief(await told(events, since, DEPLOYER)) == []
+    events, since = Events(lab.requests), get_current_revision(lab)
+    await lab.create_secret("theirs", team="blue")
+    assert summarise_events(await read_events(events, since, DEPLOYER)) == []
     monkeypatch.setattr(Event, "visible_to", lambda *_: True)
-    assert ("secret", "create", "theirs") in brief(await told(events, since, DEPLOYER))
+    assert ("secret", "create", "theirs") in summarise_events(
+        await read_events(events, since, DEPLOYER)
+    )
 
 
 @pytest.mark.control("T-44", without="cluster/control/callers.py::principal_of")

@@ -13,7 +13,7 @@ from strongroom.agent.mounts.rendering import rendered
 from strongroom.agent.mounts.values import AvailableValues
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, Inserted, VersionKey
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.host.mounts import unmount_afterwards
 from tests.unit.agent.mounts.rendering_node import Node, db, red, template
 
 BLUES = Inserted("b", "s3", 1, wipe_on_lease_loss=False, lease_s=None)
@@ -33,7 +33,7 @@ def test_template_cannot_insert_secret_of_another_service(
     ) -> Iterator[Mapping[VersionKey, SecretBytes]]:
         yield {key: self._open_value(value) for key, value in self._sealed.items()}
 
-    with mounts_taken_away(tmp_path / "run"):
+    with unmount_afterwards(tmp_path / "run"):
         node = Node(tmp_path / "run")
         assert "which the service does not have" in node.apply(reads_blue, **sent)
         monkeypatch.setattr(AvailableValues, "of", everything)

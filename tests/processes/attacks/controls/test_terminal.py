@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.client import terminal
 from strongroom.cluster.client.terminal_fields import print_fields
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 
 
 @pytest.mark.threat("T-201")
@@ -18,7 +18,7 @@ def test_control_characters_from_nodes_do_not_reach_terminal(
     task = {"node": text, "state": text, "services": [text], "error": f"{text} " * 9}
 
     def shown() -> str:
-        with on_screen() as screen:
+        with capture_screen() as screen:
             print_fields({"state": text, text: {text: 1}, "labels": {text: text}, "tasks": [task]})
         assert "\x1b[31mfailed" in screen.getvalue()
         return screen.getvalue().lower()

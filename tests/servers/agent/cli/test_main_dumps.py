@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clusters.dev import ORDINARY, STRONGROOM, TIMEOUT_S, user
+from tests.harness.clusters.dev import STRONGROOM, TIMEOUT_S, WITHOUT_ROOT, user
 
 __all__ = ["user"]  # a fixture
 
@@ -71,7 +71,7 @@ def test_command_cannot_dump_core_to_crash_handler(tmp_path, command, limits):
     [
         ((), "4096:8192", "0 1", "1 1"),
         ((), "0:0", "0 0", "0 0"),
-        (ORDINARY, "4096:8192", "0 1", "0 1"),
+        (WITHOUT_ROOT, "4096:8192", "0 1", "0 1"),
     ],
 )
 def test_dev_and_exec_give_programs_same_core_limits_as_earlier_releases(

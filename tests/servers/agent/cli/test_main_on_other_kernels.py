@@ -11,9 +11,9 @@ import pytest
 
 from strongroom.cluster.pki.join_token import JoinToken
 from tests.harness.clusters.running import SCRIPTS
-from tests.harness.components.node import finished, start_agent_command
+from tests.harness.components.node import start_agent_command, wait_for_exit
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import require_mounting, run_in_private_mounts
 from tests.harness.host.other_systems import without_noswap
 from tests.harness.host.system_calls import MOUNT_SETATTR
@@ -23,8 +23,8 @@ pytestmark = pytest.mark.needs_root
 OLD_KERNEL = f"""
 import sys
 from strongroom.agent.cli.main import main
-from tests.harness.host.system_calls import answer
-answer({{{MOUNT_SETATTR}: {errno.ENOSYS}}})
+from tests.harness.host.system_calls import fake_results
+fake_results({{{MOUNT_SETATTR}: {errno.ENOSYS}}})
 sys.exit(main(sys.argv[1:]))
 """
 WITHOUT_SWAPS = """
@@ -61,10 +61,10 @@ async def test_run_refuses_kernel_without_mount_setattr_and_advises_given_mounts
     """Linux 5.2 to 5.11 can create a tmpfs, but lacks the call to attach it for a service."""
     require_mounting()
     data = ("--data-dir", str(tmp_path / "data"))
-    async with served(TlsPeer()) as manager:
+    async with serve_peer(TlsPeer()) as manager:
         token = JoinToken.new(manager.authority.bundle().root_digest(), entropy).format()
         words = ("join", "--manager", manager.join_address, "--name", "n1", *data)
-        joined = await finished(await start_agent_command(*words), token.encode())
+        joined = await wait_for_exit(await start_agent_command(*words), token.encode())
         assert joined.code == 0, joined.stderr
     run = [sys.executable, "-c", OLD_KERNEL, "run", *data, "--run-dir", str(tmp_path / "run")]
     done = await asyncio.to_thread(subprocess.run, run, capture_output=True, text=True, check=False)

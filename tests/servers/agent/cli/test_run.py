@@ -13,13 +13,13 @@ import pytest
 
 from strongroom.agent.workload import call
 from strongroom.cluster.pki.join_token import JoinToken
-from tests.harness.clusters.command_line import Done
-from tests.harness.components.node import finished, start_agent_command
-from tests.harness.components.running_agent import until
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.components.node import start_agent_command, wait_for_exit
+from tests.harness.components.running_agent import poll_until
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
 
@@ -28,14 +28,14 @@ RED = "id-red"
 
 @pytest.fixture
 def run_dir() -> Iterator[Path]:
-    with reachable_directory() as directory, mounts_taken_away(directory):
+    with reachable_directory() as directory, unmount_afterwards(directory):
         yield directory
 
 
 @pytest.fixture
 async def manager() -> AsyncIterator[TlsPeer]:
-    assigned = service("red", ("a", 1), uid=61_001)
-    async with served(TlsPeer(assigned)) as running:
+    assigned = build_service_assignment("red", ("a", 1), uid=61_001)
+    async with serve_peer(TlsPeer(assigned)) as running:
         yield running
 
 
@@ -45,21 +45,21 @@ def token(manager: TlsPeer, entropy: SeededEntropy) -> str:
 
 
 @asynccontextmanager
-async def run_agent(data: Path, run_dir: Path) -> AsyncIterator[list[Done]]:
+async def run_agent(data: Path, run_dir: Path) -> AsyncIterator[list[CommandResult]]:
     """Run the agent's process during the block. The yielded list gets its result after it exits."""
     process = await start_agent_command("run", "--data-dir", str(data), "--run-dir", str(run_dir))
-    ended: list[Done] = []
+    ended: list[CommandResult] = []
     try:
         yield ended
     finally:
         process.send_signal(signal.SIGTERM)
-        ended.append(await finished(process))
+        ended.append(await wait_for_exit(process))
 
 
-async def join(manager: TlsPeer, data: Path, token: str, name: str = "node-one") -> Done:
+async def join(manager: TlsPeer, data: Path, token: str, name: str = "node-one") -> CommandResult:
     arguments = ["--manager", manager.join_address, "--name", name, "--data-dir", str(data)]
     process = await start_agent_command("join", *arguments)
-    return await finished(process, token.encode() + b"\n")
+    return await wait_for_exit(process, token.encode() + b"\n")
 
 
 async def test_join_prints_the_id_and_is_safe_to_repeat(
@@ -80,7 +80,7 @@ async def test_join_prints_the_id_and_is_safe_to_repeat(
 
 async def test_join_at_api_port_advises_join_port(manager: TlsPeer, tmp_path: Path, token: str):
     arguments = ["--manager", manager.address, "--data-dir", str(tmp_path / "data")]
-    done = await finished(
+    done = await wait_for_exit(
         await start_agent_command("join", "--name", "n", *arguments), token.encode() + b"\n"
     )
     assert done.code == 1
@@ -108,11 +108,13 @@ async def test_join_accepts_token_in_utf16_or_with_line_breaks(
         file.write_bytes(content)
         flags = ["--manager", manager.join_address, "--name", f"n{number}"]
         flags += ["--data-dir", str(tmp_path / f"data{number}")]
-        done = await finished(await start_agent_command("join", *flags, "--token-file", str(file)))
+        done = await wait_for_exit(
+            await start_agent_command("join", *flags, "--token-file", str(file))
+        )
         assert done.code == 0, done.stderr
         flags[-1] += "-piped"
         process = await start_agent_command("join", *flags, "--token-file", "-")
-        done = await finished(process, content)
+        done = await wait_for_exit(process, content)
         assert done.code == 0, done.stderr
 
 
@@ -124,7 +126,7 @@ async def test_join_errors_print_no_token_or_terminal_escape(
     tmp_path: Path, words: tuple[str, ...]
 ) -> None:
     flags = ["--manager", "127.0.0.1:1", "--token-file", "/dev/null", "--data-dir", str(tmp_path)]
-    done = await finished(await start_agent_command("join", *flags, *words))
+    done = await wait_for_exit(await start_agent_command("join", *flags, *words))
     assert done.code in {1, 2}
     assert "SRTKN-1-x" not in done.stderr
     assert "\x1b" not in done.stderr
@@ -132,7 +134,7 @@ async def test_join_errors_print_no_token_or_terminal_escape(
 
 async def test_run_before_join_advises_join(tmp_path: Path, run_dir: Path) -> None:
     arguments = ["--data-dir", str(tmp_path / "data"), "--run-dir", str(run_dir)]
-    done = await finished(await start_agent_command("run", *arguments))
+    done = await wait_for_exit(await start_agent_command("run", *arguments))
     assert done.code == 1
     assert "strongroom-agent join" in done.stderr
 
@@ -142,7 +144,7 @@ async def test_run_serves_until_sigterm_and_leaves_the_mounts(
 ) -> None:
     await join(manager, tmp_path / "data", token)
     async with run_agent(tmp_path / "data", run_dir) as ended:
-        await until(lambda: bool(manager.acks))
+        await poll_until(lambda: bool(manager.acks))
         status = json.loads(await asyncio.to_thread(call.call, run_dir / "control.sock", "status"))
     assert status["name"] == "node-one"
     assert status["services"] == ["red"]
@@ -162,13 +164,14 @@ async def test_command_on_change_works_from_a_hardened_agent(
         shared.chmod(0o777)
         seen = shared / "seen"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=61_001), on_change_command=("touch", str(seen))
+            build_service_assignment("red", ("a", 1), uid=61_001),
+            on_change_command=("touch", str(seen)),
         )
         manager.assign(red)
         async with run_agent(tmp_path / "data", run_dir) as ended:
-            await until(lambda: bool(manager.acks))
-            files = service("red", ("a", 2), uid=61_001).files
+            await poll_until(lambda: bool(manager.acks))
+            files = build_service_assignment("red", ("a", 2), uid=61_001).files
             await manager.push(msgspec.structs.replace(red, files=files))
-            await until(seen.exists)
+            await poll_until(seen.exists)
     (done,) = ended
     assert done.code == 0, done.stderr

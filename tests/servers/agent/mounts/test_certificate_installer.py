@@ -19,16 +19,16 @@ from strongroom.cluster.pki.ca import issue_leaf, trust_anchor
 from strongroom.cluster.pki.csr import check_csr
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.identity import Kind, SpiffeId
-from tests.harness.components.node import finished, start_agent_command
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.node import start_agent_command, wait_for_exit
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
-    mounts_taken_away,
     reachable_directory,
+    unmount_afterwards,
 )
 
 pytestmark = pytest.mark.needs_root
@@ -68,13 +68,13 @@ class CertifyingManager(TlsPeer):
 def build_red(
     *files: tuple[str, int], uid: int = 61001, **fields: object
 ) -> wire.ServiceAssignment:
-    made = service("red", *files, uid=uid)
+    made = build_service_assignment("red", *files, uid=uid)
     return msgspec.structs.replace(made, **{"certificate": True, **fields})
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
@@ -87,8 +87,8 @@ def clock() -> ManualClock:
 async def manager(config: AgentConfig) -> AsyncIterator[CertifyingManager]:
     made = CertifyingManager(build_red(("a", 1)))
     made.lease_s = 86_400.0
-    async with served(made):
-        enrol(config, made)
+    async with serve_peer(made):
+        enrol_agent(config, made)
         yield made
 
 
@@ -129,7 +129,7 @@ async def advance_until(clock: ManualClock, predicate: Callable[[], bool]) -> No
 
 
 async def wait_for_mount(config: AgentConfig, manager: TlsPeer) -> None:
-    await until(lambda: (found := find_last_result(manager)) is not None and found.error == "")
+    await poll_until(lambda: (found := find_last_result(manager)) is not None and found.error == "")
     assert read(config, "tls.key")
 
 
@@ -138,8 +138,8 @@ async def test_first_mount_waits_for_service_certificate(
 ) -> None:
     """No file appears before the certificate, and a lasting refusal is reported to the manager."""
     manager.refuses = "conflict"
-    async with running(config, clock):
-        await until(lambda: manager.request_count == 1)
+    async with run_agent(config, clock):
+        await poll_until(lambda: manager.request_count == 1)
         assert read(config, "a") is None
         await advance_until(
             clock,
@@ -156,7 +156,7 @@ async def test_key_is_readable_by_the_service_alone(
     config: AgentConfig, manager: CertifyingManager
 ) -> None:
     """PostgreSQL and its clients refuse a key that a group can read."""
-    async with running(config):
+    async with run_agent(config):
         await wait_for_mount(config, manager)
         modes = {
             target: stat.S_IMODE((config.mount_root / "red" / target).stat().st_mode)
@@ -168,7 +168,7 @@ async def test_key_is_readable_by_the_service_alone(
 async def test_failed_certificate_renewal_keeps_files_and_is_retried(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
         first = read(config, "tls.key")
         manager.refuses, manager.services_clock = "unavailable", clock
@@ -189,13 +189,13 @@ async def test_failed_certificate_renewal_keeps_files_and_is_retried(
 
 async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(config, manager, clock):
     command = ("exec", "--run-dir", str(config.run_dir), "--service", "red", "--", "echo", "runs")
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
-        assert (await finished(await start_agent_command(*command))).stderr == ""
+        assert (await wait_for_exit(await start_agent_command(*command))).stderr == ""
         manager.refuses = "unavailable"
         clock.jump(clock.now() + timedelta(hours=2))
         await wait_for_status(config, lambda reported: b"the present certificate" in reported)
-        done = await finished(await start_agent_command(*command))
+        done = await wait_for_exit(await start_agent_command(*command))
     assert done.code == 0
     assert done.stdout == "runs\n"
     assert "has expired" in done.stderr
@@ -205,7 +205,7 @@ async def test_exec_warns_of_an_expired_certificate_and_starts_the_program(confi
 async def test_certificate_fault_clears_when_service_disables_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
         manager.refuses = "permission_denied"
         clock.advance(0.9 * LIFE_S)
@@ -214,7 +214,7 @@ async def test_certificate_fault_clears_when_service_disables_certificate(
             config, lambda reported: b"no certificate for service red" in reported
         )
         await manager.push(build_red(("a", 1), spec_number=2, certificate=False))
-        await until(lambda: read(config, "tls.key") is None)
+        await poll_until(lambda: read(config, "tls.key") is None)
         await wait_for_status(config, lambda reported: b"no certificate" not in reported)
 
 
@@ -236,11 +236,11 @@ async def test_certificate_request_timeouts_are_reported_until_node_is_wiped(con
 async def test_secret_rotation_leaves_certificate_unchanged(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
         before = [read(config, target) for target in wire.CERTIFICATE_TARGETS]
         await manager.push(build_red(("a", 2)))
-        await until(lambda: read(config, "a") == b"value of a version 2")
+        await poll_until(lambda: read(config, "a") == b"value of a version 2")
         assert [read(config, target) for target in wire.CERTIFICATE_TARGETS] == before
 
 
@@ -249,33 +249,33 @@ async def test_service_enabling_certificate_keeps_old_files_until_it_is_issued(
 ) -> None:
     manager.refuses = "unavailable"
     manager.assign(build_red(("a", 1), certificate=False))
-    async with running(config, clock):
-        await until(lambda: read(config, "a") is not None)
+    async with run_agent(config, clock):
+        await poll_until(lambda: read(config, "a") is not None)
         await manager.push(build_red(("a", 2), spec_number=2))
-        await until(lambda: manager.request_count == 1)
+        await poll_until(lambda: manager.request_count == 1)
         assert read(config, "a") == b"value of a version 1"
         reported = find_last_result(manager)
         assert reported is not None
         assert reported.spec_number == 1, "the change is not carried out yet"
         manager.refuses = ""
         await advance_until(clock, lambda: read(config, "a") == b"value of a version 2")
-        await until(
+        await poll_until(
             lambda: (found := find_last_result(manager)) is not None and found.spec_number == 2
         )
         assert read(config, "tls.crt")
         await manager.push(build_red(("a", 2), spec_number=3, certificate=False))
-        await until(lambda: read(config, "tls.key") is None)
+        await poll_until(lambda: read(config, "tls.key") is None)
 
 
 async def test_uid_change_reuses_certificate_under_new_owner(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
         before = read(config, "tls.key")
         await manager.push(build_red(("a", 1), uid=61009))
         path = config.mount_root / "red" / "tls.key"
-        await until(lambda: path.exists() and path.stat().st_uid == 61009)
+        await poll_until(lambda: path.exists() and path.stat().st_uid == 61009)
         assert read(config, "tls.key") == before
     assert manager.request_count == 1
 
@@ -283,36 +283,36 @@ async def test_uid_change_reuses_certificate_under_new_owner(
 async def test_lease_expiry_wipes_leased_secret_but_keeps_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    leased = service("red", ("a", 1), uid=61001, wipe=True)
+    leased = build_service_assignment("red", ("a", 1), uid=61001, wipe=True)
     manager.assign(msgspec.structs.replace(leased, certificate=True))
     manager.lease_s = 60.0
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
         before = read(config, "tls.key")
         manager.grants_leases = False
         clock.advance(120.0)
-        await until(lambda: read(config, "a") is None)
+        await poll_until(lambda: read(config, "a") is None)
         assert read(config, "tls.key") == before
 
 
 async def test_eviction_removes_mount_with_private_key(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
-        await manager.tell(wire.Wipe("evicted"))
-        await until(lambda: not (config.mount_root / "red").exists())
+        await manager.broadcast(wire.Wipe("evicted"))
+        await poll_until(lambda: not (config.mount_root / "red").exists())
 
 
 async def test_restarted_agent_keeps_certificate_until_it_gets_a_new_one(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
-    async with running(config, clock):
+    async with run_agent(config, clock):
         await wait_for_mount(config, manager)
     before = read(config, "tls.key")
     manager.refuses = "unavailable"
-    async with running(config, clock):
-        await until(lambda: manager.request_count == 2)
+    async with run_agent(config, clock):
+        await poll_until(lambda: manager.request_count == 2)
         assert read(config, "tls.key") == before
         manager.refuses = ""
         await advance_until(clock, lambda: read(config, "tls.key") != before)
@@ -323,8 +323,8 @@ async def test_secret_named_tls_key_is_refused_if_service_has_certificate(
     config: AgentConfig, manager: CertifyingManager, clock: ManualClock
 ) -> None:
     manager.assign(build_red(("tls.key", 1)))
-    async with running(config, clock):
-        await until(
+    async with run_agent(config, clock):
+        await poll_until(
             lambda: (found := find_last_result(manager)) is not None and "target" in found.error
         )
         assert read(config, "tls.key") is None
@@ -334,7 +334,7 @@ async def test_private_key_in_given_volume_is_readable_by_volume_group(
     tmp_path: Path, clock: ManualClock
 ) -> None:
     options = f"{MEMORY_ONLY},mode=2750,gid=61002"
-    with reachable_directory() as base, mounts_taken_away(base / "volumes") as root:
+    with reachable_directory() as base, unmount_afterwards(base / "volumes") as root:
         mount_filesystem(root / "red", "tmpfs", options)
         config = AgentConfig(
             data_dir=tmp_path / "data", run_dir=base / "run", mounts=MountKind.GIVEN,
@@ -342,13 +342,13 @@ async def test_private_key_in_given_volume_is_readable_by_volume_group(
         )  # fmt: skip
         made = CertifyingManager(build_red(("a", 1)))
         made.lease_s = 86_400.0
-        async with served(made):
-            enrol(config, made)
-            async with running(config, clock):
+        async with serve_peer(made):
+            enrol_agent(config, made)
+            async with run_agent(config, clock):
                 await wait_for_mount(config, made)
                 first = read(config, "tls.key")
                 clock.advance(0.9 * LIFE_S)
-                await until(lambda: read(config, "tls.key") != first)
+                await poll_until(lambda: read(config, "tls.key") != first)
                 found = (root / "red" / "tls.key").stat()
                 assert found.st_gid == 61002
                 assert stat.S_IMODE(found.st_mode) == 0o440

@@ -15,11 +15,11 @@ from strongroom.agent.programs.commands.service_command import CommandScheduler
 from strongroom.agent.programs.confinement.privileges import MEMORY_BYTES
 from strongroom.agent.programs.monitoring.health_checks import HealthChecks
 from strongroom.cluster.protocol.wire import HealthCheck, HealthReport, ServiceAssignment
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 RED, UID = "id-red", 61_002
 TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"
@@ -27,7 +27,7 @@ TAKES_TOO_MUCH = f"bytearray({MEMORY_BYTES})"
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
@@ -39,40 +39,42 @@ def shared() -> Iterator[Path]:
         yield directory
 
 
-def shell(script: str, timeout_s: float = 10.0, retries: int = 1) -> HealthCheck:
+def build_shell_check(script: str, timeout_s: float = 10.0, retries: int = 1) -> HealthCheck:
     return HealthCheck("exec", ("/bin/sh", "-c", script), "", 0.5, timeout_s, retries)
 
 
 def build_red(check: HealthCheck, version: int = 1, **changes: object) -> ServiceAssignment:
-    plain = service("red", ("a", version), uid=UID)
+    plain = build_service_assignment("red", ("a", version), uid=UID)
     return msgspec.structs.replace(plain, health=check, **changes)
 
 
 @asynccontextmanager
-async def placed(config: AgentConfig, *services: ServiceAssignment) -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer(*services)) as manager:
-        enrol(config, manager)
-        async with running(config):
-            await until(lambda: bool(manager.acks))
+async def run_agent_with(
+    config: AgentConfig, *services: ServiceAssignment
+) -> AsyncIterator[TlsPeer]:
+    async with serve_peer(TlsPeer(*services)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config):
+            await poll_until(lambda: bool(manager.acks))
             yield manager
 
 
-async def change(manager: TlsPeer, *services: ServiceAssignment) -> None:
+async def assign_services(manager: TlsPeer, *services: ServiceAssignment) -> None:
     acks = len(manager.acks)
     await manager.push(*services)
-    await until(lambda: len(manager.acks) > acks)
+    await poll_until(lambda: len(manager.acks) > acks)
 
 
-async def told(manager: TlsPeer, count: int = 1) -> HealthReport:
-    await until(lambda: len(manager.health) >= count)
+async def wait_for_health_report(manager: TlsPeer, count: int = 1) -> HealthReport:
+    await poll_until(lambda: len(manager.health) >= count)
     return manager.health[count - 1]
 
 
-def verdict(report: HealthReport) -> tuple[bool, str]:
+def get_verdict(report: HealthReport) -> tuple[bool, str]:
     return report.healthy, report.detail
 
 
-async def found_by(check: HealthCheck) -> tuple[bool, str]:
+async def run_health_check(check: HealthCheck) -> tuple[bool, str]:
     """Run one health check on a node that cannot run commands, and return (healthy, detail)."""
     clock = ManualClock(datetime(2026, 1, 1, tzinfo=UTC))
     async with asyncio.TaskGroup() as group:
@@ -85,7 +87,7 @@ async def found_by(check: HealthCheck) -> tuple[bool, str]:
             while not (reports := checks.reports(1)):  # noqa: ASYNC110  # nothing signals it
                 await asyncio.sleep(0.01)
         checks.cancel()
-    return verdict(reports[0])
+    return get_verdict(reports[0])
 
 
 async def start_exec(config: AgentConfig, *command: str) -> asyncio.subprocess.Process:
@@ -95,7 +97,7 @@ async def start_exec(config: AgentConfig, *command: str) -> asyncio.subprocess.P
     return await asyncio.create_subprocess_exec(*program, stdin=pipe, stdout=pipe, stderr=pipe)
 
 
-async def sleeping(
+async def hold_slot(
     scheduler: CommandScheduler, began: list[int], number: int, *, is_check: bool = True
 ) -> None:
     async with scheduler.slot(is_check=is_check):

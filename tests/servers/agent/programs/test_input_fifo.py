@@ -67,7 +67,7 @@ async def test_two_services_can_open_stdin_fifo_without_changing_rights_of_other
         os.write(fifo, b"unread")
         running, opened, others = [], [], []
         for service in ("red", "blue"):
-            running.append(process := await start(node.exec_words(service), fifo, script))
+            running.append(process := await start(node.build_exec_prefix(service), fifo, script))
             opened.append(await process.stdout.readline())
         for process in running:
             others.append(find_rights(fifo))
@@ -88,7 +88,7 @@ async def test_exec_keeps_existing_acl_of_stdin_fifo_and_respects_its_mask(
     entries = acl.from_mode(0o660) | {(acl.USER, OUTSIDER): 0o6, (acl.MASK, acl.NO_ID): mask}
     with open_group_fifo(tmp_path / "fifos", 0o660) as fifo:
         acl.store(fifo, entries)
-        out, err = await run(node.exec_words("red"), fifo, RIGHTS)
+        out, err = await run(node.build_exec_prefix("red"), fifo, RIGHTS)
         assert out == opened
         assert (b"`cat FIFO |`" in err) == (opened == b"\n")
         assert acl.load(fifo) == entries
@@ -97,6 +97,6 @@ async def test_exec_keeps_existing_acl_of_stdin_fifo_and_respects_its_mask(
 async def test_exec_runs_and_advises_pipe_if_stdin_fifo_supports_no_acl(node, tmp_path):
     with open_group_fifo(tmp_path / "fifos", 0o660, "ramfs") as fifo:
         os.write(fifo, b"line\n")
-        out, err = await run(node.exec_words("red"), fifo, "head -n 1")
+        out, err = await run(node.build_exec_prefix("red"), fifo, "head -n 1")
         assert out == b"line\n"
         assert b"`cat FIFO |`" in err

@@ -25,8 +25,14 @@ from strongroom.agent.workload.local_api import ServiceDescription
 from strongroom.agent.workload.socket import ControlServer
 from strongroom.cluster.protocol.errors import TooManyRequests
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.clusters.command_line import Done
-from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.components.node import (
+    PYTHON,
+    Node,
+    running_node,
+    start_agent_command,
+    wait_for_exit,
+)
 from tests.harness.host.mounts import reachable_directory
 
 
@@ -56,10 +62,10 @@ async def test_exec_warns_and_uses_root_directory_if_cwd_is_inaccessible(
 ) -> None:
     (tmp_path / "of-root").mkdir(mode=0o700)
     words = ("exec", "--run-dir", str(node.run_directory), "--service", "red", "pwd")
-    done = await finished(await start_agent_command(*words, cwd=tmp_path / "of-root"))
+    done = await wait_for_exit(await start_agent_command(*words, cwd=tmp_path / "of-root"))
     assert done.stdout == "/\n"
     assert f"cannot enter the current directory, {tmp_path}/of-root" in done.stderr
-    done = await finished(await start_agent_command(*words, cwd="/usr"))
+    done = await wait_for_exit(await start_agent_command(*words, cwd="/usr"))
     assert done.stdout == "/usr\n"
     assert done.stderr == ""
 
@@ -79,7 +85,7 @@ async def test_roots_supplementary_groups_are_dropped(node: Node) -> None:
     process = await asyncio.create_subprocess_exec(
         *command, "id", "-G", stdin=pipe, stdout=pipe, stderr=pipe
     )
-    assert (await finished(process)).stdout == f"{node.uids['red']}\n"
+    assert (await wait_for_exit(process)).stdout == f"{node.uids['red']}\n"
 
 
 async def test_service_sees_its_secrets_read_only_and_hardened(node: Node) -> None:
@@ -102,7 +108,7 @@ async def test_host_sees_nothing_of_the_service_mounts(node: Node) -> None:
         assert " /run/secrets " not in table
     finally:
         process.terminate()
-    assert (await finished(process)).code == 128 + signal.SIGTERM
+    assert (await wait_for_exit(process)).code == 128 + signal.SIGTERM
 
 
 async def test_rotation_reaches_a_running_service(node: Node) -> None:
@@ -114,7 +120,7 @@ async def test_rotation_reaches_a_running_service(node: Node) -> None:
     )
     process = await node.start_exec("red", PYTHON, "-I", "-c", wait)
     node.mounts["red"].publish([File("db", SecretBytes(b"rotated"))])
-    assert (await finished(process)).stdout == "rotated\n"
+    assert (await wait_for_exit(process)).stdout == "rotated\n"
 
 
 async def test_revoking_mount_empties_files_of_running_program(node: Node) -> None:
@@ -130,7 +136,7 @@ async def test_revoking_mount_empties_files_of_running_program(node: Node) -> No
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
     node.mounts["red"].revoke()
-    done = await finished(process, stdin=b"\n")
+    done = await wait_for_exit(process, stdin=b"\n")
     assert done.stdout == "[] b''\n"
 
 
@@ -188,7 +194,7 @@ async def test_exec_forwards_signals_to_program(node: Node, number: signal.Signa
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
     process.send_signal(number)
-    done = await finished(process)
+    done = await wait_for_exit(process)
     assert done.code == 0
     assert done.stdout == f"{int(number)}\n"
 
@@ -221,7 +227,9 @@ async def test_exec_error_names_inaccessible_directory_of_program(node: Node) ->
         on_path = ("--run-dir", str(node.run_directory), "--env", f"PATH={python.parent}:/none")
         for done in (
             *[await node.run_exec("red", str(program)) for program in (python, link, script)],
-            await finished(await start_agent_command("exec", *on_path, "--service=red", "python")),
+            await wait_for_exit(
+                await start_agent_command("exec", *on_path, "--service=red", "python")
+            ),
         ):
             assert done.code == 126
             assert f"Permission denied; the service (uid {node.uids['red']})" in done.stderr
@@ -246,7 +254,7 @@ async def test_exec_advises_account_flag_only_if_directory_owner_is_not_root(nod
         ):
             os.chown(home, uid, -1)
             absolute = await node.run_exec("red", str(home / "app"))
-            relative = await finished(await start_agent_command(*words, cwd=home))
+            relative = await wait_for_exit(await start_agent_command(*words, cwd=home))
             assert absolute.code == 126
             assert relative.code == 127
             for done in (absolute, relative):
@@ -281,7 +289,7 @@ async def test_program_can_use_workload_socket_after_agent_restart(node: Node) -
     assert await process.stdout.readline() == b"red-value\n"
     await node.stop()
     await node.workload.open("red", "red", node.uids["red"], node.uids["red"])
-    done = await finished(process, stdin=b"\n")
+    done = await wait_for_exit(process, stdin=b"\n")
     assert done.code == 0
     assert done.stdout == "red-value\n"
 
@@ -306,8 +314,8 @@ async def test_environment_of_root_is_not_inherited(node: Node) -> None:
 async def test_exec_env_flag_sets_variables_and_refuses_empty_name(node: Node) -> None:
     arguments = ["exec", "--run-dir", str(node.run_directory), "--service", "red"]
     arguments += ["--env", "LEVEL=a=b", "--env", "HOME=/tmp", "--", "sh", "-c", "echo $LEVEL $HOME"]
-    assert (await finished(await start_agent_command(*arguments))).stdout == "a=b /tmp\n"
-    refused = await finished(
+    assert (await wait_for_exit(await start_agent_command(*arguments))).stdout == "a=b /tmp\n"
+    refused = await wait_for_exit(
         await start_agent_command(*arguments[:5], "--env", "=s3cret", "--", "true")
     )
     assert refused.code != 0
@@ -349,13 +357,13 @@ async def test_exec_passes_systemd_activation_sockets_to_program(node: Node, tmp
         "os.environ['LISTEN_PID'] = str(os.getpid()); os.execv(sys.argv[2], sys.argv[2:])"
     )
 
-    async def passed(descriptor: int) -> Done:
+    async def passed(descriptor: int) -> CommandResult:
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", starts, str(descriptor), *command,
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE, pass_fds=[descriptor],
         )  # fmt: skip
-        return await finished(process)
+        return await wait_for_exit(process)
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         done = await passed(listening.fileno())
@@ -393,7 +401,7 @@ async def test_missing_service_is_reported_while_exec_still_waits(node):
     process = await start_agent_command(*words)
     assert b"'red' is not placed on this node (check the name" in await process.stderr.readline()
     node.uids["red"] = uid
-    assert await finished(process) == Done(0, "", "")
+    assert await wait_for_exit(process) == CommandResult(0, "", "")
 
 
 @pytest.mark.parametrize(("polls", "is_blamed"), [(10, False), (100, True)])
@@ -420,11 +428,15 @@ async def test_exec_delays_not_placed_warning_just_after_agent_connects(
 
 async def test_exec_times_out_with_exit_4_for_unknown_or_unmounted_service(node: Node) -> None:
     arguments = ["exec", "--run-dir", str(node.run_directory), "--timeout", "1s"]
-    done = await finished(await start_agent_command(*arguments, "--service", "gone", "--", "true"))
+    done = await wait_for_exit(
+        await start_agent_command(*arguments, "--service", "gone", "--", "true")
+    )
     assert done.code == 4
     assert "not placed on this node" in done.stderr
     node.mounts.pop("red")
-    done = await finished(await start_agent_command(*arguments, "--service", "red", "--", "true"))
+    done = await wait_for_exit(
+        await start_agent_command(*arguments, "--service", "red", "--", "true")
+    )
     assert done.code == 4
     assert "not mounted yet" in done.stderr
 
@@ -436,7 +448,7 @@ async def test_exec_with_service_id_fails_at_once_for_other_or_missing_service(n
 
     async def run_as(service: str, service_id: str) -> tuple[int, str]:
         words = ["--service-id", service_id, "--service", service, "--", "id", "-u"]
-        done = await finished(await start_agent_command(*arguments, *words))
+        done = await wait_for_exit(await start_agent_command(*arguments, *words))
         return done.code, done.stdout
 
     assert await run_as("red", node.ids["red"]) == (0, f"{node.uids['red']}\n")
@@ -505,7 +517,7 @@ async def test_workload_api_ends_when_its_service_is_replaced() -> None:
                     await asyncio.sleep(0.05)
             node.mounts["red"].revoke()
             node.mount("red")
-            done = await finished(process)
+            done = await wait_for_exit(process)
     assert done.code == 1
     assert "mounted again" in done.stderr
 

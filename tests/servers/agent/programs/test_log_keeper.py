@@ -28,8 +28,8 @@ from strongroom.agent.workload.call import ask
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.clusters.command_line import Done
-from tests.harness.components.node import Node, finished, running_node, start_agent_command
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.components.node import Node, running_node, start_agent_command, wait_for_exit
 
 TIMEOUT_S = 60.0
 SAYS = "echo out; echo err >&2; "
@@ -82,7 +82,7 @@ async def wait_for_keeper_exit(node: Node) -> None:
 
 async def test_output_and_exit_code_pass_through(node: Node) -> None:
     done = await node.run_exec("red", "sh", "-c", SAYS + "printf unended; exit 7")
-    assert done == Done(7, "out\nunended", "err\n")
+    assert done == CommandResult(7, "out\nunended", "err\n")
     assert list_sockets(node) == []
 
 
@@ -104,7 +104,7 @@ async def test_log_lines_can_be_fetched_while_program_runs(node: Node) -> None:
     await wait_for_line(node, until="later")
     after_s = max(line["at_s"] for line in by_text.values())
     assert [line["text"] for line in await fetch_lines(node, after_s)] == ["later"]
-    await finished(process)
+    await wait_for_exit(process)
     await wait_for_keeper_exit(node)
 
 
@@ -114,7 +114,7 @@ async def test_secret_values_are_redacted_in_stored_log(node: Node) -> None:
     process = await start_script(node, "cat /run/secrets/db; echo; echo x-red-value-y; " + WAITS)
     kept = await wait_for_line(node, until="ready")
     assert kept == ["[redacted]", "x-[redacted]-y", "ready"]
-    assert (await finished(process)).code in {0, 1}
+    assert (await wait_for_exit(process)).code in {0, 1}
 
 
 @pytest.mark.threat("T-54")
@@ -128,7 +128,7 @@ async def test_log_lines_are_withheld_after_secret_files_are_wiped(node: Node) -
     process.stdin.write(b"\n")
     kept = await wait_for_line(node, until=WITHHELD.decode())
     assert kept == ["ready", WITHHELD.decode()]
-    assert (await finished(process)).stdout == "it is red-value\n"
+    assert (await wait_for_exit(process)).stdout == "it is red-value\n"
 
 
 @pytest.mark.threat("T-54")
@@ -142,7 +142,7 @@ async def test_value_rotated_in_and_out_while_program_was_silent_is_redacted(nod
     mount.publish([File("db", SecretBytes(b"third-value"))])
     process.stdin.write(b"red-value second-value\n")
     assert await wait_for_line(node, until="done") == ["ready", "[redacted] [redacted]", "done"]
-    await finished(process)
+    await wait_for_exit(process)
 
 
 def test_output_copier_calls_tick_callback_while_idle(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,7 +165,7 @@ async def test_no_service_can_access_log_socket(node: Node) -> None:
         seen = await node.run_exec(service, "ls", str(path))
         assert seen.code == 2
         assert seen.stdout == ""
-    await finished(process)
+    await wait_for_exit(process)
 
 
 @pytest.mark.threat("T-54")
@@ -179,7 +179,7 @@ async def test_new_service_with_same_name_gets_separate_log_directory(node: Node
     assert len(list_sockets(node)) == 1
     assert list(before.parent.iterdir()) == [before]
     for program in (process, later):
-        await finished(program)
+        await wait_for_exit(program)
 
 
 async def test_exec_warns_and_runs_program_if_log_cannot_be_created(node: Node) -> None:
@@ -196,7 +196,7 @@ async def test_log_socket_is_not_named_after_pid(node: Node) -> None:
     (path,) = list_sockets(node)
     assert len(path.stem) == 32
     assert list(path.parent.iterdir()) == [path]
-    await finished(process)
+    await wait_for_exit(process)
 
 
 def test_log_socket_appears_only_after_it_listens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
@@ -233,7 +233,7 @@ async def test_service_without_logs_starts_no_log_keeper(node: Node) -> None:
     process = await start_script(node, WAITS)
     assert list_sockets(node) == []
     assert not (node.run_directory / "logs").exists()
-    await finished(process)
+    await wait_for_exit(process)
 
 
 async def test_commands_started_by_agent_are_not_logged(node: Node) -> None:
@@ -243,7 +243,7 @@ async def test_commands_started_by_agent_are_not_logged(node: Node) -> None:
     assert process.stdout is not None
     assert await process.stdout.readline() == b"ready\n"
     assert list_sockets(node) == []
-    await finished(process)
+    await wait_for_exit(process)
 
 
 async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
@@ -252,7 +252,7 @@ async def test_program_and_its_log_survive_agent_stop(node: Node) -> None:
     assert process.stdin is not None
     process.stdin.write(b"\n")
     await wait_for_line(node, until="after")
-    assert (await finished(process)).stdout == "after\n"
+    assert (await wait_for_exit(process)).stdout == "after\n"
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGUSR1])
@@ -262,7 +262,7 @@ async def test_output_written_by_signal_handler_passes_through(node: Node, numbe
     script = trap + "echo ready; while :; do sleep 0.05; done"
     process = await start_script(node, script)
     process.send_signal(number)
-    assert await finished(process) == Done(3, "bye\n", "")
+    assert await wait_for_exit(process) == CommandResult(3, "bye\n", "")
     await wait_for_keeper_exit(node)
 
 
@@ -270,7 +270,7 @@ async def test_log_keeper_exits_when_exec_is_killed(node: Node) -> None:
     process = await start_script(node, "echo ready; exec sleep 600")
     await wait_for_line(node, until="ready")
     process.kill()
-    await finished(process)
+    await wait_for_exit(process)
     await wait_for_keeper_exit(node)
 
 
@@ -285,7 +285,7 @@ async def test_program_keeps_running_when_stdout_reader_closes_pipe(node: Node) 
     assert process.stdin is not None
     process.stdin.write(b"\n")
     await wait_for_line(node, until="last")
-    assert (await finished(process, b"\n")).code == 125
+    assert (await wait_for_exit(process, b"\n")).code == 125
 
 
 async def test_log_keeper_refuses_malformed_requests_and_keeps_serving(node: Node) -> None:
@@ -297,7 +297,7 @@ async def test_log_keeper_refuses_malformed_requests_and_keeps_serving(node: Nod
         with pytest.raises((ValueError, OSError)):
             await asyncio.to_thread(ask, path, fields)
     assert await wait_for_line(node, until="ready") == ["ready"]
-    await finished(process)
+    await wait_for_exit(process)
 
 
 PEM = b"-----BEGIN KEY-----\nTUlJRXZnSUJBREFO\nQmdrcWhraUc5dzBC\n-----END KEY-----\n"

@@ -36,25 +36,28 @@ def test_exec_relays_program_state_to_systemd_but_not_control_messages(node):
         systemd.ok("systemctl", "--user", "kill", "--kill-who=main", f"--signal={name}", "web")
 
     def wait_for(name, value):
-        wait_until(lambda: systemd.shown("web", name) == value, f"{name} is {value}")
+        wait_until(lambda: systemd.read_property("web", name) == value, f"{name} is {value}")
 
     with reachable_directory() as base, user_systemd(base) as systemd:
         (base / "program").write_text(PROGRAM)
         (base / "program").chmod(0o644)
         unit = ("--unit=web", "-pType=notify", "-pWatchdogSec=600", "-pKillMode=mixed")
-        command = (*node.exec_words("red"), "sh", str(base / "program"))
+        command = (*node.build_exec_prefix("red"), "sh", str(base / "program"))
         systemd.ok("systemd-run", "--user", "--no-block", *unit, *command)
         wait_for("StatusText", "watchdog 600000000")
         shown = [
-            systemd.shown("web", name) for name in ("NotifyAccess", "ActiveState", "StatusErrno")
+            systemd.read_property("web", name)
+            for name in ("NotifyAccess", "ActiveState", "StatusErrno")
         ]
         assert shown == ["main", "activating", "0"]
         for name, state in (("USR1", "active"), ("HUP", "reloading"), ("USR1", "active")):
             send(name)
             wait_for("ActiveState", state)
-        fed = systemd.shown("web", "WatchdogTimestampMonotonic")
+        fed = systemd.read_property("web", "WatchdogTimestampMonotonic")
         send("USR2")
-        wait_until(lambda: systemd.shown("web", "WatchdogTimestampMonotonic") != fed, "it is fed")
+        wait_until(
+            lambda: systemd.read_property("web", "WatchdogTimestampMonotonic") != fed, "it is fed"
+        )
         send("ALRM")
         wait_for("ActiveState", "deactivating")
         send("TERM")
@@ -75,7 +78,7 @@ def test_final_sd_notify_message_is_filtered_according_to_exec_flags(node, tmp_p
         systemd.bind("")
         environment = user.environment | {"NOTIFY_SOCKET": f"@{systemd.getsockname()[1:].decode()}"}
         command = ("systemd-notify", "--no-block", "STOPPING=1", "STATUS=a", "ERRNO=5")
-        process = user.start(*node.exec_words("red", *flags), *command, env=environment)
+        process = user.start(*node.build_exec_prefix("red", *flags), *command, env=environment)
         assert process.wait(TIMEOUT_S) == 0, process.stderr.read()
         assert systemd.recv(4096, socket.MSG_DONTWAIT) == heard
 

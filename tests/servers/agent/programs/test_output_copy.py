@@ -64,7 +64,7 @@ def test_output_lost_before_program_restart_still_gives_exit_125(tmp_path: Path)
     script = "grep -q new /run/secrets/db || { echo lost; echo ready >&2; exec sleep 600; }"
     with node_in_thread(tmp_path) as node, Path("/dev/full").open("wb") as full:
         node.logged.add("red")
-        words = [*node.exec_words("red", "--restart-on-change"), "sh", "-c", script]
+        words = [*node.build_exec_prefix("red", "--restart-on-change"), "sh", "-c", script]
         with subprocess.Popen(words, stdout=full, stderr=subprocess.PIPE, cwd="/") as process:
             try:
                 assert process.stderr.readline() == b"ready\n"
@@ -81,6 +81,6 @@ def test_zipapp_exec_copies_output_with_and_without_logs(tmp_path: Path) -> None
     zipapp.build(archive)
     with node_in_thread(tmp_path) as node, output.open("wb") as file:
         for node.logged in (set(), {"red"}):
-            words = [PYTHON, "-IS", archive, *node.exec_words("red")[3:], "echo", "copied"]
+            words = [PYTHON, "-IS", archive, *node.build_exec_prefix("red")[3:], "echo", "copied"]
             subprocess.run(words, stdout=file, cwd="/", timeout=EXEC_TIMEOUT_S, check=True)
     assert output.read_text() == "copied\n" * 2

@@ -93,7 +93,7 @@ async def test_terminal_permissions_are_restored_after_two_overlapping_execs(
         running = {}
         for service in ("red", "blue"):
             running[service] = process = await asyncio.create_subprocess_exec(
-                *node.exec_words(service), *SHELL, "true >/dev/stderr; echo $?; cat",
+                *node.build_exec_prefix(service), *SHELL, "true >/dev/stderr; echo $?; cat",
                 stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=terminal,
                 cwd="/",
             )  # fmt: skip
@@ -159,7 +159,7 @@ async def read_after_service(words: list[str]) -> bytes:
 @pytest.mark.control("T-205", without="agent/programs/standard_streams.py::_find_needed_bits")
 async def test_service_cannot_write_into_its_callers_input(node: Node) -> None:
     """In `cat script | sudo sh`, the input pipe holds root's next commands."""
-    words = node.exec_words("red")
+    words = node.build_exec_prefix("red")
     assert await read_after_service(words) == b"own\n"
     unguarded = [sys.executable, "-c", WITH_ALL_BITS, *words[words.index("exec") :]]
     assert await read_after_service(unguarded) == b"own\nforged\n"

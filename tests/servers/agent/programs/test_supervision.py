@@ -29,13 +29,13 @@ def user(tmp_path):
 
 def test_every_signal_arrives_once_and_ctrl_c_ends_a_loop(node, user):
     node.logged.add("red")  # the keeper gets the terminal's signals too
-    job = Job(user, node.exec_words("red"), "for round in 1 2; do {}; done")
+    job = Job(user, node.build_exec_prefix("red"), "for round in 1 2; do {}; done")
     job.check_signals()
     job.check_interrupt()
 
 
 def test_suspended_exec_in_pipeline_resumes_after_long_pause(node, user):
-    job = Job(user, node.exec_words("red"), "{} | cat")
+    job = Job(user, node.build_exec_prefix("red"), "{} | cat")
     job.suspend()
     time.sleep(MountWatch.period_s + 0.1)
     job.resume()
@@ -43,30 +43,30 @@ def test_suspended_exec_in_pipeline_resumes_after_long_pause(node, user):
 
 
 def test_job_stops_when_the_program_stops_itself_or_reads_in_the_background(node, user):
-    job = Job(user, node.exec_words("red"))
+    job = Job(user, node.build_exec_prefix("red"))
     job.check_job_control()
     job.suspend()
-    job.answers("bg\n", "Stopped")
-    job.answers("kill %1; kill -CONT %1\n", "Exit 143")
+    job.type_and_expect("bg\n", "Stopped")
+    job.type_and_expect("kill %1; kill -CONT %1\n", "Exit 143")
     job.terminal.close()
 
 
 def test_supervisor_runs_again_when_only_the_program_is_continued(node, user):
     """Otherwise a program could keep its supervisor stopped, and escape its lease checks."""
-    job = Job(user, node.exec_words("red"))
-    job.answers("catch\n", "catching")
+    job = Job(user, node.build_exec_prefix("red"))
+    job.type_and_expect("catch\n", "catching")
     for number in (signal.SIGCONT, signal.SIGKILL):
         os.kill(job.program, signal.SIGSTOP)
         wait_until(lambda: is_stopped(job.pid), "the supervisor has stopped")
         os.kill(job.program, number)
         if number == signal.SIGCONT:
             wait_until(lambda: not is_stopped(job.pid), "the supervisor runs")
-    job.answers("", "Exit 137")
+    job.type_and_expect("", "Exit 137")
     job.terminal.close()
 
 
 def test_ctrl_c_gives_exit_130_when_exec_runs_without_shell(node, user):
-    terminal = Terminal(user, *node.exec_words("red"), "sed", "s/a/started/")
+    terminal = Terminal(user, *node.build_exec_prefix("red"), "sed", "s/a/started/")
     terminal.type("a\n")
     terminal.read_until("started")
     terminal.type("\x03")
@@ -76,7 +76,7 @@ def test_ctrl_c_gives_exit_130_when_exec_runs_without_shell(node, user):
 
 def test_program_gets_sighup_when_terminal_closes(node, user):
     """With `ssh -t HOST strongroom-agent exec`, only `exec` gets SIGHUP, and must forward it."""
-    words = ("env", "--default-signal=HUP", *node.exec_words("red"))
+    words = ("env", "--default-signal=HUP", *node.build_exec_prefix("red"))
     terminal = Terminal(user, *words, "sh", "-c", "echo started; exec sleep 600")
     terminal.read_until("started")
     terminal.close()
@@ -85,7 +85,7 @@ def test_program_gets_sighup_when_terminal_closes(node, user):
 
 def test_sigterm_stops_server_under_wrapper_script_gracefully(node, user):
     server = "trap 'sleep 0.3; echo stopped; exit' TERM; echo started; while :; do sleep 0.1; done"
-    process = user.start(*node.exec_words("red"), "sh", "-c", 'sh -c "$0"; true', server)
+    process = user.start(*node.build_exec_prefix("red"), "sh", "-c", 'sh -c "$0"; true', server)
     assert process.stdout.readline() == b"started\n"
     process.terminate()
     assert process.wait(TIMEOUT_S) == 143

@@ -12,8 +12,8 @@ from strongroom.agent.mounts.mounts import File
 from strongroom.agent.programs.launch import Launch
 from strongroom.agent.programs.variables import WipeWatch, read_variables, run_with_variables
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.components.node import finished, running_node, start_agent_command
-from tests.harness.host.processes import children_of
+from tests.harness.components.node import running_node, start_agent_command, wait_for_exit
+from tests.harness.host.processes import list_children
 
 LARGEST = 32 * os.sysconf("SC_PAGE_SIZE") - len("KEY=\0")
 WAITS = ("sh", "-c", "echo started; read line")
@@ -44,7 +44,7 @@ async def test_secrets_as_env_passes_each_file_byte_for_byte(node):
 async def test_env_flag_overrides_secret_variable_with_warning(node):
     values = {"key.der": b"\0", "NOT_INHERITED": b"file"}
     words = ("--env=KEY_DER=flag", "--env=NOT_INHERITED", "printenv", "KEY_DER", "NOT_INHERITED")
-    done = await finished(await start(node, values, *words))
+    done = await wait_for_exit(await start(node, values, *words))
     assert done.stdout == "flag\nfile\n"
     assert "KEY_DER comes from --env" in done.stderr
 
@@ -59,7 +59,7 @@ async def test_env_flag_overrides_secret_variable_with_warning(node):
     ],
 )
 async def test_file_that_cannot_be_a_variable_prevents_the_start(node, values, owner, message):
-    done = await finished(await start(node, values, "--", *WAITS, **owner))
+    done = await wait_for_exit(await start(node, values, "--", *WAITS, **owner))
     assert done.code == 125
     assert done.stdout == ""
     assert message in done.stderr
@@ -72,7 +72,7 @@ async def test_exec_refuses_secrets_that_together_exceed_environment_limit(node)
     process = await start(node, {"A": b"a" * 100_000, "B": b"b" * 110_000}, "--", *WAITS)
     resource.prlimit(process.pid, resource.RLIMIT_STACK, (800_000, 800_000))
     await node.control.start()
-    done = await finished(process)
+    done = await wait_for_exit(process)
     assert done.code == 125
     assert done.stdout == ""
     assert "add --env B=" in done.stderr
@@ -83,11 +83,11 @@ async def test_secret_variables_reach_program_but_not_supervisor_or_init(node):
     values = {"LD_PRELOAD": b"/c4nary.so", "PATH": b"/c4nary"}
     process = await start(node, values, "--", *WAITS)
     assert await process.stdout.readline() == b"started\n"
-    (init,) = children_of(process.pid)
-    (program,) = children_of(init)
+    (init,) = list_children(process.pid)
+    (program,) = list_children(init)
     assert [count_canaries(pid) for pid in (process.pid, init, program)] == [0, 0, 2]
-    assert (await finished(process)).stderr.count("cannot be preloaded") == 1
-    done = await finished(await start(node, values, "no-such-program"))
+    assert (await wait_for_exit(process)).stderr.count("cannot be preloaded") == 1
+    done = await wait_for_exit(await start(node, values, "no-such-program"))
     assert done.code == 127
     assert "c4nary" not in done.stderr
 
@@ -102,7 +102,7 @@ async def test_program_ends_when_all_files_are_wiped(node):
     process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", "echo; exec sleep 50")
     await process.stdout.readline()
     node.mounts["red"].revoke()
-    assert (await finished(process)).code == 75
+    assert (await wait_for_exit(process)).code == 75
 
 
 @pytest.mark.threat("T-187")
@@ -111,7 +111,7 @@ async def test_program_that_ignores_sigterm_is_killed_when_lease_expires(node):
     process = await start(node, {"KEY": b"1"}, "--", "sh", "-c", script)
     await process.stdout.readline()
     node.mounts["red"].publish([], complete=False)
-    done = await finished(process)
+    done = await wait_for_exit(process)
     assert done.code == 75
     assert done.stdout == ""
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.clients.config_readers import path_with_compose
+from tests.harness.clients.config_readers import build_path_with_compose
 from tests.unit.cli.fixtures import (
     admin,
     authority,
@@ -19,4 +19,4 @@ __all__ = ["admin", "authority", "context", "files", "home", "manager", "run", "
 
 @pytest.fixture
 def with_compose(tmp_path_factory, monkeypatch):
-    monkeypatch.setenv("PATH", path_with_compose(tmp_path_factory.mktemp("bin")))
+    monkeypatch.setenv("PATH", build_path_with_compose(tmp_path_factory.mktemp("bin")))

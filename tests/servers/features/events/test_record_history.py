@@ -15,20 +15,29 @@ from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind, Record
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
-from tests.harness.components.stores import StoreLab, initialised, node, secret, sqlite_lab, value
+from tests.harness.components.stores import (
+    StoreFixture,
+    build_node_record,
+    build_secret_record,
+    build_value_record,
+    initialise_store,
+    open_sqlite_store,
+)
 from tests.harness.servers.etcd_cluster import etcd_cluster
 
 NodeChanges = list[tuple[str, str | None, str | None, str | None]]
 
 
 @pytest.fixture(params=["sqlite", "etcd"])
-async def lab(request: pytest.FixtureRequest, tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
+async def lab(
+    request: pytest.FixtureRequest, tmp_path: Path, seed: int
+) -> AsyncIterator[StoreFixture]:
     async with AsyncExitStack() as stack:
         if request.param == "sqlite":
-            yield await stack.enter_async_context(sqlite_lab(tmp_path, seed))
+            yield await stack.enter_async_context(open_sqlite_store(tmp_path, seed))
         else:
             (member,) = await stack.enter_async_context(etcd_cluster(tmp_path))
-            lab = await initialised(member.engine, seed)
+            lab = await initialise_store(member.engine, seed)
             yield lab
             await lab.close()
 
@@ -40,11 +49,18 @@ async def commit(store: SealedStore, action: str, *steps: Step) -> int:
 
 async def write_node_history(store: SealedStore) -> list[int]:
     """Create, change and remove a node, and write other records; return the revisions."""
-    revisions = [await commit(store, "create", Create(node("n1", name="old")))]
+    revisions = [await commit(store, "create", Create(build_node_record("n1", name="old")))]
     stored = store.view.nodes.get("n1")
     assert stored is not None
-    revisions.append(await commit(store, "change", Replace(stored, node("n1", name="new"))))
-    await commit(store, "secret", Create(secret("s", 1)), Create(value("s", 1, b"v")))
+    revisions.append(
+        await commit(store, "change", Replace(stored, build_node_record("n1", name="new")))
+    )
+    await commit(
+        store,
+        "secret",
+        Create(build_secret_record("s", 1)),
+        Create(build_value_record("s", 1, b"v")),
+    )
     changed = store.view.nodes.get("n1")
     assert changed is not None
     revisions.append(await commit(store, "remove", Remove(changed)))
@@ -74,7 +90,7 @@ def _name(record: Record | None) -> str | None:
     return None if record is None else str(getattr(record, "name", None))
 
 
-async def test_history_lists_each_change_with_previous_state_and_action(lab: StoreLab) -> None:
+async def test_history_lists_each_change_with_previous_state_and_action(lab: StoreFixture) -> None:
     store = await lab.open()
     since = store.view.revision
     revisions = await write_node_history(store)
@@ -90,7 +106,7 @@ async def test_history_lists_each_change_with_previous_state_and_action(lab: Sto
     assert await list_node_changes(await lab.open("m2", "b2"), None) == whole
 
 
-async def test_history_that_was_compacted_is_refused(lab: StoreLab) -> None:
+async def test_history_that_was_compacted_is_refused(lab: StoreFixture) -> None:
     store = await lab.open()
     since = store.view.revision
     revisions = await write_node_history(store)
@@ -102,7 +118,7 @@ async def test_history_that_was_compacted_is_refused(lab: StoreLab) -> None:
     assert ("n1", "new", None, "remove") in await list_node_changes(store, None)
 
 
-async def rotate_store_key(lab: StoreLab, store: SealedStore) -> None:
+async def rotate_store_key(lab: StoreFixture, store: SealedStore) -> None:
     """Rotate the store's key and destroy the old key, as the manager does in the background."""
     old = store.keyring.current
     await store.replace_keyring(store.keyring.with_new_epoch(lab.entropy))
@@ -115,13 +131,13 @@ async def rotate_store_key(lab: StoreLab, store: SealedStore) -> None:
     await drop_epoch(store, old)
 
 
-async def test_history_starts_after_last_destroyed_store_key(lab: StoreLab) -> None:
+async def test_history_starts_after_last_destroyed_store_key(lab: StoreFixture) -> None:
     store = await lab.open()
     since = store.view.revision
     for number in (1, 2):
-        await commit(store, "create", Create(node(f"lost{number}")))
+        await commit(store, "create", Create(build_node_record(f"lost{number}")))
         await rotate_store_key(lab, store)
-        await commit(store, "create", Create(node(f"kept{number}")))
+        await commit(store, "create", Create(build_node_record(f"kept{number}")))
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(None)
     assert past.cut
@@ -131,16 +147,16 @@ async def test_history_starts_after_last_destroyed_store_key(lab: StoreLab) -> N
     assert await list_node_changes(store, past.since) == await list_node_changes(store, None)
 
 
-async def test_history_of_new_store_is_not_marked_truncated(lab: StoreLab) -> None:
+async def test_history_of_new_store_is_not_marked_truncated(lab: StoreFixture) -> None:
     store = await lab.open()
     past = RecordHistory(store, [Kind.NODE])
     await past.begin(None)
     assert not past.cut
 
 
-async def test_rewriting_identical_record_is_not_listed_as_change(lab: StoreLab) -> None:
+async def test_rewriting_identical_record_is_not_listed_as_change(lab: StoreFixture) -> None:
     store = await lab.open()
-    await commit(store, "create", Create(node("n1", name="old")))
+    await commit(store, "create", Create(build_node_record("n1", name="old")))
     since = store.view.revision
     stored = store.view.nodes.get("n1")
     assert stored is not None
@@ -148,6 +164,6 @@ async def test_rewriting_identical_record_is_not_listed_as_change(lab: StoreLab)
     assert await list_node_changes(store, since) == []
 
 
-async def test_history_of_secret_values_cannot_be_requested(lab: StoreLab) -> None:
+async def test_history_of_secret_values_cannot_be_requested(lab: StoreFixture) -> None:
     with pytest.raises(InvariantViolation):
         RecordHistory(await lab.open(), [Kind.SECRET_VALUE])

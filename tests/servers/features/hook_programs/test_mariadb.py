@@ -16,16 +16,16 @@ from strongroom.cluster.hook.contract import CredentialRefused, HookAction, Hook
 from strongroom.cluster.hook.description import read_fields
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
-    MANAGERS,
+    HOOK_PASSWORD,
     SEEMS_REMOTE,
-    describe,
-    mariadb,
+    call_db_hook,
     mariadb_admits,
-    restart,
+    restart_database,
     run_hook_test,
-    tell,
+    run_mariadb,
+    write_hook_config,
 )
 from tests.harness.servers.hook_endpoint import Authority
 
@@ -36,7 +36,7 @@ READ_RIGHT = "GRANT SELECT ON mysql.global_priv TO strongroom@localhost"
 
 @pytest.fixture(scope="module")
 def port() -> int:
-    return free_ports(1)[0]
+    return find_free_ports(1)[0]
 
 
 @pytest.fixture(scope="module")
@@ -57,14 +57,14 @@ def certificates() -> Iterator[Path]:
 def running(port: int, certificates: Path) -> Iterator[Path]:
     files = {"ca": "ca.crt", "cert": "server.crt", "key": "server.key"}
     tls = [f"--ssl-{option}={certificates / name}" for option, name in files.items()]
-    with mariadb(*tls, port=port) as base:
+    with run_mariadb(*tls, port=port) as base:
         yield base
 
 
 @pytest.fixture
 def server(running: Path) -> Path:
     """MariaDB with the accounts `web` and `strongroom`. The latter has only CREATE USER."""
-    password = MANAGERS.replace("\\", "\\\\").replace("'", "''")
+    password = HOOK_PASSWORD.replace("\\", "\\\\").replace("'", "''")
     run_as_root(
         running,
         f"CREATE OR REPLACE USER strongroom@localhost IDENTIFIED BY '{password}'",
@@ -101,7 +101,7 @@ def write_hook(server: Path, tmp_path: Path, **fields: str) -> HookDirectory:
         "account": "web@localhost",
         **fields,
     }
-    return describe(tmp_path / "hooks", **content)
+    return write_hook_config(tmp_path / "hooks", **content)
 
 
 def try_old_and_new(server: Path) -> tuple[bool, bool]:
@@ -113,13 +113,13 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
 ) -> None:
     hooks = write_hook(server, tmp_path)
     for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
-        await tell(hooks, action, NEW, OLD)
+        await call_db_hook(hooks, action, NEW, OLD)
         assert try_old_and_new(server) == (True, True)
     for _ in range(2):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
         assert try_old_and_new(server) == (False, True)
     for _ in range(2):
-        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
         assert try_old_and_new(server) == (True, False)
     assert "IDENTIFIED VIA" in (server / "log").read_text()
     assert "canary" not in (server / "log").read_text()
@@ -150,8 +150,8 @@ async def assert_refused(hooks: HookDirectory, current: str, reason: str) -> Non
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, current)
     with pytest.raises(CredentialRefused, match=reason):
-        await tell(hooks, HookAction.PREPARE, NEW, current)
-    await tell(hooks, HookAction.ROLLBACK, NEW, current)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, current)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, current)
 
 
 async def test_retire_keeps_and_reports_password_unknown_to_strongroom(
@@ -161,9 +161,9 @@ async def test_retire_keeps_and_reports_password_unknown_to_strongroom(
     hooks = write_hook(server, tmp_path)
     await assert_refused(hooks, GENERATED, "GRANT SELECT ON mysql.global_priv TO 'strongroom'@")
     run_as_root(server, READ_RIGHT)
-    assert await tell(hooks, HookAction.PREPARE, NEW, GENERATED) == HookResult()
-    restart(server)
-    result = await tell(hooks, HookAction.RETIRE, NEW, GENERATED)
+    assert await call_db_hook(hooks, HookAction.PREPARE, NEW, GENERATED) == HookResult()
+    restart_database(server)
+    result = await call_db_hook(hooks, HookAction.RETIRE, NEW, GENERATED)
     (other,) = result.other_passwords
     assert "rule 1 of 2 in `SHOW CREATE USER 'web'@'localhost'`" in other
     assert result.checked is True
@@ -183,9 +183,9 @@ async def test_retire_keeps_active_passwords_and_unix_socket_authentication(
     rules = "unix_socket OR mysql_native_password USING PASSWORD('first')"
     run_as_root(server, f"ALTER USER web@localhost IDENTIFIED VIA {rules}")
     hooks = write_hook(server, tmp_path)
-    await tell(hooks, HookAction.PREPARE, OLD, "first")
-    await tell(hooks, HookAction.PREPARE, NEW, OLD, active=["first"])
-    result = await tell(hooks, HookAction.RETIRE, NEW, "first", active=[OLD])
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "first")
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD, active=["first"])
+    result = await call_db_hook(hooks, HookAction.RETIRE, NEW, "first", active=[OLD])
     assert result == HookResult(open_sessions=0)
     assert mariadb_admits(server, "web", "first") is False
     assert try_old_and_new(server) == (True, True)
@@ -213,7 +213,7 @@ async def test_login_check_is_skipped_if_account_excludes_manager_host(
     run_as_root(server, "RENAME USER web@localhost TO web@'192.0.2.1'")
     hooks = write_hook(server, tmp_path, account="web@192.0.2.1")
     for action in (HookAction.PREPARE, HookAction.RETIRE):
-        result = await tell(hooks, action, NEW, "first", active=[OLD])
+        result = await call_db_hook(hooks, action, NEW, "first", active=[OLD])
         assert not result.checked
         assert "this manager cannot log in as the account" in result.not_checked_reason
     run_as_root(server, "RENAME USER web@'192.0.2.1' TO web@localhost")
@@ -241,7 +241,7 @@ async def test_password_policy_refusal_names_setting_that_allows_rotation(
         await assert_refused(hooks, "first", "simple_password_check .* strict_password_validation")
         run_as_root(server, "SET GLOBAL strict_password_validation = OFF")
         assert await run_hook_test(hooks, "first") == HookResult()
-        assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
+        assert await call_db_hook(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
         run_as_root(server, "SET GLOBAL strict_password_validation = ON")
 
 
@@ -249,7 +249,7 @@ async def test_hook_refuses_to_rotate_its_own_or_a_locked_account(
     server: Path, tmp_path: Path
 ) -> None:
     own = write_hook(server, tmp_path, account="strongroom@localhost")
-    await assert_refused(own, MANAGERS, "would lock itself out")
+    await assert_refused(own, HOOK_PASSWORD, "would lock itself out")
     run_as_root(server, "ALTER USER web@localhost ACCOUNT LOCK")
     await assert_refused(write_hook(server, tmp_path), "first", "is locked")
 
@@ -260,7 +260,7 @@ async def test_plugin_that_sends_the_password_is_not_loaded_without_tls(
 ) -> None:
     remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
     hooks = write_hook(server, tmp_path, **remote)
-    assert await tell(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
+    assert await call_db_hook(hooks, HookAction.PREPARE, NEW, "first") == HookResult()
     with install_plugin(server, "auth_pam_v1"):
         run_as_root(server, "ALTER USER web@localhost IDENTIFIED VIA pam")
         description = tmp_path / "hooks" / "db.toml"
@@ -281,14 +281,14 @@ async def test_client_certificate_is_presented(
         "key_file": f"{certificates}/client.key",
     }
     assert (
-        await tell(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+        await call_db_hook(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
         == HookResult()
     )
 
 
 async def test_issuing_ca_alone_verifies_the_server(server, port, certificates, tmp_path):
     tls = {"address": f"127.0.0.1:{port}", "ca_file": f"{certificates}/ca.cer"}
-    await tell(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
+    await call_db_hook(write_hook(server, tmp_path, **tls), HookAction.PREPARE, NEW, "first")
     assert try_old_and_new(server) == (False, True)
     tls["ca_file"] = str(Authority("issuing", parent=Authority()).write_der(tmp_path))
     with pytest.raises(HookFailed, match="certificate"):
@@ -305,7 +305,7 @@ async def test_mysql_server_is_refused_as_unsupported(
     with pytest.raises(HookFailed, match="MySQL has no built-in hook"):
         await run_hook_test(hooks)
     with pytest.raises(CredentialRefused, match="MySQL has no built-in hook"):
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
-    assert not (await tell(hooks, HookAction.ROLLBACK, NEW, OLD)).checked
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    assert not (await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)).checked
     with pytest.raises(HookFailed):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)

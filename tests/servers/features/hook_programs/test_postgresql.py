@@ -9,9 +9,15 @@ import pytest
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.servers.database import MANAGERS, SEEMS_REMOTE, describe, run_hook_test, tell
+from tests.harness.servers.database import (
+    HOOK_PASSWORD,
+    SEEMS_REMOTE,
+    call_db_hook,
+    run_hook_test,
+    write_hook_config,
+)
 from tests.harness.servers.hook_endpoint import Authority
-from tests.harness.servers.postgresql import PostgreSQL, postgresql
+from tests.harness.servers.postgresql import PostgreSQL, run_postgresql
 
 OLD, NEW = "aaaaaaaa-canary-old-0123456789", "BBBB_bb-" + "canary-new-0123456789-_"
 INJECTED = "x'; ALTER ROLE red SUPERUSER; --"
@@ -20,7 +26,7 @@ ACCEPTED = (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM)
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[PostgreSQL]:
-    with postgresql(log_connections="on") as server:
+    with run_postgresql(log_connections="on") as server:
         yield server
 
 
@@ -32,7 +38,7 @@ def server(running: PostgreSQL) -> PostgreSQL:
     roles = running.query(
         "SELECT quote_ident(rolname) FROM pg_roles WHERE rolname !~ '^(pg_|admin)'"
     )
-    password = MANAGERS.replace("'", "''")
+    password = HOOK_PASSWORD.replace("'", "''")
     running.query(
         "".join(f"DROP OWNED BY {role}; DROP ROLE {role};" for role in roles.split())
         + f"CREATE ROLE strongroom LOGIN CREATEROLE PASSWORD '{password}';"
@@ -51,7 +57,7 @@ def write_hook(server: PostgreSQL, tmp_path: Path, **fields: str) -> HookDirecto
         "account": "web",
         **fields,
     }
-    return describe(tmp_path / "hooks", **content)
+    return write_hook_config(tmp_path / "hooks", **content)
 
 
 def can_log_in(server: PostgreSQL, value: str) -> bool:
@@ -63,19 +69,19 @@ async def test_each_version_has_a_role_until_it_is_retired(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path)
-    await tell(hooks, HookAction.PREPARE, OLD, "typed by hand")
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "typed by hand")
     for action in ACCEPTED:
-        await tell(hooks, action, NEW, OLD)
+        await call_db_hook(hooks, action, NEW, OLD)
         assert can_log_in(server, OLD)
         assert can_log_in(server, NEW)
     for _ in range(2):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
         assert can_log_in(server, OLD) is False
         assert can_log_in(server, NEW) is True
     login = {"user": f"web_{NEW[:8]}", "password": NEW[8:]}
     assert server.query("SELECT current_user", **login) == "web"
     for _ in range(2):
-        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
         assert not can_log_in(server, NEW)
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
@@ -86,7 +92,7 @@ async def test_retire_does_not_drop_unrelated_role_with_matching_name(
     """A value that an operator chose can happen to start with the suffix of another role."""
     server.query("CREATE ROLE web_archiver LOGIN PASSWORD 'theirs'")
     server.query("CREATE ROLE web_disabled LOGIN VALID UNTIL '-infinity'")
-    await tell(
+    await call_db_hook(
         write_hook(server, tmp_path), HookAction.RETIRE, NEW, "archiver-0123456789-0123456789"
     )
     assert server.admits("web_archiver", "theirs")
@@ -98,14 +104,14 @@ async def test_open_session_survives_retirement_of_its_version(
 ) -> None:
     """A connection pool would fail without its role, so only a later rotation drops the role."""
     hooks = write_hook(server, tmp_path)
-    await tell(hooks, HookAction.PREPARE, OLD, "-")
+    await call_db_hook(hooks, HookAction.PREPARE, OLD, "-")
     with server.session(f"web_{OLD[:8]}", OLD[8:]) as ask:
-        result = await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        result = await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
         assert result.checked is True
         assert result.open_sessions == 1
         assert not can_log_in(server, OLD)
         assert ask("SELECT session_user") == f"web_{OLD[:8]}"
-    await tell(hooks, HookAction.RETIRE, NEW, OLD)
+    await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
     assert server.query("SELECT rolname FROM pg_roles WHERE rolname LIKE 'web_%'") == ""
 
 
@@ -114,10 +120,10 @@ async def test_one_role_hook_sets_new_password_and_rollback_restores_old(
 ) -> None:
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     for action in (*ACCEPTED, HookAction.RETIRE):
-        await tell(hooks, action, "second", "first\n")
+        await call_db_hook(hooks, action, "second", "first\n")
         assert server.admits("web", "first") is False
         assert server.admits("web", "second") is True
-    await tell(hooks, HookAction.ROLLBACK, "second", "first\n")
+    await call_db_hook(hooks, HookAction.ROLLBACK, "second", "first\n")
     assert server.admits("web", "first") is True
     assert server.admits("web", "second") is False
 
@@ -127,10 +133,10 @@ async def test_servers_log_has_no_password(server: PostgreSQL, tmp_path: Path, k
     """PostgreSQL logs failed statements a second time, so the test also makes a call fail."""
     hooks = write_hook(server, tmp_path, type=kind)
     for action in (*ACCEPTED, HookAction.RETIRE, HookAction.ROLLBACK):
-        await tell(hooks, action, NEW, OLD)
+        await call_db_hook(hooks, action, NEW, OLD)
     server.query("DROP ROLE web")
     with pytest.raises(HookFailed, match="there is no role web"):
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
     assert "ALTER ROLE" in server.log
     assert "canary" not in server.log
 
@@ -140,13 +146,13 @@ async def test_password_cannot_inject_sql_or_psql_commands(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
-    await tell(hooks, HookAction.ROLLBACK, "second", INJECTED)
+    await call_db_hook(hooks, HookAction.ROLLBACK, "second", INJECTED)
     assert server.admits("web", INJECTED)
     with pytest.raises(HookFailed, match="version 1 is not a password"):
-        await tell(hooks, HookAction.ROLLBACK, "second", f"x\n\\! touch {tmp_path}/owned\n")
+        await call_db_hook(hooks, HookAction.ROLLBACK, "second", f"x\n\\! touch {tmp_path}/owned\n")
     assert not (tmp_path / "owned").exists()
     with pytest.raises(HookFailed, match="names no role"):
-        await tell(write_hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
+        await call_db_hook(write_hook(server, tmp_path), HookAction.PREPARE, INJECTED, "first")
     assert server.query("SELECT rolname FROM pg_roles WHERE rolsuper") == "admin"
 
 
@@ -174,7 +180,9 @@ async def test_hook_refuses_secret_other_than_configured(
     server: PostgreSQL, tmp_path: Path
 ) -> None:
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
-        await tell(write_hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other")
+        await call_db_hook(
+            write_hook(server, tmp_path), HookAction.PREPARE, NEW, OLD, secret="other"
+        )
 
 
 def list_version_roles(server: PostgreSQL) -> list[str]:
@@ -189,16 +197,16 @@ async def test_rotation_is_refused_if_pg_hba_would_reject_new_role(
     server.query("CREATE DATABASE app OWNER web")
     hooks = write_hook(server, tmp_path)
     if has_version:
-        assert await tell(hooks, HookAction.PREPARE, OLD, "-") == HookResult()
+        assert await call_db_hook(hooks, HookAction.PREPARE, OLD, "-") == HookResult()
     by_name = f"web_{OLD[:8]}" if has_version else "web"
     server.set_hba("local postgres all scram-sha-256", f"local app {by_name} scram-sha-256")
     with pytest.raises(HookFailed, match=r"pg_hba.conf must admit .* as \+web"):
         await run_hook_test(hooks, OLD)
     for _attempt in range(2):
         with pytest.raises(CredentialRefused, match=r"no pg_hba\.conf entry") as refused:
-            await tell(hooks, HookAction.PREPARE, NEW, OLD)
+            await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
     assert NEW[:8] not in refused.value.message
-    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
     assert list_version_roles(server) == ([by_name] if has_version else [])
 
 
@@ -212,7 +220,7 @@ async def test_result_is_unchecked_if_pg_hba_uses_trust_or_reject(
     server.set_hba("local all strongroom scram-sha-256", f"local all all {method}")
     hooks = write_hook(server, tmp_path, type="postgresql-one-role")
     for action in (HookAction.PREPARE, HookAction.RETIRE):
-        result = await tell(hooks, action, "second", "first")
+        result = await call_db_hook(hooks, action, "second", "first")
         assert not result.checked
         assert reason in result.not_checked_reason
     server.set_hba()
@@ -227,10 +235,10 @@ async def test_role_per_version_hook_refuses_secret_with_ordinary_password(
         await run_hook_test(hooks, "first")
     server.query(f"ALTER ROLE web PASSWORD '{OLD[::-1]}'")  # it looks like a generated one
     with pytest.raises(CredentialRefused, match="version 1 is an ordinary password"):
-        await tell(hooks, HookAction.PREPARE, NEW, OLD[::-1])
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD[::-1])
     assert list_version_roles(server) == []
     with pytest.raises(HookFailed, match='ALTER ROLE "web" PASSWORD NULL'):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD[::-1])
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD[::-1])
 
 
 async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
@@ -238,12 +246,12 @@ async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
 ) -> None:
     hooks, lost, pinned = write_hook(server, tmp_path), "l" * 32, "p" * 32
     for value in (lost, pinned, OLD, NEW):
-        await tell(hooks, HookAction.PREPARE, value, "-")
+        await call_db_hook(hooks, HookAction.PREPARE, value, "-")
     server.stop()
     with pytest.raises(HookFailed, match="refused the connection"):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     server.start()
-    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    result = await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     assert can_log_in(server, lost) is True
     assert server.admits("web", "first") is True
     assert "only after every client logs in with a version's role" in result.other_passwords[-1]
@@ -252,7 +260,7 @@ async def test_retire_reports_leftover_logins_with_sql_that_removes_them(
     assert can_log_in(server, lost) is False
     assert server.admits("web", "first") is False
     assert [can_log_in(server, value) for value in (pinned, OLD, NEW)] == [True, False, True]
-    result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
+    result = await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD, active=[pinned])
     assert result == HookResult(open_sessions=0)
 
 
@@ -269,7 +277,7 @@ async def test_version_role_gets_settings_of_main_role(server: PostgreSQL, tmp_p
     with pytest.raises(HookFailed, match="log_min_duration_statement") as refused:
         await run_hook_test(hooks)
     server.query(refused.value.message.split("`")[1])
-    await tell(hooks, HookAction.PREPARE, NEW, "-")
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, "-")
     show = (
         "SELECT name, setting FROM pg_settings WHERE source LIKE '%user' UNION SELECT 'limit', "
         "rolconnlimit::text FROM pg_roles WHERE rolname = session_user ORDER BY 1"
@@ -287,14 +295,14 @@ async def test_expired_role_is_refused_and_retains_its_password(
     with pytest.raises(HookFailed, match="role web has expired"):
         await run_hook_test(hooks)
     with pytest.raises(CredentialRefused, match="role web has expired") as refused:
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
-    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
     server.query(refused.value.message.split("`")[1])
     assert server.admits("web", "first")
     with pytest.raises(HookFailed, match="version 1 is still the one password of role web"):
-        await tell(hooks, HookAction.RETIRE, NEW, "first")
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, "first")
     with pytest.raises(CredentialRefused, match="password authentication failed"):
-        await tell(hooks, HookAction.CONFIRM, NEW, "first")
+        await call_db_hook(hooks, HookAction.CONFIRM, NEW, "first")
 
 
 @pytest.mark.parametrize(
@@ -313,7 +321,7 @@ async def test_password_crosses_the_network_in_clear_only_with_permission(
         server, tmp_path, **remote, type="postgresql-one-role", cleartext_check=permission
     )
     start = len(server.log)
-    result = await tell(hooks, HookAction.PREPARE, "second", "first")
+    result = await call_db_hook(hooks, HookAction.PREPARE, "second", "first")
     assert result.checked == is_checked
     assert ('connection authenticated: identity="web"' in server.log[start:]) == is_checked
 

@@ -11,17 +11,17 @@ from strongroom.cluster.hook.contract import CredentialRefused, HookAction, Hook
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
 from tests.harness.clusters.running import wait_until
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
-    MANAGERS,
+    HOOK_PASSWORD,
     SEEMS_REMOTE,
-    describe,
-    redis,
+    call_db_hook,
+    query_redis,
     redis_admits,
-    redis_says,
-    restart,
+    restart_database,
     run_hook_test,
-    tell,
+    run_redis,
+    write_hook_config,
 )
 from tests.harness.servers.hook_endpoint import Authority
 
@@ -37,9 +37,9 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Pat
     users = tmp_path / "users.acl"
     users.touch()
     is_list = request.param == users.name
-    with redis(f"aclfile {users}" if is_list else "maxclients 100") as base:
-        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
-        redis_says(base, "ACL", "SETUSER", "web", "on", ">first", "+@all", "~*")
+    with run_redis(f"aclfile {users}" if is_list else "maxclients 100") as base:
+        query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", *RIGHTS)
+        query_redis(base, "ACL", "SETUSER", "web", "on", ">first", "+@all", "~*")
         yield base, users if is_list else base / "redis.conf"
 
 
@@ -51,7 +51,7 @@ def write_hook(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
         "account": "web",
         **fields,
     }
-    return describe(tmp_path / "hooks", **content)
+    return write_hook_config(tmp_path / "hooks", **content)
 
 
 def try_old_and_new(base: Path) -> tuple[bool, bool]:
@@ -64,16 +64,16 @@ async def test_both_passwords_are_accepted_until_one_is_retired(
     base, users = server
     hooks = write_hook(base, tmp_path)
     for action in (HookAction.PREPARE, HookAction.PREPARE, HookAction.CONFIRM):
-        await tell(hooks, action, NEW, OLD)
+        await call_db_hook(hooks, action, NEW, OLD)
         assert try_old_and_new(base) == (True, True)
     for _ in range(2):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
         assert try_old_and_new(base) == (False, True)
     for _ in range(2):
-        await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
+        await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
         assert try_old_and_new(base) == (True, False)
     assert redis_admits(base, "web", "first"), "another client's password stays"
-    kept = redis_says(base, "ACL", "LIST")
+    kept = query_redis(base, "ACL", "LIST")
     assert any(
         line in users.read_text() for line in kept.splitlines() if line.startswith("user web")
     )
@@ -83,9 +83,9 @@ async def test_hook_test_changes_nothing_and_reports_wrong_settings(
     server: tuple[Path, Path], tmp_path: Path
 ) -> None:
     base, users = server
-    before = redis_says(base, "ACL", "LIST"), users.read_text()
+    before = query_redis(base, "ACL", "LIST"), users.read_text()
     await write_hook(base, tmp_path).test("db", "a" * 26, "")
-    assert (redis_says(base, "ACL", "LIST"), users.read_text()) == before
+    assert (query_redis(base, "ACL", "LIST"), users.read_text()) == before
     for field, value, problem in (
         ("account", "nobody", "Redis has no user nobody"),
         ("user", "missing", "the password of user missing is wrong"),
@@ -93,17 +93,17 @@ async def test_hook_test_changes_nothing_and_reports_wrong_settings(
     ):
         with pytest.raises(HookFailed, match=problem):
             await write_hook(base, tmp_path, **{field: value}).test("db", "a" * 26, "")
-    redis_says(base, "ACL", "SETUSER", "strongroom", "-acl")
+    query_redis(base, "ACL", "SETUSER", "strongroom", "-acl")
     with pytest.raises(HookFailed, match="user strongroom lacks a right"):
         await write_hook(base, tmp_path).test("db", "a" * 26, "")
 
 
 async def test_rotation_is_refused_if_redis_cannot_save_passwords(tmp_path: Path) -> None:
-    with redis() as base:
-        redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
-        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
+    with run_redis() as base:
+        query_redis(base, "ACL", "SETUSER", "web", "on", ">first")
+        query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", *RIGHTS)
         with pytest.raises(HookFailed, match="a restart of Redis would bring the old password"):
-            await tell(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+            await call_db_hook(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
         assert try_old_and_new(base) == (False, False)
 
 
@@ -111,11 +111,11 @@ async def test_rotation_is_refused_if_redis_cannot_save_passwords(tmp_path: Path
 async def test_hook_rejects_certificate_of_other_ca_or_host(tmp_path: Path) -> None:
     authority = Authority("issuing", parent=Authority())
     chain, key = authority.issue(tmp_path, "server", server=True)
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     tls = (f"tls-port {port}", f"tls-cert-file {chain}", f"tls-key-file {key}")
-    with redis(*tls, "tls-auth-clients no") as base:
-        redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
-        redis_says(base, "ACL", "SETUSER", "web", "on", ">first")
+    with run_redis(*tls, "tls-auth-clients no") as base:
+        query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", *RIGHTS)
+        query_redis(base, "ACL", "SETUSER", "web", "on", ">first")
         named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write_der(tmp_path))}
         await write_hook(base, tmp_path, **named).test("db", "a" * 26, "")
         other_name = {**named, "address": f"localhost:{port}"}
@@ -127,8 +127,8 @@ async def test_hook_rejects_certificate_of_other_ca_or_host(tmp_path: Path) -> N
 
 
 def add_users(base: Path) -> None:
-    redis_says(base, "ACL", "SETUSER", "strongroom", "on", f">{MANAGERS}", *RIGHTS)
-    redis_says(base, "ACL", "SETUSER", "web", "on", f">{OLD}")
+    query_redis(base, "ACL", "SETUSER", "strongroom", "on", f">{HOOK_PASSWORD}", *RIGHTS)
+    query_redis(base, "ACL", "SETUSER", "web", "on", f">{OLD}")
 
 
 def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> HookDirectory:
@@ -139,23 +139,23 @@ def write_hook_for_listed_users(base: Path, tmp_path: Path, **fields: str) -> Ho
 
 async def assert_refused_unchanged(hooks: HookDirectory, base: Path, reason: str) -> None:
     """Assert that `hook test` and prepare fail, rollback succeeds, and no Redis user changes."""
-    before = redis_says(base, "ACL", "LIST")
+    before = query_redis(base, "ACL", "LIST")
     with pytest.raises(HookFailed, match=reason):
         await run_hook_test(hooks, OLD)
     with pytest.raises(CredentialRefused, match=reason):
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
-    await tell(hooks, HookAction.ROLLBACK, NEW, OLD)
-    assert redis_says(base, "ACL", "LIST") == before
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD)
+    assert query_redis(base, "ACL", "LIST") == before
 
 
 async def test_rotations_survive_restarts(server: tuple[Path, Path], tmp_path: Path) -> None:
     base, _users = server
     hooks = write_hook(base, tmp_path)
     for old, new in (("first", OLD), (OLD, NEW)):
-        assert await tell(hooks, HookAction.PREPARE, new, old) == HookResult()
-        restart(base)
-        assert await tell(hooks, HookAction.RETIRE, new, old) == HookResult()
-        restart(base)
+        assert await call_db_hook(hooks, HookAction.PREPARE, new, old) == HookResult()
+        restart_database(base)
+        assert await call_db_hook(hooks, HookAction.RETIRE, new, old) == HookResult()
+        restart_database(base)
         assert redis_admits(base, "web", old) is False
         assert redis_admits(base, "web", new) is True
 
@@ -165,20 +165,20 @@ async def test_retire_reports_unknown_passwords_and_open_sessions(
 ) -> None:
     base, _users = server
     hooks = write_hook(base, tmp_path)
-    redis_says(base, "ACL", "SETUSER", "web", ">pinned")
-    redis_says(base, "ACL", "SETUSER", "strongroom", "+client|list")
-    await tell(hooks, HookAction.PREPARE, NEW, OLD)
+    query_redis(base, "ACL", "SETUSER", "web", ">pinned")
+    query_redis(base, "ACL", "SETUSER", "strongroom", "+client|list")
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
     with socket.socket(socket.AF_UNIX) as session:
         session.connect(f"{base}/socket")
         session.sendall(f"AUTH web {OLD}\r\n".encode())
         assert session.recv(5) == b"+OK\r\n"
-        result = await tell(hooks, HookAction.RETIRE, NEW, OLD, active=["pinned"])
+        result = await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD, active=["pinned"])
     (other,) = result.other_passwords
     assert "number 1 of 3 in `ACL GETUSER web`" in other
     assert result.checked is True
     assert result.open_sessions == 1
     with pytest.raises(HookFailed, match="has the same value as version 10"):
-        await tell(hooks, HookAction.RETIRE, NEW, "pinned", active=["pinned\n"])
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, "pinned", active=["pinned\n"])
     assert all(redis_admits(base, "web", password) for password in ("first", "pinned", NEW))
 
 
@@ -187,15 +187,15 @@ async def test_hook_fails_for_disabled_or_nopass_user(
 ) -> None:
     base, _users = server
     hooks = write_hook(base, tmp_path)
-    await tell(hooks, HookAction.PREPARE, NEW, OLD)
-    redis_says(base, "ACL", "SETUSER", "web", "off")
+    await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+    query_redis(base, "ACL", "SETUSER", "web", "off")
     with pytest.raises(CredentialRefused, match="refuses the new credential"):
-        await tell(hooks, HookAction.CONFIRM, NEW, OLD)
+        await call_db_hook(hooks, HookAction.CONFIRM, NEW, OLD)
     with pytest.raises(HookFailed, match="web is disabled"):
         await run_hook_test(hooks)
-    redis_says(base, "ACL", "SETUSER", "web", "on", "nopass")
+    query_redis(base, "ACL", "SETUSER", "web", "on", "nopass")
     with pytest.raises(HookFailed, match="still accepts version 1"):
-        await tell(hooks, HookAction.RETIRE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)
     with pytest.raises(HookFailed, match="would lock out its clients"):
         await run_hook_test(hooks)
 
@@ -207,29 +207,29 @@ async def test_config_rewrite_that_would_break_redis_restart_is_refused(
     included = tmp_path / "users.conf"
     included.write_text("\n".join(USERS) if source == "include" else "")
     words = [f"--{line}".split() for line in USERS if source == "arguments"]
-    with redis(f"include {included}", arguments=[w for line in words for w in line]) as base:
+    with run_redis(f"include {included}", arguments=[w for line in words for w in line]) as base:
         await assert_refused_unchanged(
             write_hook_for_listed_users(base, tmp_path), base, "move its users to an aclfile"
         )
-        restart(base)
+        restart_database(base)
         assert try_old_and_new(base) == (True, False)
 
 
 async def test_remote_config_rewrite_needs_permission_only_at_first_rotation(
     tmp_path: Path,
 ) -> None:
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     remote = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
     generated = "g" * 32
-    with redis(*USERS, "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
+    with run_redis(*USERS, "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
         hooks = write_hook_for_listed_users(base, tmp_path, **remote)
         await assert_refused_unchanged(hooks, base, 'set config_rewrite = "allow"')
         hooks = write_hook_for_listed_users(base, tmp_path, **remote, config_rewrite="allow")
-        await tell(hooks, HookAction.PREPARE, generated, OLD)
+        await call_db_hook(hooks, HookAction.PREPARE, generated, OLD)
         hooks = write_hook_for_listed_users(base, tmp_path, **remote)
-        await tell(hooks, HookAction.PREPARE, NEW, generated, old_version=2)
-        await tell(hooks, HookAction.RETIRE, NEW, OLD, active=[generated])
-        restart(base)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, generated, old_version=2)
+        await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD, active=[generated])
+        restart_database(base)
         assert try_old_and_new(base) == (False, True)
 
 
@@ -238,54 +238,56 @@ async def test_aclfile_that_is_a_bind_mount_is_refused(tmp_path: Path) -> None:
     users = tmp_path / "users.acl"
     users.write_text("\n".join(USERS))
     mounted = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && exec "$@"', str(users)]
-    with redis(f"aclfile {users}", launcher=mounted) as base:
+    with run_redis(f"aclfile {users}", launcher=mounted) as base:
         await assert_refused_unchanged(
             write_hook_for_listed_users(base, tmp_path), base, "mount the directory instead"
         )
 
 
 async def test_replica_needs_permission_and_primary_warns_of_replicas(tmp_path: Path) -> None:
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     with (
-        redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
-        redis(f"replicaof 127.0.0.1 {port}") as replica,
+        run_redis("bind 127.0.0.1", arguments=["--port", str(port)]) as primary,
+        run_redis(f"replicaof 127.0.0.1 {port}") as replica,
     ):
         add_users(primary)
         add_users(replica)
         await assert_refused_unchanged(write_hook(replica, tmp_path), replica, "is a replica")
-        await tell(write_hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD)
+        await call_db_hook(
+            write_hook(replica, tmp_path, replica="allow"), HookAction.PREPARE, NEW, OLD
+        )
         assert try_old_and_new(primary) == (True, False)
         assert try_old_and_new(replica) == (True, True)
-        wait_until(lambda: "connected_slaves:1" in redis_says(primary, "INFO"), "it replicates")
-        result = await tell(write_hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
+        wait_until(lambda: "connected_slaves:1" in query_redis(primary, "INFO"), "it replicates")
+        result = await call_db_hook(write_hook(primary, tmp_path), HookAction.PREPARE, NEW, OLD)
         assert "does not copy passwords to its replicas" in result.not_checked_reason
 
 
 async def test_hook_rotates_its_own_user_only_with_separate_password(tmp_path: Path) -> None:
-    with redis("maxclients 100") as base:
-        redis_says(base, "ACL", "SETUSER", "web", "on", f">{MANAGERS}", *RIGHTS)
+    with run_redis("maxclients 100") as base:
+        query_redis(base, "ACL", "SETUSER", "web", "on", f">{HOOK_PASSWORD}", *RIGHTS)
         hooks = write_hook(base, tmp_path, user="web")
         with pytest.raises(HookFailed, match="would lock itself out"):
             await run_hook_test(hooks)
         with pytest.raises(CredentialRefused, match="would lock itself out"):
-            await tell(hooks, HookAction.PREPARE, NEW, MANAGERS)
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
-        assert await tell(hooks, HookAction.RETIRE, NEW, OLD) == HookResult()
+            await call_db_hook(hooks, HookAction.PREPARE, NEW, HOOK_PASSWORD)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+        assert await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD) == HookResult()
         assert try_old_and_new(base) == (False, True)
 
 
 async def count_logins_in_clear(tmp_path: Path, **fields: str) -> tuple[HookResult, int]:
     """Rotate over a connection without TLS; count the logins that are not the hook's own."""
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     users = tmp_path / "users.acl"
     users.write_text(f"{USERS[0]}\nuser default on nopass +@all\n")
-    with redis(f"aclfile {users}", "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
+    with run_redis(f"aclfile {users}", "bind 127.0.0.1", arguments=["--port", str(port)]) as base:
         hooks = write_hook(base, tmp_path, address=f"{SEEMS_REMOTE}:{port}", ca_file="", **fields)
         description = tmp_path / "hooks" / "db.toml"
         description.write_text(description.read_text().partition("\n")[2])  # no password_file
-        result = await tell(hooks, HookAction.PREPARE, NEW, OLD)
-        assert (await tell(hooks, HookAction.RETIRE, NEW, OLD)).checked
-        calls = redis_says(base, "INFO", "commandstats").partition("cmdstat_auth:calls=")[2]
+        result = await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+        assert (await call_db_hook(hooks, HookAction.RETIRE, NEW, OLD)).checked
+        calls = query_redis(base, "INFO", "commandstats").partition("cmdstat_auth:calls=")[2]
         assert try_old_and_new(base) == (False, True)
         return result, int(calls.partition(",")[0] or 0)
 
@@ -308,15 +310,15 @@ async def test_client_certificate_is_presented(tmp_path: Path) -> None:
     authority = Authority()
     chain, key = authority.issue(tmp_path, "server", server=True)
     client, client_key = authority.issue(tmp_path, "client", server=False)
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     named = {"address": f"127.0.0.1:{port}", "ca_file": str(authority.write(tmp_path))}
     tls = (f"tls-port {port}", f"tls-cert-file {chain}", f"tls-key-file {key}")
-    with redis(*tls, "bind 127.0.0.1", f"tls-ca-cert-file {named['ca_file']}") as base:
+    with run_redis(*tls, "bind 127.0.0.1", f"tls-ca-cert-file {named['ca_file']}") as base:
         add_users(base)
         with pytest.raises(HookFailed, match="set certificate_file and key_file"):
             await run_hook_test(write_hook(base, tmp_path, **named))
         hooks = write_hook(
             base, tmp_path, **named, certificate_file=str(client), key_file=str(client_key)
         )
-        assert await tell(hooks, HookAction.PREPARE, NEW, OLD) == HookResult()
+        assert await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD) == HookResult()
         assert try_old_and_new(base) == (True, True)

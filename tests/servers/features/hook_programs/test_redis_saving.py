@@ -11,16 +11,16 @@ import pytest
 from strongroom.cluster.hook.contract import CredentialRefused, HookAction, HookResult
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.database import (
     SEEMS_REMOTE,
-    describe,
-    redis,
+    call_db_hook,
+    query_redis,
     redis_admits,
-    redis_says,
-    restart,
+    restart_database,
     run_hook_test,
-    tell,
+    run_redis,
+    write_hook_config,
 )
 
 OLD, NEW = "o" * 32, "n" * 32
@@ -57,13 +57,13 @@ def run_redis_with_module(module: Path, source: str, tmp_path: Path) -> Iterator
     included.write_text(f"loadmodule {module}" if source == "include" else "")
     settings = [*USERS, f"include {included}", "bind 127.0.0.1", "enable-module-command yes"]
     settings += [f"loadmodule {module}"] if source == "file" else []
-    arguments = ["--port", str(free_ports(1)[0])]
+    arguments = ["--port", str(find_free_ports(1)[0])]
     arguments += ["--loadmodule", str(module)] if source == "arguments" else []
-    with redis(*settings, arguments=arguments) as base:
+    with run_redis(*settings, arguments=arguments) as base:
         if source == "command":
-            assert redis_says(base, "MODULE", "LOAD", str(module)) == "OK"
+            assert query_redis(base, "MODULE", "LOAD", str(module)) == "OK"
         else:
-            assert redis_says(base, "MODULE", "LOAD", "/none").startswith("ERR")
+            assert query_redis(base, "MODULE", "LOAD", "/none").startswith("ERR")
         yield base
 
 
@@ -72,10 +72,10 @@ def write_hook(
 ) -> HookDirectory:
     place = {"address": f"{base}/socket"}
     if is_remote:
-        port = redis_says(base, "CONFIG", "GET", "port").split()[1]
+        port = query_redis(base, "CONFIG", "GET", "port").split()[1]
         place = {"address": f"{SEEMS_REMOTE}:{port}", "ca_file": ""}
     login = {"user": "strongroom", "account": "web"}
-    hooks = describe(tmp_path / "hooks", type="redis", **login, **place, **fields)
+    hooks = write_hook_config(tmp_path / "hooks", type="redis", **login, **place, **fields)
     (tmp_path / "hooks" / "db.password").write_text("hook")
     return hooks
 
@@ -92,9 +92,9 @@ async def test_rotation_is_refused_if_module_is_loaded_by_flag_or_include(
             await run_hook_test(hooks, OLD)
         assert "allow" not in refusal.value.message
         with pytest.raises(CredentialRefused, match="modules"):
-            await tell(hooks, HookAction.PREPARE, NEW, OLD, old_version=2)
-        await tell(hooks, HookAction.ROLLBACK, NEW, OLD, old_version=2)
-        restart(base)
+            await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD, old_version=2)
+        await call_db_hook(hooks, HookAction.ROLLBACK, NEW, OLD, old_version=2)
+        restart_database(base)
         assert redis_admits(base, "web", OLD) is True
         assert redis_admits(base, "web", NEW) is False
 
@@ -106,8 +106,8 @@ async def test_rotation_works_if_module_is_loaded_by_main_file_or_command(
     with run_redis_with_module(module, source, tmp_path) as base:
         hooks = write_hook(base, tmp_path)
         assert await run_hook_test(hooks, OLD) == HookResult()
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
-        restart(base)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
+        restart_database(base)
         assert redis_admits(base, "web", NEW)
 
 
@@ -120,13 +120,13 @@ async def test_with_rewrite_allowed_hook_test_warns_and_only_rotation_saves(
         before = (base / "redis.conf").read_text()
         assert "modules" in (await run_hook_test(hooks, OLD)).warning
         assert (base / "redis.conf").read_text() == before
-        await tell(hooks, HookAction.PREPARE, NEW, OLD)
+        await call_db_hook(hooks, HookAction.PREPARE, NEW, OLD)
         assert (base / "redis.conf").read_text() != before
 
 
 async def test_with_rewrite_allowed_hook_test_warns_of_included_users(tmp_path: Path) -> None:
     (tmp_path / "users.conf").write_text("\n".join(USERS))
-    with redis(f"include {tmp_path}/users.conf") as base:
+    with run_redis(f"include {tmp_path}/users.conf") as base:
         result = await run_hook_test(write_hook(base, tmp_path, config_rewrite="allow"), OLD)
         assert "users" in result.warning
 
@@ -136,17 +136,19 @@ async def test_advised_aclfile_keeps_requirepass_and_lets_the_hook_work(
 ) -> None:
     users = tmp_path / "users.acl"
     with run_redis_with_module(module, "arguments", tmp_path) as base:
-        redis_says(base, "CONFIG", "SET", "requirepass", "shared")
+        query_redis(base, "CONFIG", "SET", "requirepass", "shared")
         with pytest.raises(HookFailed, match="aclfile") as refusal:
             await run_hook_test(write_hook(base, tmp_path), OLD)
         command = refusal.value.message.split("`")[1].split()
-        users.write_text(redis_says(base, *command, login=("-a", "shared")))
+        users.write_text(query_redis(base, *command, login=("-a", "shared")))
     (tmp_path / "empty.acl").touch()
     # The server starts open, so that the test sees it start, and then loads the file as at a start.
-    with redis(f"aclfile {tmp_path}/empty.acl", arguments=["--loadmodule", str(module)]) as base:
+    with run_redis(
+        f"aclfile {tmp_path}/empty.acl", arguments=["--loadmodule", str(module)]
+    ) as base:
         users.replace(tmp_path / "empty.acl")
-        redis_says(base, "ACL", "LOAD")
-        await tell(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
-        assert redis_says(base, "PING").startswith("NOAUTH")
+        query_redis(base, "ACL", "LOAD")
+        await call_db_hook(write_hook(base, tmp_path), HookAction.PREPARE, NEW, OLD)
+        assert query_redis(base, "PING").startswith("NOAUTH")
         assert redis_admits(base, "default", "shared")
         assert redis_admits(base, "web", NEW)

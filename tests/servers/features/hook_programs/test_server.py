@@ -6,13 +6,13 @@ import pytest
 
 from strongroom.cluster.hook.directory import HookDirectory
 from strongroom.cluster.protocol.errors import HookFailed
-from tests.harness.servers.database import describe
+from tests.harness.servers.database import write_hook_config
 
 FIELDS = {"type": "redis", "address": "localhost", "user": "strongroom", "account": "web"}
 
 
 def find_problem(directory: Path, **fields: str) -> str:
-    hooks = describe(directory / "hooks", **{**FIELDS, **fields})
+    hooks = write_hook_config(directory / "hooks", **{**FIELDS, **fields})
     try:
         hooks.check("db")
     except HookFailed as error:
@@ -65,14 +65,14 @@ def test_invalid_hook_setting_is_refused_with_reason(
 
 
 def test_password_file_readable_by_group_is_refused(tmp_path: Path) -> None:
-    hooks = describe(tmp_path / "hooks", **FIELDS)
+    hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     (tmp_path / "hooks" / "db.password").chmod(0o640)
     with pytest.raises(HookFailed, match=r"password_file is readable by others.*chmod 0600"):
         hooks.check("db")
 
 
 def test_hook_check_refuses_secret_other_than_configured(tmp_path: Path) -> None:
-    hooks = describe(tmp_path / "hooks", **FIELDS)
+    hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     hooks.check("db", "db-password")
     with pytest.raises(HookFailed, match="is for secret 'db-password' only"):
         hooks.check("db", "other")
@@ -80,7 +80,7 @@ def test_hook_check_refuses_secret_other_than_configured(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"one\ntwo\n"])
 def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: bytes) -> None:
-    hooks = describe(tmp_path / "hooks", **FIELDS)
+    hooks = write_hook_config(tmp_path / "hooks", **FIELDS)
     (tmp_path / "hooks" / "db.password").write_bytes(content)
     with pytest.raises(HookFailed, match="the password alone, on one line"):
         hooks.check("db")
@@ -89,7 +89,7 @@ def test_empty_or_multiline_password_file_is_refused(tmp_path: Path, content: by
 def test_password_files_are_not_listed_as_hooks(tmp_path: Path) -> None:
     """The listing would advise making such a file executable, which would expose its secret."""
     directory = tmp_path / "hooks"
-    hooks = describe(directory, **FIELDS, password_file="login")
+    hooks = write_hook_config(directory, **FIELDS, password_file="login")
     (directory / "login").write_text("x")
     (directory / "login").chmod(0o600)
     (directory / "old.password").write_text("x")

@@ -20,11 +20,11 @@ from strongroom.cluster.store.view import View
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.servers.id_tokens import (
     SigningProvider,
-    claims_of,
-    id_token,
+    build_claims,
+    sign_id_token,
     signing_provider,
 )
-from tests.servers.manager.founded import Founded, founded_cluster
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
 
 ADMIN = Principal(None, "ada", Role.ADMIN)
 
@@ -33,7 +33,7 @@ ADMIN = Principal(None, "ada", Role.ADMIN)
 class ProviderCluster:
     """An in-process cluster and the OpenID Connect provider at which its users log in."""
 
-    parts: Founded
+    parts: InitialisedCluster
     provider: SigningProvider
 
     @cached_property
@@ -56,8 +56,10 @@ class ProviderCluster:
         """Return an ID token that is bound to a new key, and the CSR of that key."""
         csr = make_csr(new_key())
         now_s = self.parts.clock.now_s()
-        all_claims = claims_of(name, Request.of(csr).digest, now_s, self.provider.issuer, **claims)
-        return id_token(self.provider.signers[0], all_claims), csr
+        all_claims = build_claims(
+            name, Request.of(csr).digest, now_s, self.provider.issuer, **claims
+        )
+        return sign_id_token(self.provider.signers[0], all_claims), csr
 
     async def login(self, name: str, **claims: Any) -> dict[str, Any]:
         return dict(await self.send_token(*self.issue_token(name, **claims), "192.0.2.7"))
@@ -83,5 +85,5 @@ class ProviderCluster:
 @pytest.fixture
 async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[ProviderCluster]:
     with signing_provider(tmp_path) as provider:
-        async with founded_cluster(tmp_path, ManualClock(), seed) as parts:
+        async with initialise_cluster(tmp_path, ManualClock(), seed) as parts:
             yield ProviderCluster(parts, provider)

@@ -9,7 +9,7 @@ from strongroom.cluster.features.sign_on.claims import (
     with_userinfo,
 )
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.servers.id_tokens import sign_on_record
+from tests.harness.servers.id_tokens import build_sign_on_record
 
 GOOGLE = "https://accounts.google.com"
 
@@ -18,7 +18,7 @@ def read_claims(own, userinfo=None, **settings):
     token = IdToken({"sub": "1", **own}, "", 0.0)
     if userinfo is not None:
         token = with_userinfo(token, {"sub": "1", **userinfo})
-    return read_person(token, sign_on_record(**settings))
+    return read_person(token, build_sign_on_record(**settings))
 
 
 def test_claim_path_finds_nested_claims_and_names_with_dots():

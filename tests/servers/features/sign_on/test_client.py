@@ -94,7 +94,10 @@ def test_browser_login_redeems_code_with_pkce_verifier(provider: SigningProvider
         opened.append(address)
         come_back(address)
 
-    provider.described = {"claims_parameter_supported": True, "scopes_supported": ["email", "x"]}
+    provider.discovery_overrides = {
+        "claims_parameter_supported": True,
+        "scopes_supported": ["email", "x"],
+    }
     provider.replies = [{"id_token": "a.b.c", "access_token": "unread"}]
     token = fetch_tokens_by_browser(build_client(provider), open_page)
     assert token.id_token == "a.b.c"
@@ -143,7 +146,7 @@ def test_provider_errors_are_reported_with_advice(
 
 
 def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
-    provider.answers["/large"] = (200, bytes(MAX_RESPONSE_BYTES + 1))
+    provider.response_overrides["/large"] = (200, bytes(MAX_RESPONSE_BYTES + 1))
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         for authorities, url, message in (
@@ -157,7 +160,7 @@ def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
 
 
 def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:
-    provider.described = {"scopes_supported": ["email", "groups"]}
+    provider.discovery_overrides = {"scopes_supported": ["email", "groups"]}
     client = build_client(provider)
     assert client.build_parameters()["scope"] == "openid email groups"
     assert replace(client, scopes=("roles", "openid")).build_parameters()["scope"] == "openid roles"
@@ -166,7 +169,7 @@ def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningPro
 def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
     provider: SigningProvider,
 ) -> None:
-    provider.described = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
+    provider.discovery_overrides = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
     provider.replies = [{"error": "invalid_client", "error_description": "not c4n4ry%2B+7"}]
     client = replace(build_client(provider), secret=SecretText(b"c4n4ry+ 7"))
     response = client.request_tokens({})
@@ -202,6 +205,6 @@ def test_device_login_polls_until_user_enters_code(
         provider.replies = replies
         with pytest.raises(error):
             fetch_tokens_by_device(build_client(provider), lambda *_: None)
-    provider.described = {"device_authorization_endpoint": ""}
+    provider.discovery_overrides = {"device_authorization_endpoint": ""}
     with pytest.raises(InvalidRequest, match="without --device"):
         fetch_tokens_by_device(build_client(provider), lambda *_: None)

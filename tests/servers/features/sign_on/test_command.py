@@ -12,16 +12,16 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.servers.id_tokens import SigningProvider, signing_provider
-from tests.unit.cli.canned import Asked, Canned, tls_manager
+from tests.unit.cli.canned import Canned, ReceivedRequest, tls_manager
 from tests.unit.cli.fixtures import (
     Run,
     authority,
+    build_client_context,
+    build_enrolment_reply,
     context,
-    context_for,
     files,
     home,
     manager,
-    reply_to,
     run,
 )
 
@@ -57,10 +57,13 @@ def cluster(authority: ClusterAuthority, provider: SigningProvider) -> Iterator[
 
 
 def build_login_handler(authority: ClusterAuthority, name: str) -> Any:
-    def reply(request: Asked) -> tuple[int, Any]:
+    def reply(request: ReceivedRequest) -> tuple[int, Any]:
         assert request.json["id_token"] == "c4n4ry"
         more = {"role": "member", "groups": ["web"], "teams": []}
-        return 200, {**reply_to(authority, request.json["csr"], "127.0.0.1:1", name), **more}
+        return 200, {
+            **build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", name),
+            **more,
+        }
 
     return reply
 
@@ -76,7 +79,7 @@ def test_only_first_login_needs_manager_address(
     assert done.code == 0
     assert done.out.split(" until ")[0] == "https://x  ABCD\nsigned on as bob (member)"
     assert "not in any team yet" in done.err
-    lost, repeated = (request.json for request in cluster.asked if request.method == "POST")
+    lost, repeated = (request.json for request in cluster.requests if request.method == "POST")
     assert lost == repeated
     context = files.load("default")
     assert context.sign_on is not None
@@ -104,7 +107,7 @@ def test_expired_sign_on_fails_with_advice_to_log_in(
 def test_login_does_not_overwrite_context_without_sign_on(
     run: Run, files: ContextFiles, cluster: Canned, authority: ClusterAuthority
 ) -> None:
-    files.save(context_for(authority, ("127.0.0.1:1",)))
+    files.save(build_client_context(authority, ("127.0.0.1:1",)))
     login = ("operator", "login", "--device", "--context", files.names()[0])
     address = f"{cluster.endpoint}@sha256:{authority.bundle().root_digest()}"
     for words, message in (

@@ -21,7 +21,12 @@ from strongroom.cluster.features.sign_on.id_token import (
 from strongroom.cluster.features.sign_on.identity import SignedOn
 from strongroom.cluster.protocol.errors import PermissionDenied, Unavailable
 from strongroom.cluster.protocol.ids import check_name
-from tests.harness.servers.id_tokens import claims_of, id_token, new_signer, sign_on_record
+from tests.harness.servers.id_tokens import (
+    build_claims,
+    build_sign_on_record,
+    new_signer,
+    sign_id_token,
+)
 
 NOW_S = 1_800_000_000.0
 KEY_DIGEST = "a" * 64
@@ -32,12 +37,12 @@ KEYS = KeySet([SIGNER])
 
 
 def read_token(token: str, keys: KeySet = KEYS, now_s: float = NOW_S, **settings: Any) -> SignedOn:
-    sign_on = sign_on_record(**settings)
+    sign_on = build_sign_on_record(**settings)
     return read_person(read_id_token(token, keys, sign_on, KEY_DIGEST, now_s), sign_on)
 
 
 def sign_token(**more: Any) -> str:
-    return id_token(SIGNER, claims_of("ada", KEY_DIGEST, NOW_S, **more))
+    return sign_id_token(SIGNER, build_claims("ada", KEY_DIGEST, NOW_S, **more))
 
 
 def test_id_token_yields_subject_name_and_groups() -> None:
@@ -106,17 +111,17 @@ def test_a_refused_algorithm_is_named(alg, message):
 
 @pytest.mark.threat("T-106")
 def test_token_not_signed_by_provider_key_is_refused() -> None:
-    claims = claims_of("ada", KEY_DIGEST, NOW_S)
+    claims = build_claims("ada", KEY_DIGEST, NOW_S)
     with pytest.raises(PermissionDenied, match="not signed"):
-        read_token(id_token(new_signer(), claims))  # a key of the same name
+        read_token(sign_id_token(new_signer(), claims))  # a key of the same name
     with pytest.raises(UnknownKey):
-        read_token(id_token(new_signer("second"), claims))
+        read_token(sign_id_token(new_signer("second"), claims))
     public = json.dumps(SIGNER.as_dict(private=False)).encode()
     for secret in (public, b"client secret that many know"):
         key = OctKey.import_key(secret, {"kid": "first"})
         for keys in (KEYS, KeySet([key])):
             with pytest.raises(PermissionDenied, match="algorithm HS256"):
-                read_token(id_token(key, claims, "HS256"), keys)
+                read_token(sign_id_token(key, claims, "HS256"), keys)
     header, payload, signature = sign_token().split(".")
     none = urlsafe_b64encode(b'{"alg":"none"}').rstrip(b"=").decode()
     for forged in (
@@ -141,7 +146,7 @@ def test_token_not_signed_by_provider_key_is_refused() -> None:
 def test_rsa_ecdsa_and_ed25519_signatures_are_accepted(key: Key, alg: str) -> None:
     """The provider also publishes keys of unknown types, which must be ignored."""
     published = [{"kty": "PQ", "kid": "new"}, {"kty": "EC", "crv": "P-1"}, key.as_dict(False)]
-    token = id_token(key, claims_of("ada", KEY_DIGEST, NOW_S), alg)
+    token = sign_id_token(key, build_claims("ada", KEY_DIGEST, NOW_S), alg)
     assert read_token(token, read_keys(published)).name == "ada-example.org"
     with pytest.raises(Unavailable, match="no key"):
         read_keys(published[:2])
@@ -149,9 +154,9 @@ def test_rsa_ecdsa_and_ed25519_signatures_are_accepted(key: Key, alg: str) -> No
 
 def test_deprecated_algorithm_name_eddsa_is_accepted() -> None:
     key = OKPKey.generate_key("Ed25519", {"kid": "okp"})
-    claims = claims_of("ada", KEY_DIGEST, NOW_S)
+    claims = build_claims("ada", KEY_DIGEST, NOW_S)
     with pytest.warns(SecurityWarning):
-        token = id_token(key, claims, "EdDSA")
+        token = sign_id_token(key, claims, "EdDSA")
     assert read_token(token, KeySet([key])).name == "ada-example.org"
 
 
@@ -167,7 +172,9 @@ _CLAIMS = ("iss", "aud", "azp", "sub", "iat", "exp", "nbf", "nonce", "email", "g
 @given(st.dictionaries(st.sampled_from((*_CLAIMS, "email_verified", "_claim_names")), _ODD))
 def test_arbitrary_claims_yield_valid_user_or_permission_denied(claims: dict[str, Any]) -> None:
     try:
-        who = read_token(id_token(SIGNER, {**claims_of("ada", KEY_DIGEST, NOW_S), **claims}))
+        who = read_token(
+            sign_id_token(SIGNER, {**build_claims("ada", KEY_DIGEST, NOW_S), **claims})
+        )
     except PermissionDenied:
         return
     assert check_name(who.name) == who.name.lower()

@@ -24,7 +24,7 @@ async def login(cluster, access="own", **claims):
 
 def set_userinfo(cluster, **claims):
     body = json.dumps({"sub": "subject-of-bob", **claims}).encode()
-    cluster.provider.answers["/userinfo"] = (200, body)
+    cluster.provider.response_overrides["/userinfo"] = (200, body)
 
 
 async def connect_with_secret(cluster, **settings):
@@ -54,9 +54,9 @@ async def test_userinfo_is_used_only_if_subject_and_access_token_match(cluster, 
 
 async def test_userinfo_is_needed_only_for_what_the_id_token_lacks(cluster):
     await cluster.connect()
-    cluster.provider.answers["/userinfo"] = (503, b"")
+    cluster.provider.response_overrides["/userinfo"] = (503, b"")
     assert (await login(cluster, groups=[], email_verified=True))["warning"] == ""
-    assert "/userinfo" not in cluster.provider.asked
+    assert "/userinfo" not in cluster.provider.requested_paths
     assert "status 503" in (await login(cluster))["warning"]
     with pytest.raises(Unavailable, match="status 503"):
         await login(cluster, email=None)

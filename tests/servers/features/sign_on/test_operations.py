@@ -192,7 +192,7 @@ async def test_nobody_signs_on_after_the_provider_is_removed(cluster: ProviderCl
 async def test_fetching_provider_keys_is_rate_limited(cluster: ProviderCluster) -> None:
     """Tokens with unknown key ids must not make the manager call the provider each time."""
     await cluster.connect()
-    clock, paths = cluster.parts.clock, cluster.provider.asked
+    clock, paths = cluster.parts.clock, cluster.provider.requested_paths
     cluster.provider.signers = [new_signer("second")]
     clock.advance(PAUSE_S)
     await asyncio.gather(*(cluster.login(name) for name in ("bob", "carol", "dave")))
@@ -219,7 +219,7 @@ async def test_provider_outage_fails_new_logins_but_keeps_existing_certificate(
 ) -> None:
     await cluster.connect()
     reply = await cluster.login("bob")
-    responses, clock = cluster.provider.answers, cluster.parts.clock
+    responses, clock = cluster.provider.response_overrides, cluster.parts.clock
     clock.advance(3_600)
     for response, reason in (
         ((503, b""), "status 503"),
@@ -259,4 +259,4 @@ async def test_wrong_settings_are_refused(
     record = msgspec.structs.replace(cluster.provider.record(), **wrong)
     with pytest.raises(InvalidRequest, match=reason):
         await cluster.sign_on.set(cluster.context(), record)
-    assert cluster.provider.asked == []
+    assert cluster.provider.requested_paths == []

@@ -7,7 +7,7 @@ import pytest
 from strongroom.cluster.features.sign_on.provider import Web
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import Unavailable
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.harness.servers.id_tokens import signing_provider
 from tests.harness.servers.proxy import tunnel_proxy
 
@@ -19,7 +19,7 @@ def site(tmp_path, monkeypatch):
         monkeypatch.delenv(name, raising=False)
     with signing_provider(tmp_path) as provider, tunnel_proxy(provider.issuer) as proxy:
         monkeypatch.setenv("HTTPS_PROXY", proxy.url.replace("//", "//ada:c4n4ry%40@"))
-        yield provider, proxy, f"https://127.0.0.1:{free_ports(1)[0]}/keys"
+        yield provider, proxy, f"https://127.0.0.1:{find_free_ports(1)[0]}/keys"
 
 
 def test_a_provider_is_reached_through_the_proxy_unless_it_is_exempt(site, monkeypatch):
@@ -37,7 +37,7 @@ def test_the_certificate_is_verified_behind_the_proxy(site):
     provider, _, hidden = site
     with pytest.raises(Unavailable, match="HTTPS_PROXY: the certificate does not verify"):
         Web("", Clock()).get(hidden, dict)
-    assert provider.asked == []
+    assert provider.requested_paths == []
 
 
 def test_a_provider_that_the_proxy_refuses_is_called_directly(site, monkeypatch):

@@ -21,14 +21,18 @@ from strongroom.cluster.seal.unlock import open_seal_file
 from strongroom.cluster.store.steps import Write
 from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.admitting import build_certificate
-from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
+from tests.servers.manager.initialised_cluster import (
+    TRUST_DOMAIN,
+    InitialisedCluster,
+    initialise_cluster,
+)
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster]:
     # TLS contexts are tested with the real time, so the cluster is created in the past.
     clock = ManualClock(datetime.now(UTC) - timedelta(days=80))
-    async with founded_cluster(tmp_path, clock, seed) as cluster:
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
         yield cluster
 
 
@@ -36,7 +40,7 @@ def parse_leaf(chain: bytes) -> x509.Certificate:
     return x509.load_pem_x509_certificates(chain)[0]
 
 
-def get_recorded_serials(cluster: Founded) -> tuple[str, ...]:
+def get_recorded_serials(cluster: InitialisedCluster) -> tuple[str, ...]:
     stored = cluster.store.view.managers.get(cluster.founding.contents.manager_id)
     assert stored is not None
     return stored.record.serials
@@ -47,7 +51,7 @@ def get_served_context(context: LiveContext) -> ssl.SSLContext:
     return context._current
 
 
-async def test_recent_certificate_is_not_renewed(cluster: Founded) -> None:
+async def test_recent_certificate_is_not_renewed(cluster: InitialisedCluster) -> None:
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     before = get_served_context(certificate.api_context)
@@ -57,7 +61,9 @@ async def test_recent_certificate_is_not_renewed(cluster: Founded) -> None:
     assert get_served_context(certificate.api_context) is before
 
 
-async def test_certificate_is_renewed_in_time_and_served_at_once(cluster: Founded) -> None:
+async def test_certificate_is_renewed_in_time_and_served_at_once(
+    cluster: InitialisedCluster,
+) -> None:
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     old, joining = (
@@ -74,7 +80,7 @@ async def test_certificate_is_renewed_in_time_and_served_at_once(cluster: Founde
     assert len(get_recorded_serials(cluster)) == 2
 
 
-async def test_renewed_certificate_survives_a_restart(cluster: Founded) -> None:
+async def test_renewed_certificate_survives_a_restart(cluster: InitialisedCluster) -> None:
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     cluster.clock.advance(timedelta(days=80))
@@ -85,7 +91,7 @@ async def test_renewed_certificate_survives_a_restart(cluster: Founded) -> None:
     assert contents.root_key == cluster.founding.contents.root_key
 
 
-async def test_expired_certificate_is_renewed_at_the_start(cluster: Founded) -> None:
+async def test_expired_certificate_is_renewed_at_the_start(cluster: InitialisedCluster) -> None:
     cluster.clock.advance(timedelta(days=200))
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
@@ -94,7 +100,7 @@ async def test_expired_certificate_is_renewed_at_the_start(cluster: Founded) -> 
 
 
 async def test_start_keeps_a_valid_certificate_while_the_store_cannot_be_written(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
     """A failure would end the process, and an operator would have to unlock it again."""
     cluster.clock.advance(timedelta(days=80))
@@ -105,7 +111,7 @@ async def test_start_keeps_a_valid_certificate_while_the_store_cannot_be_written
     assert get_served_context(certificate.api_context) is certificate.api_context.front
 
 
-async def test_certificate_that_cannot_be_recorded_is_not_used(cluster: Founded) -> None:
+async def test_certificate_that_cannot_be_recorded_is_not_used(cluster: InitialisedCluster) -> None:
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
     before = get_served_context(certificate.api_context)
@@ -119,7 +125,7 @@ async def test_certificate_that_cannot_be_recorded_is_not_used(cluster: Founded)
 
 
 async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
     cluster.clock.jump(cluster.clock.now() - timedelta(days=2))
     certificate = build_certificate(cluster)
@@ -133,7 +139,7 @@ async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
 
 
 async def test_not_yet_valid_certificate_does_not_block_next_renewal(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
     """TLS uses the real time, so it rejects a certificate issued by a clock that is ahead."""
     certificate = build_certificate(cluster)
@@ -150,7 +156,7 @@ async def test_not_yet_valid_certificate_does_not_block_next_renewal(
 
 
 async def test_ca_certificates_are_backdated_by_over_a_year(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
     """The CAs must stay valid if the clock was ahead at `init` and is corrected later."""
     bundle = trust_bundle(cluster.store.view)
@@ -159,7 +165,9 @@ async def test_ca_certificates_are_backdated_by_over_a_year(
         assert begins < cluster.clock.now() - timedelta(days=366)
 
 
-async def test_new_address_is_recorded_and_named_in_the_certificate(cluster: Founded) -> None:
+async def test_new_address_is_recorded_and_named_in_the_certificate(
+    cluster: InitialisedCluster,
+) -> None:
     cluster.config = replace(cluster.config, advertise="m1.example")
     certificate = build_certificate(cluster)
     await certificate.ensure_fresh()
@@ -173,7 +181,7 @@ async def test_new_address_is_recorded_and_named_in_the_certificate(cluster: Fou
     assert certificate.contents is kept
 
 
-async def test_manager_record_tracks_configured_unlock_method(cluster: Founded) -> None:
+async def test_manager_record_tracks_configured_unlock_method(cluster: InitialisedCluster) -> None:
     certificate = build_certificate(cluster)
     before = cluster.store.view.revision
     await certificate.ensure_fresh()
@@ -190,7 +198,7 @@ async def test_manager_record_tracks_configured_unlock_method(cluster: Founded) 
     assert stored.record.unlocked_by == ""
 
 
-async def start_ca_rotation(cluster: Founded) -> None:
+async def start_ca_rotation(cluster: InitialisedCluster) -> None:
     """Start the rotation of the control authority."""
     identity = SpiffeId(TRUST_DOMAIN, Kind.OPERATOR, "ada")
     admin = Principal(identity, str(identity), Role.ADMIN)
@@ -198,7 +206,7 @@ async def start_ca_rotation(cluster: Founded) -> None:
     await cluster.cases.authorities.rotate(context, CONTROL)
 
 
-async def end_rotation_step(cluster: Founded) -> None:
+async def end_rotation_step(cluster: InitialisedCluster) -> None:
     """Advance the rotation of the control CA by one step."""
     new = find_rotation(cluster.store.view, CONTROL)
     assert new is not None
@@ -207,7 +215,9 @@ async def end_rotation_step(cluster: Founded) -> None:
 
 
 @pytest.mark.threat("T-94")
-async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(cluster: Founded) -> None:
+async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(
+    cluster: InitialisedCluster,
+) -> None:
     """The manager also stops trusting the old CA, which ends the connections that rely on it."""
     certificate, trusted = build_certificate(cluster), []
     certificate.on_distrust = trusted.append
@@ -229,7 +239,7 @@ async def test_certificate_is_renewed_once_in_each_step_of_ca_rotation(cluster: 
 
 
 async def test_manager_that_was_off_during_a_rotation_renews_before_it_serves(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
     await start_ca_rotation(cluster)
     for _ in range(3):

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -35,10 +34,15 @@ from strongroom.cluster.store.steps import Create, Write
 from strongroom.cluster.store.view import ViewChange
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.host.killed import killed_before
-from tests.harness.network.ports import free_ports
-from tests.servers.manager.admitting import admission, request_of
-from tests.servers.manager.founded import TRUST_DOMAIN, Founded, create_config, founded_cluster
+from tests.harness.host.killed import kill_before_write
+from tests.harness.network.ports import find_free_ports
+from tests.servers.manager.admitting import build_admission, build_join_request
+from tests.servers.manager.initialised_cluster import (
+    TRUST_DOMAIN,
+    InitialisedCluster,
+    create_config,
+    initialise_cluster,
+)
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     TIMEOUT_S,
@@ -47,8 +51,8 @@ from tests.servers.manager.restoring import (
     restore,
     upload_backup,
 )
-from tests.servers.manager.root_keys import Manager, settle
-from tests.unit.backup.lab import ADA, BackupLab, operator, verified
+from tests.servers.manager.root_keys import Manager, advance_rotation
+from tests.unit.backup.lab import ADA, BackupLab, build_operator, verify_backup
 
 DROPPING = 3
 """The last step of a rotation."""
@@ -77,19 +81,22 @@ async def start_manager(
     )
     cases = UseCases.build(store, TRUST_DOMAIN, manager_id, clock, entropy, admits_managers=True)
     try:
-        yield Manager.of(seal, key, store, cases)
+        yield Manager.open(seal, key, store, cases)
     finally:
         await store.close()
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as cluster:
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, ManualClock(), seed) as cluster:
         yield cluster
 
 
 async def add_manager(
-    cluster: Founded, directory: Path, name: str, state: ManagerState = ManagerState.ACTIVE
+    cluster: InitialisedCluster,
+    directory: Path,
+    name: str,
+    state: ManagerState = ManagerState.ACTIVE,
 ) -> Path:
     """Record another manager, and return its seal file."""
     record = ManagerRecord(
@@ -114,7 +121,7 @@ def assert_replaced(manager: Manager, key: UnlockKey) -> None:
 
 
 async def test_every_manager_gets_new_root_key_before_it_is_used(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """The rotation waits for an offline manager.
 
@@ -124,7 +131,7 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
     engine, key = cluster.started.engine, cluster.unlock_key
     old = cluster.founding.contents.root_key
     await lab.add_secret("before")
-    first = Manager.of(cluster.config.seal_file, key, cluster.store, cluster.cases)
+    first = Manager.open(cluster.config.seal_file, key, cluster.store, cluster.cases)
     await cluster.cases.keys.rotate(lab.context())
     await first.audit.look()
     (old_export,) = (first.seal.parent / "audit").iterdir()
@@ -134,27 +141,27 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
     response = await cluster.cases.root_key.rotate(lab.context(), again=False)
     assert response.body["started"] is True
     async with start_manager(engine, seals[0], key, "b2") as second:
-        await settle(first, second)
-        assert itemgetter("replaced_at", "step", "steps", "waiting")(await first.rotation()) == (
-            None, 1, 3, ["m3"],
-        )  # fmt: skip
+        await advance_rotation(first, second)
+        assert (await first.fetch_rotation()).items() >= {
+            "replaced_at": None, "step": 1, "steps": 3, "waiting": ["m3"],
+        }.items()  # fmt: skip
         assert cluster.store.root_key == old
         joining = hpke_keypair()
-        request = await request_of(cluster, joining.public_key)
+        request = await build_join_request(cluster, joining.public_key)
         with pytest.raises(Conflict, match="join again"):
-            await admission(cluster).admit(request, "127.0.0.2")
+            await build_admission(cluster).admit(request, "127.0.0.2")
         meanwhile = await lab.create("meanwhile.backup")
         response = await cluster.cases.root_key.rotate(lab.context(), again=False)
         assert (response.body["started"], response.body["waiting"]) == (False, ["m3"])
 
         async with start_manager(engine, seals[1], key, "b3") as third:
-            await settle(first, second, third)
+            await advance_rotation(first, second, third)
             new = cluster.store.root_key
             assert new != old
             for manager in (first, second, third):
                 assert manager.store.root_key == new
                 assert_replaced(manager, key)
-            state = await second.rotation()
+            state = await second.fetch_rotation()
             assert (state["step"], state["waiting"]) == (None, [])
             assert state["replaced_at"] is not None
             shares = [
@@ -172,12 +179,12 @@ async def test_every_manager_gets_new_root_key_before_it_is_used(
     assert [entry async for entry in first.archives.entries(old_export.name)]
 
     for backup in (old_backup, meanwhile, await lab.create("new.backup")):
-        assert verified(backup, key).records["secret"] == 1
+        assert verify_backup(backup, key).records["secret"] == 1
     base = Base(Revision.parse(read_cover(meanwhile).head.revision), digest_of(meanwhile))
     with pytest.raises(Conflict, match="create a full backup"):
         await lab.backups.create(ADA, base=base)
 
-    admitted: Any = await admission(cluster).admit(request, "127.0.0.2")
+    admitted: Any = await build_admission(cluster).admit(request, "127.0.0.2")
     sealed = b64decode(admitted["sealed"])
     secrets = hpke_open(joining.private_key, JOIN_PURPOSE, joining.public_key, sealed).reveal()
     assert new.reveal() in secrets
@@ -189,13 +196,15 @@ async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
 ):
     """The new root key would not open the backups on which the increment builds."""
     lab = BackupLab(cluster, tmp_path)
-    manager = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    manager = Manager.open(
+        cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases
+    )
     whole = await lab.create("whole.backup")
     await cluster.cases.root_key.rotate(lab.context(), again=False)
     catch_up = type(lab.exports).catch_up
 
     async def catch_up_slowly(exports):
-        await settle(manager)
+        await advance_rotation(manager)
         await catch_up(exports)
 
     async def create_and_open():
@@ -208,12 +217,12 @@ async def test_incremental_backup_is_refused_if_root_key_changes_meanwhile(
 
 
 async def test_rotation_uses_fresh_key_if_generating_manager_is_lost(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """The rotation waits for offline and joining managers until they are removed."""
     lab = BackupLab(cluster, tmp_path)
     seal = await add_manager(cluster, tmp_path, "m2")
-    first = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    first = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     await cluster.cases.root_key.rotate(lab.context(), again=False)
     async with start_manager(cluster.started.engine, seal, cluster.unlock_key, "b2") as second:
         await second.duty.round()
@@ -222,23 +231,23 @@ async def test_rotation_uses_fresh_key_if_generating_manager_is_lost(
     # A manager that joins has the old root key.
     await add_manager(cluster, tmp_path, "m3", ManagerState.PENDING)
     for name in ("m2", "m3"):
-        await settle(first)
-        assert (await first.rotation())["waiting"][0] == name
+        await advance_rotation(first)
+        assert (await first.fetch_rotation())["waiting"][0] == name
         await cluster.cases.manager_removal.begin(lab.context(), name, {cluster.cases.manager_id})
-    await settle(first)
-    assert (await first.rotation())["step"] is None
+    await advance_rotation(first)
+    assert (await first.fetch_rotation())["step"] is None
     assert cluster.store.root_key not in (lost, cluster.founding.contents.root_key)
 
 
 async def test_seal_file_opens_store_during_back_to_back_rotations(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """The seal file is not rewritten at the end of the first rotation, as after a failed write."""
     lab = BackupLab(cluster, tmp_path)
-    only = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     for _ in range(2):
         await cluster.cases.root_key.rotate(lab.context(), again=True)
-        while (await only.rotation())["step"] is not None:
+        while (await only.fetch_rotation())["step"] is not None:
             await only.duty.round()
             await only.audit.look()
             contents, _ = open_seal_file(only.seal, cluster.unlock_key)
@@ -249,11 +258,11 @@ async def test_seal_file_opens_store_during_back_to_back_rotations(
 
 
 async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """A repeat within an hour is normally ignored. A removal during a rotation counts too."""
     lab, unlock_keys = BackupLab(cluster, tmp_path), UnlockKeys(cluster.cases.requests)
-    only = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    only = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
 
     async def starts() -> object:
         return (await cluster.cases.root_key.rotate(lab.context(), again=False)).body["started"]
@@ -261,9 +270,9 @@ async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
     await lab.add_recovery_key()
     assert await starts()
     await lab.recovery_keys.remove(lab.context(), *cluster.store.view.recovery_keys)
-    await settle(only)
+    await advance_rotation(only)
     assert await starts()
-    await settle(only)
+    await advance_rotation(only)
     await unlock_keys.add(lab.context(), "bob", UnlockKey.generate(cluster.entropy).for_cluster())
     assert not await starts()
     await unlock_keys.remove(lab.context(), "bob")
@@ -271,11 +280,11 @@ async def test_removing_unlock_or_recovery_key_allows_immediate_new_rotation(
 
 
 async def test_only_admins_and_local_root_replace_the_root_key(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     context = BackupLab(cluster, tmp_path).context()
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.BACKUP):
-        request = replace(context, principal=operator("eve", role))
+        request = replace(context, principal=build_operator("eve", role))
         with pytest.raises(PermissionDenied):
             await cluster.cases.root_key.rotate(request, again=False)
     assert cluster.store.cluster.root_rotation is None
@@ -284,19 +293,19 @@ async def test_only_admins_and_local_root_replace_the_root_key(
 
 
 async def test_restored_manager_finishes_rotation_that_was_in_progress(
-    cluster: Founded, tmp_path: Path
+    cluster: InitialisedCluster, tmp_path: Path
 ) -> None:
     """The key that the rotation had generated was lost with the old managers."""
     lab = BackupLab(cluster, tmp_path)
     await lab.add_secret("db")
     await add_manager(cluster, tmp_path, "m2")
-    first = Manager.of(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
+    first = Manager.open(cluster.config.seal_file, cluster.unlock_key, cluster.store, cluster.cases)
     await cluster.cases.root_key.rotate(lab.context(), again=False)
-    await settle(first)
-    assert (await first.rotation())["waiting"] == ["m2"]
+    await advance_rotation(first)
+    assert (await first.fetch_rotation())["waiting"] == ["m2"]
     backup = await lab.create()
     (tmp_path / "restored").mkdir()
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     config = create_config(tmp_path / "restored")
     config = replace(config, api_listen=api, join_listen=join, peer_listen=peer)
     async with run_manager(config) as life:
@@ -330,7 +339,7 @@ async def resume_rotation(directory: Path, key: UnlockKey) -> bytes:
     (directory / f"boot-{boot}").touch()
     try:
         async with start_manager(engine, directory / "data" / "seal", key, boot) as manager:
-            while (await manager.rotation())["step"] != DROPPING:
+            while (await manager.fetch_rotation())["step"] != DROPPING:
                 await manager.duty.round()
                 await manager.shares.exchange_keys()
             return manager.store.root_key.reveal()
@@ -346,7 +355,7 @@ def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
     origin.mkdir()
 
     async def prepare() -> UnlockKey:
-        async with founded_cluster(origin, ManualClock(), seed) as cluster:
+        async with initialise_cluster(origin, ManualClock(), seed) as cluster:
             lab = BackupLab(cluster, tmp_path)
             await lab.add_secret("db")
             await cluster.cases.root_key.rotate(lab.context(), again=False)
@@ -357,7 +366,7 @@ def test_root_key_rotation_resumes_after_kill_between_any_two_writes(
     for write in count(1):
         directory = tmp_path / "copy"
         shutil.copytree(origin, directory)
-        killed = killed_before(write, partial(resume_rotation, directory, key))
+        killed = kill_before_write(write, partial(resume_rotation, directory, key))
         new = asyncio.run(resume_rotation(directory, key))
         assert new != old
         shutil.rmtree(directory)

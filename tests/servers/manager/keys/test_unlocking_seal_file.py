@@ -25,15 +25,15 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Replace, Write
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.host.killed import killed_before
-from tests.servers.manager.founded import Founded, founded_cluster
+from tests.harness.host.killed import kill_before_write
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
 
 BOB = UnlockKey.generate(SeededEntropy(16))
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as cluster:
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, ManualClock(), seed) as cluster:
         yield cluster
 
 
@@ -43,7 +43,7 @@ async def set_unlock_keys(store: SealedStore, *keys: UnlockKeyEntry) -> None:
     await store.commit(Write((Replace(stored, changed),)))
 
 
-def build_follower(cluster: Founded) -> UnlockKeyFollower:
+def build_follower(cluster: InitialisedCluster) -> UnlockKeyFollower:
     file = SealFile(
         cluster.config.seal_file, cluster.founding.contents, cluster.seal_key, cluster.entropy
     )
@@ -58,7 +58,7 @@ def can_open(path: Path, key: UnlockKey) -> bool:
     return True
 
 
-async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: Founded) -> None:
+async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: InitialisedCluster) -> None:
     path, following = cluster.config.seal_file, build_follower(cluster)
     (first,) = cluster.store.cluster.unlock_keys
     before = path.read_bytes()
@@ -77,7 +77,9 @@ async def test_seal_file_tracks_added_and_removed_unlock_keys(cluster: Founded) 
     assert open_seal_file(path, BOB)[0] == cluster.founding.contents
 
 
-async def test_upgraded_cluster_lists_its_existing_unlock_key_as_first(cluster: Founded) -> None:
+async def test_upgraded_cluster_lists_its_existing_unlock_key_as_first(
+    cluster: InitialisedCluster,
+) -> None:
     """Release 0.1.0 stored only a verifier, so the entry is built from the key used to unlock."""
     (first,) = cluster.store.cluster.unlock_keys
     await set_unlock_keys(cluster.store)
@@ -129,7 +131,7 @@ def test_seal_file_opens_after_kill_between_any_two_writes(tmp_path: Path, seed:
     origin.mkdir()
 
     async def prepare() -> UnlockKey:
-        async with founded_cluster(origin, ManualClock(), seed) as cluster:
+        async with initialise_cluster(origin, ManualClock(), seed) as cluster:
             await set_unlock_keys(cluster.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
             return cluster.unlock_key
 
@@ -138,7 +140,7 @@ def test_seal_file_opens_after_kill_between_any_two_writes(tmp_path: Path, seed:
     for write in count(1):
         directory = tmp_path / f"write-{write}"
         shutil.copytree(origin, directory)
-        killed = killed_before(write, partial(restart_and_sync, directory, old))
+        killed = kill_before_write(write, partial(restart_and_sync, directory, old))
         seal = directory / "data" / "seal"
         valid = [key for key in (old, BOB) if can_open(seal, key)]
         assert len(valid) == 1

@@ -29,13 +29,19 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.aead import hpke_keypair, hpke_open
 from strongroom.cluster.seal.unlock import UnlockKey, unlock_verifier
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.admitting import admission, build_admin, request_of
-from tests.servers.manager.founded import EngineReportingEtcd, Founded, founded_cluster
+from tests.servers.manager.admitting import build_admin, build_admission, build_join_request
+from tests.servers.manager.initialised_cluster import (
+    EngineReportingEtcd,
+    InitialisedCluster,
+    initialise_cluster,
+)
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, clock, seed) as cluster:
+async def cluster(
+    tmp_path: Path, clock: ManualClock, seed: int
+) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
         yield cluster
 
 
@@ -44,9 +50,13 @@ def replace_fields(request: ManagerJoinRequest, **fields: bytes) -> ManagerJoinR
 
 
 @pytest.mark.threat("T-23")
-async def test_join_secrets_open_only_with_joining_managers_key(cluster: Founded) -> None:
+async def test_join_secrets_open_only_with_joining_managers_key(
+    cluster: InitialisedCluster,
+) -> None:
     pair = hpke_keypair()
-    reply = await admission(cluster).admit(await request_of(cluster, pair.public_key), "127.0.0.2")
+    reply = await build_admission(cluster).admit(
+        await build_join_request(cluster, pair.public_key), "127.0.0.2"
+    )
     sealed = base64.b64decode(str(reply["sealed"]))
     opened = hpke_open(pair.private_key, JOIN_PURPOSE, pair.public_key, sealed)
     secrets = msgspec.msgpack.decode(opened.reveal(), type=JoinSecrets)
@@ -61,19 +71,19 @@ async def test_join_secrets_open_only_with_joining_managers_key(cluster: Founded
 
 @pytest.mark.control("T-23", without="cluster/seal/aead.py::hpke_seal")
 async def test_without_encryption_join_reply_exposes_root_key(
-    cluster: Founded, monkeypatch: pytest.MonkeyPatch
+    cluster: InitialisedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     root_key = cluster.founding.contents.root_key.reveal()
 
     async def replied(number: int) -> bytes:
         request = replace_fields(
-            await request_of(cluster, hpke_keypair().public_key),
+            await build_join_request(cluster, hpke_keypair().public_key),
             name=f"m{number}",
             api_address=f"127.0.0.{number}:7443",
             join_address=f"127.0.0.{number}:7444",
             peer_address=f"127.0.0.{number}:7445",
         )
-        reply = await admission(cluster).admit(request, "127.0.0.2")
+        reply = await build_admission(cluster).admit(request, "127.0.0.2")
         return base64.b64decode(str(reply["sealed"]))
 
     assert root_key not in await replied(2)
@@ -85,47 +95,55 @@ async def test_without_encryption_join_reply_exposes_root_key(
 
 @pytest.mark.threat("T-23")
 async def test_replayed_join_request_gets_reply_encrypted_to_original_key(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
-    request = await request_of(cluster, hpke_keypair().public_key)
-    first = await admission(cluster).admit(request, "127.0.0.2")
-    assert await admission(cluster).admit(request, "127.0.0.2") == first
+    request = await build_join_request(cluster, hpke_keypair().public_key)
+    first = await build_admission(cluster).admit(request, "127.0.0.2")
+    assert await build_admission(cluster).admit(request, "127.0.0.2") == first
     thief = replace_fields(request, hpke_key=hpke_keypair().public_key)
-    assert await admission(cluster).admit(thief, "127.0.0.2") == first, "sealed to the first key"
+    assert await build_admission(cluster).admit(thief, "127.0.0.2") == first, (
+        "sealed to the first key"
+    )
     thief = replace_fields(thief, csr=make_csr(new_key()))
     with pytest.raises(TokenRefused):
-        await admission(cluster).admit(thief, "127.0.0.2")
+        await build_admission(cluster).admit(thief, "127.0.0.2")
 
 
-async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(cluster: Founded) -> None:
+async def test_wrong_unlock_key_is_refused_before_the_token_is_used_up(
+    cluster: InitialisedCluster,
+) -> None:
     pair = hpke_keypair()
-    request = await request_of(cluster, pair.public_key, UnlockKey.generate(cluster.entropy))
+    request = await build_join_request(
+        cluster, pair.public_key, UnlockKey.generate(cluster.entropy)
+    )
     with pytest.raises(PermissionDenied, match="unlock key"):
-        await admission(cluster).admit(request, "127.0.0.2")
+        await build_admission(cluster).admit(request, "127.0.0.2")
     verifier = unlock_verifier(cluster.unlock_key)
     right = replace_fields(request, unlock_verifier=verifier)
-    assert (await admission(cluster).admit(right, "127.0.0.2"))["sealed"]
+    assert (await build_admission(cluster).admit(right, "127.0.0.2"))["sealed"]
 
 
-async def test_an_older_etcd_is_refused_before_the_token_is_used_up(cluster: Founded) -> None:
+async def test_an_older_etcd_is_refused_before_the_token_is_used_up(
+    cluster: InitialisedCluster,
+) -> None:
     """An older etcd would crash at every start, when the join token is already spent."""
     engine = cast("EtcdEngine", EngineReportingEtcd(cluster.started.engine, "3.5.16"))
-    admits = replace(admission(cluster), engine=engine)
-    request = await request_of(cluster, hpke_keypair().public_key)
+    admits = replace(build_admission(cluster), engine=engine)
+    request = await build_join_request(cluster, hpke_keypair().public_key)
     with pytest.raises(Conflict, match=r"older than this cluster's \(3\.5\.16\)"):
         await admits.admit(request, "127.0.0.2", etcd="3.4.23")
     assert (await admits.admit(request, "127.0.0.2", etcd="3.5.6"))["sealed"]
 
 
-async def test_only_managers_may_promote_etcd_member(cluster: Founded) -> None:
+async def test_only_managers_may_promote_etcd_member(cluster: InitialisedCluster) -> None:
     for principal in (build_admin(cluster), Principal(None, "anonymous@x", Role.ANONYMOUS)):
         with pytest.raises(PermissionDenied):
-            await admission(cluster).promote(principal)
+            await build_admission(cluster).promote(principal)
 
 
-async def test_sqlite_admits_no_second_manager(cluster: Founded) -> None:
+async def test_sqlite_admits_no_second_manager(cluster: InitialisedCluster) -> None:
     alone, principal = NoAdmission(), build_admin(cluster)
-    request = await request_of(cluster, hashlib.sha256(b"").digest())
+    request = await build_join_request(cluster, hashlib.sha256(b"").digest())
     for refused in (alone.admit(request, "127.0.0.2"), alone.promote(principal)):
         with pytest.raises(WrongEngine, match="store migrate --to etcd"):
             await refused

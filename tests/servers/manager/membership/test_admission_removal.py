@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import StoreLab, initialised
+from tests.harness.components.stores import StoreFixture, initialise_store
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.servers.etcd_cluster import RunningMember, etcd_cluster
 
@@ -79,7 +79,7 @@ class ThreeMembers:
 @pytest.fixture
 async def three(tmp_path: Path, seed: int) -> AsyncIterator[ThreeMembers]:
     async with etcd_cluster(tmp_path, 3) as members:
-        lab: StoreLab = await initialised(members[0].engine, seed)
+        lab: StoreFixture = await initialise_store(members[0].engine, seed)
         stores = [await lab.open(f"m{n + 1}", engine=members[n].engine) for n in range(2)]
         three = ThreeMembers(members, stores)
         for number in (1, 2, 3):

@@ -26,10 +26,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.aead import hpke_seal
 from strongroom.cluster.seal.unlock import UnlockKey
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.harness.components.serving import Receive, Scope, Send, serving
+from tests.harness.components.serving import Receive, Scope, Send, run_listener
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.servers.manager.founded import create_config
+from tests.servers.manager.initialised_cluster import create_config
 
 CANARY = "canary-04c7"
 ETCD = "3.5.16"
@@ -78,7 +78,7 @@ def serve_manager(manager: FakeManager) -> Iterator[str]:
     """Serve the fake manager over TLS, and yield its address."""
     leaf = manager.authority.forge([manager.identity])
     context = server_context(leaf.chain_pem, leaf.key_pem, None)
-    with serving(manager, context) as running:
+    with run_listener(manager, context) as running:
         yield running.endpoint
 
 

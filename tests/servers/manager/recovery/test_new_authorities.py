@@ -63,8 +63,12 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import summarize_chains
 from strongroom.cluster.store.steps import Create, Write
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.network.ports import free_ports
-from tests.servers.manager.founded import TRUST_DOMAIN, create_config, founded_cluster
+from tests.harness.network.ports import find_free_ports
+from tests.servers.manager.initialised_cluster import (
+    TRUST_DOMAIN,
+    create_config,
+    initialise_cluster,
+)
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     CONTENT,
@@ -73,7 +77,7 @@ from tests.servers.manager.restoring import (
     read_values,
     restore,
 )
-from tests.unit.backup.lab import ADA, BackupLab, operator, verified
+from tests.unit.backup.lab import ADA, BackupLab, build_operator, verify_backup
 
 
 @dataclass
@@ -124,7 +128,7 @@ def _get_secret(store: SealedStore, name: str) -> SecretRecord:
 
 @pytest.fixture
 async def old(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[OldCluster]:
-    async with founded_cluster(tmp_path, clock, seed) as cluster:
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
         lab, store = BackupLab(cluster, tmp_path), cluster.store
         await lab.add_secret("db", b"stolen")
         await _trim(cluster.cases, tmp_path / "audit")
@@ -148,7 +152,7 @@ async def old(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Ol
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
     (tmp_path / "new").mkdir()
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     empty = create_config(tmp_path / "new")
     return Config("m2", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer)
 
@@ -232,7 +236,7 @@ async def test_old_keys_open_neither_restored_store_nor_its_backups(
                 OpenBackup.open(later, key)
         with pytest.raises(OpenFailed):
             OpenBackup.with_root_key((later,), stolen.root_key)
-        verified(later, UnlockKey.parse(SecretBytes(new.unlock_key.encode())))
+        verify_backup(later, UnlockKey.parse(SecretBytes(new.unlock_key.encode())))
     async with run_manager(config) as manager:
         with pytest.raises(PermissionDenied):
             _ = [step async for step in manager.unlock(UnlockRequest(unlock_key=old.unlock_key))]
@@ -279,7 +283,7 @@ async def test_secret_stays_marked_exposed_until_it_has_new_value(
     async with restore_cluster(config, old.unlock_key, old.backup.read_bytes()) as new:
 
         async def rotate(value: bytes) -> str:
-            context = RequestContext(operator("root", Role.ADMIN), Entropy().id(), "digest")
+            context = RequestContext(build_operator("root", Role.ADMIN), Entropy().id(), "digest")
             await new.cases.secrets.rotate(context, "db", SecretBytes(value))
             return _get_secret(new.store, "db").primary.exposed_by
 

@@ -42,8 +42,8 @@ from strongroom.cluster.store.records.members import (
     name_id,
 )
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import sqlite_lab
-from tests.harness.network.ports import free_ports
+from tests.harness.components.stores import open_sqlite_store
+from tests.harness.network.ports import find_free_ports
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.two_managers import (
     YES,
@@ -250,7 +250,7 @@ def _prepare_recovery(base: Path, *others: str) -> Recovery:
 @asynccontextmanager
 async def _listen_as_members(count: int) -> AsyncIterator[list[str]]:
     """Yield `count` addresses that accept connections, as those of members do."""
-    ports = free_ports(count)
+    ports = find_free_ports(count)
     servers = [await asyncio.start_server(lambda _, w: w.close(), "127.0.0.1", p) for p in ports]
     try:
         yield [f"127.0.0.1:{port}" for port in ports]
@@ -270,7 +270,7 @@ async def test_recovery_stops_if_a_majority_came_back(tmp_path: Path) -> None:
 
 async def test_recovery_continues_if_only_one_voter_came_back(tmp_path: Path) -> None:
     """One of three voters is not a majority."""
-    (gone,) = free_ports(1)
+    (gone,) = find_free_ports(1)
     async with _listen_as_members(1) as others:
         recovery = _prepare_recovery(tmp_path, *others, f"127.0.0.1:{gone}")
         await recovery._commit()
@@ -286,7 +286,7 @@ async def test_manager_that_is_being_removed_cannot_recover(
         id="m1-id", name="m1", state=state, api_address="a", join_address="j", peer_address="p",
         joined_at=0.0,
     )  # fmt: skip
-    async with sqlite_lab(tmp_path, seed) as lab:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         store = await lab.open()
         await store.commit(Write((Create(record),)))
         if state in {ManagerState.PENDING, ManagerState.ACTIVE}:

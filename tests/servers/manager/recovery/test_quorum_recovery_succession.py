@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.errors import NoQuorum, PermissionDenied, Unavailable
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 
 OLD, NEW = "a1", "b2"
 
@@ -113,7 +113,7 @@ class Peers:
 
 @asynccontextmanager
 async def _run_peers(directory: Path, seed: int, count: int) -> AsyncIterator[Peers]:
-    peers = Peers(directory, seed, [f"127.0.0.1:{port}" for port in free_ports(count)])
+    peers = Peers(directory, seed, [f"127.0.0.1:{port}" for port in find_free_ports(count)])
     try:
         yield peers
     finally:

@@ -21,9 +21,9 @@ from strongroom.cluster.manager.lifecycle import Lifecycle, State
 from strongroom.cluster.manager.recovery.received_backup import ReceivedBackup, RestoreSize
 from strongroom.cluster.protocol.errors import IntegrityError, StorageFull
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
-from tests.harness.servers.etcd_cluster import need_etcd
-from tests.servers.manager.founded import founded_cluster
+from tests.harness.host.mounts import mount_filesystem, unmount_afterwards
+from tests.harness.servers.etcd_cluster import require_etcd
+from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     build_request,
@@ -41,7 +41,7 @@ __all__ = ["config"]
 async def lab(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[BackupLab]:
     clock.advance(Clock().now_s() - clock.now_s())  # the restore runs on the real one
     (tmp_path / "source").mkdir()
-    async with founded_cluster(tmp_path / "source", clock, seed) as cluster:
+    async with initialise_cluster(tmp_path / "source", clock, seed) as cluster:
         yield BackupLab(cluster, tmp_path / "source")
 
 
@@ -130,9 +130,9 @@ async def test_restore_works_with_the_space_that_its_refusal_names(
     whole = await lab.create("whole")
     await lab.add_secret("db", b"in the increment")
     paths = whole, await lab.create_increment(whole, "increment")
-    with mounts_taken_away(tmp_path / "mounts") as mounts:
+    with unmount_afterwards(tmp_path / "mounts") as mounts:
         disk = mount_filesystem(mounts / "data", "tmpfs", "size=4m,mode=0700")
-        etcd = need_etcd() if engine == "etcd" else None
+        etcd = require_etcd() if engine == "etcd" else None
         async with run_manager(replace(config, data_dir=disk, etcd=etcd)) as life:
             with pytest.raises(StorageFull, match="and 4 MiB are free") as refusal:
                 await restore_files(life, lab, engine, *paths)
@@ -150,7 +150,7 @@ async def test_disk_that_fills_during_the_restore_leaves_the_manager_empty(
     await lab.trim_audit()
     path = await lab.create()
     key = lab.founded.unlock_key.text().reveal().decode()
-    with mounts_taken_away(tmp_path / "mounts") as mounts:
+    with unmount_afterwards(tmp_path / "mounts") as mounts:
         disk = mount_filesystem(mounts / "data", "tmpfs", "size=12m,mode=0700")
         other = disk / "other"
 

@@ -35,8 +35,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.members import NodeRecord
-from tests.harness.host.killed import killed_before
-from tests.harness.servers.etcd_cluster import need_etcd
+from tests.harness.host.killed import kill_before_write
+from tests.harness.servers.etcd_cluster import require_etcd
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     CONTENT,
@@ -135,7 +135,7 @@ async def test_restore_with_recovery_key_replaces_unlock_key(config: Config) -> 
 
 
 async def test_backup_can_be_restored_onto_etcd(config: Config) -> None:
-    async with run_manager(replace(config, etcd=need_etcd())) as manager:
+    async with run_manager(replace(config, etcd=require_etcd())) as manager:
         await upload_backup(manager)
         await restore(manager, build_request("etcd"))
         assert read_values(manager)["db"] == b"first"
@@ -190,7 +190,7 @@ def restore_until_killed(config: Config, write: int) -> bool:
         await restore(manager, build_request())
 
     writes = ((os, "fsync"), (Path, "touch"), (Path, "unlink"), (Path, "hardlink_to"))
-    return killed_before(write, run, writes)
+    return kill_before_write(write, run, writes)
 
 
 async def restart_and_verify(config: Config) -> State:

@@ -10,7 +10,7 @@ from strongroom.cluster.control.issuing import authority_ends, trust_bundle
 from strongroom.cluster.protocol.errors import Conflict
 from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager.admitting import build_certificate
-from tests.servers.manager.founded import founded_cluster
+from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     build_request,
@@ -29,7 +29,7 @@ async def lab(tmp_path: Path, seed: int, days: int) -> AsyncIterator[BackupLab]:
     """A cluster that was initialised `days` days ago."""
     (tmp_path / "old").mkdir()
     clock = ManualClock(datetime.now(UTC) - timedelta(days=days))
-    async with founded_cluster(tmp_path / "old", clock, seed) as cluster:
+    async with initialise_cluster(tmp_path / "old", clock, seed) as cluster:
         yield BackupLab(cluster, tmp_path)
 
 

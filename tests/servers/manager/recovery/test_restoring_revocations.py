@@ -18,8 +18,8 @@ from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.store.steps import Remove, Write
 from tests.harness.fakes.hooks import CredentialIssuer
-from tests.harness.network.ports import free_ports
-from tests.servers.manager.founded import create_config
+from tests.harness.network.ports import find_free_ports
+from tests.servers.manager.initialised_cluster import create_config
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.restoring import (
     TIMEOUT_S,
@@ -56,7 +56,7 @@ async def test_restored_cluster_runs_pending_revocation(lab: BackupLab, tmp_path
     (hooks / "party").write_text(f"#!/bin/sh\ncat > '{call}'\n")
     (hooks / "party").chmod(0o700)
     (tmp_path / "new").mkdir(mode=0o700)
-    api, join, peer = (Address("127.0.0.1", port) for port in free_ports(3))
+    api, join, peer = (Address("127.0.0.1", port) for port in find_free_ports(3))
     empty = create_config(tmp_path / "new")
     config = Config(
         "m1", "127.0.0.1", empty.data_dir, empty.run_dir, api, join, peer, hook_directory=hooks

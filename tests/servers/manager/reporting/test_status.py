@@ -38,77 +38,93 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import Stored
-from tests.harness.components.stores import node, secret
+from tests.harness.components.stores import build_node_record, build_secret_record
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import EngineReportingEtcd, Founded, founded_cluster
+from tests.servers.manager.initialised_cluster import (
+    EngineReportingEtcd,
+    InitialisedCluster,
+    initialise_cluster,
+)
 from tests.servers.manager.statuses import (
     ADMIN,
     RED,
-    manager,
+    build_manager,
+    build_node_status,
+    build_status,
     run_service,
-    standing,
-    status_of,
-    write,
+    write_records,
 )
-from tests.unit.control.duties.counted_lines import Lines
+from tests.unit.control.duties.counted_lines import LineCounter
 from tests.unit.control.lab import operator
 from tests.unit.control.restored_lab import FORMER
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, clock, seed) as cluster:
+async def cluster(
+    tmp_path: Path, clock: ManualClock, seed: int
+) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
         own = cluster.cases.manager_id
         await cluster.started.engine.campaign(ALIVE_PREFIX + own, own, 5.0)
         yield cluster
 
 
-async def fetch_findings(cluster: Founded, provider: Path | None = None) -> dict[str, str]:
+async def fetch_findings(
+    cluster: InitialisedCluster, provider: Path | None = None
+) -> dict[str, str]:
     """Return the findings, as reason -> level."""
-    shown: Any = await status_of(cluster, provider).summary()
+    shown: Any = await build_status(cluster, provider).summary()
     return {finding["why"]: finding["level"] for finding in shown["findings"]}
 
 
-async def fetch_unhealthy(cluster: Founded, principal: Principal) -> list[str]:
+async def fetch_unhealthy(cluster: InitialisedCluster, principal: Principal) -> list[str]:
     """Return the unhealthy findings that an operator gets."""
-    shown: Any = await status_of(cluster).read(principal)
+    shown: Any = await build_status(cluster).read(principal)
     return [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
 
 
 @pytest.mark.parametrize(("version", "weak"), [("3.5.16", True), ("3.5.28", False)])
 async def test_status_warns_of_etcd_version_with_stale_reads(
-    cluster: Founded, version: str, weak: bool
+    cluster: InitialisedCluster, version: str, weak: bool
 ) -> None:
     started = replace(cluster.started, engine=EngineReportingEtcd(cluster.started.engine, version))
     shown = await fetch_findings(replace(cluster, started=started))
     assert any(f"runs etcd {version}, which can answer" in why for why in shown) is weak
 
 
-async def test_status_warns_of_single_manager(cluster: Founded) -> None:
+async def test_status_warns_of_single_manager(cluster: InitialisedCluster) -> None:
     (why,) = await fetch_findings(cluster)
     assert why.startswith("one manager tolerates no failure")
     assert "`strongroom store migrate --to etcd`" in why
 
 
-async def test_status_warns_of_two_managers_and_reports_one_down(cluster: Founded) -> None:
-    await write(cluster, manager("m2"))
+async def test_status_warns_of_two_managers_and_reports_one_down(
+    cluster: InitialisedCluster,
+) -> None:
+    await write_records(cluster, build_manager("m2"))
     found = await fetch_findings(cluster)
     (down,) = [why for why, level in found.items() if level == "unhealthy"]
     assert down.startswith("manager m2 is down or locked")
     assert any(why.startswith("two managers tolerate no failure") for why in found)
 
 
-async def test_scheduled_backups_are_shown(cluster: Founded) -> None:
+async def test_scheduled_backups_are_shown(cluster: InitialisedCluster) -> None:
     scheduled = BackupStatus(60.0, good_at=0.0, error="the disk is full")
-    await write(cluster, msgspec.structs.replace(manager("m2"), backup=scheduled))
-    shown: Any = await status_of(cluster).summary()
+    await write_records(cluster, msgspec.structs.replace(build_manager("m2"), backup=scheduled))
+    shown: Any = await build_status(cluster).summary()
     backups = [manager["backup"] for manager in shown["managers"]]
     assert backups == [None, {"good_at": None, "error": "the disk is full"}]
 
 
-async def test_joining_or_removed_manager_is_not_reported_unhealthy(cluster: Founded) -> None:
-    await write(cluster, manager("m2", ManagerState.PENDING), manager("m3", ManagerState.REMOVED))
-    shown: Any = await status_of(cluster).summary()
+async def test_joining_or_removed_manager_is_not_reported_unhealthy(
+    cluster: InitialisedCluster,
+) -> None:
+    await write_records(
+        cluster,
+        build_manager("m2", ManagerState.PENDING),
+        build_manager("m3", ManagerState.REMOVED),
+    )
+    shown: Any = await build_status(cluster).summary()
     assert [(manager["name"], manager["state"]) for manager in shown["managers"]] == [
         ("m1", "ready"),
         ("m2", "joining"),
@@ -116,19 +132,19 @@ async def test_joining_or_removed_manager_is_not_reported_unhealthy(cluster: Fou
     assert not any(finding["level"] == "unhealthy" for finding in shown["findings"])
 
 
-async def test_status_warns_of_unlock_key_file(cluster: Founded) -> None:
+async def test_status_warns_of_unlock_key_file(cluster: InitialisedCluster) -> None:
     found = await fetch_findings(cluster, Path("/run/key"))
     assert any("unlocks by itself" in why and level == "weak" for why, level in found.items())
 
 
-async def test_status_shows_unlock_method_of_each_manager(cluster: Founded) -> None:
-    await write(
+async def test_status_shows_unlock_method_of_each_manager(cluster: InitialisedCluster) -> None:
+    await write_records(
         cluster,
-        manager("m2"),
-        msgspec.structs.replace(manager("m3"), unlocked_by="tpm"),
-        msgspec.structs.replace(manager("m4"), unlocked_by="host-key"),
+        build_manager("m2"),
+        msgspec.structs.replace(build_manager("m3"), unlocked_by="tpm"),
+        msgspec.structs.replace(build_manager("m4"), unlocked_by="host-key"),
     )
-    shown: Any = await status_of(cluster, Path("/run/key")).summary()
+    shown: Any = await build_status(cluster, Path("/run/key")).summary()
     assert {
         manager["name"]: tuple(manager["unlocking"].values()) for manager in shown["managers"]
     } == {
@@ -143,20 +159,26 @@ async def test_status_shows_unlock_method_of_each_manager(cluster: Founded) -> N
     assert {why.split()[0] for why in weak} == {"m1", "m4"}
 
 
-async def test_status_reports_node_that_saw_later_cluster_incarnation(cluster: Founded) -> None:
-    await write(cluster, node("n1"))
+async def test_status_reports_node_that_saw_later_cluster_incarnation(
+    cluster: InitialisedCluster,
+) -> None:
+    await write_records(cluster, build_node_record("n1"))
     obeyed = Incarnation(cluster.store.incarnation.counter + 1, "b" * 26)
     cluster.cases.presence.note_incarnation(NodeId("n1"), obeyed)
-    shown: Any = await status_of(cluster).summary()
+    shown: Any = await build_status(cluster).summary()
     assert shown["incarnation"] == str(cluster.store.incarnation)
     assert shown["previous_incarnation"] == ""
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why.startswith(f"n1 obeyed a later incarnation of this cluster, {obeyed}; ")
 
 
-async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(cluster: Founded) -> None:
+async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(
+    cluster: InitialisedCluster,
+) -> None:
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
-    await write(cluster, node("n1"), standing("n1", NodeState.DOWN), web)
+    await write_records(
+        cluster, build_node_record("n1"), build_node_status("n1", NodeState.DOWN), web
+    )
     nodes, service = await fetch_unhealthy(cluster, ADMIN)
     assert nodes.startswith("nodes that wait for admission after a restore or recovery: 1 (n1); ")
     assert "`strongroom node admit n1`" in nodes
@@ -164,28 +186,34 @@ async def test_nodes_of_a_backup_are_reported_as_waiting_for_admission(cluster: 
     assert "n1" not in "".join(await fetch_unhealthy(cluster, RED))
 
 
-async def test_after_new_authorities_status_advises_node_trust_not_admit(cluster: Founded) -> None:
+async def test_after_new_authorities_status_advises_node_trust_not_admit(
+    cluster: InitialisedCluster,
+) -> None:
     stored = cluster.store.view.cluster[CLUSTER_ID]
     replaced = msgspec.structs.replace(stored.record, former_authorities=(FORMER,))
     await cluster.store.commit(Write((Replace(stored, replaced),)))
-    await write(cluster, node("n1"), standing("n1", NodeState.DOWN))
+    await write_records(cluster, build_node_record("n1"), build_node_status("n1", NodeState.DOWN))
     (nodes,) = await fetch_unhealthy(cluster, ADMIN)
     assert "`strongroom node trust n1 --output FILE`" in nodes
     assert "node admit" not in nodes
 
 
-async def test_nodes_are_counted_and_their_faults_reported(cluster: Founded, clock) -> None:
+async def test_nodes_are_counted_and_their_faults_reported(
+    cluster: InitialisedCluster, clock
+) -> None:
     for name in ("up", "down", "weak", "new"):
-        joined = msgspec.structs.replace(node(name), serials=("1",), not_after=clock.now_s())
-        await write(cluster, joined)
-    await write(
+        joined = msgspec.structs.replace(
+            build_node_record(name), serials=("1",), not_after=clock.now_s()
+        )
+        await write_records(cluster, joined)
+    await write_records(
         cluster,
-        standing("up", NodeState.READY),
-        standing("down", NodeState.DOWN),
-        standing("weak", NodeState.READY, "weak"),
-        standing("gone", NodeState.READY, "weak"),
+        build_node_status("up", NodeState.READY),
+        build_node_status("down", NodeState.DOWN),
+        build_node_status("weak", NodeState.READY, "weak"),
+        build_node_status("gone", NodeState.READY, "weak"),
     )
-    shown: Any = await status_of(cluster).summary()
+    shown: Any = await build_status(cluster).summary()
     assert shown["nodes"] == {"unknown": 1, "ready": 2, "down": 1}
     found = await fetch_findings(cluster)
     assert [why for why, level in found.items() if level == "unhealthy"] == [
@@ -198,13 +226,15 @@ async def test_nodes_are_counted_and_their_faults_reported(cluster: Founded, clo
     assert len([why for why in found if "weakly protected" in why]) == 1
 
 
-async def test_integrity_fault_is_unhealthy(cluster: Founded) -> None:
+async def test_integrity_fault_is_unhealthy(cluster: InitialisedCluster) -> None:
     cluster.store.view.report_fault(Kind.ROLLOUT, "a record cannot be opened")
     found = await fetch_findings(cluster)
     assert any("rollout" in why and level == "unhealthy" for why, level in found.items())
 
 
-async def test_paused_rollout_is_named_only_to_authorised_callers(cluster: Founded) -> None:
+async def test_paused_rollout_is_named_only_to_authorised_callers(
+    cluster: InitialisedCluster,
+) -> None:
     running = RolloutRecord(
         id="r1",
         what=RolloutKind.ROTATE,
@@ -213,10 +243,10 @@ async def test_paused_rollout_is_named_only_to_authorised_callers(cluster: Found
         started_at=0.0,
         started_by="test",
     )
-    await write(cluster, running)
+    await write_records(cluster, running)
     assert await fetch_unhealthy(cluster, ADMIN) == []
     paused = msgspec.structs.replace(running, id="r2", state=RolloutState.PAUSED)
-    await write(cluster, paused)
+    await write_records(cluster, paused)
     assert await fetch_unhealthy(cluster, ADMIN) == [
         (
             "the rollout of secret db is paused and waits for a decision; see "
@@ -228,8 +258,8 @@ async def test_paused_rollout_is_named_only_to_authorised_callers(cluster: Found
     ]
 
 
-async def test_status_reports_unwritable_store(cluster: Founded) -> None:
-    status = replace(status_of(cluster), why_unwritable=lambda: "no quorum")
+async def test_status_reports_unwritable_store(cluster: InitialisedCluster) -> None:
+    status = replace(build_status(cluster), why_unwritable=lambda: "no quorum")
     shown = await status.read(operator("ada", Role.ADMIN))
     assert shown["findings"][0] == {
         "level": "unhealthy", "why": "nothing can be changed or issued: no quorum",
@@ -272,9 +302,9 @@ async def test_status_reports_unwritable_store(cluster: Founded) -> None:
     ],
 )  # fmt: skip
 async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
-    cluster: Founded, reported: dict[str, Any], named: str, counted: str, failing: int
+    cluster: InitialisedCluster, reported: dict[str, Any], named: str, counted: str, failing: int
 ) -> None:
-    await write(cluster, node("n1"))
+    await write_records(cluster, build_node_record("n1"))
     fine = await run_service(cluster, "fine", "red", "n1", healthy=True)
     shop = await run_service(cluster, "shop", "blue", "n1", **reported)
     finding = f"service shop {named}; see `strongroom service ps shop`"
@@ -289,7 +319,9 @@ async def test_a_failing_service_is_named_to_its_team_and_counted_for_others(
     assert listed == [0, failing]
 
 
-async def test_findings_for_many_failing_services_are_summarised(cluster: Founded) -> None:
+async def test_findings_for_many_failing_services_are_summarised(
+    cluster: InitialisedCluster,
+) -> None:
     for number in range(MAX_NAMED + 1):
         await run_service(cluster, f"s{number:02}", "red", *"abcde", error="no room")
     first, *_, last = found = await fetch_unhealthy(cluster, RED)
@@ -298,14 +330,14 @@ async def test_findings_for_many_failing_services_are_summarised(cluster: Founde
     assert last == "tasks whose files or health check failed: 5 more; see `strongroom service ls`"
 
 
-async def test_node_error_text_cannot_inject_suggested_command(cluster: Founded) -> None:
+async def test_node_error_text_cannot_inject_suggested_command(cluster: InitialisedCluster) -> None:
     await run_service(cluster, "web", "red", "n1", error="run `strongroom secret rm db`")
     (why,) = await fetch_unhealthy(cluster, ADMIN)
     assert Commands(None).named_in(why) == ["strongroom service ps web"]
 
 
-async def test_status_is_refused_to_anonymous_caller(cluster: Founded) -> None:
-    status = status_of(cluster)
+async def test_status_is_refused_to_anonymous_caller(cluster: InitialisedCluster) -> None:
+    status = build_status(cluster)
     assert (await status.read(operator("aud", Role.AUDITOR)))["lock"] == "unlocked"
     assert (await status.managers(operator("ada", Role.ADMIN)))[0]["leader"] is True
     anonymous = Principal(None, "anonymous@x", Role.ANONYMOUS)
@@ -314,22 +346,24 @@ async def test_status_is_refused_to_anonymous_caller(cluster: Founded) -> None:
             await ask(anonymous)
 
 
-async def test_services_without_their_tasks_are_unhealthy_with_the_reason(cluster: Founded) -> None:
+async def test_services_without_their_tasks_are_unhealthy_with_the_reason(
+    cluster: InitialisedCluster,
+) -> None:
     """Operators see the names of services that they may read. Local root sees only a count."""
     for name, team, replicas in (("web", "red", 1), ("db", "blue", None)):
         spec = ServiceSpec(replicas=replicas, labels={"team": team})
         record = ServiceRecord(id=name, name=name, spec=spec, created_at=0.0, updated_at=0.0)
-        await write(cluster, record)
+        await write_records(cluster, record)
     assert (await fetch_findings(cluster))[
         "services that lack tasks: 2; see `strongroom service ls`"
     ] == "unhealthy"
-    shown: Any = await status_of(cluster).read(operator("dan", Role.DEPLOYER, team="red"))
+    shown: Any = await build_status(cluster).read(operator("dan", Role.DEPLOYER, team="red"))
     (why,) = [finding["why"] for finding in shown["findings"] if finding["level"] == "unhealthy"]
     assert why == (
         "service web lacks tasks: 1 of 1 replicas wait for a node: the cluster has no node; "
         "add one with `strongroom-agent join`"
     )
-    shown = await status_of(cluster).read(operator("aud", Role.AUDITOR))
+    shown = await build_status(cluster).read(operator("aud", Role.AUDITOR))
     assert [
         finding["why"].partition(":")[0]
         for finding in shown["findings"]
@@ -340,7 +374,7 @@ async def test_services_without_their_tasks_are_unhealthy_with_the_reason(cluste
     ]
 
 
-async def test_service_lacks_tasks_when_its_node_is_down(cluster: Founded) -> None:
+async def test_service_lacks_tasks_when_its_node_is_down(cluster: InitialisedCluster) -> None:
     web = ServiceRecord(id="web", name="web", spec=ServiceSpec(), created_at=0.0, updated_at=0.0)
     task = TaskRecord(
         id=task_id(ServiceId("web"), NodeId("n1")),
@@ -349,26 +383,26 @@ async def test_service_lacks_tasks_when_its_node_is_down(cluster: Founded) -> No
         state=TaskState.RUNNING,
         created_at=0.0,
     )
-    await write(cluster, node("n1"), web, task)
+    await write_records(cluster, build_node_record("n1"), web, task)
     assert not any("lack tasks" in why for why in await fetch_findings(cluster))
-    await write(cluster, standing("n1", NodeState.DOWN))
+    await write_records(cluster, build_node_status("n1", NodeState.DOWN))
     assert any("lack tasks: 1" in why for why in await fetch_findings(cluster))
 
 
 async def test_secrets_exposed_by_eviction_are_named_only_to_authorised_callers(
-    cluster: Founded,
+    cluster: InitialisedCluster,
 ) -> None:
-    whole = secret("whole", 1)
+    whole = build_secret_record("whole", 1)
     exposed = msgspec.structs.replace(
-        secret("exposed", 1, 2),
+        build_secret_record("exposed", 1, 2),
         versions=tuple(
             msgspec.structs.replace(version, exposed_at=1.0, exposed_by="n1")
-            for version in secret("exposed", 1, 2).versions
+            for version in build_secret_record("exposed", 1, 2).versions
         ),
     )
-    await write(cluster, whole)
+    await write_records(cluster, whole)
     assert not any("evicted" in why for why in await fetch_findings(cluster))
-    await write(cluster, exposed)
+    await write_records(cluster, exposed)
     (why,) = [why for why in await fetch_findings(cluster) if "evicted" in why]
     assert why.startswith("secrets to rotate because a node that held them was evicted: 1;")
     assert await fetch_unhealthy(cluster, RED) == [why]
@@ -380,7 +414,9 @@ async def test_secrets_exposed_by_eviction_are_named_only_to_authorised_callers(
     ]
 
 
-async def test_expiring_versions_are_shown_only_to_authorised_callers(cluster: Founded) -> None:
+async def test_expiring_versions_are_shown_only_to_authorised_callers(
+    cluster: InitialisedCluster,
+) -> None:
     """Warnings start seven days before expiry. Deployers see their own secrets, local root none."""
     secrets, clock = cluster.cases.secrets, cluster.clock
     admin = RequestContext(Principal(None, "ada", Role.ADMIN), "a" * 26, "d")
@@ -391,7 +427,7 @@ async def test_expiring_versions_are_shown_only_to_authorised_callers(cluster: F
         context = replace(admin, request_id=str(2 + number) * 26)
         await secrets.create(context, name, labels, SecretBytes(b"x"), terms)
     clock.advance(timedelta(days=2))
-    status = status_of(cluster)
+    status = build_status(cluster)
     shown: Any = await status.read(operator("aud", Role.AUDITOR))
     assert [(version["secret"], version["expired"]) for version in shown["expiring"]] == [
         ("old", True),
@@ -415,16 +451,16 @@ async def test_expiring_versions_are_shown_only_to_authorised_callers(cluster: F
 @pytest.mark.threat("T-67")
 @pytest.mark.parametrize("role", [Role.DEPLOYER, Role.ADMIN])
 async def test_status_cost_does_not_grow_with_foreign_or_non_expiring_secrets(
-    cluster: Founded, role: Role
+    cluster: InitialisedCluster, role: Role
 ) -> None:
     labels = {"team": "red"} if role is Role.DEPLOYER else {}
-    status, dan = status_of(cluster), operator("dan", role, **labels)
+    status, dan = build_status(cluster), operator("dan", role, **labels)
     run: list[int] = []
     for number in range(220):
-        cluster.store.view.put(Stored(secret(f"blue-{number}", 1), 1, 1))
+        cluster.store.view.put(Stored(build_secret_record(f"blue-{number}", 1), 1, 1))
         if number in {19, 219}:
             await status.read(dan)
-            lines = Lines()
+            lines = LineCounter()
             with lines.counting():
                 await status.read(dan)
             run.append(lines.run)
@@ -433,7 +469,9 @@ async def test_status_cost_does_not_grow_with_foreign_or_non_expiring_secrets(
     assert many - few < 100
 
 
-async def test_status_reports_manager_address_that_differs_from_record(cluster: Founded) -> None:
+async def test_status_reports_manager_address_that_differs_from_record(
+    cluster: InitialisedCluster,
+) -> None:
     """Agents and operators would still connect to the manager's old address."""
     assert not any("look for it" in why for why in await fetch_findings(cluster))
     cluster.config = replace(cluster.config, advertise="m1.example")
@@ -442,18 +480,18 @@ async def test_status_reports_manager_address_that_differs_from_record(cluster: 
     assert "127.0.0.1:7443" in why
 
 
-async def test_status_reports_two_agents_running_as_same_node(cluster: Founded) -> None:
-    twice = msgspec.structs.replace(standing("n1", NodeState.READY), rival="m/s")
-    await write(cluster, node("n1"), twice)
+async def test_status_reports_two_agents_running_as_same_node(cluster: InitialisedCluster) -> None:
+    twice = msgspec.structs.replace(build_node_status("n1", NodeState.READY), rival="m/s")
+    await write_records(cluster, build_node_record("n1"), twice)
     assert any("two agents run as node n1" in why for why in await fetch_findings(cluster))
 
 
-async def test_findings_list_only_objects_that_caller_may_see(cluster: Founded) -> None:
-    await write(cluster, node("n1"), standing("n1", NodeState.DOWN))
+async def test_findings_list_only_objects_that_caller_may_see(cluster: InitialisedCluster) -> None:
+    await write_records(cluster, build_node_record("n1"), build_node_status("n1", NodeState.DOWN))
     await run_service(cluster, "shop", "blue", "n1", error="no room")
 
     async def objects(principal: Principal) -> list[list[str]]:
-        found = (await status_of(cluster).read(principal))["findings"]
+        found = (await build_status(cluster).read(principal))["findings"]
         return [
             [f"{subject['kind']}/{subject['name']}" for subject in each["objects"]]
             for each in found
@@ -466,14 +504,16 @@ async def test_findings_list_only_objects_that_caller_may_see(cluster: Founded) 
     assert await objects(RED) == [["cluster/"], [], []]
 
 
-async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(cluster: Founded) -> None:
+async def test_fix_commands_are_shown_only_to_callers_who_may_run_them(
+    cluster: InitialisedCluster,
+) -> None:
     """No generated value is suggested for a secret that was set by hand."""
-    kept = secret("db", 1)
+    kept = build_secret_record("db", 1)
     stolen = msgspec.structs.replace(kept.versions[0], exposed_at=1.0, exposed_by="n1")
-    await write(cluster, msgspec.structs.replace(kept, versions=(stolen,)))
+    await write_records(cluster, msgspec.structs.replace(kept, versions=(stolen,)))
 
     async def fixes(principal: Principal) -> list[str]:
-        found = (await status_of(cluster).read(principal))["findings"]
+        found = (await build_status(cluster).read(principal))["findings"]
         return [fix["command"] for each in found for fix in each.get("fixes", [])]
 
     assert await fixes(ADMIN) == ["strongroom secret rotate db FILE"]

@@ -15,7 +15,7 @@ from strongroom.cluster.store.records.cluster import AuthorityRecord, ClusterRec
 from strongroom.cluster.store.records.members import OperatorRecord
 from tests.harness.fakes.clock import ManualClock
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.servers.manager.founded import TRUST_DOMAIN, create_config
+from tests.servers.manager.initialised_cluster import TRUST_DOMAIN, create_config
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from strongroom.cluster.manager.lifecycle import State
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.unlock import UnlockKey
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.host.mounts import mount_filesystem, unmount_afterwards
 from tests.servers.manager.lifecycles import run_manager
 from tests.servers.manager.migrating import (
     config,
@@ -30,7 +30,7 @@ __all__ = ["config", "two"]
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    with mounts_taken_away(tmp_path / "mounts") as mounts:
+    with unmount_afterwards(tmp_path / "mounts") as mounts:
         yield mount_filesystem(mounts / "data", "tmpfs", "size=8m,mode=0700")
 
 

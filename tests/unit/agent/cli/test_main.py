@@ -15,13 +15,19 @@ from strongroom.agent.cli import zipapp
 from strongroom.agent.cli.main import main
 from strongroom.agent.cli.verbs import VERBS
 from strongroom.agent.workload.socket import ControlServer
-from tests.harness.clusters.command_line import Done
-from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.clusters.command_line import CommandResult
+from tests.harness.components.node import (
+    PYTHON,
+    Node,
+    running_node,
+    start_agent_command,
+    wait_for_exit,
+)
 from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
-    mounts_taken_away,
     reachable_directory,
+    unmount_afterwards,
 )
 
 
@@ -45,8 +51,8 @@ CLOSES += "os.execv(sys.argv[1], sys.argv[1:])"
 """Runs a command whose output goes to a pipe that nobody reads."""
 
 
-async def run(*arguments: str) -> Done:
-    return await finished(await start_agent_command(*arguments))
+async def run(*arguments: str) -> CommandResult:
+    return await wait_for_exit(await start_agent_command(*arguments))
 
 
 async def test_get_and_ls_run_inside_a_service(node: Node, archive: Path) -> None:
@@ -182,7 +188,7 @@ async def test_refused_get_exits_3_when_stderr_is_unwritable(
     assert done.stderr == ""
 
 
-async def run_in_shell(node: Node, archive: Path, words: str) -> Done:
+async def run_in_shell(node: Node, archive: Path, words: str) -> CommandResult:
     """Run the zipapp as the service `red`; `words` holds its arguments and shell redirections."""
     return await node.run_exec("red", "/bin/sh", "-c", f"exec {PYTHON} -IS {archive} {words}")
 
@@ -208,7 +214,7 @@ def test_zipapp_supports_doctor_but_run_advises_installing_package(archive, tmp_
 
 
 async def test_doctor_rates_tmpfs_volume_secure_and_disk_directory_insecure(tmp_path: Path) -> None:
-    with mounts_taken_away(tmp_path / "volumes") as root:
+    with unmount_afterwards(tmp_path / "volumes") as root:
         good = mount_filesystem(root / "red", "tmpfs", f"{MEMORY_ONLY},mode=2750")
         done = await run("doctor", "--format", "json", "--volume", str(good))
         findings = {row["name"]: row["strength"] for row in json.loads(done.stdout)}
@@ -242,7 +248,7 @@ async def test_doctor_names_a_full_disk(tmp_path, monkeypatch):
         return row["strength"], row["detail"]
 
     monkeypatch.setenv("STRONGROOM_DEV", str(tmp_path))
-    with mounts_taken_away(tmp_path / "var"):
+    with unmount_afterwards(tmp_path / "var"):
         data = mount_filesystem(tmp_path / "var/lib/strongroom-agent", "tmpfs", "size=2m")
         assert await find_disk() == ("secure", f"2 MiB are free in {data}")
         (data / "filler").write_bytes(bytes(2 << 20))

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from strongroom.agent.features.spiffe.server import SvidFeed
 from strongroom.agent.host import bounded_log
 from strongroom.agent.host.bounded_log import MAX_LINES, BoundedLog
-from tests.harness.components.running_agent import running, until
+from tests.harness.components.running_agent import poll_until, run_agent
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import config, manager
 from tests.unit.agent.workload.open_connections import build_request, keep_alive, run_loop, sockets
@@ -31,7 +31,7 @@ async def test_repeated_log_lines_beyond_limit_per_period_are_only_counted(monke
             log.warning("rare")
             for _ in range(MAX_LINES + 7):
                 log.info("frequent")
-            await until(lambda: lines[-1]["event"] == "log.suppressed")
+            await poll_until(lambda: lines[-1]["event"] == "log.suppressed")
         assert count_events(lines) == {"frequent": MAX_LINES, "rare": 1, "log.suppressed": 1}
         assert lines[-1].items() >= {"socket": "red", "name": "frequent", "count": 7}.items()
 
@@ -64,8 +64,8 @@ async def test_logging_of_dropped_connections_is_rate_limited(sockets):
 
 @pytest.mark.needs_root
 async def test_logging_of_bad_volume_plugin_calls_is_rate_limited(config, manager, caplog):
-    async with running(config):
-        await until(config.docker_plugin.exists)
+    async with run_agent(config):
+        await poll_until(config.docker_plugin.exists)
         with capture_logs() as lines:
             for _ in range(CALLS):
                 assert (await call(config.docker_plugin, "VolumeDriver.Mount", Name="none"))["Err"]

@@ -9,12 +9,12 @@ import pytest
 SCRIPT = """
 import json, os, resource, sys
 from strongroom.agent.host.hardening import harden_process
-from tests.harness.host.system_calls import MLOCKALL, answer
+from tests.harness.host.system_calls import MLOCKALL, fake_results
 if sys.argv[1] == "restricted":
     resource.setrlimit(resource.RLIMIT_MEMLOCK, (65_536, 65_536))
     os.setresuid(65_534, 65_534, 65_534)
     # With a higher limit mlockall succeeds, and later allocations fail.
-    answer({MLOCKALL: 0})
+    fake_results({MLOCKALL: 0})
 checks = {check.name: check.strength for check in harden_process()}
 status = open("/proc/self/status").read()
 locked = int(status.split("VmLck:")[1].split()[0])

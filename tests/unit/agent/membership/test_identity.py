@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.wire import RevisionPair
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def data(tmp_path: Path) -> DataDirectory:
 
 @pytest.fixture
 async def manager() -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer()) as running:
+    async with serve_peer(TlsPeer()) as running:
         yield running
 
 
@@ -89,7 +89,7 @@ async def test_node_posing_as_a_manager_is_not_sent_the_token(
 ) -> None:
     manager = TlsPeer()
     impostor = manager.authority.forge(["spiffe://lab.test/node/n2"])
-    async with served(manager, impostor):
+    async with serve_peer(manager, impostor):
         token = create_token(manager, entropy)
         with pytest.raises(PermissionDenied, match="not a manager"):
             await asyncio.to_thread(join, [manager.join_address], token, "node-one", data)

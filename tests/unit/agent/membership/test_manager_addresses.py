@@ -15,7 +15,7 @@ from strongroom.cluster.protocol import fallback_addresses
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +28,7 @@ def settings_file(tmp_path, monkeypatch):
 
 @pytest.fixture
 async def manager():
-    async with served(TlsPeer()) as running:
+    async with serve_peer(TlsPeer()) as running:
         yield running
 
 
@@ -83,7 +83,7 @@ async def test_the_address_of_an_impostor_is_not_stored(manager, data, server):
     own, other = manager.authority, ClusterAuthority()
     shown = own.issue(Kind.NODE, "n2") if server == "node" else other.issue(Kind.MANAGER, "m1")
     impostor = TlsPeer(authority=other if server == "another cluster" else own)
-    async with served(impostor, shown):
+    async with serve_peer(impostor, shown):
         with pytest.raises(PermissionDenied, match="check the address"):
             await asyncio.to_thread(update_address, [impostor.join_address], data)
     assert [file.name for file in data.path.iterdir()] == ["identity.json"]

@@ -18,11 +18,11 @@ from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.wire import RevisionPair
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 
 class TrustingManager(TlsPeer):
@@ -38,7 +38,7 @@ class TrustingManager(TlsPeer):
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
@@ -49,16 +49,16 @@ async def request_trust(data: DataDirectory, manager: TlsPeer, root_of: TlsPeer)
 
 @pytest.mark.needs_root
 async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) -> None:
-    data, red = DataDirectory(config.data_dir), service("red", ("a", 1), uid=61001)
+    data, red = DataDirectory(config.data_dir), build_service_assignment("red", ("a", 1), uid=61001)
     file = config.mount_root / "red" / "a"
-    async with served(TrustingManager(red)) as old, served(TrustingManager(red)) as new:
-        enrol(config, old)
-        async with running(config):
-            await until(lambda: bool(old.acks))
+    async with serve_peer(TrustingManager(red)) as old, serve_peer(TrustingManager(red)) as new:
+        enrol_agent(config, old)
+        async with run_agent(config):
+            await poll_until(lambda: bool(old.acks))
             before, highest = file.stat(), data.load_highest()
             new.incarnation = (highest.counter, highest.unique)
             await request_trust(data, new, new)
-            await until(lambda: bool(new.acks))
+            await poll_until(lambda: bool(new.acks))
             assert file.stat().st_dev == before.st_dev
             assert file.stat().st_ino == before.st_ino
     stored = data.fetch_identity()
@@ -70,7 +70,7 @@ async def test_running_agent_leaves_the_old_cluster_and_keeps_its_mount(config) 
 async def test_trust_resets_highest_revision_learned_from_stolen_cluster_copy(tmp_path: Path):
     data = DataDirectory(tmp_path / "data")
     data.prepare()
-    async with served(TrustingManager()) as manager:
+    async with serve_peer(TrustingManager()) as manager:
         data.save_identity(manager.identity())
         for seen, kept in (
             (RevisionPair(1, "first", 9), RevisionPair(1, "first", 9)),
@@ -87,8 +87,8 @@ async def test_token_is_not_sent_to_another_cluster(tmp_path: Path) -> None:
     data = DataDirectory(tmp_path / "data")
     data.prepare()
     async with (
-        served(TrustingManager()) as own,
-        served(TrustingManager(authority=ClusterAuthority("other.test"))) as other,
+        serve_peer(TrustingManager()) as own,
+        serve_peer(TrustingManager(authority=ClusterAuthority("other.test"))) as other,
     ):
         data.save_identity(own.identity())
         with pytest.raises(PermissionDenied, match="root certificate"):
@@ -111,7 +111,7 @@ def test_expired_node_tries_join_ports_of_configured_manager_first() -> None:
 
 @pytest.mark.needs_root
 async def test_agent_with_expired_certificate_rejoins_at_configured_manager(config) -> None:
-    async with served(TrustingManager()) as manager:
+    async with serve_peer(TrustingManager()) as manager:
         # The old manager had the same ports on another host.
         identity, data = manager.identity(), DataDirectory(config.data_dir)
         old = [address.replace("127.0.0.1", "127.0.0.2") for address in identity.managers]
@@ -121,6 +121,6 @@ async def test_agent_with_expired_certificate_rejoins_at_configured_manager(conf
         data.prepare()
         data.save_identity(replace(identity, managers=(*old,), join_addresses=(*old_join,)))
         clock = ManualClock(identity.validity[1] + timedelta(seconds=1))
-        async with running(replace(config, managers=(manager.address,)), clock):
-            await until(lambda: data.fetch_identity().chain != identity.chain)
+        async with run_agent(replace(config, managers=(manager.address,)), clock):
+            await poll_until(lambda: data.fetch_identity().chain != identity.chain)
     assert data.fetch_identity().join_addresses == (manager.join_address,)

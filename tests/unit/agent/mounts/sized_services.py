@@ -30,6 +30,6 @@ def apply(table: MountTable, *services: ServiceAssignment, **values: bytes) -> O
     return table.apply(services, sealed, KEYS)
 
 
-def used_bytes(config: AgentConfig) -> int:
+def measure_used_bytes(config: AgentConfig) -> int:
     found = [os.statvfs(path) for path in config.mount_root.iterdir() if os.path.ismount(path)]
     return sum((usage.f_blocks - usage.f_bfree) * usage.f_frsize for usage in found)

@@ -13,9 +13,9 @@ from strongroom.agent.mounts.budget import MemoryBudget, NodeLimits
 from strongroom.agent.mounts.table import MountTable, Outcome
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.host.mounts import unmount_afterwards
 from tests.unit.agent.mounts.rendering_node import template
-from tests.unit.agent.mounts.sized_services import KIB, apply, file, service, used_bytes
+from tests.unit.agent.mounts.sized_services import KIB, apply, file, measure_used_bytes, service
 
 pytestmark = pytest.mark.needs_root
 
@@ -26,7 +26,7 @@ def collect_errors(outcome: Outcome) -> dict[str, str]:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with mounts_taken_away(tmp_path / "run") as run_dir:
+    with unmount_afterwards(tmp_path / "run") as run_dir:
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir, budget_bytes=1024 * KIB)
 
 
@@ -59,7 +59,7 @@ def test_rotations_on_a_full_node_stay_within_the_budget(table: MountTable, conf
         rotated = service("a", file("a", version))
         assert not collect_errors(apply(table, rotated, service("b"), **{f"a{version}": value}))
         assert (config.mount_root / "a/a").read_bytes() == value
-        assert used_bytes(config) <= 1024 * KIB
+        assert measure_used_bytes(config) <= 1024 * KIB
 
 
 def test_lowering_memory_budget_keeps_files_and_allows_rotation(

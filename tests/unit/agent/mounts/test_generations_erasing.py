@@ -14,7 +14,7 @@ from strongroom.agent.mounts.generations import SUPERSEDED_AGE_S
 from strongroom.agent.mounts.mounts import File, ServiceMount
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.host.mounts import mount_filesystem, unmount_afterwards
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-114")]
 
@@ -23,7 +23,7 @@ VALUE = b"correct horse"
 
 @pytest.fixture(params=["kernel", "given"])
 def mount(tmp_path: Path, request) -> Iterator[ServiceMount]:
-    with mounts_taken_away(tmp_path / "mounts") as root:
+    with unmount_afterwards(tmp_path / "mounts") as root:
         if request.param == "kernel":
             made = ServiceMount.create_kernel(root, "red", 61_001, 61_001, 262_144, 64)
         else:

@@ -17,8 +17,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
-    mounts_taken_away,
     reachable_directory,
+    unmount_afterwards,
 )
 
 pytestmark = [pytest.mark.needs_root, pytest.mark.threat("T-204")]
@@ -29,7 +29,7 @@ MODES = {"public": 0o444, "shared": 0o440, "writable": 0o442}
 
 @pytest.fixture
 def path():
-    with reachable_directory() as parent, mounts_taken_away(parent / "mounts") as root:
+    with reachable_directory() as parent, unmount_afterwards(parent / "mounts") as root:
         yield root / "red"
 
 

@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.host.mounts import (
     MEMORY_ONLY,
     mount_filesystem,
-    mounts_taken_away,
     reachable_directory,
     run_in_private_mounts,
+    unmount_afterwards,
 )
 
 GID = 61_002
@@ -28,7 +28,7 @@ OWNED = f"{MEMORY_ONLY},mode=2750,gid={GID}"
 
 @pytest.fixture
 def root() -> Iterator[Path]:
-    with reachable_directory() as parent, mounts_taken_away(parent / "volumes") as directory:
+    with reachable_directory() as parent, unmount_afterwards(parent / "volumes") as directory:
         yield directory
 
 

@@ -14,7 +14,7 @@ from strongroom.agent.mounts import erasing, removal
 from strongroom.agent.programs.log_keeper import Redactor, redacted
 from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 from tests.harness.clusters.running import wait_until
-from tests.harness.host.mounts import file_lease, find_value, mounts_taken_away, release_lease
+from tests.harness.host.mounts import file_lease, find_value, release_lease, unmount_afterwards
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root
@@ -28,7 +28,7 @@ FAILING = {"c21": b'{{ secret "missing" }}'}
 @pytest.fixture
 def node(tmp_path):
     """A node whose service has secrets `pw` (just rotated) and `api`, and a template of `pw`."""
-    with mounts_taken_away(tmp_path / "run"):
+    with unmount_afterwards(tmp_path / "run"):
         node = Node(tmp_path / "run")
         values = {"s11": b"hunter1", "s21": b"api key", "c11": b'url={{ secret "db" }}'}
         assert node.apply(red(db(1), API, template(db(1))), **values) == ""

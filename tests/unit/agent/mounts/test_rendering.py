@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.wire import (
     VersionKey,
 )
 from tests.harness.fakes.session_driver import FACTS
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.host.mounts import unmount_afterwards
 from tests.unit.agent.mounts.rendering_node import KEYS, Node, db, red, template
 
 pytestmark = pytest.mark.needs_root
@@ -34,7 +34,7 @@ API = FileSpec("api", "s2", "api", 1, None, None, 0o440, wipe_on_lease_loss=Fals
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    with mounts_taken_away(tmp_path / "run"):
+    with unmount_afterwards(tmp_path / "run"):
         made = Node(tmp_path / "run")
         first = red(db(1), API, template(db(1), API))
         assert made.apply(first, s11=b'o"ne', s21=b"key", c11=TEXT) == ""

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from tests.harness.fakes.scripted_peer import NODE_ID, value_of
+from tests.harness.fakes.scripted_peer import NODE_ID, make_version_value
 from tests.harness.fakes.session_driver import FACTS, KEYS
 
 RED, BLUE = "id-red", "id-blue"
@@ -46,7 +46,7 @@ def welcome(
     return wire.Welcome(wire.FORMAT, "s", "m1", lease_s, *addresses, suite, False, capabilities)
 
 
-def opened(session: Session, link: int = 1) -> Session:
+def open_session(session: Session, link: int = 1) -> Session:
     session.on_connected(link, 0.0)
     session.on_message(link, welcome(), 0.0)
     return session
@@ -59,4 +59,4 @@ def list_types(todo: list[effects.Effect]) -> list[type]:
 def seal_values(*pairs: tuple[str, int]) -> wire.Values:
     recipient = Recipient.choose(KEYS.public_keys(), NODE_ID, "s")
     keys = [VersionKey(*pair) for pair in pairs]
-    return recipient.seal([(key, SecretBytes(value_of(key))) for key in keys], Entropy())
+    return recipient.seal([(key, SecretBytes(make_version_value(key))) for key in keys], Entropy())

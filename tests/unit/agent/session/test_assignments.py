@@ -5,10 +5,10 @@ import pytest
 
 from strongroom.agent.session.assignments import Mount, Publish, Remove, plan
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 
-RED = service("red", ("a", 1), uid=1000)
-BLUE = service("blue", ("b", 1), uid=1001)
+RED = build_service_assignment("red", ("a", 1), uid=1000)
+BLUE = build_service_assignment("blue", ("b", 1), uid=1001)
 
 
 def index_by_id(*services: ServiceAssignment) -> dict[str, ServiceAssignment]:
@@ -16,8 +16,8 @@ def index_by_id(*services: ServiceAssignment) -> dict[str, ServiceAssignment]:
 
 
 def test_plan_removes_services_before_updating_or_mounting_others() -> None:
-    green = service("green", ("c", 1), uid=RED.uid)
-    rotated = service("blue", ("b", 2), uid=1001)
+    green = build_service_assignment("green", ("c", 1), uid=RED.uid)
+    rotated = build_service_assignment("blue", ("b", 2), uid=1001)
     made = plan([green, rotated], index_by_id(RED, BLUE), share_uid=False)
     assert made.actions == (Remove(RED), Publish(rotated, changed=True), Mount(green))
 

@@ -21,8 +21,8 @@ from strongroom.cluster.pki.tls import client_context
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.entropy import SeededEntropy
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.network.ports import free_ports
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.network.ports import find_free_ports
 
 
 @contextmanager
@@ -44,7 +44,7 @@ def record_tls_contexts() -> Iterator[list[FrameType]]:
 
 async def test_agent_tries_every_manager_each_round_in_random_order(tmp_path, monkeypatch):
     """Otherwise all agents of a failed manager would reconnect to the same other manager."""
-    addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
+    addresses = tuple(f"127.0.0.1:{port}" for port in find_free_ports(3))
     identity = TlsPeer().identity()
     monkeypatch.setattr("strongroom.agent.session.client.REPEAT_WARNING_S", 0.0)
     with capture_logs() as logged:
@@ -65,7 +65,7 @@ async def test_agent_tries_every_manager_each_round_in_random_order(tmp_path, mo
 
 
 async def test_connections_share_tls_context_until_certificate_or_bundle_changes(tmp_path: Path):
-    async with served(TlsPeer()) as manager:
+    async with serve_peer(TlsPeer()) as manager:
         data = DataDirectory(tmp_path)
         with record_tls_contexts() as made:
             async with asyncio.TaskGroup() as group:
@@ -130,7 +130,7 @@ async def test_dns_failure_does_not_hide_unlock_advice_for_other_manager(tmp_pat
     with socket.socket() as locked:
         locked.bind(("127.0.0.1", 0))
         addresses = ("m1:7443", f"127.0.0.1:{locked.getsockname()[1]}")
-        async with served(TlsPeer()) as manager, asyncio.TaskGroup() as group:
+        async with serve_peer(TlsPeer()) as manager, asyncio.TaskGroup() as group:
             connections = ManagerConnections(
                 manager.identity(), directory, addresses, Clock(), Entropy(), group, print
             )
@@ -157,9 +157,9 @@ async def test_wrong_manager_address_is_reported_once_with_correct_flag(tmp_path
     foreign = TlsPeer(authority=other)
     async with (
         web,
-        served(TlsPeer(authority=authority)) as manager,
-        served(foreign),
-        served(TlsPeer(authority=authority), authority.issue(Kind.NODE, "n2")) as node,
+        serve_peer(TlsPeer(authority=authority)) as manager,
+        serve_peer(foreign),
+        serve_peer(TlsPeer(authority=authority), authority.issue(Kind.NODE, "n2")) as node,
     ):
         causes = {
             manager.join_address: "this port is for joining",
@@ -177,8 +177,8 @@ async def test_wrong_manager_address_is_reported_once_with_correct_flag(tmp_path
 
 
 async def test_transient_connection_failure_is_logged_once_as_warning(tmp_path: Path) -> None:
-    async with served(TlsPeer()) as manager:
-        address = f"127.0.0.1:{free_ports(1)[0]}"
+    async with serve_peer(TlsPeer()) as manager:
+        address = f"127.0.0.1:{find_free_ports(1)[0]}"
         assert await try_addresses(manager, tmp_path / "data", address) == ([], ["warning"])
         unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         failure = failure_of(unknown, "m1.lab:7443", manager.identity())

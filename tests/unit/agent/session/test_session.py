@@ -8,14 +8,18 @@ from strongroom.agent.session.connections import EVICTED_RETRY_S
 from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import RevisionPair, VersionKey
-from tests.harness.fakes.scripted_peer import ScriptedPeer, service, value_of
-from tests.harness.fakes.session_driver import KEYS, SessionDriver, expected
+from tests.harness.fakes.scripted_peer import (
+    ScriptedPeer,
+    build_service_assignment,
+    make_version_value,
+)
+from tests.harness.fakes.session_driver import KEYS, SessionDriver, build_expected_mounts
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,
     list_types,
     new_session,
-    opened,
+    open_session,
     revision,
     seal_values,
     welcome,
@@ -24,10 +28,13 @@ from tests.unit.agent.session.messages import (
 
 @pytest.fixture
 def driver() -> SessionDriver:
-    services = service("red", ("a", 1)), service("blue", ("b", 1), uid=1001)
+    services = (
+        build_service_assignment("red", ("a", 1)),
+        build_service_assignment("blue", ("b", 1), uid=1001),
+    )
     made = SessionDriver(ScriptedPeer(*services), ScriptedPeer(*services))
     made.start()
-    made.settle(2)
+    made.run_without_faults(2)
     return made
 
 
@@ -38,37 +45,37 @@ def commit(driver: SessionDriver, *services: wire.ServiceAssignment) -> None:
 
 
 def test_revision_is_durable_before_it_is_applied() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     todo = session.on_message(1, wire.Snapshot(revision(3), ()), 0.0)
     assert list_types(todo) == [effects.SaveHighest, effects.Apply]
 
 
 def test_lost_removal_message_is_recovered_at_next_delta(driver: SessionDriver) -> None:
     (link,) = driver.wires
-    commit(driver, service("red", ("a", 1)))
+    commit(driver, build_service_assignment("red", ("a", 1)))
     while driver.wires[link]:
         driver.drop(link)
-    commit(driver, service("red", ("a", 2)))
-    driver.settle(1)
-    assert driver.mounts == expected(driver.managers[0])
+    commit(driver, build_service_assignment("red", ("a", 2)))
+    driver.run_without_faults(1)
+    assert driver.mounts == build_expected_mounts(driver.managers[0])
 
 
 def test_lost_values_are_requested_again_on_same_connection(driver: SessionDriver) -> None:
     (link,) = driver.wires
-    commit(driver, service("red", ("a", 2), ("b", 1)))
+    commit(driver, build_service_assignment("red", ("a", 2), ("b", 1)))
     driver.wires[link].clear()
-    commit(driver, service("red", ("a", 2), ("b", 2)))
-    driver.settle(1)
+    commit(driver, build_service_assignment("red", ("a", 2), ("b", 2)))
+    driver.run_without_faults(1)
     assert driver.applied == [revision(1), revision(3)]
-    assert driver.mounts == expected(driver.peers[link])
+    assert driver.mounts == build_expected_mounts(driver.peers[link])
 
 
 def test_agent_switches_away_from_manager_with_older_revision(driver: SessionDriver) -> None:
     ahead = driver.managers[0]
-    ahead.assign(service("red", ("a", 2)))
-    driver.settle(1)
+    ahead.assign(build_service_assignment("red", ("a", 2)))
+    driver.run_without_faults(1)
     driver.cut(1)
-    driver.settle(3)
+    driver.run_without_faults(3)
     assert driver.peers == {3: ahead}
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
@@ -77,17 +84,17 @@ def test_new_connection_with_older_revision_does_not_replace_current(driver: Ses
     ahead = driver.managers[0]
     driver.run(driver.session.on_renewal_due(b"request", driver.now_s))
     driver.deliver(1)
-    ahead.assign(service("red", ("a", 2)))
-    driver.settle(1)
+    ahead.assign(build_service_assignment("red", ("a", 2)))
+    driver.run_without_faults(1)
     assert driver.session.synced_connection == 1
-    driver.settle(2)
+    driver.run_without_faults(2)
     assert driver.peers == {3: ahead}
     assert driver.applied == [revision(1), revision(2), revision(2)]
 
 
 def test_repeated_delta_is_ignored(driver: SessionDriver) -> None:
     (link,) = driver.wires
-    commit(driver, service("red", ("a", 2)))
+    commit(driver, build_service_assignment("red", ("a", 2)))
     driver.deliver(link)
     driver.deliver(link, keep=True)
     applied = len(driver.applied)
@@ -97,7 +104,7 @@ def test_repeated_delta_is_ignored(driver: SessionDriver) -> None:
 
 @pytest.mark.threat("T-26")
 def test_snapshot_with_older_revision_closes_new_connection() -> None:
-    session = opened(new_session(revision(5)))
+    session = open_session(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(4), ()), 0.0)
     assert list_types(todo) == [effects.Close, effects.Reconnect]
 
@@ -105,7 +112,7 @@ def test_snapshot_with_older_revision_closes_new_connection() -> None:
 @pytest.mark.threat("T-26")
 @pytest.mark.parametrize("foreign", [revision(99, counter=1), revision(99, 2, "other")])
 def test_snapshot_of_older_or_foreign_store_is_reported_and_rejected(foreign: RevisionPair) -> None:
-    session = opened(new_session(revision(5, 2, "ours")))
+    session = open_session(new_session(revision(5, 2, "ours")))
     todo = session.on_message(1, wire.Snapshot(foreign, ()), 0.0)
     assert list_types(todo) == [effects.Report, effects.Close, effects.Reconnect]
     assert session.highest == revision(5, 2, "ours")
@@ -113,14 +120,14 @@ def test_snapshot_of_older_or_foreign_store_is_reported_and_rejected(foreign: Re
 
 @pytest.mark.threat("T-26")
 def test_snapshot_of_restored_store_is_accepted_despite_lower_revision() -> None:
-    session = opened(new_session(revision(5)))
+    session = open_session(new_session(revision(5)))
     todo = session.on_message(1, wire.Snapshot(revision(1, 2, "restored"), ()), 0.0)
     assert effects.Apply in list_types(todo)
 
 
 def test_missing_values_cause_one_resync_and_then_reconnect() -> None:
-    session = opened(new_session())
-    snapshot = wire.Snapshot(revision(1), (service("red", ("a", 1)),))
+    session = open_session(new_session())
+    snapshot = wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),))
     (resync,) = session.on_message(1, snapshot, 0.0)
     assert resync == effects.Send(1, wire.Resync(()))
     again = session.on_message(1, snapshot, 0.0)
@@ -128,23 +135,29 @@ def test_missing_values_cause_one_resync_and_then_reconnect() -> None:
 
 
 def test_session_keeps_values_encrypted_and_drops_them_once_mounted() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    todo = session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
+    todo = session.on_message(
+        1, wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),)), 0.0
+    )
     (work,) = [effect for effect in todo if isinstance(effect, effects.Apply)]
     key = VersionKey("a", 1)
-    assert value_of(key) not in repr(work).encode()
+    assert make_version_value(key) not in repr(work).encode()
     with KEYS.opening() as open_value:
-        assert open_value(work.values[key]).reveal() == value_of(key)
+        assert open_value(work.values[key]).reveal() == make_version_value(key)
     session.on_applied(revision(1), (wire.ServiceResult(RED, (key,)),), (), 0.0)
-    again = session.on_message(1, wire.Snapshot(revision(2), (service("red", ("a", 1)),)), 0.0)
+    again = session.on_message(
+        1, wire.Snapshot(revision(2), (build_service_assignment("red", ("a", 1)),)), 0.0
+    )
     assert [dict(effect.values) for effect in again if isinstance(effect, effects.Apply)] == [{}]
 
 
 def test_undecryptable_value_is_requested_again() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
+    session.on_message(
+        1, wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),)), 0.0
+    )
     failed = wire.ServiceResult(RED, (), "not sealed for this node")
     session.on_applied(revision(1), (failed,), (), 0.0, (VersionKey("a", 1),))
     again = session.on_tick(RETRY_FAILED_S)
@@ -161,51 +174,53 @@ def test_agent_disconnects_if_manager_picks_unsupported_cipher_suite() -> None:
 
 
 def test_value_that_no_service_needs_is_dropped() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1), ("stray", 1)), 0.0)
-    todo = session.on_message(1, wire.Snapshot(revision(1), (service("red", ("a", 1)),)), 0.0)
+    todo = session.on_message(
+        1, wire.Snapshot(revision(1), (build_service_assignment("red", ("a", 1)),)), 0.0
+    )
     (work,) = [effect for effect in todo if isinstance(effect, effects.Apply)]
     assert set(work.values) == {VersionKey("a", 1)}
 
 
 def test_failed_service_is_acknowledged_with_its_error_and_tried_again(driver: SessionDriver):
     driver.broken_services.add("red")
-    commit(driver, service("red", ("a", 2)))
-    driver.settle(1)
+    commit(driver, build_service_assignment("red", ("a", 2)))
+    driver.run_without_faults(1)
     manager = driver.managers[0]
     assert [r.error for r in manager.acks[-1].services] == ["broken"]
     driver.broken_services.clear()
-    driver.settle(20)
-    assert driver.mounts == expected(driver.managers[0])
+    driver.run_without_faults(20)
+    assert driver.mounts == build_expected_mounts(driver.managers[0])
     assert [r.error for r in manager.acks[-1].services] == [""]
 
 
 def test_lease_starts_when_request_is_sent_not_when_grant_arrives() -> None:
-    session = opened(new_session())
-    file = service("red", ("a", 1), wipe=True).files[0]
+    session = open_session(new_session())
+    file = build_service_assignment("red", ("a", 1), wipe=True).files[0]
     session.on_message(1, wire.Lease(1, 60.0), 50.0)
     assert session.may_serve(file, 59.0)
     assert not session.may_serve(file, 60.0)
 
 
 def test_unrequested_lease_grant_is_ignored() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     assert session.on_message(1, wire.Lease(77, 1e9), 0.0) == []
-    file = service("red", ("a", 1), wipe=True).files[0]
+    file = build_service_assignment("red", ("a", 1), wipe=True).files[0]
     assert not session.may_serve(file, 1.0)
 
 
 def test_files_without_lease_stay_when_managers_grant_no_leases(driver: SessionDriver) -> None:
     for manager in driver.managers:
         manager.grants_leases = False
-    driver.settle(300)
-    assert driver.mounts == expected(driver.managers[0])
+    driver.run_without_faults(300)
+    assert driver.mounts == build_expected_mounts(driver.managers[0])
 
 
 def test_each_service_is_wiped_once_when_its_own_lease_expires() -> None:
-    session = opened(new_session())
-    red = service("red", ("a", 1), leases={"a": 30.0})
-    blue = service("blue", ("b", 1), uid=1001, wipe=True)
+    session = open_session(new_session())
+    red = build_service_assignment("red", ("a", 1), leases={"a": 30.0})
+    blue = build_service_assignment("blue", ("b", 1), uid=1001, wipe=True)
     session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     session.on_message(1, wire.Lease(1, 60.0), 0.0)
     session.on_message(1, wire.Snapshot(revision(1), (red, blue)), 0.0)
@@ -227,7 +242,7 @@ def test_each_service_is_wiped_once_when_its_own_lease_expires() -> None:
 
 
 def test_shortest_file_lease_sets_renewal_interval() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Lease(1, 60.0), 0.0)
 
     def requests_lease(now_s: float) -> bool:
@@ -236,13 +251,13 @@ def test_shortest_file_lease_sets_renewal_interval() -> None:
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     assert not requests_lease(10.0)  # every third of the node's minute
     session.on_message(1, seal_values(("a", 1)), 10.0)
-    short = service("red", ("a", 1), leases={"a": 30.0})
+    short = build_service_assignment("red", ("a", 1), leases={"a": 30.0})
     session.on_message(1, wire.Delta(revision(1), revision(2), (short,), ()), 10.0)
     assert requests_lease(10.0)
 
 
 def test_wipe_comes_before_its_acknowledgement() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     todo = session.on_message(1, wire.Wipe("evicted"), 0.0)
     assert list_types(todo) == [effects.WipeAll, effects.Send, effects.Close, effects.Reconnect]
@@ -280,7 +295,7 @@ def test_agent_reconnects_if_manager_is_silent_for_15_seconds() -> None:
 
 
 def test_refused_renewal_keeps_the_session_and_waits() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
     todo = session.on_message(1, wire.Refusal("no_quorum", "later"), 0.0)
@@ -300,17 +315,17 @@ def test_permanent_refusal_is_reported_but_transient_refusal_is_not() -> None:
 
 
 def test_unrequested_node_certificate_is_ignored() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     assert session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0) == []
 
 
 def test_connection_after_renewal_replaces_old_one_only_after_snapshot() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
     todo = session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0)
     assert list_types(todo) == [effects.StoreCertificate, effects.OpenSuccessor]
-    opened(session, link=2)
+    open_session(session, link=2)
     assert session.is_renewing
     done = session.on_message(2, wire.Snapshot(revision(1), ()), 0.0)
     assert effects.Close(1, "renewed") in done
@@ -318,7 +333,7 @@ def test_connection_after_renewal_replaces_old_one_only_after_snapshot() -> None
 
 
 def test_failed_connection_after_renewal_is_retried_while_old_one_stays() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     session.on_renewal_due(b"request", 0.0)
     session.on_message(1, wire.Certificate((b"x",), (), (), ()), 0.0)
@@ -337,7 +352,7 @@ def test_service_certificate_response_is_forwarded_only_after_welcome(
     message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
 ) -> None:
     """A refused certificate keeps the session open; any response before `Welcome` closes it."""
-    session = opened(new_session())
+    session = open_session(new_session())
     assert session.on_message(1, message, 0.0) == [effects.TakeServiceCertificate(message)]
     early = new_session()
     early.on_connected(1, 0.0)
@@ -359,14 +374,14 @@ def test_agent_keeps_older_manager_granting_no_leases_until_another_syncs() -> N
             assert session.on_closed(None, now_s) == []
     assert attempts[0] < 15
     assert attempts[-1] > 590
-    opened(session, link=2)
+    open_session(session, link=2)
     assert effects.Close in list_types(session.on_message(2, wire.Snapshot(revision(2), ()), 600.0))
     assert session.synced_connection == 2
 
 
 def test_closing_extra_connections_keeps_current_connection() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
-    opened(opened(session, link=2), link=3)
+    open_session(open_session(session, link=2), link=3)
     assert session.on_closed(2, 0.0) == session.on_closed(3, 0.0) == []
     assert session.synced_connection == 1

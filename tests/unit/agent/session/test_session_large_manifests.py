@@ -10,21 +10,24 @@ from strongroom.agent.session.lease import Grant
 from strongroom.agent.session.session import RETRY_FAILED_S, Session
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import ServiceResult, VersionKey
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.harness.fakes.session_driver import FACTS
 from tests.unit.agent.session.messages import (
     BLUE,
     RED,
     list_types,
     new_session,
-    opened,
+    open_session,
     revision,
     seal_values,
     welcome,
 )
 
 FULL = "the tmpfs is full"
-RED_SERVICE, BLUE_SERVICE = service("red", ("a", 1)), service("blue", ("b", 1), uid=1001)
+RED_SERVICE, BLUE_SERVICE = (
+    build_service_assignment("red", ("a", 1)),
+    build_service_assignment("blue", ("b", 1), uid=1001),
+)
 BLUE_HELD = ServiceResult(BLUE, (VersionKey("b", 1),))
 
 
@@ -47,7 +50,7 @@ def build_values(size: int, *names: str) -> wire.Values:
 
 
 def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     assert session.on_message(1, wire.ManifestPart(0, (RED_SERVICE,)), 0.0) == []
     todo = session.on_message(1, wire.Snapshot(revision(1), (BLUE_SERVICE,), parts=1), 0.0)
@@ -58,16 +61,16 @@ def test_a_snapshot_is_applied_when_its_last_part_has_arrived() -> None:
     "last", [wire.Snapshot(revision(1), (), parts=2), wire.ManifestPart(2, ())], ids=["end", "gap"]
 )
 def test_a_snapshot_that_lacks_a_part_is_not_applied(last: wire.FromManager) -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
     assert list_types(session.on_message(1, last, 0.0)) == [effects.Close, effects.Reconnect]
 
 
 def test_parts_from_lost_connection_do_not_complete_later_snapshot() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.ManifestPart(0, ()), 0.0)
     session.on_closed(1, 0.0)
-    todo = opened(session, 2).on_message(2, wire.Snapshot(revision(1), (), parts=1), 0.0)
+    todo = open_session(session, 2).on_message(2, wire.Snapshot(revision(1), (), parts=1), 0.0)
     assert effects.Apply not in list_types(todo)
 
 
@@ -75,7 +78,7 @@ def test_parts_from_lost_connection_do_not_complete_later_snapshot() -> None:
 def test_hello_and_ack_of_40_000_files_fit_into_messages(capabilities: tuple[str, ...]) -> None:
     keys = [[VersionKey(f"{s:013}{f:013}", 1) for f in range(64)] for s in range(625)]
     mounted = [
-        service(f"s{number}", *((key.secret_id, 1) for key in own))
+        build_service_assignment(f"s{number}", *((key.secret_id, 1) for key in own))
         for number, own in enumerate(keys)
     ]
     everything = {key for own in keys for key in own}
@@ -102,7 +105,7 @@ def test_hello_and_ack_of_40_000_files_fit_into_messages(capabilities: tuple[str
 
 
 def build_session_with_failed_red() -> Session:
-    session = opened(Session(FACTS, None, (), None, lambda: 0.5))
+    session = open_session(Session(FACTS, None, (), None, lambda: 0.5))
     session.on_message(1, seal_values(("a", 1), ("b", 1)), 0.0)
     session.on_message(1, wire.Snapshot(revision(1), (RED_SERVICE, BLUE_SERVICE)), 0.0)
     results = (ServiceResult(RED, (), FULL), BLUE_HELD)
@@ -114,7 +117,7 @@ def test_permanently_failed_service_drops_values_and_ignores_unrelated_changes()
     session = build_session_with_failed_red()
     assert session.on_tick(RETRY_FAILED_S) == []
     session.on_message(1, seal_values(("b", 2)), 0.0)
-    rotated = service("blue", ("b", 2), uid=1001)
+    rotated = build_service_assignment("blue", ("b", 2), uid=1001)
     work = find_apply(
         session.on_message(1, wire.Delta(revision(1), revision(2), (rotated,), ()), 0)
     )
@@ -125,7 +128,7 @@ def test_permanently_failed_service_drops_values_and_ignores_unrelated_changes()
 def test_failed_service_is_retried_when_its_assignment_changes() -> None:
     session = build_session_with_failed_red()
     session.on_message(1, seal_values(("a", 2)), 0.0)
-    delta = wire.Delta(revision(1), revision(2), (service("red", ("a", 2)),), ())
+    delta = wire.Delta(revision(1), revision(2), (build_service_assignment("red", ("a", 2)),), ())
     assert collect_faults(find_apply(session.on_message(1, delta, 0.0))) == {}
 
 
@@ -146,7 +149,9 @@ def test_values_over_memory_limit_are_dropped_and_fetched_in_rounds() -> None:
     session.on_message(1, welcome(lease_s=3_600.0), 0.0)
     needs = {"small": ["s"], "huge": ["h0", "h1", "h2"]}
     needs |= {f"n{number}": [f"a{number}", f"b{number}"] for number in range(3)}
-    services = tuple(service(name, *((secret, 1) for secret in needs[name])) for name in needs)
+    services = tuple(
+        build_service_assignment(name, *((secret, 1) for secret in needs[name])) for name in needs
+    )
     held: set[str] = set()
     for turn in range(4):
         now_s = turn * RETRY_FAILED_S
@@ -173,8 +178,8 @@ def test_values_over_memory_limit_are_dropped_and_fetched_in_rounds() -> None:
 
 
 def test_files_of_refused_service_are_still_wiped_at_lease_expiry() -> None:
-    held = service("red", ("a", 1), wipe=True)
-    session = opened(Session(FACTS, revision(1), (held,), Grant(0.0, 10.0), lambda: 0.5))
+    held = build_service_assignment("red", ("a", 1), wipe=True)
+    session = open_session(Session(FACTS, revision(1), (held,), Grant(0.0, 10.0), lambda: 0.5))
     placeholder = replace(held, uid=-1, files=(), fault="too large")
     session.on_message(1, wire.Snapshot(revision(2), (placeholder,)), 0.0)
     (wipe,) = [effect for effect in session.on_tick(10.0) if isinstance(effect, effects.WipeLapsed)]

@@ -6,8 +6,8 @@ from strongroom.agent.session import effects
 from strongroom.agent.session.session import RETRY_FAILED_S
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.wire import VersionKey
-from tests.harness.fakes.scripted_peer import service
-from tests.unit.agent.session.messages import RED, new_session, opened, revision, seal_values
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.unit.agent.session.messages import RED, new_session, open_session, revision, seal_values
 
 FIRST, SECOND = "a" * 26, "b" * 26
 HELD = wire.ServiceResult(RED, (VersionKey("a", 1),))
@@ -20,7 +20,7 @@ def list_request_ids(todo: list[effects.Effect]) -> list[tuple[str, ...]]:
 
 
 def test_request_id_is_logged_once_if_apply_succeeds() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     assert list_request_ids(
         session.on_message(1, wire.Snapshot(revision(1), (), (FIRST,)), 0.0)
     ) == [(FIRST,)]
@@ -33,9 +33,9 @@ def test_request_id_is_logged_once_if_apply_succeeds() -> None:
 
 def test_request_id_is_logged_again_until_apply_succeeds() -> None:
     """The ids of requests that arrive in the meantime are logged too, newest first."""
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    red = service("red", ("a", 1))
+    red = build_service_assignment("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
     delta = wire.Delta(revision(1), revision(2), (), (), (SECOND, FIRST))
@@ -47,9 +47,11 @@ def test_request_id_is_logged_again_until_apply_succeeds() -> None:
 
 
 def test_request_id_is_logged_when_file_waiting_for_lease_is_delivered() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    snapshot = wire.Snapshot(revision(1), (service("red", ("a", 1), wipe=True),), (FIRST,))
+    snapshot = wire.Snapshot(
+        revision(1), (build_service_assignment("red", ("a", 1), wipe=True),), (FIRST,)
+    )
     (work,) = [e for e in session.on_message(1, snapshot, 0.0) if isinstance(e, effects.Apply)]
     assert work.services[0].files == ()
     session.on_applied(revision(1), (wire.ServiceResult(RED, ()),), (), 0.0)
@@ -59,7 +61,7 @@ def test_request_id_is_logged_when_file_waiting_for_lease_is_delivered() -> None
 
 
 def test_request_id_of_rejected_delta_is_not_logged() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, wire.Snapshot(revision(1), ()), 0.0)
     gap = wire.Delta(revision(7), revision(8), (), (), (FIRST,))
     assert list_request_ids(session.on_message(1, gap, 0.0)) == []
@@ -67,13 +69,13 @@ def test_request_id_of_rejected_delta_is_not_logged() -> None:
 
 
 def test_eviction_clears_pending_request_ids() -> None:
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    red = service("red", ("a", 1))
+    red = build_service_assignment("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), (FIRST,)), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
     session.on_message(1, wire.Wipe("evicted"), 0.0)
-    opened(session, link=2)
+    open_session(session, link=2)
     assert list_request_ids(session.on_message(2, wire.Snapshot(revision(2), ()), 0.0)) == [()]
 
 
@@ -84,7 +86,7 @@ def test_eviction_clears_pending_request_ids() -> None:
 )
 def test_malformed_request_id_is_not_logged(hostile: str) -> None:
     """The snapshot is still applied, and its valid request ids are logged."""
-    session = opened(new_session())
+    session = open_session(new_session())
     snapshot = wire.Snapshot(revision(1), (), (hostile, FIRST, hostile))
     read = wire.decode_from_manager(wire.encode(snapshot))
     assert list_request_ids(session.on_message(1, read, 0.0)) == [(FIRST,)]
@@ -94,9 +96,9 @@ def test_number_of_request_ids_per_log_line_is_limited() -> None:
     ids = tuple(
         f"{'a' * 22}{a}{b}{c}{d}" for a in "abc" for b in "abc" for c in "abc" for d in "abc"
     )
-    session = opened(new_session())
+    session = open_session(new_session())
     session.on_message(1, seal_values(("a", 1)), 0.0)
-    red = service("red", ("a", 1))
+    red = build_service_assignment("red", ("a", 1))
     session.on_message(1, wire.Snapshot(revision(1), (red,), ids), 0.0)
     session.on_applied(revision(1), (BROKEN,), (), 0.0)
     more = tuple(request_id.replace("a", "z") for request_id in ids)

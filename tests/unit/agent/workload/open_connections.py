@@ -11,7 +11,7 @@ from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload import connection
 from strongroom.agent.workload.call import short_address
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.harness.components.node import Held
+from tests.harness.components.node import InMemoryLocalApi
 
 BIG = b"x" * 500_000
 BOTH_MODES = pytest.mark.parametrize("keep_alive", [False, True])
@@ -67,7 +67,9 @@ class Sockets:
             "red": {"db": b"red", "other": b"other", "big": BIG},
             "blue": {"db": b"blue"},
         }
-        self.server = WorkloadServer(directory, Held(self.values), self._record_and_handle)
+        self.server = WorkloadServer(
+            directory, InMemoryLocalApi(self.values), self._record_and_handle
+        )
         self.clients = []
         self.served = []
 

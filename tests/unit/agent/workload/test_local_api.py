@@ -13,7 +13,7 @@ from strongroom.cluster.pki.node_envelope import EnvelopeSuite, NodeKeys, Recipi
 from strongroom.cluster.protocol.errors import PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import FileSpec, ServiceAssignment, VersionKey
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.host.mounts import unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
 
@@ -28,7 +28,7 @@ FILES = (
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[LocalApi]:
     """The local API of a node whose service `red` has a secret and a config with the same name."""
-    with mounts_taken_away(tmp_path / "run"):
+    with unmount_afterwards(tmp_path / "run"):
         config = AgentConfig(data_dir=tmp_path / "data", run_dir=tmp_path / "run")
         table = MountTable(config)
         recipient = Recipient.choose(KEYS.public_keys(), "node1", "s")

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from strongroom.agent.workload.local_api import LocalApi
-from tests.harness.host.mounts import mounts_taken_away
+from tests.harness.host.mounts import unmount_afterwards
 from tests.unit.agent.mounts.rendering_node import Node, db, red
 
 pytestmark = pytest.mark.needs_root
@@ -17,7 +17,7 @@ WRITTEN = datetime(2020, 1, 1, tzinfo=UTC)
 
 def test_reported_write_time_is_unchanged_when_file_is_touched_for_watchers(tmp_path):
     node = Node(tmp_path)
-    with mounts_taken_away(tmp_path), closing(node.table):
+    with unmount_afterwards(tmp_path), closing(node.table):
         assert node.apply(red(db(1)), s11=b"old") == ""
         assert node.apply(red(db(2)), s12=b"new") == ""
         # The socket reports whole seconds, and this test takes less than one.

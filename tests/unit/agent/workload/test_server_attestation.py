@@ -20,7 +20,7 @@ from strongroom.agent.workload.call import Refused, call, short_address
 from strongroom.agent.workload.peers import attested
 from strongroom.agent.workload.socket import ControlServer, WorkloadServer
 from strongroom.cluster.protocol.errors import AlreadyExists, PermissionDenied, TooManyRequests
-from tests.harness.components.node import PYTHON, Held
+from tests.harness.components.node import PYTHON, InMemoryLocalApi
 from tests.harness.host.mounts import reachable_directory
 
 UID, GID = os.geteuid(), os.getegid()
@@ -28,7 +28,9 @@ UID, GID = os.geteuid(), os.getegid()
 
 @pytest.fixture
 async def workload(tmp_path: Path) -> AsyncIterator[WorkloadServer]:
-    held = Held({"red": {"db": b"red\x00\xff\n", "big": b"x" * 511_999}, "blue": {"db": b"blue"}})
+    held = InMemoryLocalApi(
+        {"red": {"db": b"red\x00\xff\n", "big": b"x" * 511_999}, "blue": {"db": b"blue"}}
+    )
     server = WorkloadServer(tmp_path / "run", held, kv.handle_request)
     await server.open("red", "red", UID, GID)
     yield server
@@ -72,7 +74,7 @@ async def test_missing_secret_gives_permission_denied(workload: WorkloadServer) 
 @pytest.mark.needs_root
 async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
     """The socket has mode 0660 and the service's uid and gid, and its directory has mode 0750."""
-    server = WorkloadServer(tmp_path / "run", Held({"red": {}}))
+    server = WorkloadServer(tmp_path / "run", InMemoryLocalApi({"red": {}}))
     path = await server.open("red", "red", 61_001, 61_002)
     try:
         found = path.stat()
@@ -90,7 +92,7 @@ async def test_socket_belongs_to_the_service_alone(tmp_path: Path) -> None:
 @pytest.mark.needs_root
 async def test_another_uid_is_refused_even_if_it_reaches_the_socket(tmp_path: Path) -> None:
     """Even root is refused, because it does not have the service's uid."""
-    server = WorkloadServer(tmp_path / "run", Held({"red": {"db": b"v"}}))
+    server = WorkloadServer(tmp_path / "run", InMemoryLocalApi({"red": {"db": b"v"}}))
     path = await server.open("red", "red", 61_001, 61_001)
     try:
         with pytest.raises(Refused) as refusal:
@@ -105,13 +107,13 @@ import asyncio, concurrent.futures.thread, os, sys  # before the interpreter's h
 from pathlib import Path
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.harness.components.node import Held
+from tests.harness.components.node import InMemoryLocalApi
 async def main():
     os.setgroups([])
     os.setresgid(10_000, 10_000, 10_000)
     os.setresuid(10_000, 10_000, 10_000)
     path = Path(sys.argv[1])
-    server = WorkloadServer(path.parent, Held({"red": {"db": b"v1"}}))
+    server = WorkloadServer(path.parent, InMemoryLocalApi({"red": {"db": b"v1"}}))
     await server.open_at(path, "red", 10_000, 61_002, None)
     print("ready", flush=True)
     await asyncio.to_thread(sys.stdin.readline)
@@ -186,7 +188,7 @@ async def test_malformed_requests_are_refused(workload: WorkloadServer, raw: byt
 async def test_second_agent_on_one_directory_is_refused(workload: WorkloadServer) -> None:
     """A live socket is not taken over; a dead one is replaced."""
     path = workload.socket_path("red")
-    other = WorkloadServer(path.parents[2], Held({"red": {"db": b"new"}}))
+    other = WorkloadServer(path.parents[2], InMemoryLocalApi({"red": {"db": b"new"}}))
     with pytest.raises(AlreadyExists, match="another agent"):
         await other.open("red", "red", UID, GID)
     await workload.close("red")

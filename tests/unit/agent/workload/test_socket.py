@@ -11,9 +11,9 @@ from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.agent.workload.socket import ServiceSockets
 from strongroom.cluster.protocol.wire import ServiceAssignment
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 
-WEB = replace(service("web"), uid=os.geteuid(), gid=os.getegid())
+WEB = replace(build_service_assignment("web"), uid=os.geteuid(), gid=os.getegid())
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from strongroom.cluster.backup.reading import digest_of, read_cover
 from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
+from tests.harness.host.mounts import mount_filesystem, unmount_afterwards
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.fixtures import Run, context_for
+from tests.unit.cli.fixtures import Run, build_client_context
 
 VECTORS = Path(__file__).parents[3] / "vectors"
 CONTENT = (VECTORS / "backup_v1.bin").read_bytes()
@@ -25,7 +25,7 @@ KNOWN = json.loads((VECTORS / "backup_v1.json").read_text())
 
 @pytest.fixture(autouse=True)
 def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
-    files.save(context_for(authority, (manager.endpoint,)))
+    files.save(build_client_context(authority, (manager.endpoint,)))
     files.use("lab")
 
 
@@ -43,7 +43,7 @@ def test_backup_create_writes_a_private_file_and_never_overwrites_it(
     again = run("backup", "create", str(path))
     assert again.code == 1
     assert "exists already" in again.err
-    assert len(manager.asked) == 1
+    assert len(manager.requests) == 1
 
 
 def test_backup_create_in_a_directory_names_the_file_after_the_time(
@@ -69,7 +69,7 @@ def test_backup_create_since_sends_revision_and_digest_of_an_intact_base(
     assert done.code == 0
     assert done.err == ""
     assert "increment of 2025-01-01T00:00:03Z, 5 of 46 records, 3 new audit links" in done.out
-    query = parse_qs(urlsplit(manager.only().path).query)
+    query = parse_qs(urlsplit(manager.get_only_request().path).query)
     base = {"since": [read_cover(WHOLE).head.revision], "base": [digest_of(WHOLE)]}
     assert query == {**base, "exported": ["0"]}
     (tmp_path / "damaged").write_bytes(WHOLE.read_bytes()[:-9])
@@ -165,13 +165,13 @@ def test_backup_key_create_saves_the_recovery_key_and_does_not_send_it(
     manager.on("POST /v1/recovery-keys", (201, {"id": "abc"}))
     path = tmp_path / "key"
     assert run("backup", "key", "create").code == 1
-    assert manager.asked == []
+    assert manager.requests == []
     done = run("backup", "key", "create", "--output", str(path))
     assert done.code == 0
     assert "recovery key abc" in done.out
     text = SecretBytes(path.read_bytes())
     assert "run `strongroom backup create DIRECTORY`" in done.err
-    assert manager.asked[0].json == RecoveryKey.parse(text).for_cluster().to_json()
+    assert manager.requests[0].json == RecoveryKey.parse(text).for_cluster().to_json()
     assert path.read_text().strip() not in done.out + done.err
     assert run("backup", "key", "create", "--output", "-").out.startswith("SRRECV-1-")
     assert run("backup", "key", "create", "--output", f"{path}2", "-q").out == "abc\n"
@@ -209,7 +209,7 @@ def test_backup_create_on_a_full_disk_reports_the_space_needed(
     run: Run, manager: Canned, tmp_path: Path
 ) -> None:
     manager.on("GET /v1/backup", (200, CONTENT))
-    with mounts_taken_away(tmp_path / "mounts") as mounts:
+    with unmount_afterwards(tmp_path / "mounts") as mounts:
         disk = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
         (disk / "other").write_bytes(bytes(60_000))
         refused = run("backup", "create", str(disk / "today"))

@@ -33,7 +33,7 @@ class _Terminal(io.TextIOWrapper):
 
 
 def _list_requests(admin: Canned) -> list[str]:
-    return [f"{request.method} {request.path}" for request in admin.asked]
+    return [f"{request.method} {request.path}" for request in admin.requests]
 
 
 def test_recover_quorum_accepts_no_consent_from_a_pipe(
@@ -80,7 +80,7 @@ def test_recover_quorum_with_yes_skips_the_prompt(
     done = run(*words, "--yes")
     assert done.code == 0
     assert done.out == "opening the store\nthis manager is now the only one of the cluster\n"
-    assert json.loads(admin.asked[-1].body) == {"data_may_be_lost": True}
+    assert json.loads(admin.requests[-1].body) == {"data_may_be_lost": True}
     assert "recent evictions" in done.err
     assert "lost restrictions and removals are undone at once" in done.err
 
@@ -92,7 +92,7 @@ def test_prompt_recommends_await_admission_but_only_the_flag_enables_it(
     monkeypatch.setattr(io, "TextIOWrapper", _Terminal)
     done = run(*words, *flags, stdin=b"data may be lost\n")
     assert ("Recommended" in done.err) == ("undone at once" in done.err) == (not flags)
-    assert json.loads(admin.asked[-1].body).get("await_admission", False) == bool(flags)
+    assert json.loads(admin.requests[-1].body).get("await_admission", False) == bool(flags)
 
 
 def test_recover_quorum_prints_admit_commands_left_from_an_earlier_recovery(run, admin, words):

@@ -70,7 +70,10 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_secret_where_sends_the_version_filter(run: Run, manager: Canned, context: Context) -> None:
     manager.on("GET /v1/secrets/db/where", (200, {**WHERE, "receipts": []}))
     done = run("secret", "where", "db", "--version", "2")
-    assert manager.only().path == f"/v1/secrets/db/where?version=2&max_bytes={RESPONSE_LIMIT}"
+    assert (
+        manager.get_only_request().path
+        == f"/v1/secrets/db/where?version=2&max_bytes={RESPONSE_LIMIT}"
+    )
     assert done.err == "strongroom: no delivery of version 2 of secret db is recorded\n"
     assert run("secret", "where", "db", "--version", "0").code == 2
 
@@ -134,7 +137,7 @@ def test_node_evict_reports_whether_the_agent_wiped_its_files(
             "rotate them with `strongroom node evict n1 --rotate`"
         ),
     ]
-    assert manager.asked[0].json == {"rotate": False}
+    assert manager.requests[0].json == {"rotate": False}
     assert "it may keep 2 files until it contacts a manager" in run("node", "evict", "n1").out
 
 
@@ -152,7 +155,7 @@ def test_evict_rotate_lists_secrets_to_rotate_by_hand_and_exits_0(
         "SECRET  IN USE  OUTCOME          NEXT",
         "db      2       must be rotated  do it",
     ]
-    assert manager.asked[0].json == {"rotate": True}
+    assert manager.requests[0].json == {"rotate": True}
     shown = json.loads(run("node", "evict", "n1", "--rotate", "--format", "json").out)
     assert shown["must_rotate"] == 1
     assert shown["exposure"]["held"] == 0
@@ -167,7 +170,7 @@ def test_evict_rotate_waits_for_automatic_rotations(
     path = f"GET /v1/nodes/{'n' * 26}/exposure"
     manager.on(path, (200, EXPOSURE), (200, EXPOSURE), (200, rotated))
     assert run("node", "evict", "n1", "--rotate").code == 0
-    assert len(manager.asked) == 4
+    assert len(manager.requests) == 4
     manager.on(path, (200, EXPOSURE))
     done = run("node", "evict", "n1", "--rotate", "--timeout", "0s")
     assert done.code == 4
@@ -177,7 +180,7 @@ def test_evict_rotate_waits_for_automatic_rotations(
 def test_evict_detach_sends_only_one_request(run: Run, manager: Canned, context: Context) -> None:
     manager.on("POST /v1/nodes/n1/evict", (200, EVICTED))
     assert run("node", "evict", "n1", "--rotate", "--detach").code == 0
-    assert len(manager.asked) == 1
+    assert len(manager.requests) == 1
 
 
 def test_secret_ls_warns_of_secrets_that_must_be_rotated(

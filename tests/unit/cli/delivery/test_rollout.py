@@ -66,7 +66,7 @@ def test_staged_rotate_polls_for_changes_and_prints_each_new_task_state(
         "n2 (service web): done",
         "version 3 on 2 of 2 nodes in 2.0 s",
     ]
-    queries = [request.path.rpartition("after=")[2] for request in manager.asked[1:]]
+    queries = [request.path.rpartition("after=")[2] for request in manager.requests[1:]]
     assert queries == ["0", "1&changes=true", "2&changes=true", "3&changes=true"]
 
 
@@ -164,7 +164,7 @@ def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
     stub_rotation(manager, build_rollout("finished", "done"))
     words = ("--canary", "1", "--monitor", "30s", "--on-failure", "rollback")
     assert run("secret", "rotate", "db", *words, stdin=b"value").code == 0
-    assert manager.asked[0].path.endswith("?canary=1&monitor_s=30.0&on_failure=rollback")
+    assert manager.requests[0].path.endswith("?canary=1&monitor_s=30.0&on_failure=rollback")
     assert run("secret", "rotate", "db", "--canary", "-1", stdin=b"value").code == 2
     assert run("secret", "rotate", "db", "--on-failure", "shrug", stdin=b"value").code == 2
     assert run("secret", "rotate", "db", "--generate", "hex", "--canary", "1").code == 2
@@ -173,9 +173,9 @@ def test_secret_rotate_sends_valid_rollout_flags_and_refuses_invalid_ones(
 def capture_create_request(run: Run, manager: Canned, *words: str) -> object:
     """Return the body that `service create web` sends."""
     manager.on("POST /v1/services", (201, {"name": "web"}))
-    manager.asked.clear()
+    manager.requests.clear()
     assert run("service", "create", "web", *words).code == 0
-    return manager.only().json
+    return manager.get_only_request().json
 
 
 def test_service_create_validates_and_sends_update_and_health_flags(
@@ -226,7 +226,7 @@ def test_service_update_keeps_policy_and_health_fields_that_have_no_flag(
 
     def send_update(*words: str) -> dict[str, object]:
         assert run("service", "update", "web", *words).code == 0
-        return dict(manager.asked[-1].json["spec"])
+        return dict(manager.requests[-1].json["spec"])
 
     changed = send_update("--update-canary", "3", "--health-url", "http://127.0.0.1/up")
     assert changed["update"] == {"canary": 3, "parallelism": 2}

@@ -81,4 +81,4 @@ def test_repeated_ca_rotate_root_waits_without_starting_another_rotation(
     done = run("ca", "rotate", "root")
     assert done.code == 0
     assert "step 3 of 3" in done.out
-    assert {request.method for request in manager.asked} == {"GET"}
+    assert {request.method for request in manager.requests} == {"GET"}

@@ -20,8 +20,8 @@ from strongroom.cluster.pki.tls import server_context
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import ClusterAuthority
 from tests.harness.fakes.screen import Screen
-from tests.unit.cli.canned import Asked, Canned, tls_manager
-from tests.unit.cli.fixtures import Run, context_for, reply_to
+from tests.unit.cli.canned import Canned, ReceivedRequest, tls_manager
+from tests.unit.cli.fixtures import Run, build_client_context, build_enrolment_reply
 
 KEY = "SRUNLK-1-canary"
 
@@ -30,8 +30,10 @@ KEY = "SRUNLK-1-canary"
 def empty_manager(admin: Canned, authority: ClusterAuthority) -> Canned:
     """The admin socket of a canned manager that has no cluster yet and accepts `init`."""
 
-    def create_cluster(request: Asked) -> tuple[int, Any]:
-        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", request.json["operator"])
+    def create_cluster(request: ReceivedRequest) -> tuple[int, Any]:
+        reply = build_enrolment_reply(
+            authority, request.json["csr"], "127.0.0.1:1", request.json["operator"]
+        )
         return 200, {**reply, "cluster_id": "c1", "manager_id": "m1"}
 
     admin.on("GET /admin/status", (200, {"name": "m1", "state": "empty"}))
@@ -54,9 +56,9 @@ def test_init_saves_unlock_key_before_it_creates_the_cluster(
     path = tmp_path / "unlock-key"
     seen: list[str] = []
 
-    def create_cluster(request: Asked) -> tuple[int, Any]:
+    def create_cluster(request: ReceivedRequest) -> tuple[int, Any]:
         seen.append(path.read_text())
-        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", "root")
+        reply = build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "root")
         return 200, {**reply, "cluster_id": "c1"}
 
     empty_manager.on("POST /admin/init", create_cluster)
@@ -76,7 +78,7 @@ def test_init_saves_unlock_key_before_it_creates_the_cluster(
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert KEY not in done.out
     assert done.out.splitlines()[0] == "cluster c1 (lab.test) is up on etcd"
-    request = empty_manager.asked[-1].json
+    request = empty_manager.requests[-1].json
     assert {**request, "csr": ""} == {
         "unlock_key": KEY,
         "engine": "etcd",
@@ -96,7 +98,7 @@ def test_init_without_terminal_or_key_file_sends_no_request(
 ) -> None:
     done = run("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert done.code == 1
-    assert empty_manager.asked == []
+    assert empty_manager.requests == []
     assert "--unlock-key-file" in done.err
 
 
@@ -108,7 +110,7 @@ def test_init_does_not_overwrite_an_existing_key_file(
     words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     assert run(*words, "--unlock-key-file", str(path)).code == 1
     assert path.read_text() == "another key"
-    assert [request.method for request in empty_manager.asked] == ["GET"]
+    assert [request.method for request in empty_manager.requests] == ["GET"]
 
 
 @pytest.mark.parametrize("state", ["locked", "serving", "starting"])
@@ -119,7 +121,7 @@ def test_init_creates_no_key_if_manager_already_has_a_cluster(
     words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
     assert done.code == 1
-    assert len(empty_manager.asked) == 1
+    assert len(empty_manager.requests) == 1
     assert not (tmp_path / "key").exists()
 
 
@@ -153,11 +155,11 @@ def test_init_refuses_to_overwrite_an_existing_context(
     authority: ClusterAuthority,
     tmp_path: Path,
 ) -> None:
-    files.save(context_for(authority, ("127.0.0.1:1",), name="default"))
+    files.save(build_client_context(authority, ("127.0.0.1:1",), name="default"))
     words = ("init", "--engine", "sqlite", "--admin-socket", empty_manager.endpoint)
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"))
     assert done.code == 1
-    assert [request.method for request in empty_manager.asked] == ["GET"]
+    assert [request.method for request in empty_manager.requests] == ["GET"]
     assert "--context" in done.err
     unreachable = run(*words[:-1], str(tmp_path / "none.sock"), "--unlock-key-file", "-")
     assert unreachable.code == 1
@@ -171,7 +173,7 @@ def test_unlock_sends_trimmed_key_and_prints_progress(run: Run, admin: Canned) -
     done = run(*words, stdin=f" {KEY}\n".encode())
     assert done.code == 0
     assert done.out == "waiting for quorum, 1 of 2\nunlocked\n"
-    assert admin.only().json == {"unlock_key": KEY}
+    assert admin.get_only_request().json == {"unlock_key": KEY}
     assert run(*words, "--detach", stdin=KEY.encode()).out == "waiting for quorum, 1 of 2\n"
     assert done.err == ""
     with contextlib.redirect_stderr(Screen()) as terminal:
@@ -226,7 +228,7 @@ def test_unlock_prompts_without_echo_on_a_terminal(admin: Canned) -> None:
     os.close(terminal)
     assert KEY.encode() not in shown
     assert b"unlocked" in shown
-    assert admin.only().json == {"unlock_key": KEY}
+    assert admin.get_only_request().json == {"unlock_key": KEY}
 
 
 def test_join_sends_token_and_key_and_prints_progress(
@@ -238,14 +240,14 @@ def test_join_sends_token_and_key_and_prints_progress(
     words = ("join", "--admin-socket", admin.endpoint, "--manager", "a:7444", "--manager", "b:7444")
     done = run(*words, "--unlock-key-file", str(tmp_path / "key"), stdin=b"SRTKN-1-x\n")
     assert done.out == "becoming a learner\ncatching up\nthis manager has joined the cluster\n"
-    assert admin.only().json == {
+    assert admin.get_only_request().json == {
         "managers": ["a:7444", "b:7444"],
         "token": "SRTKN-1-x",
         "unlock_key": KEY,
     }
     done = run(*words, stdin=b"SRTKN-1-x\n")
     assert done.code == 1
-    assert len(admin.asked) == 1
+    assert len(admin.requests) == 1
 
 
 def test_status_of_locked_manager_says_why_automatic_unlock_failed(run: Run, admin: Canned) -> None:
@@ -296,15 +298,15 @@ def test_status_of_restored_cluster_shows_current_and_previous_incarnation(
 def test_operator_renew_on_admin_socket_updates_the_expired_context(
     run: Run, admin: Canned, files: ContextFiles, authority: ClusterAuthority
 ) -> None:
-    def renew(request: Asked) -> tuple[int, Any]:
-        return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1")
+    def renew(request: ReceivedRequest) -> tuple[int, Any]:
+        return 200, build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1")
 
     admin.on("POST /admin/operator-renew", renew)
-    files.save(context_for(authority, ("127.0.0.1:1",), name="prod", ends_in_s=-1))
+    files.save(build_client_context(authority, ("127.0.0.1:1",), name="prod", ends_in_s=-1))
     (files.directory / "damaged.json").write_bytes(b"{")
     done = run("operator", "renew", "alice", "--admin-socket", admin.endpoint)
     assert done.out == "renewed alice (admin); context prod is ready\n"
-    assert admin.only().json["name"] == "alice"
+    assert admin.get_only_request().json["name"] == "alice"
     assert files.load("prod").not_after > authority.clock.now_s()
 
 
@@ -317,8 +319,8 @@ def join_listener(authority: ClusterAuthority) -> Iterator[Canned]:
     served = authority.issue(Kind.MANAGER, "m1")
     with tls_manager(server_context(served.chain_pem, served.key_pem, None)) as canned:
 
-        def enrol_bob(request: Asked) -> tuple[int, Any]:
-            return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1", "bob")
+        def enrol_bob(request: ReceivedRequest) -> tuple[int, Any]:
+            return 200, build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "bob")
 
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         canned.on("POST /v1/enrol", enrol_bob)
@@ -346,8 +348,8 @@ def test_enrol_refuses_trust_bundle_whose_root_the_token_does_not_pin(
 ) -> None:
     other = ClusterAuthority(authority.trust_domain)
 
-    def enrol_bob(request: Asked) -> tuple[int, Any]:
-        return 200, reply_to(other, request.json["csr"], "127.0.0.1:1", "bob")
+    def enrol_bob(request: ReceivedRequest) -> tuple[int, Any]:
+        return 200, build_enrolment_reply(other, request.json["csr"], "127.0.0.1:1", "bob")
 
     join_listener.on("POST /v1/enrol", enrol_bob)
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
@@ -364,7 +366,7 @@ def test_enrol_does_not_send_the_token_to_another_cluster(
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
     done = run(*words, stdin=token.encode())
     assert done.code == 3
-    assert [request.path for request in join_listener.asked] == ["/v1/ca"]
+    assert [request.path for request in join_listener.requests] == ["/v1/ca"]
     assert files.names() == []
 
 
@@ -378,14 +380,14 @@ def test_enrol_sends_no_token_to_impostor_with_a_copied_trust_bundle(
         canned.on("GET /v1/ca", (200, msgspec.to_builtins(authority.bundle())))
         done = run("operator", "enrol", "--manager", canned.endpoint, stdin=token.encode())
     assert done.code == 5
-    assert [request.path for request in canned.asked] == ["/v1/ca"]
+    assert [request.path for request in canned.requests] == ["/v1/ca"]
 
 
 def test_enrol_reuses_its_private_key_after_a_lost_response(
     run: Run, files: ContextFiles, join_listener: Canned, authority: ClusterAuthority, token: str
 ) -> None:
-    def enrol_bob(request: Asked) -> tuple[int, Any]:
-        return 200, reply_to(authority, request.json["csr"], "127.0.0.1:1", "bob")
+    def enrol_bob(request: ReceivedRequest) -> tuple[int, Any]:
+        return 200, build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "bob")
 
     join_listener.on("POST /v1/enrol", (0, None), enrol_bob)
     words = ("operator", "enrol", "--manager", join_listener.endpoint)
@@ -417,10 +419,10 @@ def test_restore_prints_commands_that_reach_the_restored_cluster(
     others: tuple[str, ...],
 ) -> None:
     for name in others:
-        files.save(context_for(authority, ("127.0.0.1:1",))._replace(name=name))
+        files.save(build_client_context(authority, ("127.0.0.1:1",))._replace(name=name))
 
-    def restore(request: Asked) -> tuple[int, bytes]:
-        reply = reply_to(authority, request.json["csr"], "127.0.0.1:1", "admin")
+    def restore(request: ReceivedRequest) -> tuple[int, bytes]:
+        reply = build_enrolment_reply(authority, request.json["csr"], "127.0.0.1:1", "admin")
         result = {"reply": reply, "nodes": [{"name": "n1"}], "operators": []}
         return 200, encode_lines(result, {"done": True})
 

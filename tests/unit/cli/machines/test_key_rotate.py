@@ -25,7 +25,7 @@ def test_key_rotate_starts_one_epoch_and_logs_progress_despite_lost_responses(
     assert done.code == 0
     assert done.out == "key epoch 2; 9 records sealed again\n"
     assert "key epoch 2: 4 of 9 records sealed again" in done.err
-    starts = [request for request in manager.asked if request.path == "/v1/keys/epochs"]
+    starts = [request for request in manager.requests if request.path == "/v1/keys/epochs"]
     assert len({request.headers[connection.REQUEST_ID_HEADER] for request in starts}) == 1
 
 

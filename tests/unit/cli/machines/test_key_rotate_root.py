@@ -5,7 +5,7 @@ import pytest
 from strongroom.cluster.client.context_files import ContextFiles
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.fixtures import Run, context_for
+from tests.unit.cli.fixtures import Run, build_client_context
 
 AT = "2026-01-01T00:00:00.000Z"
 DONE = {"replaced_at": AT, "step": None, "steps": 3, "waiting": []}
@@ -14,7 +14,7 @@ COMMAND = ("key", "rotate", "--root")
 
 @pytest.fixture(autouse=True)
 def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
-    files.save(context_for(authority, (manager.endpoint,)))
+    files.save(build_client_context(authority, (manager.endpoint,)))
     files.use("lab")
 
 

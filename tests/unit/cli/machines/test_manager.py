@@ -23,7 +23,7 @@ def test_manager_rm_polls_until_the_manager_is_no_longer_listed(
     assert done.out == "manager m3 removed\n"
     (warning,) = done.err.splitlines()
     assert DISK in warning
-    assert [request.path for request in manager.asked].count("/v1/managers") == 2
+    assert [request.path for request in manager.requests].count("/v1/managers") == 2
 
 
 def test_manager_rm_says_that_removal_continues_after_timeout_or_detach(

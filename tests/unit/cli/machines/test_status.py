@@ -13,10 +13,10 @@ from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.control.policy import Principal
 from strongroom.cluster.manager.reporting import object_findings
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.stores import node, secret
+from tests.harness.components.stores import build_node_record, build_secret_record
 from tests.harness.fakes.clock import ManualClock
 from tests.servers.manager import statuses as cluster
-from tests.servers.manager.founded import Founded, founded_cluster
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run, enter_dev
 
@@ -29,21 +29,25 @@ NEW_FIELDS = {"code", "problem", "step", "see"}
 @pytest.fixture
 async def unhealthy_cluster(
     tmp_path: Path, clock: ManualClock, seed: int
-) -> AsyncIterator[Founded]:
+) -> AsyncIterator[InitialisedCluster]:
     """A cluster with 40 exposed secrets, a failing service, and its node and managers down."""
-    async with founded_cluster(tmp_path, clock, seed) as founded:
-        for stored in (secret(name, 1) for name in NAMES):
+    async with initialise_cluster(tmp_path, clock, seed) as founded:
+        for stored in (build_secret_record(name, 1) for name in NAMES):
             stolen = msgspec.structs.replace(stored.versions[0], exposed_at=1.0, exposed_by="n1")
-            await cluster.write(founded, msgspec.structs.replace(stored, versions=(stolen,)))
-        down = msgspec.structs.replace(node("n2"), serials=("1",), not_after=clock.now_s())
-        await cluster.write(founded, down, cluster.standing("n2", NodeState.DOWN))
-        await cluster.write(founded, cluster.manager("m2"))
+            await cluster.write_records(
+                founded, msgspec.structs.replace(stored, versions=(stolen,))
+            )
+        down = msgspec.structs.replace(
+            build_node_record("n2"), serials=("1",), not_after=clock.now_s()
+        )
+        await cluster.write_records(founded, down, cluster.build_node_status("n2", NodeState.DOWN))
+        await cluster.write_records(founded, cluster.build_manager("m2"))
         await cluster.run_service(founded, "web", "red", "n2", error="\x1b[2Jno room")
         yield founded
 
 
-async def read_status(founded: Founded, principal: Principal = cluster.ADMIN) -> Any:
-    return await cluster.status_of(founded, Path("/run/key")).read(principal)
+async def read_status(founded: InitialisedCluster, principal: Principal = cluster.ADMIN) -> Any:
+    return await cluster.build_status(founded, Path("/run/key")).read(principal)
 
 
 @pytest.fixture
@@ -65,7 +69,7 @@ def show_status(run: Run, manager: Canned, monkeypatch: pytest.MonkeyPatch):
 
 @pytest.mark.parametrize("width", [80, 120])
 async def test_status_fits_the_terminal_and_names_every_exposed_secret(
-    unhealthy_cluster: Founded, show_status, width: int
+    unhealthy_cluster: InitialisedCluster, show_status, width: int
 ) -> None:
     shown = show_status(await read_status(unhealthy_cluster), width=width)
     lines = shown.splitlines()
@@ -80,7 +84,7 @@ async def test_status_fits_the_terminal_and_names_every_exposed_secret(
 
 
 async def test_narrow_terminal_does_not_wrap_suggested_commands(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     status = await read_status(unhealthy_cluster)
     shown = show_status(status, width=30)
@@ -93,7 +97,7 @@ async def test_narrow_terminal_does_not_wrap_suggested_commands(
 
 
 async def test_suggested_commands_repeat_the_context_flag(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     shown = show_status(await read_status(unhealthy_cluster), "--context", "lab")
     plain = set(re.findall(r"strongroom (?!--context lab )([\w-]+(?: --admin-socket)?)", shown))
@@ -101,7 +105,7 @@ async def test_suggested_commands_repeat_the_context_flag(
 
 
 async def test_status_counts_the_exposed_secrets_that_it_does_not_list(
-    unhealthy_cluster: Founded, show_status, monkeypatch: pytest.MonkeyPatch
+    unhealthy_cluster: InitialisedCluster, show_status, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     of_another_team = show_status(await read_status(unhealthy_cluster, cluster.RED))
     assert "was evicted: 40." in of_another_team
@@ -111,7 +115,7 @@ async def test_status_counts_the_exposed_secrets_that_it_does_not_list(
 
 
 async def test_findings_without_a_code_are_shown_in_full(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     """Managers up to 0.4.0 send findings without a code."""
     status = await read_status(unhealthy_cluster)
@@ -126,7 +130,7 @@ async def test_findings_without_a_code_are_shown_in_full(
 
 
 async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
-    unhealthy_cluster: Founded, show_status, run: Run, manager: Canned
+    unhealthy_cluster: InitialisedCluster, show_status, run: Run, manager: Canned
 ) -> None:
     status = await read_status(unhealthy_cluster)
     manager.on("GET /v1/status", (200, status))
@@ -138,7 +142,7 @@ async def test_status_uses_plain_layout_in_a_pipe_and_with_format_table(
 
 
 async def test_status_explains_the_assumption_behind_the_word_sealed(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     assert '"sealed" assumes that no unlock key was ever written' in show_status(
         await read_status(unhealthy_cluster)
@@ -146,7 +150,7 @@ async def test_status_explains_the_assumption_behind_the_word_sealed(
 
 
 async def test_status_summary_omits_ready_nodes_if_manager_has_no_majority(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     status = await read_status(unhealthy_cluster)
     status["findings"][0]["code"] = "no_majority"
@@ -154,7 +158,7 @@ async def test_status_summary_omits_ready_nodes_if_manager_has_no_majority(
 
 
 async def test_status_summary_says_waiting_while_node_states_are_unknown(
-    unhealthy_cluster: Founded, show_status
+    unhealthy_cluster: InitialisedCluster, show_status
 ) -> None:
     status = {**await read_status(unhealthy_cluster), "findings": []}
     del status["exposed"]
@@ -165,7 +169,7 @@ async def test_status_summary_says_waiting_while_node_states_are_unknown(
 
 
 async def test_status_hides_production_advice_only_for_the_dev_cluster(
-    unhealthy_cluster: Founded,
+    unhealthy_cluster: InitialisedCluster,
     show_status,
     context: Context,
     tmp_path: Path,

@@ -50,7 +50,7 @@ def test_unusable_output_path_is_refused_before_a_token_is_created(
     path = tmp_path / place if place != "nowhere" else tmp_path / "no" / "where"
     done = run(*words, "--output", str(path))
     assert done.code == 1
-    assert manager.asked == []
+    assert manager.requests == []
     assert (tmp_path / "file").read_text() == "kept"
     assert not (tmp_path / "target").exists()
 
@@ -86,7 +86,7 @@ def test_token_create_and_operator_add_send_their_flags(
         *("--ttl", "90m", "--uses", "3", "--name", "n1"),
         *("--network", "10.0.0.0/8", "--network", "10.1.0.0/16"),
     )
-    assert manager.asked[0].json == {
+    assert manager.requests[0].json == {
         "role": "worker",
         "ttl_s": 5400.0,
         "uses": 3,
@@ -94,7 +94,11 @@ def test_token_create_and_operator_add_send_their_flags(
         "networks": ["10.0.0.0/8", "10.1.0.0/16"],
     }
     run(*ADD)
-    assert manager.asked[1].json == {"name": "bob", "role": "deployer", "labels": {"team": "red"}}
+    assert manager.requests[1].json == {
+        "name": "bob",
+        "role": "deployer",
+        "labels": {"team": "red"},
+    }
 
 
 NODE = {"name": "n1", "labels": {}, "availability": "active"}
@@ -120,7 +124,7 @@ def test_node_commands_send_only_the_requested_changes(
 ) -> None:
     manager.on("PATCH /v1/nodes/n1", (200, NODE))
     assert run("node", *words).code == 0
-    changes = [request for request in manager.asked if not request.path.endswith("/preview")]
+    changes = [request for request in manager.requests if not request.path.endswith("/preview")]
     assert [change.json for change in changes] == [sent]
 
 

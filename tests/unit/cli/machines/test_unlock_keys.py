@@ -9,14 +9,14 @@ from strongroom.cluster.client.context_files import ContextFiles
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.fixtures import Run, context_for
+from tests.unit.cli.fixtures import Run, build_client_context
 
 EVERYWHERE = (200, {"unlock_keys": [], "waiting": []})
 
 
 @pytest.fixture(autouse=True)
 def current_context(files: ContextFiles, authority: ClusterAuthority, manager: Canned) -> None:
-    files.save(context_for(authority, (manager.endpoint,)))
+    files.save(build_client_context(authority, (manager.endpoint,)))
     files.use("lab")
 
 
@@ -27,13 +27,13 @@ def test_key_unlock_add_saves_the_key_and_does_not_send_it(
     manager.on("GET /v1/unlock-keys", EVERYWHERE)
     path = tmp_path / "bob.key"
     assert run("key", "unlock", "add", "bob").code == 1
-    assert manager.asked == []
+    assert manager.requests == []
     done = run("key", "unlock", "add", "bob", "--output", str(path))
     assert done.code == 0
     assert done.out == "unlock key abc of bob is valid\n"
     assert f"shred -u {path}`" in done.err
     key = UnlockKey.parse(SecretBytes(path.read_bytes().strip()))
-    assert manager.asked[0].json == key.for_cluster().to_json()
+    assert manager.requests[0].json == key.for_cluster().to_json()
     assert path.stat().st_mode & 0o777 == 0o600
     assert run("key", "unlock", "add", "bob", "--output", str(path)).code == 1
     assert path.read_bytes().strip() == key.text().reveal()
@@ -48,7 +48,7 @@ def test_key_unlock_verify_reports_validity_without_sending_the_key(
     manager.on("POST /v1/unlock-keys/verify", (200, valid), (200, {**valid, "valid": False}))
     command = ("key", "unlock", "verify", "--unlock-key-file", str(key))
     assert run(*command).out == "this is the valid unlock key of bob\n"
-    assert key.read_text().strip() not in manager.asked[-1].body.decode()
+    assert key.read_text().strip() not in manager.requests[-1].body.decode()
     refused = run(*command)
     assert refused.code == 1
     assert "it was removed, and still opens m1" in refused.err

@@ -10,7 +10,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context, ContextFiles
 from tests.harness.components.authority import ClusterAuthority
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.fixtures import Run, context_for
+from tests.unit.cli.fixtures import Run, build_client_context
 
 
 def test_context_files_are_accessible_only_to_their_owner(
@@ -47,7 +47,7 @@ def test_context_file_readable_by_other_users_is_refused(
     (home / "contexts" / "lab.json").chmod(mode)
     done = run("secret", "ls")
     assert done.code == 3
-    assert manager.asked == []
+    assert manager.requests == []
     assert "chmod 600" in done.err
 
 
@@ -65,7 +65,7 @@ def test_context_flag_overrides_environment_which_overrides_context_use(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("one", "two", "three"):
-        files.save(context_for(authority, (manager.endpoint,), name=name))
+        files.save(build_client_context(authority, (manager.endpoint,), name=name))
     assert "choose one" in run("context", "show").err
     assert run("context", "use", "one").code == 0
     assert "name: one" in run("context", "show").out
@@ -171,7 +171,7 @@ def test_context_keeps_a_given_address_that_managers_do_not_advertise(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     """An operator behind NAT cannot reach the addresses that the managers advertise."""
-    files.save(context_for(authority, ("127.0.0.1:1",)))
+    files.save(build_client_context(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/managers", (200, {"managers": [{"api_address": "127.0.0.1:1"}]}))
     assert run("context", "use", "lab", "--manager", manager.endpoint).code == 0
     for _ in range(2):
@@ -183,7 +183,7 @@ def test_context_use_with_manager_flag_puts_that_address_first(
     run: Run, files: ContextFiles, authority: ClusterAuthority, manager: Canned
 ) -> None:
     """If the only manager has moved, no other manager can supply its new address."""
-    files.save(context_for(authority, ("127.0.0.1:1",)))
+    files.save(build_client_context(authority, ("127.0.0.1:1",)))
     manager.on("GET /v1/secrets", (200, {"secrets": []}))
     assert run("context", "use", "lab", "--manager", "lost.invalid:port").code != 0
     assert run("context", "use", "lab", "--manager", manager.endpoint).code == 0

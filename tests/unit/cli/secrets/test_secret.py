@@ -30,7 +30,7 @@ def test_secret_create_sends_the_value_unchanged(
     assert done.code == 0
     assert done.out == "secret db created, version 1\n"
     assert done.err == ""
-    request = manager.only()
+    request = manager.get_only_request()
     assert request.body == VALUE
     assert request.path == "/v1/secrets?name=db&label=team%3Dred"
     assert request.headers["content-type"] == "application/octet-stream"
@@ -44,7 +44,7 @@ def test_secret_create_accepts_only_1_to_511999_bytes(
     manager.on("POST /v1/secrets", (201, {"id": "x", "name": "db", "version": 1}))
     done = run("secret", "create", "db", stdin=bytes(size))
     assert done.code == code
-    assert len(manager.asked) == (code == 0)
+    assert len(manager.requests) == (code == 0)
 
 
 def test_error_does_not_echo_a_secret_value_given_as_an_argument(
@@ -70,8 +70,8 @@ def test_secret_rotate_polls_until_the_rollout_is_done(
     assert done.code == 0
     assert done.out == "version 3 on 12 of 12 nodes in 41 ms\n"
     assert done.err == ""
-    assert manager.asked[0].body == VALUE
-    assert [request.path.partition("=")[0] for request in manager.asked[1:]] == [
+    assert manager.requests[0].body == VALUE
+    assert [request.path.partition("=")[0] for request in manager.requests[1:]] == [
         "/v1/rollouts/r1?wait",
         "/v1/rollouts/r1?wait",
     ]
@@ -121,9 +121,9 @@ def test_secret_label_sends_its_changes_and_keep_services(
 ) -> None:
     manager.on("PATCH /v1/secrets/db/labels", (200, {"name": "db", "labels": {}}))
     assert run("secret", "label", "db", "--add", "a=b", "--remove", "c").code == 0
-    assert manager.only().json == {"add": {"a": "b"}, "remove": ["c"]}
+    assert manager.get_only_request().json == {"add": {"a": "b"}, "remove": ["c"]}
     assert run("secret", "label", "db", "--remove", "c", "--keep-services").code == 0
-    assert manager.asked.pop().json["keep_services"] is True
+    assert manager.requests.pop().json["keep_services"] is True
 
 
 def test_secret_rm_names_the_refused_secret_if_the_error_does_not(run, manager, context):
@@ -141,7 +141,7 @@ def test_secret_name_with_path_traversal_is_refused_before_any_request(
     run: Run, manager: Canned, context: Context
 ) -> None:
     assert run("secret", "inspect", "../services/web").code == 1
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_secret_ls_counts_the_services_that_the_caller_cannot_see(

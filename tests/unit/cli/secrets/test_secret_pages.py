@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from strongroom.cluster.client.context_files import Context
-from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run
 
 LISTS = [("secret", "secrets"), ("config", "configs"), ("node", "nodes"), ("service", "services")]
@@ -16,11 +16,11 @@ SPEC: dict[str, object] = {"references": [], "replicas": 1, "global": False}
 FIELDS = {"secrets": {"versions": []}, "services": {"spec": SPEC}}
 
 
-def build_paginator(key: str, count: int, most: int = 1_000) -> Callable[[Asked], Reply]:
+def build_paginator(key: str, count: int, most: int = 1_000) -> Callable[[ReceivedRequest], Reply]:
     """Return a request handler that serves `count` entries, at most `most` per page."""
     entries = [{"name": f"n{number:05}", **FIELDS.get(key, {})} for number in range(count)]
 
-    def respond(request: Asked) -> Reply:
+    def respond(request: ReceivedRequest) -> Reply:
         query = {name: found[0] for name, found in parse_qs(urlsplit(request.path).query).items()}
         left = [entry for entry in entries if str(entry["name"]) > query.get("after", "")]
         shown: list[dict[str, Any]] = left[: min(int(query["limit"]), most)]
@@ -37,7 +37,7 @@ def test_ls_joins_all_pages_into_one_list(
     manager.on(f"GET /v1/{key}", build_paginator(key, count))
     expected = [f"n{number:05}" for number in range(count)]
     assert run(noun, "ls", "-q").out.splitlines() == expected
-    assert len(manager.asked) == requests
+    assert len(manager.requests) == requests
     shown = json.loads(run(noun, "ls", "--format", "json").out)
     assert [entry["name"] for entry in shown] == expected
     lines = run(noun, "ls").out.splitlines()
@@ -48,11 +48,11 @@ def test_ls_joins_all_pages_into_one_list(
 def test_ls_sends_its_filter_and_a_request_id_with_every_page(run, manager, context, noun, key):
     manager.on(f"GET /v1/{key}", build_paginator(key, 1_500))
     assert run(noun, "ls", "--filter", "label=team=red", "-q").out == ""
-    assert [request.path for request in manager.asked] == [
+    assert [request.path for request in manager.requests] == [
         f"/v1/{key}?label=team%3Dred&limit=1000",
         f"/v1/{key}?label=team%3Dred&limit=1000&after=n00999",
     ]
-    assert all("strongroom-request-id" in request.headers for request in manager.asked)
+    assert all("strongroom-request-id" in request.headers for request in manager.requests)
 
 
 def test_prune_all_follows_pages_that_are_shorter_than_the_limit(
@@ -74,7 +74,7 @@ def test_ls_works_with_an_older_manager_without_pagination(
     many = [{"name": f"n{number:05}"} for number in range(3_000)]
     manager.on("GET /v1/nodes", (200, {"nodes": many}))
     assert len(run("node", "ls", "-q").out.splitlines()) == 3_000
-    assert len(manager.asked) == 1
+    assert len(manager.requests) == 1
 
 
 @pytest.mark.parametrize("again", ["n1", "n0", "", 7, ["n2"]])
@@ -87,5 +87,5 @@ def test_ls_fails_if_the_page_cursor_is_invalid_or_does_not_advance(
     done = run("node", "ls")
     assert done.code == 1
     assert done.out == ""
-    assert len(manager.asked) == 2
+    assert len(manager.requests) == 2
     assert done.err.startswith("strongroom: error: the ")

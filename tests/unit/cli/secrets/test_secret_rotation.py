@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.cluster.client.context_files import Context
-from tests.harness.network.ports import free_ports
+from tests.harness.network.ports import find_free_ports
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
 
@@ -40,7 +40,7 @@ def test_create_generate_sends_the_generator_settings_and_no_value(
     assert done.code == 0
     assert done.out == "secret db created, version 1\n"
     assert done.err == ""
-    assert manager.only().json == {
+    assert manager.get_only_request().json == {
         "generator": "hex",
         "length": 64,
         "labels": {"team": "red"},
@@ -63,7 +63,7 @@ def test_generate_sends_a_format_string_unchanged(
     manager.on("POST /v1/secrets/db/generated", (201, {"name": "db", "version": 1}))
     text = '{"user": "web_{a:8}", "password": "{b:32}"}'
     assert run("secret", "create", "db", "--generate", text).code == 0
-    assert manager.only().json["generator"] == text
+    assert manager.get_only_request().json["generator"] == text
 
 
 def test_create_with_rotate_every_sends_the_schedule(
@@ -74,7 +74,7 @@ def test_create_with_rotate_every_sends_the_schedule(
     flags = ("--generate", "password", "--rotate-every", "30d", "--hook", "party")
     done = run("secret", "create", "db", "-", *flags, stdin=b"known")
     assert done.code == 0
-    assert manager.asked[2].json == {
+    assert manager.requests[2].json == {
         "every_s": 2_592_000.0,
         "hook": "party",
         "generator": "password",
@@ -90,7 +90,7 @@ def test_create_with_a_hook_and_no_value_rotates_at_once(
     done = run("secret", "create", "db", "--generate", "password", "--hook", "party")
     assert done.code == 0
     assert done.out.endswith("version 2 is primary, and a login with it succeeded\n")
-    assert manager.asked[3].json == {}
+    assert manager.requests[3].json == {}
 
 
 def test_create_reports_that_the_secret_exists_if_its_schedule_is_refused(
@@ -122,7 +122,7 @@ def test_create_refuses_invalid_generator_flags_before_any_request(
     words = [str(tmp_path / "value") if flag == "FILE" else flag for flag in flags]
     done = run("secret", "create", "db", *words, stdin=b"v")
     assert done.code == 2
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_rotate_waits_until_the_new_version_is_in_place(
@@ -136,7 +136,7 @@ def test_rotate_waits_until_the_new_version_is_in_place(
     done = run("secret", "rotate", "db", "--generate")
     assert done.code == 0
     assert done.out == "version 2 is primary\n"
-    assert manager.asked[0].json == {}
+    assert manager.requests[0].json == {}
 
 
 def test_rotate_sends_the_given_generator_and_length(
@@ -145,7 +145,7 @@ def test_rotate_sends_the_given_generator_and_length(
     stub_rotation(manager, build_status(step="done"))
     done = run("secret", "rotate", "db", "--generate", "rsa", "--length", "4096")
     assert done.code == 0
-    assert manager.asked[0].json == {"generator": "rsa", "length": 4096}
+    assert manager.requests[0].json == {"generator": "rsa", "length": 4096}
 
 
 def test_queued_rotate_waits_for_its_own_rotation(
@@ -188,7 +188,7 @@ def test_later_rotation_is_not_reported_as_the_requested_one(
 def test_overlap_and_failure_action_are_sent(run: Run, manager: Canned, context: Context) -> None:
     stub_rotation(manager, build_status(step="done"))
     run("secret", "rotate", "db", "--generate", "--overlap", "0s", "--on-failure", "continue")
-    assert manager.asked[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
+    assert manager.requests[0].json == {"overlap_s": 0.0, "on_failure": "continue"}
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_rotate_generate_refuses_a_file_expires_and_canary(
 ) -> None:
     done = run("secret", "rotate", "db", *flags, "--generate")
     assert done.code == 2
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_secret_update_sends_the_request_that_matches_its_flags(
     done = run("secret", "update", "db", *flags)
     assert done.code == 0
     assert done.out == "secret db updated\n"
-    request = manager.only()
+    request = manager.get_only_request()
     assert f"{request.method} {request.path}" == request_line
     assert body is None or request.json == body
 
@@ -274,7 +274,7 @@ def test_secret_update_of_schedule_and_retention_sends_both_changes(
     for request_line in ("PUT /v1/secrets/db/schedule", "PATCH /v1/secrets/db"):
         manager.on(request_line, (200, {"name": "db"}))
     run("secret", "update", "db", "--rotate-every", "1d", "--generate", "hex", "--keep", "3")
-    assert [request.method for request in manager.asked] == ["POST", "PATCH", "PUT"]
+    assert [request.method for request in manager.requests] == ["POST", "PATCH", "PUT"]
 
 
 def test_update_retries_a_refused_overlap_after_setting_the_new_schedule(
@@ -285,7 +285,7 @@ def test_update_retries_a_refused_overlap_after_setting_the_new_schedule(
     manager.on("PUT /v1/secrets/db/schedule", (200, {"name": "db"}))
     done = run("secret", "update", "db", "--rotate-every", "9d", "--overlap", "2d")
     assert done.code == 0
-    assert [request.method for request in manager.asked] == ["POST", "PATCH", "PUT", "PATCH"]
+    assert [request.method for request in manager.requests] == ["POST", "PATCH", "PUT", "PATCH"]
     manager.on("PATCH /v1/secrets/db", refused)
     assert run("secret", "update", "db", "--overlap", "2d").code == 1
 
@@ -326,19 +326,21 @@ def build_manager_list(*addresses: str) -> tuple[int, dict[str, object]]:
 def test_hook_test_does_not_need_the_only_managers_advertised_address(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{free_ports(1)[0]}"))
+    manager.on("GET /v1/status", build_manager_list(f"127.0.0.1:{find_free_ports(1)[0]}"))
     manager.on("POST /v1/hooks/party/test", (200, {"name": "party", "problem": ""}))
     done = run("hook", "test", "party", "--secret", "db")
     assert done.code == 0
     assert done.out == "hook party works on manager m1; no credential changed\n"
-    assert manager.asked[-1].path == "/v1/hooks/party/test?secret=db"
+    assert manager.requests[-1].path == "/v1/hooks/party/test?secret=db"
 
 
 def test_hook_is_tested_on_every_manager(run: Run, manager: Canned, context: Context) -> None:
     """Every manager needs a working hook, because any manager may run a rotation."""
     manager.on(
         "GET /v1/status",
-        build_manager_list(manager.endpoint, manager.endpoint, f"127.0.0.1:{free_ports(1)[0]}"),
+        build_manager_list(
+            manager.endpoint, manager.endpoint, f"127.0.0.1:{find_free_ports(1)[0]}"
+        ),
     )
     responses = [(200, {"problem": ""}), (200, {"problem": "there is no role web"})]
     manager.on("POST /v1/hooks/party/test", *responses)

@@ -20,7 +20,7 @@ def test_service_create_sends_only_the_given_fields(
     done = run("service", "create", "web", "--secret", "db")
     assert done.code == 0
     assert done.out == "service web on 1 of 1 node in 1.2 s\n"
-    assert manager.asked[0].json == {"name": "web", "references": [{"source": "db"}]}
+    assert manager.requests[0].json == {"name": "web", "references": [{"source": "db"}]}
 
 
 def test_service_create_shows_the_exec_command_on_a_terminal(
@@ -48,7 +48,7 @@ def test_service_create_turns_each_flag_into_its_request_field(
         *("--on-change-command", "/bin/reload", "--on-change-command", "now"),
     )
     assert done.code == 0
-    assert manager.only().json == {
+    assert manager.get_only_request().json == {
         "name": "web",
         "references": [
             {
@@ -95,7 +95,7 @@ def test_wrong_usage_exits_2_before_anything_is_sent(
     done = run("service", "create", "web", *words)
     assert done.code == 2
     assert done.out == ""
-    assert manager.asked == []
+    assert manager.requests == []
     assert "see `strongroom service create --help`" in done.err
 
 
@@ -138,7 +138,7 @@ def test_service_update_changes_only_the_fields_of_the_given_flags(
     done = run("service", "update", "web", *words)
     assert done.code == 0
     assert done.out == "spec 2 on 1 of 1 node in 1.2 s\n"
-    sent = manager.asked[1].json
+    sent = manager.requests[1].json
     assert sent == {"spec": {"name": "web", **SPEC, **changes}, "expected_spec_number": 1}
 
 
@@ -161,7 +161,7 @@ def test_service_update_refuses_to_set_and_remove_the_same_setting(
     done = run("service", "update", "web", *words)
     assert done.code == 2
     assert done.out == ""
-    assert manager.asked == []
+    assert manager.requests == []
     assert all(word in done.err for word in words if word.startswith("--"))
 
 
@@ -173,7 +173,7 @@ def test_placement_pref_rm_removes_only_the_named_preference(
     shown = {**SERVICE, "spec": {**SPEC, "placement_prefs": prefs}}
     manager.on("GET /v1/services/web", (200, shown))
     assert run("service", "update", "web", "--placement-pref-rm", prefs[0]).code == 0
-    assert manager.asked[1].json["spec"]["placement_prefs"] == prefs[1:]
+    assert manager.requests[1].json["spec"]["placement_prefs"] == prefs[1:]
 
 
 def test_update_of_a_global_service_sends_no_replica_count(
@@ -183,7 +183,7 @@ def test_update_of_a_global_service_sends_no_replica_count(
     spec = {**SPEC, "global": True, "replicas": None}
     manager.on("GET /v1/services/web", (200, {**SERVICE, "spec": spec}))
     assert run("service", "update", "web", "--uid", "9").code == 0
-    sent = manager.asked[1].json["spec"]
+    sent = manager.requests[1].json["spec"]
     assert sent["global"] is True
     assert "replicas" not in sent
 
@@ -196,7 +196,7 @@ def test_service_update_rereads_the_spec_after_a_concurrent_change(
     manager.on("GET /v1/services/web", (200, SERVICE), (200, {**SERVICE, "spec_number": 4}))
     manager.on("PUT /v1/services/web", stale, (200, CHANGED))
     assert run("service", "update", "web", "--uid", "9").code == 0
-    puts = [request for request in manager.asked if request.method == "PUT"]
+    puts = [request for request in manager.requests if request.method == "PUT"]
     assert [put.json["expected_spec_number"] for put in puts] == [1, 4]
     first, second = (put.headers["strongroom-request-id"] for put in puts)
     assert first != second
@@ -210,7 +210,7 @@ def test_service_update_fails_after_three_version_conflicts(
     done = run("service", "update", "web", "--uid", "9")
     assert done.code == 1
     assert done.err.startswith("strongroom: error: changed (request ")
-    assert sum(request.method == "PUT" for request in manager.asked) == 3
+    assert sum(request.method == "PUT" for request in manager.requests) == 3
 
 
 @pytest.mark.parametrize(
@@ -236,7 +236,7 @@ def test_update_rollback_refuses_other_change_flags(
     stub_service(manager)
     done = run("service", "update", "web", "--rollback", *words)
     assert done.code == 1
-    assert manager.asked == []
+    assert manager.requests == []
     assert "--rollback takes no other changes" in done.err
 
 
@@ -311,9 +311,9 @@ def test_account_flag_sets_the_account_and_account_rm_clears_it(
 ) -> None:
     stub_service(manager)
     assert run("service", "create", "web", "--account", "postgres").code == 0
-    assert manager.asked[0].json == {"name": "web", "account": "postgres"}
+    assert manager.requests[0].json == {"name": "web", "account": "postgres"}
     assert run("service", "update", "web", "--account-rm").code == 0
-    sent = [request.json for request in manager.asked if request.method == "PUT"]
+    sent = [request.json for request in manager.requests if request.method == "PUT"]
     assert sent[0]["spec"]["account"] == ""
 
 
@@ -391,7 +391,7 @@ def test_update_dry_run_works_with_an_older_manager_without_preview(
     assert done.code == 0
     assert done.out == "detached secret: db\nnothing was changed (--dry-run)\n"
     assert "earlier release" in done.err
-    assert [request.path for request in manager.asked] == [
+    assert [request.path for request in manager.requests] == [
         "/v1/services/web",
         "/v1/services/web/preview",
     ]

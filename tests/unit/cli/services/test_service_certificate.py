@@ -13,7 +13,7 @@ def test_service_create_sends_the_certificate_flag(
 ) -> None:
     stub_service(manager)
     assert run("service", "create", "web", "--certificate").code == 0
-    assert manager.asked[0].json == {"name": "web", "certificate": True}
+    assert manager.requests[0].json == {"name": "web", "certificate": True}
 
 
 @pytest.mark.parametrize(
@@ -36,4 +36,4 @@ def test_service_update_keeps_the_certificate_setting_unless_a_flag_changes_it(
     shown = {**SERVICE, "spec": {**SPEC, "certificate": before}}
     manager.on("GET /v1/services/web", (200, shown))
     assert run("service", "update", "web", "--detach", "--uid", "7", *flags).code == 0
-    assert manager.asked[-1].json["spec"]["certificate"] is after
+    assert manager.requests[-1].json["spec"]["certificate"] is after

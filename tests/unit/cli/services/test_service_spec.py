@@ -15,10 +15,10 @@ from strongroom.cluster.api.bodies import validated_type
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.store.records.services import ServiceSpec
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.harness.documentation.declared_fields import list_fields
 from tests.unit.api.lab import ApiLab
-from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run
 
 EXAMPLES = {
@@ -43,11 +43,11 @@ Command = Callable[..., Awaitable[None]]
 
 @pytest.fixture
 async def lab(tmp_path: Path, seed: int) -> AsyncIterator[ApiLab]:
-    async with sqlite_lab(tmp_path, seed) as stores:
+    async with open_sqlite_store(tmp_path, seed) as stores:
         lab = ApiLab(stores, await stores.open("m1"))
         await lab.initialise()
-        await lab.ask("POST", "/v1/secrets?name=db", b"value")
-        await lab.ask("POST", "/v1/configs?name=settings", b"text")
+        await lab.request("POST", "/v1/secrets?name=db", b"value")
+        await lab.request("POST", "/v1/configs?name=settings", b"text")
         yield lab
 
 
@@ -56,8 +56,8 @@ async def service(lab: ApiLab, manager: Canned, context: Context, run: Run) -> C
     """A function that runs `strongroom service` on a real API with the services of `EXAMPLES`."""
     loop = asyncio.get_running_loop()
 
-    def forward(request: Asked) -> Reply:
-        sent = lab.ask(request.method, request.path, request.body)
+    def forward(request: ReceivedRequest) -> Reply:
+        sent = lab.request(request.method, request.path, request.body)
         response = asyncio.run_coroutine_threadsafe(sent, loop).result(30)
         return response.status, response.content
 
@@ -98,7 +98,7 @@ async def test_example_flags_set_every_field_of_the_service_request_and_record(
     lab: ApiLab, manager: Canned
 ) -> None:
     body = validated_type(ServiceDraft)
-    requests = tuple(msgspec.json.decode(request.body, type=body) for request in manager.asked)
+    requests = tuple(msgspec.json.decode(request.body, type=body) for request in manager.requests)
     specs = tuple(get_stored_spec(lab, name) for name in EXAMPLES)
     for name, declared, values in (
         ("request", body, requests),
@@ -112,8 +112,8 @@ async def test_example_flags_set_every_field_of_the_service_request_and_record(
 async def test_a_spec_survives_get_then_put(lab: ApiLab) -> None:
     for name in EXAMPLES:
         before = get_stored_spec(lab, name)
-        spec = (await lab.ask("GET", f"/v1/services/{name}")).body["spec"]
-        assert (await lab.ask("PUT", f"/v1/services/{name}", {"spec": spec})).status == 200
+        spec = (await lab.request("GET", f"/v1/services/{name}")).body["spec"]
+        assert (await lab.request("PUT", f"/v1/services/{name}", {"spec": spec})).status == 200
         assert get_stored_spec(lab, name) == before
 
 

@@ -4,7 +4,7 @@ import shlex
 from argparse import Namespace
 
 from strongroom.cluster.cli.backups.backup_rights import print_rights
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 
 DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
 
@@ -12,7 +12,7 @@ DESCRIPTION = "a join token that ada's script made; it admits `any` node " * 3
 def print_sample_command(**flags: object) -> list[str]:
     args = Namespace(format="table", quiet=False, context=None, **flags)
     right = {"id": "r1", "description": DESCRIPTION, "command": ["token", "rm", "t1"]}
-    with on_screen(60) as screen:
+    with capture_screen(60) as screen:
         print_rights(args, [right])
     return screen.lines()
 

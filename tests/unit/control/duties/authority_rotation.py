@@ -75,7 +75,7 @@ class Rotation:
         """Record the session that the node opens with its newest certificate."""
         stored = self.lab.view.nodes.get(self.node)
         assert stored is not None
-        await self.lab.state(self.node, NodeState.READY, serial=stored.record.serials[0])
+        await self.lab.set_node_state(self.node, NodeState.READY, serial=stored.record.serials[0])
 
     async def renew_operator(self) -> None:
         key = new_key()

@@ -7,7 +7,7 @@ from types import FrameType
 from typing import Any
 
 
-class Lines:
+class LineCounter:
     """Counts the executed lines of the control layer, including repetitions in loops."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.secrets import Prune
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import ADMIN, drafted
+from tests.unit.control.lab import ADMIN, build_service_draft
 from tests.unit.control.rotation_lab import RotationLab
 
 HOUR_S = 3_600.0
@@ -14,7 +14,7 @@ HOUR_S = 3_600.0
 
 async def pin(rotating: RotationLab, version: int = 1) -> None:
     references = (ReferenceDraft(source="db", version=version),)
-    await rotating.control.service("old", references=references, uid=21_001)
+    await rotating.control.create_service("old", references=references, uid=21_001)
 
 
 async def unpin(rotating: RotationLab) -> None:
@@ -32,7 +32,7 @@ async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
     control = rotating.control
     await control.versions.prune(control.context(), "db", Prune(keep=0))
     assert rotating.value(version) in rotating.party.accepted
-    owed = {row["version"]: row["state"] for row in rotating.shown()["revocations"]}
+    owed = {row["version"]: row["state"] for row in rotating.inspect_rotation()["revocations"]}
     assert owed[version] == state
     listed = control.versions.list(ADMIN, "db")["versions"]
     assert [row["revocation"] for row in listed if row["number"] == version] == ["owed"]
@@ -42,7 +42,7 @@ async def assert_owed(rotating: RotationLab, version: int, state: str) -> None:
 
 def assert_only_primary_is_valid(rotating: RotationLab) -> None:
     assert rotating.party.accepted == {rotating.value()}
-    assert rotating.shown()["revocations"] == []
+    assert rotating.inspect_rotation()["revocations"] == []
     assert rotating.findings() == []
 
 
@@ -51,11 +51,11 @@ async def run_managers(rotating: RotationLab) -> None:
     duty = rotating.duty()
     for _ in range(10):
         await duty.round()
-        await rotating.control.settle(rotating.control.duty())
+        await rotating.control.run_rounds(rotating.control.duty())
 
 
 async def rotate_without_node(rotating: RotationLab, **draft: object) -> None:
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.DOWN)
     await rotating.start(**draft)
     await run_managers(rotating)
 
@@ -63,13 +63,15 @@ async def rotate_without_node(rotating: RotationLab, **draft: object) -> None:
 async def add_task(rotating: RotationLab) -> NodeId:
     control = rotating.control
     node_id = await control.join("n2")
-    await control.services.update(control.context(), "web", drafted("web", "db", global_=True))
-    await control.settle(control.duty())
-    await control.mounted("web", node_id, {"db": 1})
+    await control.services.update(
+        control.context(), "web", build_service_draft("web", "db", global_=True)
+    )
+    await control.run_rounds(control.duty())
+    await control.report_mounted("web", node_id, {"db": 1})
     return node_id
 
 
-async def in_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
+async def rotate_with_overlap(rotating: RotationLab, overlap_s: float = HOUR_S) -> None:
     """Rotate to version 2, and keep version 1 valid for `overlap_s` seconds."""
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=overlap_s))
     await rotating.start()

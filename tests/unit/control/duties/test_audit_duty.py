@@ -19,19 +19,19 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import check_against_chains, checkpoint_of
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 from tests.unit.control.lab import MANAGER, TRUST_DOMAIN
 
 NEVER = TrimLimits(records=1_000_000, share=1.0)
 
 
 @pytest.fixture
-async def store(stores: StoreLab) -> SealedStore:
+async def store(stores: StoreFixture) -> SealedStore:
     return await stores.open(MANAGER)
 
 
 def build_duty(
-    stores: StoreLab,
+    stores: StoreFixture,
     store: SealedStore,
     directory: Path,
     limits: TrimLimits | None = None,
@@ -47,11 +47,11 @@ async def write_records(store: SealedStore, count: int) -> None:
     """Write one record `count` times, one transaction each."""
     for number in range(count):
         stored = store.view.nodes.get("n1")
-        record = node("n1", name=f"n1-{number}")
+        record = build_node_record("n1", name=f"n1-{number}")
         await store.commit(Write((Create(record) if stored is None else Replace(stored, record),)))
 
 
-async def count_audit_records(stores: StoreLab, store: SealedStore) -> int:
+async def count_audit_records(stores: StoreFixture, store: SealedStore) -> int:
     pages = [
         await stores.engine.list_page(store.keyring.stream_prefix(stream), limit=10_000)
         for stream in store.view.audit_streams
@@ -59,14 +59,14 @@ async def count_audit_records(stores: StoreLab, store: SealedStore) -> int:
     return sum(len(page.entries) for page in pages)
 
 
-async def find_damaged_kinds(stores: StoreLab) -> set[str]:
+async def find_damaged_kinds(stores: StoreFixture) -> set[str]:
     fresh = await stores.open("m9", "fresh")
     await check_against_chains(fresh)
     return {kind for kind, _ in fresh.view.faults}
 
 
 async def test_audit_log_stays_bounded_over_many_transactions(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     duty = build_duty(stores, store, tmp_path, TrimLimits(records=40))
     most = 0
@@ -88,7 +88,7 @@ async def test_audit_log_stays_bounded_over_many_transactions(
 
 
 async def test_audit_log_below_its_limits_is_not_trimmed(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
     await build_duty(stores, store, tmp_path, NEVER).look()
@@ -97,19 +97,19 @@ async def test_audit_log_below_its_limits_is_not_trimmed(
 
 
 async def test_audit_log_is_trimmed_when_it_exceeds_its_share_of_the_quota(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
     await build_duty(stores, store, tmp_path, TrimLimits(share=0.000_001)).look()
     assert checkpoint_of(store) is not None
 
 
-async def rotate_record_key(stores: StoreLab, store: SealedStore) -> None:
+async def rotate_record_key(stores: StoreFixture, store: SealedStore) -> None:
     await store.replace_keyring(store.keyring.with_new_epoch(stores.entropy))
 
 
 async def test_old_key_epoch_is_dropped_once_its_records_are_resealed(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     duty = build_duty(stores, store, tmp_path, NEVER)
     await write_records(store, 10)
@@ -130,7 +130,7 @@ async def test_old_key_epoch_is_dropped_once_its_records_are_resealed(
 
 
 async def test_unused_key_epochs_are_dropped_together_and_audited(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     for _ in range(3):
         await write_records(store, 3)
@@ -150,7 +150,7 @@ async def test_unused_key_epochs_are_dropped_together_and_audited(
 
 
 async def test_audit_log_of_a_damaged_store_is_not_trimmed(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
     await stores.write_raw(Delete(stores.key(Kind.NODE, "n1")))
@@ -164,7 +164,7 @@ async def test_audit_log_of_a_damaged_store_is_not_trimmed(
 
 
 async def test_audit_duty_survives_a_damaged_store_and_an_unwritable_directory(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
     (tmp_path / "audit").write_text("in the way")
@@ -185,7 +185,7 @@ async def test_audit_duty_survives_a_damaged_store_and_an_unwritable_directory(
 
 
 async def test_audit_duty_fails_with_conflict_after_losing_leadership(
-    stores: StoreLab, store: SealedStore, tmp_path: Path
+    stores: StoreFixture, store: SealedStore, tmp_path: Path
 ) -> None:
     await write_records(store, 20)
     leadership = await stores.engine.campaign("placement", MANAGER, 5.0)

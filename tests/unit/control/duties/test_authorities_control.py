@@ -74,7 +74,7 @@ async def test_impostor_is_trusted_if_the_old_authority_is_not_removed(
 
 async def test_manager_can_repeat_its_join_after_a_ca_rotation(rotation: Rotation):
     lab, key = rotation.lab, new_key()
-    token, request = await lab.token(TokenRole.MANAGER), make_csr(key)
+    token, request = await lab.create_token(TokenRole.MANAGER), make_csr(key)
     addresses = ManagerAddresses("127.0.0.2:7443", "127.0.0.2:7444", "127.0.0.2:7445")
 
     async def join(sealed: bytes):

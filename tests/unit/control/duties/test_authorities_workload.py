@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.protocol.wire import ServiceCertificate
 from strongroom.cluster.store.records.cluster import AuthorityRecord
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
 from tests.unit.dispatcher.lab import WatchedEngine
 
@@ -46,9 +46,9 @@ class WorkloadRotation:
     async def initialise(self) -> None:
         """Place the service and give each of its tasks a certificate."""
         self.nodes = [await self.lab.join(f"n{number}") for number in range(3)]
-        stored = await self.lab.service("red", certificate=True, is_global=True)
+        stored = await self.lab.create_service("red", certificate=True, is_global=True)
         self.service = ServiceId(stored.record.id)
-        await self.lab.settle(self.lab.duty())
+        await self.lab.run_rounds(self.lab.duty())
         for node_id in self.nodes:
             await self.renew(node_id)
 
@@ -224,7 +224,7 @@ async def test_ca_rotation_needs_an_admin_and_a_known_authority_role(rotation: W
 
 
 async def test_lagging_manager_issues_certificates_with_the_new_trust_anchor(
-    rotation: WorkloadRotation, stores: StoreLab
+    rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
     """Without the new anchor, the service would not trust the new authority."""
     engine = WatchedEngine(stores.engine)
@@ -354,7 +354,7 @@ async def test_rate_limit_for_long_lived_certificates_counts_only_the_last_hour(
 
 
 async def test_lagging_manager_issues_certificates_with_the_new_lifetime(
-    rotation: WorkloadRotation, stores: StoreLab
+    rotation: WorkloadRotation, stores: StoreFixture
 ) -> None:
     engine = WatchedEngine(stores.engine)
     behind = ControlLab(stores, await stores.open("m2", "b2", engine=cast("Engine", engine)))

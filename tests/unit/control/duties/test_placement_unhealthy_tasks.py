@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.ids import NodeId, ServiceId
 from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import Availability
 from strongroom.cluster.store.records.services import TaskStatusRecord, UpdatePolicy, task_id
-from tests.unit.control.lab import AUDITOR, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, ControlLab, build_service_draft
 
 AFTER_S = 30.0
 HEALTH = HealthDraft(process=True, replace_after_s=AFTER_S)
@@ -49,9 +49,9 @@ async def deploy_web(lab: ControlLab, nodes: int, **fields: object) -> Placement
     """Join `nodes` nodes, place the service `web`, and finish its first rollout."""
     for number in range(1, nodes + 1):
         await lab.join(f"n{number}")
-    await lab.service("web", **{"health": HEALTH, **fields})
+    await lab.create_service("web", **{"health": HEALTH, **fields})
     duty = lab.duty()
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     await set_rollout_states(lab, over=True)
     return duty
 
@@ -70,7 +70,7 @@ async def set_rollout_states(lab: ControlLab, *, over: bool) -> None:
 
 
 def get_node_of_web(lab: ControlLab) -> str:
-    (node,) = lab.placed("web")
+    (node,) = lab.get_placed_nodes("web")
     return node
 
 
@@ -79,7 +79,7 @@ async def test_task_moves_when_it_was_unhealthy_for_too_long(lab: ControlLab) ->
     first = get_node_of_web(lab)
     await report_health(lab, first, healthy=False)
     lab.clock.advance(AFTER_S - 1)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == first
     lab.clock.advance(1)
     await duty.round()
@@ -97,7 +97,7 @@ async def test_unhealthy_task_stays_unless_the_service_sets_replace_after(lab: C
     first = get_node_of_web(lab)
     await report_health(lab, first, healthy=False)
     lab.clock.advance(timedelta(hours=9))
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == first
 
 
@@ -107,7 +107,7 @@ async def test_task_with_good_or_unknown_health_is_not_moved(lab: ControlLab, he
     first = get_node_of_web(lab)
     await report_health(lab, first, healthy=healthy)
     lab.clock.advance(timedelta(hours=9))
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == first
 
 
@@ -118,12 +118,12 @@ async def test_unhealthy_task_avoids_nodes_where_it_recently_failed(lab: Control
     for _ in range(5):
         await report_health(lab, get_node_of_web(lab), healthy=False)
         lab.clock.advance(AFTER_S)
-        await lab.settle(duty)
+        await lab.run_rounds(duty)
         seen.append(get_node_of_web(lab))
     assert len(set(seen[:3])) == 3
     assert set(seen[2:]) == {seen[2]}
     lab.clock.advance(AVOID_S)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) != seen[2]
 
 
@@ -135,7 +135,7 @@ async def test_always_unhealthy_task_moves_at_most_five_times_an_hour(lab: Contr
         before = get_node_of_web(lab)
         await report_health(lab, before, healthy=False)
         lab.clock.advance(AFTER_S)
-        await lab.settle(duty, rounds=1)
+        await lab.run_rounds(duty, rounds=1)
         if get_node_of_web(lab) != before:
             moves.append(lab.clock.now_s())
     assert len(moves) > MAX_NODES_TRIED, "an hour later it is tried again"
@@ -153,7 +153,7 @@ async def test_full_task_history_keeps_the_entry_of_an_avoided_node(lab: Control
     assert left is not None
     await report_health(lab, first, healthy=False)
     lab.clock.advance(AFTER_S)
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     others = {"n1", "n2", "n3"} - {first}
     for _ in range(MAX_ENDED_TASKS + 2):
         there = get_node_of_web(lab)
@@ -161,7 +161,7 @@ async def test_full_task_history_keeps_the_entry_of_an_avoided_node(lab: Control
         for name in others:
             drain = Availability.DRAIN if name == there else Availability.ACTIVE
             await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
-        await lab.settle(duty, rounds=1)
+        await lab.run_rounds(duty, rounds=1)
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == MAX_ENDED_TASKS
     assert rows[-1]["node"] == first
@@ -170,7 +170,7 @@ async def test_full_task_history_keeps_the_entry_of_an_avoided_node(lab: Control
     # After an hour the node is no longer avoided, so its entry is dropped as the oldest.
     lab.clock.advance(AVOID_S)
     await lab.nodes.update(lab.context(), get_node_of_web(lab), NodeChange(availability="drain"))
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == MAX_ENDED_TASKS
     assert first not in {row["node"] for row in rows}
@@ -178,17 +178,17 @@ async def test_full_task_history_keeps_the_entry_of_an_avoided_node(lab: Control
 
 async def test_no_task_moves_while_all_replicas_are_unhealthy(lab: ControlLab) -> None:
     duty = await deploy_web(lab, 3, replicas=2)
-    before = lab.placed("web")
+    before = lab.get_placed_nodes("web")
     for node in before:
         await report_health(lab, node, healthy=False)
     lab.clock.advance(AFTER_S)
-    await lab.settle(duty)
-    assert lab.placed("web") == before
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("web") == before
     well, unhealthy = sorted(before)
     await report_health(lab, well, healthy=True)
-    await lab.settle(duty)
-    assert well in lab.placed("web")
-    assert unhealthy not in lab.placed("web")
+    await lab.run_rounds(duty)
+    assert well in lab.get_placed_nodes("web")
+    assert unhealthy not in lab.get_placed_nodes("web")
 
 
 @pytest.mark.parametrize("shows", [True, None])
@@ -196,46 +196,46 @@ async def test_next_unhealthy_task_moves_after_replacement_is_healthy_or_times_o
     lab: ControlLab, shows: bool | None
 ) -> None:
     duty = await deploy_web(lab, 5, replicas=3)
-    first, second, well = sorted(lab.placed("web"))
+    first, second, well = sorted(lab.get_placed_nodes("web"))
     spare = {f"n{number}" for number in range(1, 6)} - {first, second, well}
     for node in (first, second):
         await report_health(lab, node, healthy=False)
     await report_health(lab, well, healthy=True)
     lab.clock.advance(AFTER_S)
-    await lab.settle(duty, rounds=5)
-    (moved,) = lab.placed("web") & spare
-    assert len(lab.placed("web") & {first, second}) == 1
+    await lab.run_rounds(duty, rounds=5)
+    (moved,) = lab.get_placed_nodes("web") & spare
+    assert len(lab.get_placed_nodes("web") & {first, second}) == 1
     lab.clock.advance(AFTER_S - 1)
     if shows:
         await report_health(lab, moved, healthy=True)
     else:
-        await lab.settle(duty)
-        assert lab.placed("web") & spare == {moved}
+        await lab.run_rounds(duty)
+        assert lab.get_placed_nodes("web") & spare == {moved}
         lab.clock.advance(1)
     # Without a health report, the timeout alone must trigger the move.
-    await (lab.settle(duty) if shows else duty.round())
-    assert lab.placed("web") == {well, *spare}
+    await (lab.run_rounds(duty) if shows else duty.round())
+    assert lab.get_placed_nodes("web") == {well, *spare}
 
 
 async def test_stale_healthy_status_does_not_count_for_a_new_task(lab: ControlLab) -> None:
     duty = await deploy_web(lab, 4, replicas=2)
-    unhealthy, well = sorted(lab.placed("web"))
+    unhealthy, well = sorted(lab.get_placed_nodes("web"))
     await report_health(lab, unhealthy, healthy=False)
     await report_health(lab, well, healthy=True)
     for node in {"n1", "n2", "n3", "n4"} - {unhealthy, well}:
         await report_health(lab, node, healthy=True)
     lab.clock.advance(AFTER_S - 1)
-    draft = drafted("web", health=HEALTH, replicas=3)
+    draft = build_service_draft("web", health=HEALTH, replicas=3)
     await lab.services.update(lab.context(), "web", draft)
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     await set_rollout_states(lab, over=True)
-    (fresh,) = lab.placed("web") - {unhealthy, well}
+    (fresh,) = lab.get_placed_nodes("web") - {unhealthy, well}
     lab.clock.advance(1)
-    await lab.settle(duty)
-    assert lab.placed("web") == {unhealthy, well, fresh}
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("web") == {unhealthy, well, fresh}
     await report_health(lab, fresh, healthy=True)
-    await lab.settle(duty)
-    assert unhealthy not in lab.placed("web")
+    await lab.run_rounds(duty)
+    assert unhealthy not in lab.get_placed_nodes("web")
 
 
 async def test_unhealthy_task_is_not_moved_during_a_rollout(lab: ControlLab) -> None:
@@ -244,10 +244,10 @@ async def test_unhealthy_task_is_not_moved_during_a_rollout(lab: ControlLab) -> 
     first = get_node_of_web(lab)
     await report_health(lab, first, healthy=False)
     lab.clock.advance(AFTER_S)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == first
     await set_rollout_states(lab, over=True)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) != first
 
 
@@ -255,10 +255,10 @@ async def test_unhealthy_task_stays_until_another_node_is_available(lab: Control
     duty = await deploy_web(lab, 1)
     await report_health(lab, "n1", healthy=False)
     lab.clock.advance(AFTER_S)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == "n1"
     await lab.join("n2")
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == "n2"
 
 
@@ -268,17 +268,19 @@ async def test_stale_unhealthy_status_does_not_move_a_new_task_on_the_same_node(
     (stored,) = lab.view.task_statuses.values()
     old = stored.record
     lab.clock.advance(AFTER_S - 1)
-    await lab.services.update(lab.context(), "web", drafted("web", health=HEALTH, replicas=0))
-    await lab.settle(duty, rounds=1)
-    assert lab.placed("web") == set()
-    await lab.services.update(lab.context(), "web", drafted("web", health=HEALTH))
-    await lab.settle(duty, rounds=1)
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", health=HEALTH, replicas=0)
+    )
+    await lab.run_rounds(duty, rounds=1)
+    assert lab.get_placed_nodes("web") == set()
+    await lab.services.update(lab.context(), "web", build_service_draft("web", health=HEALTH))
+    await lab.run_rounds(duty, rounds=1)
     await set_rollout_states(lab, over=True)
     await lab.join("n2")
     lab.clock.advance(1)
     # The status is swept in time; one that another manager wrote late is still there.
     await lab.write(old)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert get_node_of_web(lab) == "n1"
 
 
@@ -287,15 +289,15 @@ async def test_scaling_down_removes_unhealthy_tasks_first(lab: ControlLab) -> No
     await report_health(lab, "n1", healthy=False)
     await report_health(lab, "n2", healthy=True)
     lab.clock.advance(AFTER_S)
-    draft = drafted("web", health=HEALTH, replicas=2)
+    draft = build_service_draft("web", health=HEALTH, replicas=2)
     await lab.services.update(lab.context(), "web", draft)
     await set_rollout_states(lab, over=True)
-    await lab.settle(duty)
-    assert lab.placed("web") == {"n2", "n3"}
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("web") == {"n2", "n3"}
 
 
 @pytest.mark.parametrize("seconds", [1.0, -5.0, 1e9, float("nan")])
 async def test_replace_after_out_of_range_is_refused(lab: ControlLab, seconds: float) -> None:
     health = HealthDraft(process=True, replace_after_s=seconds)
     with pytest.raises(InvalidRequest, match="unhealthy task is replaced"):
-        await lab.services.create(lab.context(), drafted("web", health=health))
+        await lab.services.create(lab.context(), build_service_draft("web", health=health))

@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.view import Stored, View
 from tests.harness.fakes.clock import ManualClock
-from tests.unit.control.duties.counted_lines import Lines
+from tests.unit.control.duties.counted_lines import LineCounter
 
 
 class Cluster:
@@ -189,7 +189,7 @@ def drain_half(cluster):
 
 async def count_planning_lines(change, nodes):
     cluster = await build_cluster(nodes)
-    before, lines = set(cluster.view.tasks), Lines()
+    before, lines = set(cluster.view.tasks), LineCounter()
     change(cluster)
     with lines.counting():
         await cluster.plan_until_stable()

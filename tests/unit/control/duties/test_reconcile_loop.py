@@ -33,10 +33,10 @@ async def test_loop_runs_again_after_a_relevant_change_or_wake_call(lab: Control
     async with asyncio.TaskGroup() as group:
         running = group.create_task(passes.loop.run())
         assert not await passes.next_timed_out()
-        await lab.secret("db")
+        await lab.create_secret("db")
         await asyncio.sleep(0.01)
         assert passes.begun.empty()
-        await lab.service("web", "db")
+        await lab.create_service("web", "db")
         assert not await passes.next_timed_out()
         passes.loop.wake()
         assert not await passes.next_timed_out()

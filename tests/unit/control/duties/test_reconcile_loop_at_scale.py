@@ -27,7 +27,7 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored, View
-from tests.unit.control.duties.counted_lines import Lines
+from tests.unit.control.duties.counted_lines import LineCounter
 from tests.unit.control.lab import ControlLab
 
 
@@ -143,11 +143,11 @@ async def test_placement_cost_is_linear_in_number_of_unplaceable_services(lab: C
     duty = lab.duty()
     looks: list[int] = []
     for number in range(120):
-        await lab.service(f"waits-{number}", constraints=("node.name==none",))
+        await lab.create_service(f"waits-{number}", constraints=("node.name==none",))
         if number in {59, 119}:
-            await lab.settle(duty)
+            await lab.run_rounds(duty)
             duty.look_again()
-            lines = Lines()
+            lines = LineCounter()
             with lines.counting():
                 await duty.round()
             looks.append(lines.run)

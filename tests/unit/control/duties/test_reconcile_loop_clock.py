@@ -89,29 +89,29 @@ async def test_staged_rollout_keeps_its_timing_after_the_clock_is_set_back(
     await fleet.set_up(POLICY)
     clock.jump(clock.now() + AHEAD)
     rollout = await fleet.rotate()
-    canary = fleet.changed()
+    canary = fleet.find_canary()
     await fleet.report(canary)
     set_clock_back(clock)
     if another_holder:
         fleet.duty = fleet.lab.duty()
-    await fleet.settle()
+    await fleet.run_placement()
     clock.advance(MONITOR_S - 1.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert get_canary_state(fleet, rollout) is TargetState.RELEASED, "not before its time either"
     clock.advance(1.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert get_canary_state(fleet, rollout) is TargetState.DONE
     clock.advance(DELAY_S - 1.0)
-    await fleet.settle()
-    assert fleet.held() == [1, 1, 2]
+    await fleet.run_placement()
+    assert fleet.list_assigned_versions() == [1, 1, 2]
     for _ in range(3):
         clock.advance(DELAY_S)
-        await fleet.settle()
+        await fleet.run_placement()
         await fleet.report()
         clock.advance(MONITOR_S)
-        await fleet.settle()
+        await fleet.run_placement()
     assert fleet.rollout(rollout).state is RolloutState.FINISHED
-    assert fleet.held() == [2, 2, 2]
+    assert fleet.list_assigned_versions() == [2, 2, 2]
 
 
 async def test_rollout_times_out_on_time_after_the_clock_is_set_back(fleet: Fleet) -> None:
@@ -120,12 +120,12 @@ async def test_rollout_times_out_on_time_after_the_clock_is_set_back(fleet: Flee
     clock.jump(clock.now() + AHEAD)
     rollout = await fleet.rotate()
     set_clock_back(clock)
-    await fleet.settle()
+    await fleet.run_placement()
     clock.advance(TIMEOUT_S - 1.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert fleet.rollout(rollout).state is RolloutState.RUNNING
     clock.advance(1.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
 
 
@@ -136,14 +136,14 @@ async def test_leader_with_a_slow_clock_does_not_shorten_rollout_monitoring(flee
     rollout = await fleet.rotate()
     released_at = fleet.rollout(rollout).targets[0].released_at
     set_clock_back(clock)
-    await fleet.settle()
-    await fleet.report(fleet.changed())
+    await fleet.run_placement()
+    await fleet.report(fleet.find_canary())
     (seen,) = (t.healthy_since for t in fleet.rollout(rollout).targets if t.healthy_since)
     assert released_at is not None
     assert seen >= released_at
     clock.jump(clock.now() + AHEAD)
     fleet.duty = fleet.lab.duty()
-    await fleet.settle()
+    await fleet.run_placement()
     assert get_canary_state(fleet, rollout) is TargetState.RELEASED
 
 

@@ -16,9 +16,9 @@ from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
     assert_only_primary_is_valid,
     assert_owed,
-    in_overlap,
     pin,
     rotate,
+    rotate_with_overlap,
     unpin,
 )
 from tests.unit.control.lab import DEPLOYER
@@ -34,7 +34,7 @@ async def keep_nothing(rotating: RotationLab) -> None:
 
 
 async def test_old_value_is_retained_until_the_hook_has_revoked_it(rotating: RotationLab) -> None:
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     assert rotating.findings() == []
     rotating.control.clock.advance(HOUR_S)
     await rotating.apply()
@@ -49,7 +49,7 @@ async def test_pinned_version_is_revoked_when_the_pin_is_removed(rotating: Rotat
     await rotate(rotating)
     await rotate(rotating, overlap_s=0.0)
     await assert_owed(rotating, 1, "pinned")
-    assert {call.active for call in rotating.party.told if call.version == 3} == {(1,)}
+    assert {call.active for call in rotating.party.calls if call.version == 3} == {(1,)}
     await unpin(rotating)
     assert_only_primary_is_valid(rotating)
 
@@ -63,7 +63,7 @@ async def test_rotations_pin_error_is_cleared_after_the_revocation(rotating: Rot
 
 
 async def test_cancelled_overlap_is_still_followed_by_the_revocation(rotating: RotationLab) -> None:
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await rotating.carry_out(moves=2)
     await assert_owed(rotating, 1, "overlap")
@@ -83,7 +83,7 @@ async def test_failing_hook_is_called_until_it_works(rotating: RotationLab) -> N
     rotating.party.refuses.clear()
     await rotating.carry_out(moves=3, step_s=LONGEST_BACK_OFF_S)
     assert_only_primary_is_valid(rotating)
-    keys = {(call.operation, call.previous) for call in rotating.party.told}
+    keys = {(call.operation, call.previous) for call in rotating.party.calls}
     assert len(keys) == len(dict(keys)) == 2, "one operation id for each version"
 
 
@@ -110,21 +110,21 @@ async def test_version_replaced_by_hand_is_revoked_by_the_next_rotation(
 ) -> None:
     """Revoking sooner is unsafe: the third party may not accept the manually set value."""
     control = rotating.control
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     if by == "value":
         await control.secrets.rotate(control.context(), "db", SecretBytes(b"by hand"))
     else:
         await control.versions.rollback(control.context(), "db", Rollback())
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     await assert_owed(rotating, 2, "needs_rotation")
-    assert rotating.secret.primary.number not in {call.version for call in rotating.party.told}
+    assert rotating.secret.primary.number not in {call.version for call in rotating.party.calls}
     await rotate(rotating, overlap_s=0.0)
     assert_only_primary_is_valid(rotating)
 
 
 async def test_value_that_is_in_use_again_is_not_revoked(rotating: RotationLab) -> None:
     control = rotating.control
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await control.secrets.rotate(control.context(), "db", SecretBytes(b"first"))
     await rotating.carry_out(moves=4, step_s=HOUR_S)
     assert b"first" in rotating.party.accepted
@@ -177,7 +177,7 @@ async def test_abandoning_a_revocation_needs_an_admin_and_is_audited(rotating: R
         await scheduled.abandon_revocation(control.context(), "db", 1)
     await scheduled.give_up(control.context(DEPLOYER), "db")
     await control.services.remove(control.context(), "web")
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     with pytest.raises(Conflict, match="--abandon-revocation 1"):
         await control.secrets.remove(control.context(), "db")
     with pytest.raises(PermissionDenied):
@@ -209,7 +209,7 @@ async def test_manually_replaced_version_blocks_secret_removal_only_after_rotati
         await rotating.scheduled.give_up(control.context(), "db")
         await rotating.scheduled.abandon_revocation(control.context(), "db", 2)
     await control.services.remove(control.context(), "web")
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     if is_rotated:
         with pytest.raises(Conflict, match="--abandon-revocation 1"):
             await control.secrets.remove(control.context(), "db")
@@ -257,7 +257,7 @@ async def test_login_is_shown_as_checked_only_if_the_hook_verified_it(
 ) -> None:
     rotating.party.kind, rotating.party.result = kind, result
     await rotate(rotating)
-    shown = rotating.shown()
+    shown = rotating.inspect_rotation()
     assert shown["rotation"]["login"] == {"checked": checked, "reason": reason}
     assert [(row["checked"], row["reason"]) for row in shown["revoked"]] == [(checked, reason)]
 
@@ -265,7 +265,7 @@ async def test_login_is_shown_as_checked_only_if_the_hook_verified_it(
 async def test_other_passwords_are_reported_until_a_revocation_finds_none(rotating: RotationLab):
     rotating.party.result = HookResult(other_passwords=("one more password",), open_sessions=2)
     await rotate(rotating)
-    assert rotating.shown()["revoked"][0]["open_sessions"] == 2
+    assert rotating.inspect_rotation()["revoked"][0]["open_sessions"] == 2
     assert "one more password" in rotating.findings()[0]
     rotating.party.result = HookResult()
     await rotate(rotating)
@@ -278,10 +278,10 @@ async def test_report_of_extra_passwords_warns_that_rotation_outdated_their_numb
     """After a rotation, the reported number may refer to a password that is still in use."""
     rotating.party.result = HookResult(other_passwords=("number 1 of 2",))
     await rotate(rotating)
-    assert rotating.shown()["other_passwords"] == ["number 1 of 2"]
+    assert rotating.inspect_rotation()["other_passwords"] == ["number 1 of 2"]
     rotating.control.clock.advance(HOUR_S)
     await rotating.control.write(msgspec.structs.replace(rotating.secret, overlap_s=HOUR_S))
     await rotate(rotating)
-    (shown,) = rotating.shown()["other_passwords"]
+    (shown,) = rotating.inspect_rotation()["other_passwords"]
     assert "before version 3 was added, so remove nothing by its number" in shown
     assert shown in rotating.findings()[0]

@@ -27,10 +27,10 @@ from tests.unit.control.rollout_lab import CANARY, Fleet
 async def test_rotation_reaches_the_canary_first_then_one_node_at_a_time(fleet: Fleet) -> None:
     await fleet.set_up()
     rollout = await fleet.rotate()
-    seen = [fleet.held()]
+    seen = [fleet.list_assigned_versions()]
     while fleet.rollout(rollout).finished_at is None:
         await fleet.report()
-        seen.append(fleet.held())
+        seen.append(fleet.list_assigned_versions())
     assert seen[0] == [1, 1, 2]
     assert [1, 2, 2] in seen
     assert seen[-1] == [2, 2, 2]
@@ -40,7 +40,7 @@ async def test_rotation_reaches_the_canary_first_then_one_node_at_a_time(fleet: 
 async def test_rotation_without_update_policy_reaches_all_nodes_at_once(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft())
     rollout = await fleet.rotate()
-    assert fleet.held() == [2, 2, 2]
+    assert fleet.list_assigned_versions() == [2, 2, 2]
     assert fleet.rollout(rollout).policy is None
     with pytest.raises(Conflict, match="secret rollback db"):
         await fleet.actions.pause(fleet.lab.context(), rollout)
@@ -49,20 +49,20 @@ async def test_rotation_without_update_policy_reaches_all_nodes_at_once(fleet: F
 async def test_rotation_can_override_the_update_policy_with_a_canary(fleet: Fleet) -> None:
     await fleet.set_up(UpdateDraft())
     await fleet.rotate(PolicyChange(canary=1))
-    assert fleet.held() == [1, 1, 2]
+    assert fleet.list_assigned_versions() == [1, 1, 2]
 
 
 async def test_canary_error_rolls_the_secret_back(fleet: Fleet) -> None:
     """One transaction starts the rollback, restores the old version and retires the new one."""
     await fleet.set_up()
     rollout = await fleet.rotate()
-    canary = fleet.changed()
-    await fleet.lab.mounted("app", canary, {"db": 1}, error="no space")
-    await fleet.settle()
+    canary = fleet.find_canary()
+    await fleet.lab.report_mounted("app", canary, {"db": 1}, error="no space")
+    await fleet.run_placement()
     record = fleet.rollout(rollout)
     assert record.state == RolloutState.ROLLING_BACK
     assert record.reason == f"app on {get_node_name(fleet, canary)}: no space"
-    assert fleet.held() == [1, 1, 1]
+    assert fleet.list_assigned_versions() == [1, 1, 1]
     assert fleet.version_states() == {1: VersionState.PRIMARY, 2: VersionState.RETIRED}
     await fleet.report()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
@@ -78,16 +78,16 @@ async def test_unhealthy_canary_pauses_the_rollout_until_it_is_resumed(fleet: Fl
     draft = UpdateDraft(on_failure="pause").over(CANARY)
     await fleet.set_up(draft, health=HealthDraft(process=True))
     rollout = await fleet.rotate()
-    canary = fleet.changed()
+    canary = fleet.find_canary()
     await fleet.report(canary, healthy=False, health_detail="exit status 1")
     assert fleet.rollout(rollout).state is RolloutState.PAUSED
     assert "exit status 1" in fleet.rollout(rollout).reason
     await fleet.report(*(node for node in fleet.nodes if node != canary), healthy=True)
-    assert fleet.held() == [1, 1, 2]
+    assert fleet.list_assigned_versions() == [1, 1, 2]
     await fleet.report(canary, healthy=True)
     await fleet.actions.resume(fleet.lab.context(), rollout)
-    await fleet.settle()
-    assert fleet.held() == [1, 2, 2]
+    await fleet.run_placement()
+    assert fleet.list_assigned_versions() == [1, 2, 2]
 
 
 async def test_paused_rollout_can_be_rolled_back_manually(fleet: Fleet) -> None:
@@ -98,9 +98,9 @@ async def test_paused_rollout_can_be_rolled_back_manually(fleet: Fleet) -> None:
     with pytest.raises(Conflict, match="paused, not running"):
         await fleet.actions.pause(fleet.lab.context(), rollout)
     await fleet.report()
-    assert fleet.held() == [1, 1, 2]
+    assert fleet.list_assigned_versions() == [1, 1, 2]
     await fleet.roll_back(rollout)
-    assert fleet.held() == [1, 1, 1]
+    assert fleet.list_assigned_versions() == [1, 1, 1]
     await fleet.report()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
     with pytest.raises(Conflict, match="rolled_back, not paused"):
@@ -113,10 +113,10 @@ async def test_rollout_rolls_back_when_the_canary_does_not_report_in_time(fleet:
     await fleet.set_up(UpdateDraft(patience_s=20.0).over(CANARY))
     rollout = await fleet.rotate()
     fleet.lab.clock.advance(19.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert fleet.rollout(rollout).state is RolloutState.RUNNING
     fleet.lab.clock.advance(1.0)
-    await fleet.settle()
+    await fleet.run_placement()
     assert fleet.rollout(rollout).state is RolloutState.ROLLED_BACK
     assert fleet.rollout(rollout).reason.endswith("its files are not in place")
 
@@ -125,57 +125,57 @@ async def test_rollout_skips_a_down_node_and_names_it(fleet: Fleet) -> None:
     """The skipped node gets the new version when it reconnects."""
     await fleet.set_up()
     away = fleet.nodes[0]
-    await fleet.lab.state(away, NodeState.DOWN)
+    await fleet.lab.set_node_state(away, NodeState.DOWN)
     rollout = await fleet.rotate()
     here = fleet.nodes[1:]
-    assert fleet.assigned(away) == 1
+    assert fleet.get_assigned_version(away) == 1
     for _ in range(4):
         await fleet.report(*here)
     record = fleet.rollout(rollout)
     assert record.state == RolloutState.FINISHED
     assert record.reason == "left behind: app on n0"
-    assert fleet.held() == [2, 2, 2]
+    assert fleet.list_assigned_versions() == [2, 2, 2]
 
 
 async def test_down_nodes_are_not_chosen_as_canaries(fleet: Fleet) -> None:
     await fleet.set_up()
     for node in fleet.nodes[:2]:
-        await fleet.lab.state(node, NodeState.DOWN)
+        await fleet.lab.set_node_state(node, NodeState.DOWN)
     await fleet.rotate()
-    assert fleet.changed() == fleet.nodes[2]
+    assert fleet.find_canary() == fleet.nodes[2]
 
 
 async def test_superseding_rollout_rolls_back_to_the_last_good_version(fleet: Fleet) -> None:
     """The first rollout's canary keeps its version until the second rollout reaches that node."""
     await fleet.set_up()
     first = await fleet.rotate()
-    canary = fleet.changed()
+    canary = fleet.find_canary()
     await fleet.lab.secrets.rotate(fleet.lab.context(), "db", SecretBytes(b"three"))
-    assert fleet.held() == [1, 1, 2]
+    assert fleet.list_assigned_versions() == [1, 1, 2]
     assert fleet.rollout(first).state is RolloutState.SUPERSEDED
-    await fleet.settle()
+    await fleet.run_placement()
     newest = next(
         s.record for s in fleet.lab.view.rollouts.values() if s.record.finished_at is None
     )
     assert newest.before_version == 1
-    new_canary = fleet.changed()
-    assert fleet.held() == ([1, 1, 3] if new_canary == canary else [1, 2, 3])
-    await fleet.lab.mounted("app", new_canary, {"db": 1}, error="refused")
-    await fleet.settle()
-    assert fleet.held() == [1, 1, 1]
+    new_canary = fleet.find_canary()
+    assert fleet.list_assigned_versions() == ([1, 1, 3] if new_canary == canary else [1, 2, 3])
+    await fleet.lab.report_mounted("app", new_canary, {"db": 1}, error="refused")
+    await fleet.run_placement()
+    assert fleet.list_assigned_versions() == [1, 1, 1]
 
 
 async def test_new_node_gets_the_old_version_until_the_canary_has_passed(fleet: Fleet) -> None:
     await fleet.set_up()
     await fleet.rotate()
     early = await fleet.lab.join("n3")
-    await fleet.settle()
-    assert fleet.assigned(early) == 1
+    await fleet.run_placement()
+    assert fleet.get_assigned_version(early) == 1
     await fleet.report(*fleet.nodes)
     late = await fleet.lab.join("n4")
-    await fleet.settle()
-    assert fleet.assigned(early) == 1
-    assert fleet.assigned(late) == 2
+    await fleet.run_placement()
+    assert fleet.get_assigned_version(early) == 1
+    assert fleet.get_assigned_version(late) == 2
 
 
 async def test_failed_rollout_pauses_if_the_old_version_is_destroyed(fleet: Fleet) -> None:
@@ -188,8 +188,8 @@ async def test_failed_rollout_pauses_if_the_old_version_is_destroyed(fleet: Flee
         for version in secret.record.versions
     )
     await fleet.lab.write(msgspec.structs.replace(secret.record, versions=lost))
-    await fleet.lab.mounted("app", fleet.changed(), {"db": 1}, error="no space")
-    await fleet.settle()
+    await fleet.lab.report_mounted("app", fleet.find_canary(), {"db": 1}, error="no space")
+    await fleet.run_placement()
     record = fleet.rollout(rollout)
     assert record.state is RolloutState.PAUSED
     assert "no space; it cannot be rolled back" in record.reason
@@ -198,22 +198,22 @@ async def test_failed_rollout_pauses_if_the_old_version_is_destroyed(fleet: Flee
 async def test_failure_during_rollback_fails_the_rollout_and_is_reported(fleet: Fleet) -> None:
     await fleet.set_up(health=HealthDraft(process=True))
     rollout = await fleet.rotate()
-    canary = fleet.changed()
+    canary = fleet.find_canary()
     await fleet.report(canary, healthy=False, health_detail="exit status 1")
     await fleet.report(canary, healthy=False, health_detail="exit status 2")
     record = fleet.rollout(rollout)
     assert record.state is RolloutState.FAILED
     assert "exit status 1; the way back failed: app on " in record.reason
-    assert fleet.held() == [1, 1, 1]
+    assert fleet.list_assigned_versions() == [1, 1, 1]
 
 
 async def test_on_failure_continue_updates_other_nodes_and_records_the_error(fleet: Fleet) -> None:
     draft = UpdateDraft(parallelism=1, on_failure=FailureAction.CONTINUE)
     await fleet.set_up(draft)
     rollout = await fleet.rotate()
-    broken = fleet.changed()
-    await fleet.lab.mounted("app", broken, {"db": 1}, error="no space")
-    await fleet.settle()
+    broken = fleet.find_canary()
+    await fleet.lab.report_mounted("app", broken, {"db": 1}, error="no space")
+    await fleet.run_placement()
     others = [node for node in fleet.nodes if node != broken]
     for _ in range(3):
         await fleet.report(*others)

@@ -19,9 +19,9 @@ from strongroom.cluster.store.records.members import NodeState, NodeStatusRecord
 from strongroom.cluster.store.records.services import MountedVersion, TaskStatusRecord
 from strongroom.cluster.store.rollout_journal import FEW_TARGETS, step_id
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import node, sqlite_lab
+from tests.harness.components.stores import build_node_record, open_sqlite_store
 from tests.slow.bench.counting import CountingEngine
-from tests.unit.control.lab import ADMIN, MANAGER, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, MANAGER, ControlLab, build_service_draft
 from tests.unit.control.rollout_lab import Fleet
 
 GROUP = 20
@@ -35,14 +35,14 @@ class LargeFleet(Fleet):
         self.nodes = [f"n{number:04}" for number in range(count)]
         ready = {"state": NodeState.READY, "manager_id": MANAGER, "session_id": "s", "since": 0.0}
         statuses = [NodeStatusRecord(id=node_id, **ready) for node_id in self.nodes]
-        nodes = [replace(node(node_id), serials=("1",)) for node_id in self.nodes]
+        nodes = [replace(build_node_record(node_id), serials=("1",)) for node_id in self.nodes]
         await self.write_all([*nodes, *statuses])
-        await self.lab.secret("db")
-        draft = drafted("app", "db", global_=True, update=UpdateDraft())
+        await self.lab.create_secret("db")
+        draft = build_service_draft("app", "db", global_=True, update=UpdateDraft())
         await self.lab.services.create(self.lab.context(), draft)
-        await self.settle()
+        await self.run_placement()
         await self.report_files(self.nodes)
-        await self.settle()
+        await self.run_placement()
         self.id = await self.rotate(PolicyChange(parallelism=GROUP))
         self.lab.view.subscribe(self.duty._concerns)
         return self
@@ -63,7 +63,7 @@ class LargeFleet(Fleet):
         await self.write_all([
             TaskStatusRecord(
                 id=self.task(node_id).id, spec_number=1, at=0.0,
-                mounted=(MountedVersion(db, self.assigned(node_id), 0.0),),
+                mounted=(MountedVersion(db, self.get_assigned_version(node_id), 0.0),),
             )
             for node_id in nodes
         ])  # fmt: skip
@@ -90,7 +90,7 @@ async def large(lab):
 async def measure_group_cost(directory, seed, count):
     """Return the engine operations and the work that releasing the third group costs."""
     directory.mkdir()
-    async with sqlite_lab(directory, seed) as stores:
+    async with open_sqlite_store(directory, seed) as stores:
         engine = CountingEngine(stores.engine)
         lab = ControlLab(stores, await stores.open("m1", engine=engine))
         await lab.initialise()
@@ -147,7 +147,7 @@ async def test_new_leader_resumes_rollout_from_step_records_and_later_deletes_th
     later.nodes, later.id = large.nodes, large.id
     later.lab.view.subscribe(later.duty._concerns)
     assert later.record == large.record
-    assert later.held() == [1] * (COUNT - 3 * GROUP) + [2] * 3 * GROUP
+    assert later.list_assigned_versions() == [1] * (COUNT - 3 * GROUP) + [2] * 3 * GROUP
     await later.finish()
     assert later.record.state is RolloutState.FINISHED
     assert {target.state for target in later.record.targets} == {TargetState.DONE}
@@ -180,13 +180,13 @@ async def test_pause_stops_further_groups_and_rollback_reverts_all_nodes(large):
     with pytest.raises(StaleVersion):
         await store.commit(Write(tuple(steps)))
     await large.complete_group()
-    assert large.held().count(2) == 2 * GROUP
+    assert large.list_assigned_versions().count(2) == 2 * GROUP
     await large.actions.resume(large.lab.context(), large.id)
     await large.duty.round()
-    assert large.held().count(2) == 3 * GROUP
+    assert large.list_assigned_versions().count(2) == 3 * GROUP
     await large.actions.rollback(large.lab.context(), large.id)
     await large.duty.round()
-    assert set(large.held()) == {1}
+    assert set(large.list_assigned_versions()) == {1}
     await large.report_files(large.list_released_nodes()[:GROUP])
     large.lab.clock.advance(COLLECT_S)
     await large.duty.round()
@@ -219,17 +219,17 @@ async def test_inspect_since_a_step_returns_only_the_changed_tasks(large, monkey
 
 
 async def test_step_records_are_written_only_after_the_store_upgrade(tmp_path, seed):
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         fleet = await LargeFleet(lab).begin()
         await fleet.complete_group()
         assert len(lab.view.rollout_steps) == 0
-        assert fleet.held().count(2) == 2 * GROUP
+        assert fleet.list_assigned_versions().count(2) == 2 * GROUP
         await lab.store.replace_keyring(dataclasses.replace(lab.store.keyring, format=FORMAT_3))
         await fleet.complete_group()
         assert len(lab.view.rollout_steps) == 1
-        assert fleet.held().count(2) == 3 * GROUP
+        assert fleet.list_assigned_versions().count(2) == 3 * GROUP
         await fleet.finish()
         assert fleet.record.state is RolloutState.FINISHED
 

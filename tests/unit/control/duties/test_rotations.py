@@ -20,8 +20,8 @@ from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_i
 from strongroom.cluster.store.records.secrets import RotationStep, VersionState
 from strongroom.cluster.store.records.services import FailureAction
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import StoreLab
-from tests.unit.control.lab import MANAGER, drafted
+from tests.harness.components.stores import StoreFixture
+from tests.unit.control.lab import MANAGER, build_service_draft
 from tests.unit.control.rotation_lab import EVERY_S, MOVES, RotationLab
 
 PREPARE, CONFIRM, RETIRE, ROLLBACK = (
@@ -36,7 +36,7 @@ async def test_rotation_calls_prepare_confirm_and_retire_hooks_in_order(rotating
     operation = await rotating.start()
     await rotating.carry_out()
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
-    assert {call.operation for call in rotating.party.told} == {operation}
+    assert {call.operation for call in rotating.party.calls} == {operation}
     assert rotating.rotation.step is RotationStep.DONE
     assert rotating.secret.primary.number == 2
     assert rotating.state(1) == VersionState.RETIRED
@@ -146,8 +146,10 @@ async def test_rolled_back_rollout_calls_the_rollback_hook(rotating: RotationLab
     for _ in range(4):
         await duty.round()
     assert rotating.secret.primary.number == 2
-    await control.mounted("web", rotating.node_id, {"db": 1}, error="it refuses the credential")
-    await control.settle(control.duty())
+    await control.report_mounted(
+        "web", rotating.node_id, {"db": 1}, error="it refuses the credential"
+    )
+    await control.run_rounds(control.duty())
     assert rotating.secret.primary.number == 1
     assert rotating.party.actions() == [PREPARE]
     await rotating.carry_out(moves=20, step_s=2)
@@ -163,8 +165,10 @@ async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> No
     duty = rotating.duty()
     for _ in range(4):
         await duty.round()
-    await control.mounted("web", rotating.node_id, {"db": 1}, error="it refuses the credential")
-    await control.settle(control.duty())
+    await control.report_mounted(
+        "web", rotating.node_id, {"db": 1}, error="it refuses the credential"
+    )
+    await control.run_rounds(control.duty())
     for _ in range(4):
         await duty.round()
     assert rotating.party.actions() == [PREPARE]
@@ -179,9 +183,9 @@ async def test_paused_rollout_waits_for_an_operator(rotating: RotationLab) -> No
 async def set_canary_policy(rotating: RotationLab, action: FailureAction) -> None:
     """Give the service `web` an update policy with one canary and this failure action."""
     control = rotating.control
-    draft = drafted("web", "db", update=UpdateDraft(canary=1, on_failure=action))
+    draft = build_service_draft("web", "db", update=UpdateDraft(canary=1, on_failure=action))
     await control.services.update(control.context(), "web", draft)
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     await rotating.apply()
     control.clock.advance(1)
     await rotating.apply()
@@ -194,11 +198,11 @@ async def test_eviction_rotates_the_secrets_that_the_node_held(rotating: Rotatio
     response = await evictions.evict(control.context(), "n1", Eviction(rotate=True))
     assert response.body["rotating"] == 1
     assert response.body["must_rotate"] == 0
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     duty = rotating.duty()
     for _ in range(MOVES):
         await duty.round()
-        await control.settle(control.duty())
+        await control.run_rounds(control.duty())
     assert rotating.party.actions() == [PREPARE, CONFIRM, RETIRE]
     assert rotating.party.accepted == {rotating.value(2)}
 
@@ -220,7 +224,7 @@ def build_receipt(rotating: RotationLab) -> ReceiptRecord:
 
 
 async def test_rotation_skips_retire_hook_for_a_pinned_version_and_says_so(rotating: RotationLab):
-    await rotating.control.service(
+    await rotating.control.create_service(
         "old", references=(ReferenceDraft(source="db", version=1),), uid=21_001
     )
     await rotating.start()
@@ -234,7 +238,7 @@ async def test_rotation_skips_retire_hook_for_a_pinned_version_and_says_so(rotat
 
 
 async def test_rotation_duty_calls_no_hook_after_losing_leadership(
-    rotating: RotationLab, stores: StoreLab
+    rotating: RotationLab, stores: StoreFixture
 ) -> None:
     first = await stores.engine.campaign("placement", "m1", 5.0)
     await rotating.start()
@@ -248,7 +252,7 @@ async def test_rotation_duty_calls_no_hook_after_losing_leadership(
     await first.resign()
     with pytest.raises(Conflict):
         await asyncio.wait_for(duty.run(), 20)
-    assert rotating.party.told == []
+    assert rotating.party.calls == []
 
 
 async def test_hook_is_called_only_after_the_rotation_step_is_stored(rotating: RotationLab) -> None:
@@ -261,7 +265,7 @@ async def test_hook_is_called_only_after_the_rotation_step_is_stored(rotating: R
     await rotating.start()
     duty = rotating.duty(guarded)
     await duty.round()
-    assert rotating.party.told == []
+    assert rotating.party.calls == []
     await duty.round()
     details = [entry.detail for write in written for entry in write.audit]
     assert [d for d in details if "hook party is told prepare of version 2" in d]
@@ -297,12 +301,12 @@ async def test_secret_with_too_many_active_versions_is_not_rotated(rotating: Rot
 async def test_hanging_hook_does_not_block_rotations_of_other_secrets(rotating: RotationLab):
     control = rotating.control
     rotating.party.hangs = asyncio.Event()
-    await control.secret("other")
+    await control.create_secret("other")
     await rotating.start()
     running = asyncio.create_task(rotating.duty().run())
     try:
         async with asyncio.timeout(20):
-            while not rotating.party.told:  # noqa: ASYNC110  # polled, as a person would
+            while not rotating.party.calls:  # noqa: ASYNC110  # polled, as a person would
                 await asyncio.sleep(0.01)
             context = control.context()
             await rotating.scheduled.start(context, "other", RotationDraft(generator="hex"))

@@ -31,7 +31,10 @@ async def rotate_by_hand(rotating: RotationLab, value: bytes) -> None:
 
 
 def list_pending_revocations(rotating: RotationLab) -> list[tuple[int, str, str]]:
-    return [(row["version"], row["hook"], row["state"]) for row in rotating.shown()["revocations"]]
+    return [
+        (row["version"], row["hook"], row["state"])
+        for row in rotating.inspect_rotation()["revocations"]
+    ]
 
 
 @pytest.mark.parametrize("moves", range(7))
@@ -91,7 +94,7 @@ async def test_secret_removal_reports_the_primary_version_as_not_revoked(
     control = rotating.control
     await set_hook(rotating, hook)
     await control.services.remove(control.context(), "web")
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     assert (await control.secrets.remove(control.context(), "db")).body["not_revoked"] == [1]
 
 
@@ -101,7 +104,7 @@ async def test_secret_removal_during_a_rollback_is_refused_with_advice(rotating:
     await rotate(rotating)
     await rotating.scheduled.give_up(control.context(), "db")
     await control.services.remove(control.context(), "web")
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     with pytest.raises(SecretInUse, match=r"is being rolled back.*--give-up` once more"):
         await control.secrets.remove(control.context(), "db")
     await rotating.scheduled.give_up(control.context(), "db")

@@ -20,7 +20,7 @@ async def test_old_password_works_until_a_task_has_the_new_one(
         rotating.control.clock.advance(EVERY_S)
         await run_managers(rotating)
     assert rotating.party.accepted == {b"first", rotating.value(2)}
-    await rotating.control.state(rotating.node_id, NodeState.READY)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.READY)
     await rotating.carry_out(moves=20, step_s=5)
     assert rotating.party.accepted == {rotating.value()}
     assert rotating.findings() == []
@@ -29,7 +29,7 @@ async def test_old_password_works_until_a_task_has_the_new_one(
 async def test_old_password_is_revoked_once_any_task_has_the_new_password(rotating: RotationLab):
     other = await add_task(rotating)
     await rotate_without_node(rotating)
-    await rotating.control.mounted("web", other, {"db": 2})
+    await rotating.control.report_mounted("web", other, {"db": 2})
     await run_managers(rotating)
     assert rotating.party.accepted == {rotating.value(2)}
 
@@ -38,13 +38,13 @@ async def test_revocation_waits_until_a_moved_task_reports_the_new_password(rota
     await rotate_without_node(rotating)
     other = await rotating.control.join("n2")
     placement = rotating.control.duty()
-    await rotating.control.settle(placement)
+    await rotating.control.run_rounds(placement)
     rotating.control.clock.advance(DOWN_AFTER_S + 1)
-    await rotating.control.settle(placement)
+    await rotating.control.run_rounds(placement)
     assert rotating.control.view.tasks_of_node(other)
     await run_managers(rotating)
     assert b"first" in rotating.party.accepted
-    await rotating.control.mounted("web", other, {"db": 2})
+    await rotating.control.report_mounted("web", other, {"db": 2})
     await run_managers(rotating)
     assert rotating.party.accepted == {rotating.value(2)}
 
@@ -60,7 +60,7 @@ async def test_cancelled_rotation_leaves_the_password_that_the_node_has(
     rotating: RotationLab, held: int
 ) -> None:
     await rotate_without_node(rotating)
-    await rotating.control.mounted("web", rotating.node_id, {"db": held})
+    await rotating.control.report_mounted("web", rotating.node_id, {"db": held})
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await run_managers(rotating)
     assert rotating.party.accepted == {b"first", rotating.value(held)}

@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Update
 from strongroom.cluster.protocol.errors import Conflict, VersionNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.audit_chain import read_chain
-from tests.unit.control.lab import ControlLab, drafted
+from tests.unit.control.lab import ControlLab, build_service_draft
 from tests.unit.control.operations.rotating import (
     OVERLAP,
     get_version_states,
@@ -21,7 +21,7 @@ from tests.unit.control.operations.rotating import (
 
 
 async def test_without_an_overlap_the_old_version_is_retired_once_nothing_needs_it(lab: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2")
     await run_placement(lab)
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
@@ -35,19 +35,19 @@ async def test_without_an_overlap_the_old_version_is_retired_once_nothing_needs_
 
 async def test_an_unfinished_rollout_keeps_the_old_version_active(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.secret("db", b"1")
-    await lab.service("web", "db")
+    await lab.create_secret("db", b"1")
+    await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2")
     await run_placement(lab)
     assert get_version_states(lab) == {1: "active", 2: "primary"}
-    await lab.mounted("web", node_id, {"db": 2})
+    await lab.report_mounted("web", node_id, {"db": 2})
     await run_placement(lab)
     assert get_version_states(lab) == {1: "retired", 2: "primary"}
 
 
 async def test_an_overlap_keeps_the_old_version_active_until_it_is_over(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
     lab.clock.advance(599)
@@ -60,8 +60,8 @@ async def test_an_overlap_keeps_the_old_version_active_until_it_is_over(lab: Con
 
 async def test_unresponsive_node_does_not_prolong_an_overlap(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.secret("db", b"1")
-    await lab.service("web", "db")
+    await lab.create_secret("db", b"1")
+    await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2", OVERLAP)
     lab.clock.advance(600)
@@ -70,7 +70,7 @@ async def test_unresponsive_node_does_not_prolong_an_overlap(lab: ControlLab) ->
 
 
 async def test_overlaps_of_several_rotations_end_each_at_its_own_time(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await rotate(lab, b"3", VersionTerms(overlap_s=60.0))
     await run_placement(lab)
@@ -81,7 +81,7 @@ async def test_overlaps_of_several_rotations_end_each_at_its_own_time(lab: Contr
 
 
 async def test_overlap_ends_on_time_after_a_change_of_leader(lab: ControlLab, second: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2", OVERLAP)
     await run_placement(lab)
     lab.clock.advance(600)
@@ -94,13 +94,13 @@ async def test_overlap_ends_on_time_after_a_change_of_leader(lab: ControlLab, se
 async def test_retirement_on_another_manager_respects_a_newer_rotation(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2")
     duty = second.duty()
     await second.view.wait_for(lab.view.revision, 30)
     await rotate(lab, b"3", OVERLAP)
     await second.view.wait_for(lab.view.revision, 30)
-    await second.settle(duty)
+    await second.run_rounds(duty)
     await lab.view.wait_for(second.view.revision, 30)
     assert get_version_states(lab) == {1: "retired", 2: "active", 3: "primary"}
 
@@ -120,9 +120,9 @@ async def test_default_overlap_ends_early_when_the_old_version_expires(lab: Cont
 
 
 async def test_reference_to_previous_version_keeps_it_active_unless_overlap_is_set(lab: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     both = ReferenceDraft(source="db", previous=True)
-    await lab.services.create(lab.context(), drafted("web", references=(both,)))
+    await lab.services.create(lab.context(), build_service_draft("web", references=(both,)))
     await rotate(lab, b"2")
     await run_placement(lab)
     assert get_version_states(lab) == {1: "active", 2: "primary"}
@@ -132,7 +132,7 @@ async def test_reference_to_previous_version_keeps_it_active_unless_overlap_is_s
 
 
 async def test_rotation_with_zero_overlap_ends_earlier_overlaps(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2", VersionTerms(overlap_s=3600))
     await rotate(lab, b"3", VersionTerms(overlap_s=0))
     await run_placement(lab)
@@ -140,7 +140,7 @@ async def test_rotation_with_zero_overlap_ends_earlier_overlaps(lab: ControlLab)
 
 
 async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     for number in (b"2", b"3"):
         await rotate(lab, number)
         await run_placement(lab)
@@ -155,7 +155,7 @@ async def test_retiring_and_destroying_versions_is_audited(lab: ControlLab) -> N
 
 
 async def test_rapid_rotations_retire_old_versions_without_the_background_duty(lab: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     for number in range(2, CROWDED + 3):
         await rotate(lab, str(number).encode(), VersionTerms(overlap_s=0))
     found = get_version_states(lab)
@@ -165,7 +165,7 @@ async def test_rapid_rotations_retire_old_versions_without_the_background_duty(l
 
 
 async def test_too_many_overlaps_are_refused_and_the_primary_stays(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     for _ in range(MAX_ACTIVE):
         await rotate(lab, b"x", OVERLAP)
     with pytest.raises(Conflict, match="wait until an overlap ends"):
@@ -178,7 +178,7 @@ async def test_too_many_overlaps_are_refused_and_the_primary_stays(lab: ControlL
 async def test_concurrent_rotations_on_two_managers_get_different_versions(
     lab: ControlLab, second: ControlLab
 ) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await second.view.wait_for(lab.view.revision, 30)
     responses = await asyncio.gather(
         lab.secrets.rotate(lab.context(), "db", SecretBytes(b"a"), OVERLAP),
@@ -192,8 +192,8 @@ async def test_concurrent_rotations_on_two_managers_get_different_versions(
 async def test_staged_rollout_keeps_the_old_version_beyond_its_overlap(lab: ControlLab):
     """Tasks that are not updated yet need the old version, and so does a rollback."""
     await lab.join("n1")
-    await lab.secret("db", b"1")
-    await lab.service("web", "db", update=UpdateDraft(canary=1))
+    await lab.create_secret("db", b"1")
+    await lab.create_service("web", "db", update=UpdateDraft(canary=1))
     await run_placement(lab)
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2", VersionTerms(overlap_s=0))

@@ -10,8 +10,8 @@ from strongroom.cluster.store.records.secrets import RotationStep
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
     add_task,
-    in_overlap,
     pin,
+    rotate_with_overlap,
     run_managers,
 )
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
@@ -24,7 +24,7 @@ async def advance_until_due(rotating: RotationLab) -> None:
 
 async def is_rotated_without_n1(rotating: RotationLab) -> bool:
     await advance_until_due(rotating)
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.DOWN)
     before = rotating.secret.next_number
     await run_managers(rotating)
     return rotating.secret.next_number > before
@@ -32,7 +32,7 @@ async def is_rotated_without_n1(rotating: RotationLab) -> bool:
 
 async def test_schedule_waits_while_the_only_task_is_down(rotating: RotationLab) -> None:
     assert not await is_rotated_without_n1(rotating)
-    await rotating.control.state(rotating.node_id, NodeState.READY)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.READY)
     await rotating.carry_out()
     assert rotating.party.accepted == {rotating.value(2)}
 
@@ -55,7 +55,7 @@ async def test_schedule_of_unused_secret_waits_for_a_down_node_only_if_pinned(
     await control.services.remove(control.context(), "web")
     if has_pin:
         await pin(rotating)
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     assert await is_rotated_without_n1(rotating) is not has_pin
 
 
@@ -76,7 +76,7 @@ async def test_requested_rotation_runs_while_the_schedule_waits_for_a_node(
 
 
 async def test_revocation_goes_on_while_the_schedule_waits(rotating: RotationLab) -> None:
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     assert not await is_rotated_without_n1(rotating)
     assert rotating.party.accepted == {rotating.value(2)}
 

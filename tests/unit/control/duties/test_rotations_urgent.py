@@ -14,8 +14,8 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import RotationStep
 from strongroom.cluster.store.records.services import FailureAction
-from tests.unit.control.duties.rotation_steps import HOUR_S, in_overlap
-from tests.unit.control.lab import drafted
+from tests.unit.control.duties.rotation_steps import HOUR_S, rotate_with_overlap
+from tests.unit.control.lab import build_service_draft
 from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 
@@ -72,16 +72,16 @@ async def test_leaked_value_does_not_outlive_an_urgent_rotation(
 
 async def test_running_overlap_ends_before_the_next_value_is_prepared(rotating: RotationLab):
     """A third party may have room for two credentials only."""
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.carry_out()
-    calls = [(call.action.value, call.previous) for call in rotating.party.told[2:]]
+    calls = [(call.action.value, call.previous) for call in rotating.party.calls[2:]]
     assert calls == [("retire", 1), ("prepare", 2), ("confirm", 2), ("retire", 2)]
 
 
 async def test_urgent_rotation_does_not_wait_for_a_node_that_is_down(rotating: RotationLab) -> None:
-    await in_overlap(rotating)
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotate_with_overlap(rotating)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.DOWN)
     await rotating.start(overlap_s=0.0)
     duty = rotating.duty()
     for _ in range(12):
@@ -93,14 +93,16 @@ async def test_urgent_rotation_replaces_a_paused_rollout_and_has_its_own_policy(
     rotating: RotationLab,
 ) -> None:
     control = rotating.control
-    draft = drafted("web", "db", update=UpdateDraft(canary=1))
+    draft = build_service_draft("web", "db", update=UpdateDraft(canary=1))
     await control.services.update(control.context(), "web", draft)
     await rotating.carry_out(moves=2, step_s=1)
     await rotating.start()
     await rotating.carry_out(moves=2)
     await rotating.duty().round()
-    await control.mounted("web", rotating.node_id, {"db": 1}, error="it refuses the credential")
-    await control.settle(control.duty())
+    await control.report_mounted(
+        "web", rotating.node_id, {"db": 1}, error="it refuses the credential"
+    )
+    await control.run_rounds(control.duty())
     assert rotating.rotation.step is RotationStep.CONFIRM
     await rotating.start(overlap_s=0.0, on_failure=FailureAction.CONTINUE)
     await rotating.carry_out(moves=16, step_s=1)
@@ -115,7 +117,7 @@ async def test_urgent_request_during_a_hook_call_does_not_repeat_the_call(rotati
     await rotating.carry_out(moves=1)
     rotating.party.hangs = asyncio.Event()
     calling = asyncio.create_task(rotating.duty().round())
-    while not rotating.party.told:  # noqa: ASYNC110  # polled
+    while not rotating.party.calls:  # noqa: ASYNC110  # polled
         await asyncio.sleep(0.01)
     await rotating.start(overlap_s=0.0)
     rotating.party.hangs.set()
@@ -125,19 +127,19 @@ async def test_urgent_request_during_a_hook_call_does_not_repeat_the_call(rotati
 
 
 async def test_queued_rotation_keeps_its_options_and_its_id(rotating: RotationLab) -> None:
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     response = await rotating.request(generator="hex", overlap_s=60.0)
     assert response["queued"] is True
     assert response["operation"] == rotating.rotation.id
     await rotating.carry_out()
     own = response["requested_operation"]
-    assert rotating.shown(own)["rotation"]["step"] == "queued"
+    assert rotating.inspect_rotation(own)["rotation"]["step"] == "queued"
     (finding,) = rotating.findings()
     assert "is queued" in finding
     assert "--overlap 0s" in finding
     rotating.control.clock.advance(HOUR_S)
     await rotating.carry_out()
-    assert rotating.shown(own)["rotation"]["version"] == 3
+    assert rotating.inspect_rotation(own)["rotation"]["version"] == 3
     assert len(rotating.value()) == 64
     assert rotating.party.accepted == {rotating.value(2), rotating.value(3)}
     rotating.control.clock.advance(60)
@@ -156,7 +158,7 @@ async def test_request_with_another_generator_is_queued_as_a_separate_rotation(
 
 
 async def test_later_request_does_not_add_an_overlap_to_an_urgent_rotation(rotating: RotationLab):
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await rotating.start(overlap_s=0.0)
     await rotating.start(overlap_s=HOUR_S)
     await rotating.carry_out()
@@ -172,7 +174,7 @@ async def test_overlap_out_of_range_is_refused(rotating: RotationLab, overlap_s:
 async def test_overlaps_of_other_secrets_block_no_schedule(rotating: RotationLab) -> None:
     control = rotating.control
     for number in range(MAX_OPEN):
-        await control.secret(f"s{number}")
+        await control.create_secret(f"s{number}")
         draft = ScheduleDraft(generator="hex", hook="party")
         await rotating.scheduled.set_schedule(control.context(), f"s{number}", draft)
         await rotating.request(f"s{number}", overlap_s=7 * EVERY_S)
@@ -190,7 +192,7 @@ async def test_long_overlap_neither_delays_the_schedule_nor_is_shortened_by_it(
     rotating.control.clock.advance(EVERY_S)
     await rotating.carry_out(moves=16, step_s=10)
     assert rotating.party.accepted == {b"first", rotating.value(3)}
-    assert rotating.party.told[-1].active == (1,)
+    assert rotating.party.calls[-1].active == (1,)
     rotating.control.clock.advance(EVERY_S / 2)
     await rotating.carry_out(moves=3)
     assert rotating.party.accepted == {rotating.value(3)}
@@ -207,7 +209,7 @@ async def test_overdue_schedule_is_reported_until_it_starts(rotating: RotationLa
     (finding,) = rotating.findings()
     assert "rotation of secret db is overdue" in finding
     assert "step confirm" in finding
-    assert rotating.shown()["overdue"] is True
+    assert rotating.inspect_rotation()["overdue"] is True
     await rotating.carry_out(moves=16, step_s=10)
     assert rotating.secret.primary.number == 3
     assert rotating.findings() == []

@@ -40,7 +40,7 @@ def count_overdue(lab: ControlLab) -> int:
 
 async def test_sweep_keeps_records_that_have_not_expired(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.token()
+    await lab.create_token()
     assert count_overdue(lab) == 0
 
 
@@ -52,7 +52,7 @@ async def test_sweep_deletes_cached_join_replies_but_keeps_nodes_and_operators(l
         "127.0.0.1", EnrolRequest(token=token.format(), csr=csr.make_csr(csr.new_key()))
     )
     lab.clock.advance(timedelta(hours=1, seconds=1))
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
     node, operator = lab.view.nodes.get(node_id), lab.view.operators.get("eve")
     assert node is not None
     assert operator is not None
@@ -64,15 +64,15 @@ async def test_sweep_deletes_cached_join_replies_but_keeps_nodes_and_operators(l
 
 async def test_sweep_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.service("web")
+    await lab.create_service("web")
     duty = lab.duty()
-    await lab.settle(duty)
-    await lab.mounted("web", node_id, {})
+    await lab.run_rounds(duty)
+    await lab.report_mounted("web", node_id, {})
     await lab.services.remove(lab.context(), "web")
     await lab.nodes.remove(lab.context(), "n1")
     lab.clock.advance(timedelta(days=30))
     for _ in range(2):
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
     assert len(lab.view.task_statuses) == 0
     assert len(lab.view.node_statuses) == 0
     assert len(lab.view.nodes) == 0
@@ -80,21 +80,21 @@ async def test_sweep_deletes_statuses_of_removed_tasks_and_nodes(lab: ControlLab
 
 async def test_large_sweep_is_split_over_several_transactions(lab: ControlLab) -> None:
     for _ in range(STEPS_PER_WRITE + 5):
-        await lab.token()
+        await lab.create_token()
     lab.clock.advance(timedelta(hours=2))
     assert count_overdue(lab) == STEPS_PER_WRITE
     for _ in range(2):
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
     assert count_overdue(lab) == 0
 
 
 async def test_cached_join_reply_outlives_its_expired_token(lab: ControlLab) -> None:
-    token = await lab.token(TokenRole.WORKER, ttl_s=60)
+    token = await lab.create_token(TokenRole.WORKER, ttl_s=60)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", "127.0.0.1")
     lab.clock.advance(timedelta(minutes=30))
-    await lab.state(str(first["node_id"]), NodeState.READY)  # type: ignore[arg-type]  # a plain id
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.set_node_state(str(first["node_id"]), NodeState.READY)  # type: ignore[arg-type]  # a plain id
+    await lab.run_rounds(lab.duty(), rounds=1)
     assert await lab.enrolment.join_node(token, request, "n1", "127.0.0.1") == first
 
 
@@ -111,7 +111,7 @@ async def test_a_sweep_goes_on_until_nothing_is_overdue(lab: ControlLab) -> None
         steps = tuple(Create(build_request_record(number, 0.0)) for number in numbers)
         await lab.store.commit(Write(steps))
     duty = lab.duty()
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     lab.clock.advance(REQUEST_TTL)
     running = asyncio.create_task(duty.run())
     try:
@@ -132,14 +132,14 @@ async def test_clock_jump_does_not_expire_request_ids_early(lab: ControlLab, jum
     context = lab.context()
     first = await lab.secrets.create(context, "db", {}, SecretBytes(b"value"))
     lab.clock.jump(lab.clock.now() - jump)
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     lab.clock.jump(lab.clock.now() + timedelta(hours=2))
     lab.clock.advance(REQUEST_TTL - timedelta(seconds=1))
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     again = await lab.secrets.create(context, "db", {}, SecretBytes(b"value"))
     assert again.body == first.body
     lab.clock.advance(timedelta(minutes=1))
-    await lab.settle(duty, rounds=1)
+    await lab.run_rounds(duty, rounds=1)
     assert len(lab.view.requests) == 0
 
 
@@ -199,7 +199,7 @@ def runner(lab: ControlLab) -> RetirementRunner:
 async def test_retirement_runs_again_when_the_next_overlap_ends(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await runner.retirement.round()
     assert runner.retirement.next_look_s() == RECHECK_S
     await runner.rotate("db", overlap_s=3.0)
@@ -233,7 +233,7 @@ async def test_expiry_warning_is_audited_once_across_leaders(
 async def test_overdue_retirement_is_scheduled_immediately(
     lab: ControlLab, runner: RetirementRunner
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await runner.rotate("db", overlap_s=3.0)
     await runner.retirement.round()
     lab.clock.advance(300)
@@ -245,14 +245,14 @@ async def test_retirement_of_many_secrets_is_written_in_batches(
 ) -> None:
     count = SECRETS_PER_WRITE + 1
     for number in range(count):
-        await lab.secret(f"s{number}")
+        await lab.create_secret(f"s{number}")
         await runner.rotate(f"s{number}")
     await runner.retirement.round()
     assert [len(detail.split(", ")) for detail in runner.details] == [SECRETS_PER_WRITE, 1]
 
 
 async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: RetirementRunner):
-    await lab.secret("db")
+    await lab.create_secret("db")
     await runner.rotate("db")
     runner.fails = True
     with pytest.raises(Unavailable):
@@ -264,7 +264,7 @@ async def test_failed_retirement_write_is_retried(lab: ControlLab, runner: Retir
 
 
 async def test_status_changes_do_not_trigger_retirement(lab: ControlLab, runner: RetirementRunner):
-    await lab.secret("db")
+    await lab.create_secret("db")
     await runner.retirement.round()
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     runner.retirement.notice({Kind.TASK_STATUS, Kind.NODE_STATUS})

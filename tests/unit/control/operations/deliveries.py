@@ -5,14 +5,14 @@ import pytest
 from strongroom.cluster.dispatcher.assignments import assignments_of
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import NodeId
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.dispatcher.lab import DispatchLab
 
 PAIR = wire.RevisionPair(1, "first", 1)
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
+async def lab(stores: StoreFixture) -> DispatchLab:
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     return lab
@@ -34,6 +34,6 @@ async def deliver(lab: DispatchLab, node_id: NodeId, *, ack: bool = True) -> Non
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, results), {})
 
 
-def rows(response: object) -> list[dict[str, object]]:
+def get_receipts(response: object) -> list[dict[str, object]]:
     assert isinstance(response, dict)
     return list(response["receipts"])

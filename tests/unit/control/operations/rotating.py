@@ -20,18 +20,18 @@ class FakeRotations:
 
     def __init__(self, lab: DispatchLab) -> None:
         self._lab = lab
-        self.asked: list[tuple[str, str]] = []
+        self.requests: list[tuple[str, str]] = []
         self.refuse = False
 
     async def start(self, context: RequestContext, name: str) -> Result:
         """Rotate the secret immediately, or raise `Unavailable` if `refuse` is set."""
-        self.asked.append((name, context.request_id))
+        self.requests.append((name, context.request_id))
         if self.refuse:
             raise Unavailable("the hook cannot be reached")
         return await self._lab.secrets.rotate(context, name, SecretBytes(b"made"))
 
 
-async def schedule(lab: DispatchLab, name: str) -> None:
+async def add_schedule(lab: DispatchLab, name: str) -> None:
     """Give a secret a rotation schedule."""
     stored = lab.view.secret_by_name(name)
     assert stored is not None
@@ -60,4 +60,4 @@ def read_value(lab: ControlLab, number: int) -> bytes:
 
 
 async def run_placement(lab: ControlLab) -> None:
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())

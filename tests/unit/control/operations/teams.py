@@ -41,15 +41,15 @@ class TeamLab:
                 OperatorRecord(id=name, role=OperatorRole.MEMBER, created_at=0.0, serials=("1",))
             )
         await self.teams.create(self.lab.context(), BLUES)
-        await self.lab.secret("blue-db", **BLUE)
-        await self.lab.secret("shared-db", **SHARED)
-        await self.lab.secret("red-db", **RED)
+        await self.lab.create_secret("blue-db", **BLUE)
+        await self.lab.create_secret("shared-db", **SHARED)
+        await self.lab.create_secret("red-db", **RED)
 
-    def who(self, name: str) -> Principal:
+    def get_principal(self, name: str) -> Principal:
         """Return the operator's principal, with their current rights."""
         return self.lab.principal(Kind.OPERATOR, name, "1")
 
-    async def change(self, keep: bool = False, **change: Any) -> None:
+    async def update_team(self, keep: bool = False, **change: Any) -> None:
         await self.teams.update(
             self.lab.context(), "blues", TeamUpdate(**change, keep_services=keep)
         )

@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.secrets import ConfigRecord
 from strongroom.cluster.store.view import Stored
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_service_draft
 from tests.unit.control.operations.templates import create_template
 
 CANARY = b"canary-5d1c0a"
@@ -136,7 +136,7 @@ async def test_config_content_name_and_labels_are_not_stored_in_plaintext(
 
 @pytest.mark.threat("T-53")
 async def test_config_operations_cannot_access_a_secret_by_name_or_id(lab: ControlLab) -> None:
-    await lab.secret("db", CANARY)
+    await lab.create_secret("db", CANARY)
     secret = lab.view.secret_by_name("db")
     assert secret is not None
     for name in ("db", "DB", secret.record.id):
@@ -174,23 +174,23 @@ async def test_secret_operations_cannot_access_a_config(lab: ControlLab) -> None
         with pytest.raises(SecretNotFound):
             read(ADMIN, "plain")
     assert lab.secrets.list(ADMIN).entries == []
-    await lab.secret("plain", CANARY)
+    await lab.create_secret("plain", CANARY)
     await lab.secrets.remove(lab.context(), "plain")
     assert await read_content(lab, "plain") == CONTENT
 
 
 @pytest.mark.threat("T-53")
 async def test_secret_and_config_references_resolve_only_to_their_own_kind(lab: ControlLab) -> None:
-    await lab.secret("db", CANARY)
+    await lab.create_secret("db", CANARY)
     await create_config(lab, "plain")
     for reference, missing in (
         (ReferenceDraft(source="db", config=True), "there is no config 'db'"),
         (ReferenceDraft(source="plain"), "there is no secret 'plain'"),
     ):
         with pytest.raises(InvalidReference, match=missing):
-            await lab.service("web", references=(reference,))
+            await lab.create_service("web", references=(reference,))
     both = (ReferenceDraft(source="db"), PLAIN)
-    service = await lab.service("web", references=both)
+    service = await lab.create_service("web", references=both)
     assert [attached.config for attached in service.record.spec.references] == [False, True]
     assert service.record.spec.references[1].secret_id == get_config(lab, "plain").record.id
 
@@ -212,7 +212,7 @@ async def test_only_admins_and_deployers_with_matching_labels_read_a_config(lab:
     with pytest.raises(PermissionDenied):
         await lab.configs.set_labels(lab.context(DEPLOYER), "mine", LabelChange(remove=["team"]))
     theirs = (ReferenceDraft(source="theirs", config=True),)
-    draft = drafted("web", references=theirs, labels={"team": "red"})
+    draft = build_service_draft("web", references=theirs, labels={"team": "red"})
     with pytest.raises(InvalidReference):
         await lab.services.create(lab.context(DEPLOYER), draft)
 
@@ -220,18 +220,20 @@ async def test_only_admins_and_deployers_with_matching_labels_read_a_config(lab:
 async def test_deployer_cannot_update_a_service_with_another_teams_config(lab: ControlLab):
     await create_config(lab, "plain", team="blue")
     labels = {"team": "red"}
-    await lab.service("web", references=(PLAIN,), labels=labels)
+    await lab.create_service("web", references=(PLAIN,), labels=labels)
     with pytest.raises(PermissionDenied, match="config"):
-        await lab.services.update(lab.context(DEPLOYER), "web", drafted("web", labels=labels))
+        await lab.services.update(
+            lab.context(DEPLOYER), "web", build_service_draft("web", labels=labels)
+        )
 
 
 async def test_config_in_use_cannot_be_removed(lab: ControlLab) -> None:
     await create_config(lab, "plain")
-    await lab.service("web", references=(PLAIN,))
+    await lab.create_service("web", references=(PLAIN,))
     assert lab.configs.inspect(ADMIN, "plain")["used_by"] == ["web"]
     with pytest.raises(ConfigInUse, match="service 'web'"):
         await lab.configs.remove(lab.context(), "plain")
-    await lab.services.update(lab.context(), "web", drafted("web"))
+    await lab.services.update(lab.context(), "web", build_service_draft("web"))
     with pytest.raises(ConfigInUse, match="previous spec of service 'web'"):
         await lab.configs.remove(lab.context(), "plain")
     await lab.services.rollback(lab.context(), "web")
@@ -248,7 +250,7 @@ async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
         await create_config(lab, name)
         await second.view.wait_for(lab.view.revision, 30)
         references = (ReferenceDraft(source=name, config=True),)
-        draft = drafted(f"web{number}", references=references)
+        draft = build_service_draft(f"web{number}", references=references)
         results = await asyncio.gather(
             lab.configs.remove(lab.context(), name),
             second.services.create(second.context(), draft),
@@ -275,21 +277,21 @@ async def test_concurrent_config_removal_and_attachment_cannot_both_succeed(
 async def test_bad_references_are_refused_with_the_reason(
     lab: ControlLab, reference: ReferenceDraft, wrong: str
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await create_config(lab, "plain")
     with pytest.raises(InvalidReference, match=wrong):
-        await lab.service(
+        await lab.create_service(
             "web", references=(ReferenceDraft(source="db"), reference), certificate=True
         )
     assert lab.view.service_by_name("web") is None
 
 
 async def test_service_inspect_distinguishes_config_and_secret_references(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await create_config(lab, "plain")
-    await lab.service("web", references=(ReferenceDraft(source="db"), PLAIN))
+    await lab.create_service("web", references=(ReferenceDraft(source="db"), PLAIN))
     await lab.join("n1")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     spec = lab.services.inspect(ADMIN, "web")["spec"]
     assert isinstance(spec, dict)
     assert [(row["source"], row["config"]) for row in spec["references"]] == [
@@ -345,15 +347,17 @@ async def test_service_must_attach_every_secret_that_its_template_inserts(lab: C
     shown = lab.configs.inspect(ADMIN, "app.conf")
     assert shown["template"] is True
     assert shown["inserts"] == ["pw", "api"]
-    await lab.secret("db")
-    await lab.secret("api")
+    await lab.create_secret("db")
+    await lab.create_secret("api")
     conf = build_reference("app.conf", config=True)
     with pytest.raises(InvalidReference, match="add --secret pw --secret api"):
-        await lab.service("web", references=(conf,))
+        await lab.create_service("web", references=(conf,))
     named = (build_reference("db", target="pw"), build_reference("api", target="key"), conf)
-    await lab.service("web", references=named)
+    await lab.create_service("web", references=named)
     with pytest.raises(InvalidReference, match=r"'app\.conf' inserts .* add --secret pw \("):
-        await lab.services.update(lab.context(), "web", drafted("web", references=named[1:]))
+        await lab.services.update(
+            lab.context(), "web", build_service_draft("web", references=named[1:])
+        )
 
 
 async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None:
@@ -361,9 +365,9 @@ async def test_a_template_cannot_insert_the_certificate(lab: ControlLab) -> None
     await create_template(lab, b'{{ secret "tls.key" }}')
     references = (build_reference("app.conf", config=True),)
     with pytest.raises(InvalidReference, match=r"the path /run/secrets/tls\.key"):
-        await lab.service("web", references=references, certificate=True)
+        await lab.create_service("web", references=references, certificate=True)
     with pytest.raises(InvalidReference, match=r"add --secret tls\.key"):
-        await lab.service("web", references=references)
+        await lab.create_service("web", references=references)
 
 
 async def test_config_does_not_satisfy_a_templates_secret_of_the_same_name(lab: ControlLab) -> None:
@@ -371,7 +375,7 @@ async def test_config_does_not_satisfy_a_templates_secret_of_the_same_name(lab: 
     await create_config(lab, "plain")
     references = (PLAIN, build_reference("app.conf", config=True))
     with pytest.raises(InvalidReference, match="add --secret plain"):
-        await lab.service("web", references=references)
+        await lab.create_service("web", references=references)
 
 
 @pytest.mark.threat("T-81")
@@ -382,19 +386,21 @@ async def test_service_must_attach_every_config_that_its_template_inserts(lab: C
     assert shown["inserts"] == ["plain"]
     assert shown["inserts_configs"] == ["plain", "ca"]
     await create_config(lab, "plain")
-    await lab.secret("plain")
+    await lab.create_secret("plain")
     conf, secret = build_reference("app.conf", config=True), build_reference("plain", target="pw")
     with pytest.raises(InvalidReference, match=r"add --config plain --config ca \("):
-        await lab.service("web", references=(conf, secret))
+        await lab.create_service("web", references=(conf, secret))
     await create_template(lab, b"x", "nested")
     nested = build_reference("nested", config=True, target="ca")
     with pytest.raises(InvalidReference, match="inserts config 'ca', which is a template"):
-        await lab.service("web", references=(conf, secret, PLAIN, nested))
+        await lab.create_service("web", references=(conf, secret, PLAIN, nested))
     await create_config(lab, "ca")
-    await lab.service("web", references=(conf, secret, PLAIN, build_reference("ca", config=True)))
+    await lab.create_service(
+        "web", references=(conf, secret, PLAIN, build_reference("ca", config=True))
+    )
     await create_template(lab, b'{{ config "itself" }}', "itself")
     with pytest.raises(InvalidReference, match="which is a template too"):
-        await lab.service("b", references=(build_reference("itself", config=True),))
+        await lab.create_service("b", references=(build_reference("itself", config=True),))
 
 
 async def test_template_syntax_is_checked_only_for_template_configs(lab: ControlLab) -> None:

@@ -9,14 +9,14 @@ from strongroom.cluster.control.operations.upgrade import ALIVE_PREFIX, Upgrade,
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.seal.keyring import FORMAT_2
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import MANAGER, ControlLab
 from tests.unit.control.operations.templates import create_template
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as lab:
         yield lab
 
 

@@ -6,7 +6,7 @@ from strongroom.cluster.control.rules.secrets import references
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import Conflict, PermissionDenied, SecretInUse
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.control.rollout_lab import CANARY
 from tests.unit.control.rules.owners import search_audit
 
@@ -14,15 +14,15 @@ RED = {"team": "red"}
 
 
 async def attach_and_detach(lab, service, labels=RED, *, config=False):
-    await lab.service(
+    await lab.create_service(
         service, references=[ReferenceDraft(source="db", config=config)], labels=labels
     )
-    await lab.services.update(lab.context(), service, drafted(service, labels=labels))
+    await lab.services.update(lab.context(), service, build_service_draft(service, labels=labels))
 
 
 @pytest.mark.parametrize("kind", ["secret", "config"])
 async def test_rollback_only_secret_or_config_is_removed_with_drop_rollback(lab, kind):
-    await lab.secret("db", **RED)
+    await lab.create_secret("db", **RED)
     await lab.configs.create(lab.context(), "db", RED, SecretBytes(b"text"))
     await attach_and_detach(lab, "web", config=kind == "config")
     contents = getattr(lab, f"{kind}s")
@@ -40,9 +40,9 @@ async def test_rollback_only_secret_or_config_is_removed_with_drop_rollback(lab,
 
 
 async def test_drop_rollback_is_refused_while_another_service_uses_the_secret(lab):
-    await lab.secret("db")
+    await lab.create_secret("db")
     await attach_and_detach(lab, "web")
-    await lab.service("api", "db")
+    await lab.create_service("api", "db")
     assert lab.secrets.inspect(ADMIN, "db")["rollback_only"] == ["web"]
     with pytest.raises(SecretInUse, match="in use by service 'api';"):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
@@ -53,15 +53,17 @@ async def test_drop_rollback_is_refused_while_another_service_uses_the_secret(la
 async def test_drop_rollback_is_refused_during_an_unfinished_update(fleet):
     lab = fleet.lab
     await fleet.set_up()
-    await lab.services.update(lab.context(), "app", drafted("app", is_global=True, update=CANARY))
-    await fleet.settle()
+    await lab.services.update(
+        lab.context(), "app", build_service_draft("app", is_global=True, update=CANARY)
+    )
+    await fleet.run_rounds()
     assert "rollback_only" not in lab.secrets.inspect(ADMIN, "db")
     with pytest.raises(SecretInUse, match="unfinished update of service 'app'"):
         await lab.secrets.remove(lab.context(), "db", drop_rollback=True)
 
 
 async def test_drop_rollback_is_refused_above_the_limit_of_services(lab):
-    await lab.secret("db")
+    await lab.create_secret("db")
     for number in range(references.MAX_DROPPED_ROLLBACKS + 1):
         await attach_and_detach(lab, f"web-{number}")
     with pytest.raises(Conflict, match="first update or remove 1 of"):
@@ -72,7 +74,7 @@ async def test_drop_rollback_is_refused_above_the_limit_of_services(lab):
 
 @pytest.mark.threat("T-188")
 async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
-    await lab.secret("db", **RED)
+    await lab.create_secret("db", **RED)
     await attach_and_detach(lab, "blues", {"team": "blue"})
     shown = lab.secrets.inspect(DEPLOYER, "db")
     assert shown["used_by_others"] == 1
@@ -87,7 +89,7 @@ async def test_rollback_of_another_team_is_neither_dropped_nor_named(lab):
 
 @pytest.mark.control("T-188", without="cluster/control/rules/secrets/references.py::drop_rollbacks")
 async def test_without_the_check_another_team_loses_its_rollback(lab, monkeypatch):
-    await lab.secret("db", **RED)
+    await lab.create_secret("db", **RED)
     await attach_and_detach(lab, "blues", {"team": "blue"})
     with pytest.raises(PermissionDenied):
         await lab.secrets.remove(lab.context(DEPLOYER), "db", drop_rollback=True)

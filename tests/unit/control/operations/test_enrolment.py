@@ -52,7 +52,7 @@ def decode_leaf(chain: object) -> bytes:
 
 
 async def test_joined_node_authenticates_with_its_new_certificate(lab: ControlLab) -> None:
-    token = await lab.token()
+    token = await lab.create_token()
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node_id, serial = str(reply["node_id"]), read_serial(reply["certificate_chain"])
     principal = lab.principal(Kind.NODE, node_id, serial)
@@ -67,7 +67,7 @@ async def test_joined_node_authenticates_with_its_new_certificate(lab: ControlLa
 
 
 async def test_repeated_join_gets_the_same_reply_and_uses_the_token_once(lab: ControlLab) -> None:
-    token = await lab.token(uses=2)
+    token = await lab.create_token(uses=2)
     request = csr.make_csr(csr.new_key())
     first = await lab.enrolment.join_node(token, request, "n1", HERE)
     again = await lab.enrolment.join_node(token, request, "n1", HERE)
@@ -79,7 +79,7 @@ async def test_repeated_join_gets_the_same_reply_and_uses_the_token_once(lab: Co
 
 @pytest.mark.threat("T-11")
 async def test_single_use_token_refuses_a_second_node(lab: ControlLab) -> None:
-    token = await lab.token()
+    token = await lab.create_token()
     await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     with pytest.raises(TokenRefused):
         await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n2", HERE)
@@ -91,7 +91,7 @@ async def test_single_use_token_admits_one_of_two_concurrent_joins(
 ) -> None:
     import asyncio
 
-    token = await lab.token()
+    token = await lab.create_token()
     await second.view.wait_for(lab.view.revision, 30)
     results = await asyncio.gather(
         lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE),
@@ -103,14 +103,14 @@ async def test_single_use_token_admits_one_of_two_concurrent_joins(
 
 @pytest.mark.threat("T-11")
 async def test_all_invalid_tokens_get_the_same_error_message(lab: ControlLab) -> None:
-    good = await lab.token()
+    good = await lab.create_token()
     wrong_secret = JoinToken(good.root_digest, good.token_id, SecretBytes(bytes(32)))
     wrong_root = JoinToken("00" * 32, good.token_id, good.secret)
-    expired = await lab.token(ttl_s=1)
-    elsewhere = await lab.token(networks=["10.0.0.0/8"])
-    named = await lab.token(name="other")
-    manager = await lab.token(TokenRole.MANAGER)
-    removed = await lab.token()
+    expired = await lab.create_token(ttl_s=1)
+    elsewhere = await lab.create_token(networks=["10.0.0.0/8"])
+    named = await lab.create_token(name="other")
+    manager = await lab.create_token(TokenRole.MANAGER)
+    removed = await lab.create_token()
     await lab.tokens.remove(lab.context(), removed.token_id)
     lab.clock.advance(2)
     messages = set()
@@ -129,7 +129,7 @@ PATHS = ("../../manager/m1", "n1/../admin", "/spire/agent", "%2e%2e%2fm1", "..")
 @pytest.mark.parametrize("path", PATHS)
 async def test_path_traversal_in_token_or_node_name_is_refused(lab: ControlLab, path: str) -> None:
     """Node ids are random, so neither the token nor the name can influence an identity."""
-    token = await lab.token()
+    token = await lab.create_token()
     prefix, digest_and_more = token.format()[:8], token.format()[8:].split("-")
     for position in range(3):
         for spelt in (path, path.ljust(len(digest_and_more[position]), "a")):
@@ -146,7 +146,7 @@ async def test_path_traversal_in_token_or_node_name_is_refused(lab: ControlLab, 
 
 async def test_duplicate_node_name_is_refused_without_using_up_the_token(lab: ControlLab) -> None:
     await lab.join("n1")
-    token = await lab.token()
+    token = await lab.create_token()
     with pytest.raises(AlreadyExists, match="node rm N1"):
         await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "N1", HERE)
     await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n2", HERE)
@@ -268,7 +268,7 @@ class OfflineNode:
         self.node_id = NodeId("")
 
     async def join(self) -> None:
-        token = await self.lab.token()
+        token = await self.lab.create_token()
         reply = await self.lab.enrolment.join_node(token, csr.make_csr(self.key), "n1", HERE)
         self.certificate = decode_leaf(reply["certificate_chain"])
         self.node_id = NodeId(str(reply["node_id"]))
@@ -299,12 +299,12 @@ async def test_cluster_outage_extends_grace_period_only_if_it_covers_the_expiry(
     """An outage is not recorded yet if the manager's clock is corrected after its start."""
     away = OfflineNode(lab)
     await away.join()
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     lab.clock.advance(timedelta(days=21))
     if is_recorded:
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
     await away.request_return()
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     lab.clock.advance(timedelta(days=8))  # the certificate expired before this second outage
     with pytest.raises(PermissionDenied):
         await away.request_return()
@@ -422,7 +422,7 @@ async def test_operator_enrols_once_and_renews(lab: ControlLab) -> None:
 
 async def test_operator_removal_lists_the_join_tokens_that_they_created(lab: ControlLab) -> None:
     """Such tokens stay valid for up to 30 days, so the admin must decide whether to remove them."""
-    await lab.token()
+    await lab.create_token()
     response = await lab.operators.remove(lab.context(), "ada")
     (left,) = lab.view.join_tokens
     assert response.body["tokens"] == [left]
@@ -475,10 +475,10 @@ async def test_certificate_of_another_cluster_is_refused(lab: ControlLab) -> Non
 
 @pytest.mark.parametrize("change", ["another token", "an hour", "a removal", "a renewal"])
 async def test_cached_join_reply_is_refused_after_an_hour_or_any_change(lab, change):
-    token, request = await lab.token(ttl_s=86_400), csr.make_csr(csr.new_key())
+    token, request = await lab.create_token(ttl_s=86_400), csr.make_csr(csr.new_key())
     reply = await lab.enrolment.join_node(token, request, "n1", HERE)
     if change == "another token":
-        token = await lab.token(name="n2")
+        token = await lab.create_token(name="n2")
     elif change == "an hour":
         lab.clock.advance(3_600)
     elif change == "a removal":
@@ -490,8 +490,8 @@ async def test_cached_join_reply_is_refused_after_an_hour_or_any_change(lab, cha
 
 
 async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
-    request, named = csr.make_csr(csr.new_key()), await lab.token(name="n1")
-    for token, name in ((await lab.token(), ""), (named, "no/name")):
+    request, named = csr.make_csr(csr.new_key()), await lab.create_token(name="n1")
+    for token, name in ((await lab.create_token(), ""), (named, "no/name")):
         with pytest.raises(InvalidName):
             await lab.enrolment.join_node(token, request, name, HERE)
     reply = await lab.enrolment.join_node(named, request, "", HERE)
@@ -500,7 +500,7 @@ async def test_node_needs_a_valid_name_from_its_request_or_its_token(lab):
 
 @pytest.mark.parametrize("drained", [False, True])
 async def test_node_joined_as_drained_names_the_token_creator_as_cause(lab, drained):
-    token = await lab.token(drained=drained)
+    token = await lab.create_token(drained=drained)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "n1", HERE)
     node = lab.view.nodes[reply["node_id"]].record
     assert node.availability_by == (ADMIN.name if drained else "")

@@ -57,7 +57,9 @@ class Node:
 @pytest.fixture
 async def node(lab):
     key = csr.new_key()
-    reply = await lab.enrolment.join_node(await lab.token(), csr.make_csr(key), "n1", "192.0.2.1")
+    reply = await lab.enrolment.join_node(
+        await lab.create_token(), csr.make_csr(key), "n1", "192.0.2.1"
+    )
     return Node(lab, key, reply)
 
 

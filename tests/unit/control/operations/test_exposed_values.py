@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import RotationSchedule
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
@@ -33,20 +33,20 @@ format_2 = pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
 @pytest.fixture
 async def stores(
     request: pytest.FixtureRequest, tmp_path: Path, seed: int
-) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed, getattr(request, "param", FORMAT_3)) as lab:
+) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as lab:
         yield lab
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
+async def lab(stores: StoreFixture) -> DispatchLab:
     """A cluster in which one node has received team blue's secret `db`."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
-    await lab.secret("db", STOLEN, team="blue")
+    await lab.create_secret("db", STOLEN, team="blue")
     node_id = await lab.join(NODE)
-    await lab.service("red", "db")
-    await lab.settle(lab.duty())
+    await lab.create_service("red", "db")
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
     return lab
 
@@ -111,7 +111,7 @@ async def test_rotating_to_a_different_value_clears_the_exposure_warning(
 
 
 async def test_exposed_value_is_recognised_after_prune_and_record_key_rotation(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
     await evict(lab)
     await rotate(lab, b"fresh")
@@ -151,7 +151,7 @@ async def test_recreated_secret_with_the_exposed_value_is_marked(lab: DispatchLa
     """Docker's clients rotate a secret by creating a new one."""
     await evict(lab)
     await lab.services.remove(lab.context(), "red")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     await lab.secrets.remove(lab.context(), "db")
     for _ in range(5):
         assert (await create_secret(lab, "db", STOLEN, ADMIN))["must_rotate"] == MARK
@@ -195,9 +195,9 @@ async def test_eviction_records_exposed_values_across_several_transactions(
     (node,) = lab.view.nodes.values()
     names = [f"s{number}" for number in range(4)]
     for name in names:
-        await lab.secret(name, name.encode())
-    await lab.service("more", *names, uid=23_002, gid=23_002)
-    await lab.settle(lab.duty())
+        await lab.create_secret(name, name.encode())
+    await lab.create_service("more", *names, uid=23_002, gid=23_002)
+    await lab.run_rounds(lab.duty())
     for number in range(3):
         await rotate(lab, b"%d" % number)
         await deliver(lab, node.record.id)

@@ -22,17 +22,17 @@ from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_i
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.view import Stored, View
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, operator
-from tests.unit.control.operations.deliveries import PAIR, deliver, lab, rows
+from tests.unit.control.operations.deliveries import PAIR, deliver, get_receipts, lab
 from tests.unit.dispatcher.lab import DispatchLab
 
 __all__ = ["lab"]  # fixtures
 
 
 async def test_secret_where_lists_versions_nodes_and_services(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     issued_at = lab.clock.now()
     await deliver(lab, node_id, ack=False)
-    (row,) = rows(lab.exposure.where(AUDITOR, "db"))
+    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
     assert row["version"] == 1
     assert row["version_state"] == "primary"
     assert row["live"] is True
@@ -46,7 +46,7 @@ async def test_secret_where_lists_versions_nodes_and_services(lab: DispatchLab) 
     await lab.rotate("db", b"second")
     await deliver(lab, node_id)
     response = lab.exposure.where(AUDITOR, "db")
-    second, first = rows(response)
+    second, first = get_receipts(response)
     assert second["version"] == 2
     assert first["version"] == 1
     assert str(first["since"]).startswith(issued_at.isoformat()[:19])
@@ -72,15 +72,15 @@ async def test_secret_where_lists_versions_nodes_and_services(lab: DispatchLab) 
             "held": 0,
         },
     ]
-    assert [row["version"] for row in rows(lab.exposure.where(AUDITOR, "db", 1))] == [1]
+    assert [row["version"] for row in get_receipts(lab.exposure.where(AUDITOR, "db", 1))] == [1]
 
 
 async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deliveries, "NODES", 1)
-    await deliver(lab, await lab.running("db", "key"))
-    await deliver(lab, await lab.running("mail", service="web"))
+    await deliver(lab, await lab.deploy_service("db", "key"))
+    await deliver(lab, await lab.deploy_service("mail", service="web"))
     whole = Deliveries(lab.requests).matrix(AUDITOR, limit=10)
     assert whole["nodes"] == ["node-of-red"]
     assert whole["nodes_found"] == 2
@@ -95,7 +95,8 @@ async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
     searched = Deliveries(lab.requests).matrix(AUDITOR, limit=10, node="web")
     assert searched["nodes"] == ["node-of-web"]
     held = {
-        str(row["name"]): [row["node"] for row in rows(row)] for row in get_matrix_rows(searched)
+        str(row["name"]): [row["node"] for row in get_receipts(row)]
+        for row in get_matrix_rows(searched)
     }
     assert held == {"db": [], "key": [], "mail": ["node-of-web"]}
     (key,) = get_matrix_rows(Deliveries(lab.requests).matrix(AUDITOR, limit=10, prefix="k"))
@@ -104,16 +105,18 @@ async def test_delivery_matrix_is_paginated_by_secret_and_by_node(
 
 
 async def test_secret_where_is_paginated_by_node(lab: DispatchLab) -> None:
-    await deliver(lab, await lab.running("db"))
+    await deliver(lab, await lab.deploy_service("db"))
     node_id = await lab.join("node-of-web")
-    await lab.service("web", "db", uid=22_000, gid=22_000, constraints=("node.name==node-of-web",))
-    await lab.settle(lab.duty())
+    await lab.create_service(
+        "web", "db", uid=22_000, gid=22_000, constraints=("node.name==node-of-web",)
+    )
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
 
     def page(**query: str) -> tuple[list[object], object, object]:
         response = lab.exposure.where(AUDITOR, "db", nodes=1, **query)
         assert response["versions"] == lab.exposure.where(AUDITOR, "db")["versions"]
-        names = [row["node"] for row in rows(response)]
+        names = [row["node"] for row in get_receipts(response)]
         return names, response["nodes_found"], response["nodes_next"]
 
     assert page() == (["node-of-red"], 2, "node-of-red")
@@ -122,7 +125,7 @@ async def test_secret_where_is_paginated_by_node(lab: DispatchLab) -> None:
 
 
 async def test_delivery_matrix_hides_secrets_outside_a_deployers_scope(lab: DispatchLab) -> None:
-    await deliver(lab, await lab.running("db"))
+    await deliver(lab, await lab.deploy_service("db"))
     outsider = operator("eve", Role.DEPLOYER, team="blue")
     assert Deliveries(lab.requests).matrix(outsider, limit=10)["secrets"] == []
     assert Deliveries(lab.requests).matrix(outsider, limit=10)["nodes"] == []
@@ -134,21 +137,21 @@ def get_matrix_rows(response: dict[str, object]) -> list[dict[str, object]]:
 
 
 async def test_receipt_keeps_its_first_delivery_time_across_redeliveries(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
-    (first,) = rows(lab.exposure.where(AUDITOR, "db"))
+    (first,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
     (service_id,) = assignments_of(lab.view, node_id)
     for _ in range(2):
         await lab.receipts.acknowledge(node_id, wire.Ack(PAIR, (), (service_id,)), {})
         lab.clock.advance(60)
         await deliver(lab, node_id)
-    (again,) = rows(lab.exposure.where(AUDITOR, "db"))
+    (again,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
     assert again["since"] == first["since"]
     assert again["issued_at"] != first["issued_at"]
 
 
 async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "key")
+    node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.evict(node_id)
     response = lab.exposure.of_node(AUDITOR, "node-of-red")
@@ -160,42 +163,42 @@ async def test_exposure_of_a_node_outlives_its_eviction_and_its_record(lab: Disp
     assert response["held"] == 2
     lab.clock.advance(timedelta(days=30))
     for _ in range(2):
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
     assert lab.view.nodes.get(node_id) is None
     for name in ("node-of-red", "NODE-OF-RED", node_id):
         later = lab.exposure.of_node(AUDITOR, name)
         assert later["id"] == node_id
         assert later["name"] == "node-of-red"
         assert later["state"] == "removed"
-        assert [row["secret"] for row in rows(later)] == ["db", "key"]
+        assert [row["secret"] for row in get_receipts(later)] == ["db", "key"]
 
 
 async def test_reused_node_name_refers_to_the_current_node(lab: DispatchLab) -> None:
-    old = await lab.running("db")
+    old = await lab.deploy_service("db")
     await deliver(lab, old)
     await lab.evict(old)
     new = await lab.join("node-of-red")
     response = lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["id"] == new
     assert response["same_name"] == [old]
-    assert rows(response) == []
-    assert len(rows(lab.exposure.of_node(AUDITOR, old))) == 1
+    assert get_receipts(response) == []
+    assert len(get_receipts(lab.exposure.of_node(AUDITOR, old))) == 1
 
 
 async def test_rotated_version_is_no_longer_in_use(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.evict(node_id)
     for value in (b"second", b"third"):
         await lab.rotate("db", value)
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
     response = lab.exposure.of_node(AUDITOR, "node-of-red")
     assert response["versions"] == 1
     assert response["live"] == 0
 
 
 async def test_receipts_of_a_removed_secret_are_shown_until_retention_ends(lab: DispatchLab):
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.remove_service("red")
     await lab.receipts.record_wipe(node_id)
@@ -203,35 +206,35 @@ async def test_receipts_of_a_removed_secret_are_shown_until_retention_ends(lab: 
     response = lab.exposure.where(AUDITOR, "db")
     assert response["removed"] is True
     assert response["name"] == "db"
-    (row,) = rows(response)
+    (row,) = get_receipts(response)
     assert row["version_state"] == "removed"
     assert row["live"] is False
     assert row["service_gone"] is True
-    assert rows(lab.exposure.where(AUDITOR, str(response["id"]))) == [row]
-    await lab.settle(lab.duty(), rounds=1)
+    assert get_receipts(lab.exposure.where(AUDITOR, str(response["id"]))) == [row]
+    await lab.run_rounds(lab.duty(), rounds=1)
     lab.clock.advance(RECEIPT_RETENTION_S - 60)
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
     assert len(lab.view.receipts) == 1
     lab.clock.advance(60)
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
     assert len(lab.view.receipts) == 0
     with pytest.raises(SecretNotFound):
         lab.exposure.where(AUDITOR, "db")
 
 
 async def test_receipts_of_existing_versions_never_expire(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.evict(node_id)
     for _ in range(3):
         lab.clock.advance(timedelta(days=400))
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
     assert len(lab.view.receipts) == 1
 
 
 @pytest.mark.threat("T-34")
 async def test_reported_wipe_clears_held_count_but_versions_stay_exposed(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "key")
+    node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     await lab.receipts.record_wipe(node_id)
     response = lab.exposure.of_node(AUDITOR, "node-of-red")
@@ -241,19 +244,19 @@ async def test_reported_wipe_clears_held_count_but_versions_stay_exposed(lab: Di
 
 
 async def test_secret_where_shows_down_and_evicted_nodes(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
-    await lab.state(node_id, NodeState.DOWN)
-    (row,) = rows(lab.exposure.where(AUDITOR, "db"))
+    await lab.set_node_state(node_id, NodeState.DOWN)
+    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
     assert row["node_state"] == "down"
     await lab.evict(node_id)
-    (row,) = rows(lab.exposure.where(AUDITOR, "db"))
+    (row,) = get_receipts(lab.exposure.where(AUDITOR, "db"))
     assert row["node_state"] == "evicted"
 
 
 async def test_deployer_may_query_exposure_only_of_their_own_secrets(lab: DispatchLab) -> None:
-    await lab.secret("red-key", team="red")
-    await lab.secret("blue-key", team="blue")
+    await lab.create_secret("red-key", team="red")
+    await lab.create_secret("blue-key", team="blue")
     await lab.join("n1")
     for principal in (ADMIN, AUDITOR, DEPLOYER):
         assert lab.exposure.where(principal, "red-key")["receipts"] == []
@@ -271,11 +274,11 @@ async def test_deployer_may_query_exposure_only_of_their_own_secrets(lab: Dispat
 async def test_exposure_reports_contain_no_secret_value(lab: DispatchLab) -> None:
     node_id = await lab.join("n1")
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"canary-4711"))
-    await lab.service("red", "db")
-    await lab.settle(lab.duty())
+    await lab.create_service("red", "db")
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
     responses = (lab.exposure.where(ADMIN, "db"), lab.exposure.of_node(ADMIN, "n1"))
-    assert all(rows(response) for response in responses)
+    assert all(get_receipts(response) for response in responses)
     assert "canary" not in str(responses)
 
 
@@ -306,22 +309,22 @@ def test_receipts_are_indexed_by_secret() -> None:
 
 
 async def test_truncated_report_keeps_newest_receipts_and_counts_all(lab: DispatchLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None
     for receipt in build_view_with_receipts(stored.record.id, ROWS + 10).receipts.values():
         lab.view.put(receipt)
     response = lab.exposure.where(operator("ada", ADMIN.role), "db")
-    assert len(rows(response)) == ROWS
+    assert len(get_receipts(response)) == ROWS
     assert response["left_out"] == 10
     versions = response["versions"]
     assert isinstance(versions, list)
     assert sum(row["issued"] for row in versions) == ROWS + 10
-    assert sum(row["version"] == 2 for row in rows(response)) == ROWS // 2 + 5
+    assert sum(row["version"] == 2 for row in get_receipts(response)) == ROWS // 2 + 5
 
 
 async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> None:
-    await lab.running("db")
+    await lab.deploy_service("db")
     stored = lab.view.secret_by_name("db")
     assert stored is not None
     assert must_rotate(stored.record) == ""
@@ -330,15 +333,18 @@ async def test_nothing_must_be_rotated_before_an_eviction(lab: DispatchLab) -> N
 
 @pytest.mark.threat("T-70")
 async def test_secret_where_hides_other_teams_service_names_from_a_deployer(lab: DispatchLab):
-    await lab.secret("db", team="red")
+    await lab.create_secret("db", team="red")
     node_id = await lab.join("n1")
     for uid, name in enumerate(("red", "blue"), 20_001):
-        await lab.service(name, "db", labels={"team": name}, uid=uid)
-    await lab.settle(lab.duty())
+        await lab.create_service(name, "db", labels={"team": name}, uid=uid)
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
-    shown = rows(lab.exposure.where(DEPLOYER, "db"))
+    shown = get_receipts(lab.exposure.where(DEPLOYER, "db"))
     assert [(row["node"], row["service"]) for row in shown] == [("n1", ""), ("n1", "red")]
-    assert [row["service"] for row in rows(lab.exposure.where(AUDITOR, "db"))] == ["blue", "red"]
+    assert [row["service"] for row in get_receipts(lab.exposure.where(AUDITOR, "db"))] == [
+        "blue",
+        "red",
+    ]
     for name in ("red", "blue"):
         await lab.services.remove(lab.context(), name)
-    assert rows(lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"
+    assert get_receipts(lab.exposure.where(DEPLOYER, "db"))[1]["service"] == "red"

@@ -28,9 +28,9 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.signing import ImageSignatureRecord
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.clients.signing import SshSigner, digest
-from tests.harness.components.stores import sqlite_lab
-from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
+from tests.harness.clients.signing import SshSigner, make_digest
+from tests.harness.components.stores import open_sqlite_store
+from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, build_service_draft
 from tests.unit.dispatcher.signing_lab import NEW, OLD, RED, SigningLab
 
 
@@ -42,7 +42,7 @@ async def signing(lab, tmp_path):
 async def test_required_teams_may_sign_different_digests_of_one_image(signing):
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
-    image_id, manifest = digest("config"), digest("manifest")
+    image_id, manifest = make_digest("config"), make_digest("manifest")
     assert signing.missing(image_id, manifest) == ["release", "security"]
     await signing.sign("rita", image_id)
     assert signing.missing(image_id, manifest) == ["security"]
@@ -142,7 +142,9 @@ async def test_only_the_signer_can_restore_a_withdrawn_signature(lab, signing):
 
 @pytest.mark.threat("T-121")
 async def test_deployer_cannot_bypass_a_signing_policy(lab, signing):
-    await lab.services.update(lab.context(), "db", drafted("db", "password", labels=RED, logs=True))
+    await lab.services.update(
+        lab.context(), "db", build_service_draft("db", "password", labels=RED, logs=True)
+    )
     await signing.require("service", "db", "release")
     await signing.require("secret", "password", "security")
     with pytest.raises(PermissionDenied):
@@ -150,13 +152,15 @@ async def test_deployer_cannot_bypass_a_signing_policy(lab, signing):
             lab.context(DEPLOYER), "service", "db", SigningPolicyUpdate(remove=("release",))
         )
     await lab.services.rollback(lab.context(DEPLOYER), "db")
-    await lab.services.update(lab.context(DEPLOYER), "db", drafted("db", "password", labels=RED))
+    await lab.services.update(
+        lab.context(DEPLOYER), "db", build_service_draft("db", "password", labels=RED)
+    )
     assert signing.missing(OLD) == ["release", "security"]
     await lab.services.remove(lab.context(DEPLOYER), "db", keep_name=False)
     await lab.secrets.remove(lab.context(DEPLOYER), "password")
     assert [row["exists"] for row in signing.policies.list(ADMIN)["policies"]] == [False, False]
-    await lab.secret("Password", **RED)
-    await lab.service("db", "Password", labels=RED)
+    await lab.create_secret("Password", **RED)
+    await lab.create_service("db", "Password", labels=RED)
     assert lab.services.inspect(DEPLOYER, "db")["signed_by"] == ["release", "security"]
     assert lab.secrets.inspect(DEPLOYER, "Password")["signed_by"] == ["security"]
 
@@ -245,7 +249,7 @@ async def test_numbers_of_signing_keys_and_signatures_are_limited(lab, signing, 
         return Create(record)
 
     steps = [stored(f"w{n}", (OLD,), float(n)) for n in range(MAX_WITHDRAWN + 1)]
-    steps.append(stored("many", tuple(digest(str(n)) for n in range(MAX_TEAM_DIGESTS - 1))))
+    steps.append(stored("many", tuple(make_digest(str(n)) for n in range(MAX_TEAM_DIGESTS - 1))))
     for start in range(0, len(steps), 50):
         await lab.store.commit(Write(tuple(steps[start : start + 50])))
     await signing.sign("rita", OLD)
@@ -257,7 +261,7 @@ async def test_numbers_of_signing_keys_and_signatures_are_limited(lab, signing, 
 
 
 async def test_signing_keys_and_policies_are_refused_until_upgrade_is_finished(tmp_path, seed):
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         signing = SigningLab(lab, tmp_path)

@@ -23,17 +23,17 @@ from strongroom.cluster.seal.unlock import MOST_KEYS, UnlockKey
 from strongroom.cluster.store.records.cluster import CLUSTER_ID, ManagerRecord, ManagerState
 from strongroom.cluster.store.steps import Create, Replace, Write
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import Founded, founded_cluster
-from tests.unit.backup.lab import ADA, operator
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
+from tests.unit.backup.lab import ADA, build_operator
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, ManualClock(), seed) as cluster:
+async def cluster(tmp_path: Path, seed: int) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, ManualClock(), seed) as cluster:
         yield cluster
 
 
-def build_context(cluster: Founded, by: Principal = ADA) -> RequestContext:
+def build_context(cluster: InitialisedCluster, by: Principal = ADA) -> RequestContext:
     return RequestContext(by, cluster.entropy.id(), "digest")
 
 
@@ -41,7 +41,7 @@ def list_key_names(keys: UnlockKeys) -> list[object]:
     return [row["name"] for row in keys.list(ADA)["unlock_keys"]]  # type: ignore[index, union-attr]
 
 
-async def test_keys_are_added_replaced_and_removed(cluster: Founded) -> None:
+async def test_keys_are_added_replaced_and_removed(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     first, second = (UnlockKey.generate(cluster.entropy) for _ in range(2))
     first_draft, second_draft = first.for_cluster(), second.for_cluster()
@@ -70,13 +70,15 @@ async def test_keys_are_added_replaced_and_removed(cluster: Founded) -> None:
             await change
 
 
-async def test_unlock_key_with_a_wrong_verifier_is_invalid(cluster: Founded) -> None:
+async def test_unlock_key_with_a_wrong_verifier_is_invalid(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     half = UnlockKeyDraft(public_key=cluster.unlock_key.half.public_key, verifier=bytes(32))
     assert keys.verify(ADA, half)["valid"] is False
 
 
-async def test_removed_key_is_listed_while_it_still_unlocks_a_manager(cluster: Founded) -> None:
+async def test_removed_key_is_listed_while_it_still_unlocks_a_manager(
+    cluster: InitialisedCluster,
+) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     first = cluster.unlock_key.half.id
     away = ManagerRecord(
@@ -99,11 +101,11 @@ async def test_removed_key_is_listed_while_it_still_unlocks_a_manager(cluster: F
     assert keys.verify(ADA, cluster.unlock_key.for_cluster())["opens"] == ["m3"]
 
 
-async def test_only_admins_change_keys(cluster: Founded) -> None:
+async def test_only_admins_change_keys(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     half = UnlockKey.generate(cluster.entropy).for_cluster()
     for role in (Role.DEPLOYER, Role.AUDITOR, Role.BACKUP, Role.LOCAL_ROOT):
-        other = operator("eve", role)
+        other = build_operator("eve", role)
         for change in (
             keys.add(build_context(cluster, other), "eve", half),
             keys.rotate(build_context(cluster, other), "first", half),
@@ -112,10 +114,10 @@ async def test_only_admins_change_keys(cluster: Founded) -> None:
             with pytest.raises(PermissionDenied):
                 await change
     with pytest.raises(PermissionDenied):
-        keys.list(operator("eve", Role.DEPLOYER))
+        keys.list(build_operator("eve", Role.DEPLOYER))
 
 
-async def test_invalid_or_excess_unlock_keys_are_refused(cluster: Founded) -> None:
+async def test_invalid_or_excess_unlock_keys_are_refused(cluster: InitialisedCluster) -> None:
     keys = UnlockKeys(cluster.cases.requests)
     good = UnlockKey.generate(cluster.entropy).for_cluster()
     with pytest.raises(InvalidName):
@@ -134,7 +136,9 @@ async def test_invalid_or_excess_unlock_keys_are_refused(cluster: Founded) -> No
         await keys.add(build_context(cluster), "one-more", good)
 
 
-async def test_unlock_key_cannot_be_added_before_the_current_key_is_recorded(cluster: Founded):
+async def test_unlock_key_cannot_be_added_before_the_current_key_is_recorded(
+    cluster: InitialisedCluster,
+):
     """Otherwise the cluster would lose the only key that opens its seal files."""
     stored = cluster.store.view.cluster.rows[CLUSTER_ID]
     empty = msgspec.structs.replace(stored.record, unlock_keys=())

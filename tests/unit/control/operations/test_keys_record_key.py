@@ -11,30 +11,32 @@ from strongroom.cluster.control.requests import RequestContext, Requests
 from strongroom.cluster.store.key_epochs import BATCH, record_epochs
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.steps import Create, Write
-from tests.harness.components.stores import StoreLab, node
+from tests.harness.components.stores import StoreFixture, build_node_record
 from tests.unit.control.lab import ADMIN, ControlLab
 
 Manager = tuple[SealedStore, Keys]
 
 
 @pytest.fixture
-async def managers(stores: StoreLab) -> list[Manager]:
+async def managers(stores: StoreFixture) -> list[Manager]:
     """Two managers that share a store with enough records for several resealing batches."""
     first = await stores.open("m1")
     await ControlLab(stores, first).initialise()
-    await first.commit(Write(tuple(Create(node(f"n{number}")) for number in range(100))))
+    await first.commit(
+        Write(tuple(Create(build_node_record(f"n{number}")) for number in range(100)))
+    )
     return [
         (store, Keys(Requests(store, stores.clock, Refusals(stores.clock)), stores.entropy))
         for store in (first, await stores.open("m2"))
     ]
 
 
-def build_context(stores: StoreLab) -> RequestContext:
+def build_context(stores: StoreFixture) -> RequestContext:
     return RequestContext(ADMIN, stores.entropy.id(), "digest")
 
 
 async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
-    stores: StoreLab, managers: list[Manager]
+    stores: StoreFixture, managers: list[Manager]
 ) -> None:
     context = build_context(stores)
 
@@ -49,7 +51,7 @@ async def test_repeated_request_waits_for_the_same_rotation_on_any_manager(
 
 
 async def test_another_manager_continues_resealing_in_batches(
-    stores: StoreLab, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
+    stores: StoreFixture, managers: list[Manager], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keys, "RESEAL_S", 0.0)
     (_, first), (store, second) = managers

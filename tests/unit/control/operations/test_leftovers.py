@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import ClusterError, NotFound, Permissio
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole, TokenRole
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import node, sqlite_lab
+from tests.harness.components.stores import build_node_record, open_sqlite_store
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
 
 BOB = operator("bob", Role.ADMIN)
@@ -61,7 +61,7 @@ async def test_operator_is_listed_as_leftover_of_a_removed_admin_who_reenrolled_
         token = (await lab.operators.add_again(lab.context(admin), "carol")).body["token"]
         await lab.operators.enrol("127.0.0.1", EnrolRequest(token=token, csr=make_csr(new_key())))
     lab.clock.advance(timedelta(days=30))
-    await lab.settle(lab.duty())
+    await lab.run_placement(lab.duty())
     retained = [stored.record.id for stored in lab.view.join_tokens.values()]
     assert len(retained) == 2
     with pytest.raises(NotFound):
@@ -129,7 +129,7 @@ async def test_creator_of_an_operator_from_an_older_release_is_found_in_the_audi
 
 
 async def test_format_2_store_lists_leftovers_and_operators_of_unknown_origin(tmp_path, seed):
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         await add_admin(lab, "earlier", await add_admin(lab, "bob"))
@@ -150,7 +150,7 @@ async def test_format_2_store_lists_leftovers_and_operators_of_unknown_origin(tm
 
 
 async def test_leftover_trust_token_is_listed_with_its_node(lab):
-    await lab.write(node("n1"))
+    await lab.write(build_node_record("n1"))
     await lab.tokens.create(
         lab.context(await add_admin(lab, "bob")), TokenDraft(role="worker", ttl_s=86400)
     )

@@ -56,7 +56,7 @@ class JoiningManager:
 
 @pytest.fixture
 async def joiner(lab: ControlLab) -> JoiningManager:
-    return JoiningManager(lab, await lab.token(TokenRole.MANAGER))
+    return JoiningManager(lab, await lab.create_token(TokenRole.MANAGER))
 
 
 async def test_joined_manager_is_pending_until_it_caught_up(
@@ -94,7 +94,10 @@ async def test_active_manager_never_gets_the_keys_again(lab: ControlLab, joiner:
 
 @pytest.mark.threat("T-23")
 async def test_manager_with_a_wrong_token_gets_no_cluster_keys(lab: ControlLab):
-    for token in (await lab.token(), await lab.token(TokenRole.MANAGER, name="other")):
+    for token in (
+        await lab.create_token(),
+        await lab.create_token(TokenRole.MANAGER, name="other"),
+    ):
         joiner = JoiningManager(lab, token)
         with pytest.raises(TokenRefused):
             await joiner.join()
@@ -104,10 +107,10 @@ async def test_manager_with_a_wrong_token_gets_no_cluster_keys(lab: ControlLab):
 async def test_pending_manager_is_deleted_after_an_hour(lab: ControlLab, joiner: JoiningManager):
     await joiner.join()
     lab.clock.advance(timedelta(hours=1, seconds=1))
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.run_rounds(lab.duty(), rounds=1)
     states = [stored.record.state for stored in lab.view.managers.values()]
     assert states == [ManagerState.ACTIVE]
-    await JoiningManager(lab, await lab.token(TokenRole.MANAGER)).join()
+    await JoiningManager(lab, await lab.create_token(TokenRole.MANAGER)).join()
 
 
 async def test_manager_certificate_names_its_recorded_addresses(
@@ -132,7 +135,7 @@ async def test_join_from_another_managers_address_is_refused_until_its_removal(
     reply = await joiner.join()
     manager_id = ManagerId(str(reply["manager_id"]))
     await lab.managers.activate(joiner.principal(reply), manager_id)
-    newcomer = JoiningManager(lab, await lab.token(TokenRole.MANAGER))
+    newcomer = JoiningManager(lab, await lab.create_token(TokenRole.MANAGER))
     with pytest.raises(AlreadyExists, match="strongroom manager rm second"):
         await newcomer.join("third")
     removal = ManagerRemoval(lab.requests)

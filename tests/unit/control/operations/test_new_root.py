@@ -33,7 +33,9 @@ class RootRotation(Rotation):
         before = self.identity or AgentIdentity("n1", node, key, held.chain, bundle, (), ())
         self.identity = before.with_certificate(key, held.chain, bundle)
         serial = self.lab.view.nodes[self.node].record.serials[0]
-        await self.lab.state(self.node, NodeState.READY, serial=serial, agent_version="0.7.0")
+        await self.lab.set_node_state(
+            self.node, NodeState.READY, serial=serial, agent_version="0.7.0"
+        )
 
     async def start(self, role="root"):
         return (await self.authorities.rotate(self.lab.context(), role)).body
@@ -70,7 +72,7 @@ async def test_old_ca_keys_are_refused_after_each_of_two_root_rotations(rotation
         rotation.assert_clients_connect()
         await rotation.finish()
         assert not any(new.record.private_key in old_keys for new in lab.view.authorities.values())
-        digest = (await lab.token()).root_digest
+        digest = (await lab.create_token()).root_digest
         rotation.identity.bundle.verify(digest)
         with pytest.raises(PermissionDenied):
             old_bundle.verify(digest)
@@ -84,7 +86,7 @@ async def test_without_a_new_root_key_new_join_tokens_trust_the_old_root(rotatio
         old_digest = trust_bundle(rotation.lab.view).root_digest()
         await rotation.start()
         await rotation.finish()
-        return (await rotation.lab.token()).root_digest == old_digest
+        return (await rotation.lab.create_token()).root_digest == old_digest
 
     with monkeypatch.context() as patch:
         patch.setattr(new_root, "new_root", lambda *_arguments: rotation.copy_authority("root"))
@@ -149,11 +151,11 @@ async def test_root_rotation_is_refused_during_a_separate_intermediate_rotation(
 async def test_root_rotation_is_refused_while_any_agent_may_be_too_old(rotation):
     lab = rotation.lab
     old = await lab.join("old")
-    await lab.state(old, NodeState.DOWN, agent_version="0.6.0")
+    await lab.set_node_state(old, NodeState.DOWN, agent_version="0.6.0")
     await lab.join("silent", ready=False)
     with pytest.raises(Conflict, match=r": old \(0.6.0\), silent \(never connected\)$"):
         await rotation.start()
-    await lab.state(old, NodeState.DOWN, agent_version="0.10.0")
+    await lab.set_node_state(old, NodeState.DOWN, agent_version="0.10.0")
     await lab.nodes.remove(lab.context(), "silent")
     assert (await rotation.start())["started"]
 
@@ -161,7 +163,7 @@ async def test_root_rotation_is_refused_while_any_agent_may_be_too_old(rotation)
 async def test_root_rotation_deletes_unused_join_tokens(rotation):
     lab = rotation.lab
     used = list(lab.view.join_tokens.values())
-    tokens = [await lab.token() for _ in range(new_root.MAX_TOKENS + 1)]
+    tokens = [await lab.create_token() for _ in range(new_root.MAX_TOKENS + 1)]
     with pytest.raises(Conflict, match="token rm"):
         await rotation.start()
     await lab.tokens.remove(lab.context(), tokens[0].token_id)
@@ -171,8 +173,8 @@ async def test_root_rotation_deletes_unused_join_tokens(rotation):
 
 async def test_workload_rotation_keeps_its_pause_after_control_rotation_finishes(rotation):
     lab = rotation.lab
-    service = await lab.service("red", certificate=True, is_global=True)
-    await lab.settle(lab.duty())
+    service = await lab.create_service("red", certificate=True, is_global=True)
+    await lab.run_placement(lab.duty())
     await rotation.start()
     await rotation.finish()
     issuer = ServiceCertificates(lab.requests, lab.issuer)

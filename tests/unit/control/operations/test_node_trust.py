@@ -21,9 +21,9 @@ from strongroom.cluster.protocol.ids import check_name
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 from tests.unit.control.operations.trust_tokens import (
     build_node_trust,
-    serials_of,
-    spend,
-    token_for,
+    create_trust_token,
+    get_node_serials,
+    spend_trust_token,
 )
 
 
@@ -31,12 +31,18 @@ from tests.unit.control.operations.trust_tokens import (
 async def test_trust_token_works_once_and_invalidates_the_old_certificate(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
     await lab.nodes.update(lab.context(), "n1", NodeChange(add_labels={"rack": "a"}))
-    (old,), token, key = serials_of(lab, node_id), await token_for(lab, "n1"), new_key()
-    reply = await spend(lab, token, node_id, key)
-    assert await spend(lab, token, node_id, key) == reply, "the response may have been lost"
+    (old,), token, key = (
+        get_node_serials(lab, node_id),
+        await create_trust_token(lab, "n1"),
+        new_key(),
+    )
+    reply = await spend_trust_token(lab, token, node_id, key)
+    assert await spend_trust_token(lab, token, node_id, key) == reply, (
+        "the response may have been lost"
+    )
     with pytest.raises(TokenRefused, match="strongroom node trust"):
-        await spend(lab, token, node_id)
-    (new,) = serials_of(lab, node_id)
+        await spend_trust_token(lab, token, node_id)
+    (new,) = get_node_serials(lab, node_id)
     assert lab.principal(Kind.NODE, node_id, new)
     with pytest.raises(Unauthenticated):
         lab.principal(Kind.NODE, node_id, old)
@@ -61,12 +67,12 @@ async def test_trust_token_needs_an_admin_and_lasts_at_most_24_hours(lab: Contro
 @pytest.mark.threat("T-131")
 async def test_trust_token_from_local_root_replaces_only_the_named_node(lab) -> None:
     node_id, _ = await lab.join("n1"), await lab.join("n2")
-    (old,), draft = serials_of(lab, node_id), TrustTokenDraft(ttl_s=60.0)
+    (old,), draft = get_node_serials(lab, node_id), TrustTokenDraft(ttl_s=60.0)
     created = await build_node_trust(lab).create_token(lab.context(LOCAL_ROOT), "n1", draft)
     token = JoinToken.parse(created.body["token"])
     with pytest.raises(PermissionDenied, match="for node n1"):
-        await spend(lab, token, "n2")
-    assert (await spend(lab, token, "n1"))["node_id"] == node_id
+        await spend_trust_token(lab, token, "n2")
+    assert (await spend_trust_token(lab, token, "n1"))["node_id"] == node_id
     with pytest.raises(Unauthenticated):
         lab.principal(Kind.NODE, node_id, old)
 
@@ -75,7 +81,7 @@ async def test_trust_token_from_local_root_replaces_only_the_named_node(lab) -> 
 async def test_trust_token_only_gives_its_own_node_a_new_key(lab: ControlLab) -> None:
     key = new_key()
     first, second = await lab.join("n1", key=key), await lab.join("n2")
-    token = await token_for(lab, "n1")
+    token = await create_trust_token(lab, "n1")
     (listed,) = lab.tokens.list(ADMIN)["tokens"]
     assert listed["role"] == "trust"
     assert listed["name"] == "n1"
@@ -85,25 +91,28 @@ async def test_trust_token_only_gives_its_own_node_a_new_key(lab: ControlLab) ->
         with pytest.raises(PermissionDenied, match="trust token"):
             await lab.enrolment.join_node(token, make_csr(new_key()), name, "192.0.2.1")
     with pytest.raises(PermissionDenied, match="for node n1"):
-        await spend(lab, token, second)
+        await spend_trust_token(lab, token, second)
     with pytest.raises(PermissionDenied, match="only a new key"):
-        await spend(lab, token, first, key)
+        await spend_trust_token(lab, token, first, key)
     with pytest.raises(TokenRefused):
-        await spend(lab, await lab.token(name="n1"), first)
-    assert (await spend(lab, token, first))["node_id"] == first
+        await spend_trust_token(lab, await lab.create_token(name="n1"), first)
+    assert (await spend_trust_token(lab, token, first))["node_id"] == first
 
 
 @pytest.mark.threat("T-131")
 async def test_trust_token_is_refused_if_replaced_expired_or_from_wrong_network(lab: ControlLab):
     node_id = await lab.join("n1")
-    replaced, elsewhere = await token_for(lab, "n1"), await token_for(lab, "n1", "10.0.0.0/8")
+    replaced, elsewhere = (
+        await create_trust_token(lab, "n1"),
+        await create_trust_token(lab, "n1", "10.0.0.0/8"),
+    )
     for token in (replaced, elsewhere):
         with pytest.raises(TokenRefused):
-            await spend(lab, token, node_id)
-    expired = await token_for(lab, "n1")
+            await spend_trust_token(lab, token, node_id)
+    expired = await create_trust_token(lab, "n1")
     lab.clock.advance(3600.0)
     with pytest.raises(TokenRefused):
-        await spend(lab, expired, node_id)
+        await spend_trust_token(lab, expired, node_id)
 
 
 @pytest.mark.control(
@@ -111,27 +120,29 @@ async def test_trust_token_is_refused_if_replaced_expired_or_from_wrong_network(
 )
 async def test_evicted_node_gets_no_certificate(lab: ControlLab, monkeypatch: pytest.MonkeyPatch):
     node_id = await lab.join("n1")
-    token = await token_for(lab, "n1")
+    token = await create_trust_token(lab, "n1")
     await lab.nodes.remove(lab.context(), "n1")
     with pytest.raises(NodeNotFound):
-        await token_for(lab, node_id)
+        await create_trust_token(lab, node_id)
     successor = await lab.join("n1")
     for claimed in (node_id, successor):
         with pytest.raises(TokenRefused):
-            await spend(lab, token, claimed)
+            await spend_trust_token(lab, token, claimed)
     monkeypatch.setattr(
         node_trust,
         "_find_token_and_node",
         lambda view, token: (view.join_tokens.get(token.token_id), view.nodes.get(node_id)),
     )
-    assert (await spend(lab, token, node_id))["certificate_chain"]
+    assert (await spend_trust_token(lab, token, node_id))["certificate_chain"]
 
 
 @pytest.mark.threat("T-132")
 async def test_session_of_the_old_key_cannot_renew(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    old = serials_of(lab, node_id)
-    await spend(lab, await token_for(lab, "n1"), node_id)
+    old = get_node_serials(lab, node_id)
+    await spend_trust_token(lab, await create_trust_token(lab, "n1"), node_id)
     with pytest.raises(SessionExpired):
         await lab.enrolment.renew_node(node_id, make_csr(new_key()), old)
-    assert await lab.enrolment.renew_node(node_id, make_csr(new_key()), serials_of(lab, node_id))
+    assert await lab.enrolment.renew_node(
+        node_id, make_csr(new_key()), get_node_serials(lab, node_id)
+    )

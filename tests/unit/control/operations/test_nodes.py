@@ -14,7 +14,7 @@ from tests.unit.control.lab import AUDITOR, DEPLOYER, MANAGER, ControlLab
 async def test_node_inspect_shows_state_and_protection_strength(lab: ControlLab) -> None:
     node_id = await lab.join("n1", ready=False)
     assert lab.nodes.inspect(AUDITOR, "n1")["state"] == "unknown"
-    await lab.state(node_id, NodeState.READY, strength="weak", mounts="given")
+    await lab.set_node_state(node_id, NodeState.READY, strength="weak", mounts="given")
     shown = lab.nodes.inspect(AUDITOR, node_id)
     assert shown["name"] == "n1"
     assert shown["state"] == "ready"
@@ -65,8 +65,8 @@ async def test_node_inspect_counts_unacknowledged_deliveries(lab: ControlLab) ->
 
 async def test_removed_node_is_not_listed_but_its_record_is_kept(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.service("web")
-    await lab.settle(lab.duty())
+    await lab.create_service("web")
+    await lab.run_rounds(lab.duty())
     await lab.nodes.remove(lab.context(), "n1")
     assert lab.nodes.list(AUDITOR)["nodes"] == []
     assert len(lab.view.tasks) == 0

@@ -16,11 +16,11 @@ from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.store.records.members import NodeState
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.duties.rotation_steps import (
     HOUR_S,
     add_task,
-    in_overlap,
+    rotate_with_overlap,
     rotate_without_node,
 )
 from tests.unit.control.lab import ADMIN
@@ -36,7 +36,7 @@ async def rotating(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> AsyncIterator[RotationLab]:
     """A secret with a hook and a one-hour overlap, whose version 1 was delivered to `n1`."""
-    async with sqlite_lab(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
+    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FORMAT_3)) as stores:
         lab = DispatchLab(stores, await stores.open("m1"))
         await lab.initialise()
         rotating = RotationLab(lab)
@@ -54,7 +54,7 @@ async def evict(rotating: RotationLab, moves: int = 14, step_s: float = 0.0) -> 
     duty = rotating.duty()
     for _ in range(moves):
         await duty.round()
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
         lab.clock.advance(step_s)
     (row,) = lab.exposure.of_node(ADMIN, "n1")["secrets"]
     return row
@@ -96,7 +96,7 @@ async def test_eviction_reports_must_be_rotated_if_the_rotation_fails(rotating: 
 
 
 async def test_eviction_ends_the_overlap_of_an_old_version_that_the_node_had(rotating: RotationLab):
-    await rotating.control.state(rotating.node_id, NodeState.DOWN)
+    await rotating.control.set_node_state(rotating.node_id, NodeState.DOWN)
     await rotating.start()
     duty = rotating.duty()
     for _ in range(6):
@@ -111,7 +111,7 @@ async def test_manual_rotation_gives_an_exposed_version_no_overlap(rotating: Rot
     await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
     await evict(rotating, moves=0)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"by hand"))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"], "it is owed to the former hook"
     await rotating.scheduled.abandon_revocation(lab.context(), "db", 1)
     assert lab.secrets.inspect(ADMIN, "db")["must_rotate"] == ""
@@ -120,7 +120,7 @@ async def test_manual_rotation_gives_an_exposed_version_no_overlap(rotating: Rot
 async def test_eviction_flags_an_abandoned_revocation_if_extra_passwords_exist(
     rotating: RotationLab,
 ) -> None:
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     lab = rotating.control
     await rotating.scheduled.give_up(lab.context(), "db")
     await rotating.scheduled.abandon_revocation(lab.context(), "db", 1)
@@ -153,7 +153,7 @@ async def test_eviction_flags_a_password_whose_hook_was_removed_or_replaced(
 ) -> None:
     """With `hook=None`, the whole schedule is removed."""
     lab = rotating.control
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await deliver(lab, rotating.node_id)
     if hook is None:
         await rotating.scheduled.remove_schedule(lab.context(), "db", hook=True)
@@ -172,7 +172,7 @@ async def test_eviction_flags_a_password_whose_hook_was_removed_or_replaced(
 
 @both_formats
 async def test_stolen_password_is_revoked_although_no_task_has_the_new_one(rotating: RotationLab):
-    await rotating.control.state(await add_task(rotating), NodeState.DOWN)
+    await rotating.control.set_node_state(await add_task(rotating), NodeState.DOWN)
     await rotate_without_node(rotating)
     await evict(rotating)
     assert rotating.party.accepted == {rotating.value(2)}

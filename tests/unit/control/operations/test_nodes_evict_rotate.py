@@ -12,16 +12,16 @@ from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.records.secrets import SecretRecord, VersionState
-from tests.harness.components.stores import StoreLab
-from tests.unit.control.lab import AUDITOR, DEPLOYER, drafted, operator
+from tests.harness.components.stores import StoreFixture
+from tests.unit.control.lab import AUDITOR, DEPLOYER, build_service_draft, operator
 from tests.unit.control.operations.deliveries import deliver
-from tests.unit.control.operations.rotating import FakeRotations, schedule
+from tests.unit.control.operations.rotating import FakeRotations, add_schedule
 from tests.unit.control.rotation_lab import RotationLab
 from tests.unit.dispatcher.lab import DispatchLab
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
+async def lab(stores: StoreFixture) -> DispatchLab:
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     return lab
@@ -29,7 +29,7 @@ async def lab(stores: StoreLab) -> DispatchLab:
 
 async def join_node_with_secrets(lab: DispatchLab, *secrets: str) -> NodeId:
     """Join a node, deliver these secrets to it, and return its id."""
-    node_id = await lab.running(*secrets)
+    node_id = await lab.deploy_service(*secrets)
     await deliver(lab, node_id)
     return node_id
 
@@ -63,7 +63,7 @@ async def test_eviction_without_rotate_marks_no_secret_as_exposed(lab: DispatchL
 @pytest.mark.threat("T-34")
 async def test_eviction_marks_only_the_secrets_that_the_node_held(lab: DispatchLab) -> None:
     await join_node_with_secrets(lab, "db", "key")
-    await lab.secret("other")
+    await lab.create_secret("other")
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
     assert get_outcomes(response) == {"db": "must be rotated", "key": "must be rotated"}
     assert response.body["must_rotate"] == 2
@@ -81,7 +81,7 @@ async def test_exposure_warning_ends_when_the_exposed_version_is_retired(lab: Di
     await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
     await lab.rotate("db", b"second")
     for _ in range(3):
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
     assert get_secret(lab, "db").primary.exposed_at is None
     live = {VersionState.PRIMARY, VersionState.ACTIVE}
     still = [v.number for v in get_secret(lab, "db").versions if v.state in live and v.exposed_at]
@@ -92,10 +92,10 @@ async def test_exposure_warning_ends_when_the_exposed_version_is_retired(lab: Di
 
 async def test_pinned_exposed_version_is_still_flagged_after_a_rotation(lab: DispatchLab) -> None:
     node_id = await lab.join(NODE)
-    await lab.secret("db", b"first")
+    await lab.create_secret("db", b"first")
     pinned = (ReferenceDraft(source="db", version=1),)
-    await lab.services.create(lab.context(), drafted("red", references=pinned))
-    await lab.settle(lab.duty())
+    await lab.services.create(lab.context(), build_service_draft("red", references=pinned))
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
     await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))
     await lab.rotate("db", b"second")
@@ -108,7 +108,7 @@ async def test_pinned_exposed_version_is_still_flagged_after_a_rotation(lab: Dis
 
 async def test_eviction_rotates_scheduled_secrets_and_lists_the_others(lab: DispatchLab) -> None:
     await join_node_with_secrets(lab, "db", "key")
-    await schedule(lab, "db")
+    await add_schedule(lab, "db")
     assert lab.exposure.of_node(AUDITOR, NODE)["eviction"] == [
         {"secret": "db", "versions": [1], "rotates": True},
         {"secret": "key", "versions": [1], "rotates": False},
@@ -116,12 +116,12 @@ async def test_eviction_rotates_scheduled_secrets_and_lists_the_others(lab: Disp
     rotations = FakeRotations(lab)
     evictions = Evictions(lab.requests, lab.nodes, rotations)
     response = await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
-    assert [name for name, _ in rotations.asked] == ["db"]
+    assert [name for name, _ in rotations.requests] == ["db"]
     assert get_outcomes(response)["key"] == "must be rotated"
     assert get_outcomes(response)["db"] in {"rotating", "nothing to do"}
     assert get_secret(lab, "db").primary.number == 2
     again = await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
-    assert len(rotations.asked) == 1, "its primary was never on the node"
+    assert len(rotations.requests) == 1, "its primary was never on the node"
     assert again.body["operation"] == response.body["operation"]
 
 
@@ -129,7 +129,7 @@ async def test_eviction_reports_a_rotation_that_cannot_start_and_retries_on_repe
     lab: DispatchLab,
 ) -> None:
     node_id = await join_node_with_secrets(lab, "db")
-    await schedule(lab, "db")
+    await add_schedule(lab, "db")
     rotations = FakeRotations(lab)
     evictions = Evictions(lab.requests, lab.nodes, rotations)
     rotations.refuse = True
@@ -138,7 +138,7 @@ async def test_eviction_reports_a_rotation_that_cannot_start_and_retries_on_repe
     assert "the hook cannot be reached" in str(response.body["secrets"])
     rotations.refuse = False
     await evictions.evict(lab.context(), NODE, Eviction(rotate=True))
-    assert len(rotations.asked) == 2
+    assert len(rotations.requests) == 2
     assert get_secret(lab, "db").primary.number == 2
     assert response.body["operation"] == operation_id(node_id)
 
@@ -196,9 +196,9 @@ async def test_eviction_marks_more_secrets_than_fit_in_one_transaction(lab: Disp
 
 
 async def test_eviction_marks_secrets_that_another_manager_delivered(
-    lab: DispatchLab, stores: StoreLab
+    lab: DispatchLab, stores: StoreFixture
 ) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     second = DispatchLab(stores, await stores.open("m2", "b2"))
     await deliver(second, node_id)
     response = await lab.evictions.evict(lab.context(), NODE, Eviction(rotate=True))

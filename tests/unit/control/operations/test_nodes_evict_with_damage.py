@@ -11,25 +11,25 @@ from strongroom.cluster.protocol.ids import ServiceId
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import value_id
 from strongroom.cluster.store.records.services import task_id
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.control.rotation_lab import RotationLab
-from tests.unit.dispatcher.lab import PATIENCE_S, DispatchLab
+from tests.unit.dispatcher.lab import TIMEOUT_S, DispatchLab
 
 RECEIPTS = (Kind.RECEIPT, Kind.DELIVERY)
 
 
 @pytest.fixture
-async def rotating(stores: StoreLab) -> RotationLab:
+async def rotating(stores: StoreFixture) -> RotationLab:
     """A cluster whose node `n1` has received `db` (with a hook) and `key` (without a schedule)."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     rotating = RotationLab(lab)
     await rotating.initialise()
-    await lab.secret("key", b"by hand")
-    await lab.service("api", "key", uid=23_009, gid=23_009)
-    await lab.settle(lab.duty())
+    await lab.create_secret("key", b"by hand")
+    await lab.create_service("api", "key", uid=23_009, gid=23_009)
+    await lab.run_rounds(lab.duty())
     await deliver(lab, rotating.node_id)
     return rotating
 
@@ -44,7 +44,7 @@ async def damage_record(rotating: RotationLab, kind: Kind) -> None:
         Kind.TASK: task, Kind.TASK_STATUS: task, Kind.NODE_STATUS: rotating.node_id,
     }  # fmt: skip
     key = lab.stores.key(kind, ids.get(kind, "any"))
-    await lab.view.wait_for(await lab.stores.put_raw(key, b"damaged"), PATIENCE_S)
+    await lab.view.wait_for(await lab.stores.put_raw(key, b"damaged"), TIMEOUT_S)
 
 
 async def evict(rotating: RotationLab) -> dict[str, Any]:
@@ -70,7 +70,7 @@ async def test_eviction_lists_a_damaged_secret_and_rotates_the_intact_secret(rot
     duty = rotating.duty()
     for _ in range(14):
         await duty.round()
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
     assert rotating.party.accepted == {rotating.value(2)}
     exposure = lab.exposure.of_node(ADMIN, "n1")
     assert get_outcomes(exposure) == {"db": "nothing to do", "key": "must be rotated"}

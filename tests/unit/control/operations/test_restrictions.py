@@ -21,7 +21,7 @@ from strongroom.cluster.store.records.members import (
     TeamRecord,
     TokenRole,
 )
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, drafted, operator
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, build_service_draft, operator
 from tests.unit.control.operations.teams import PROD, confine, reserve
 
 RED, BLUE = {"team": "red"}, {"team": "blue"}
@@ -37,8 +37,8 @@ async def add_team_member(lab, name, grants):
 
 
 async def place_service(lab, service):
-    await lab.settle(lab.duty())
-    return lab.placed(service)
+    await lab.run_placement(lab.duty())
+    return lab.get_placed_nodes(service)
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ async def nodes(lab):
     for name in ("prod", "laptop"):
         await lab.join(name)
     await lab.nodes.update(lab.context(), "prod", NodeChange(add_labels={"env": "prod"}))
-    await lab.secret("db", **BLUE)
+    await lab.create_secret("db", **BLUE)
 
 
 pytestmark = pytest.mark.usefixtures("nodes")
@@ -54,25 +54,27 @@ pytestmark = pytest.mark.usefixtures("nodes")
 
 @pytest.mark.threat("T-140")
 async def test_reserved_node_has_only_services_with_one_of_its_labels(lab):
-    await lab.service("shop", labels=RED, is_global=True)
-    await lab.service("pay", labels=BLUE, is_global=True, uid=21_001)
+    await lab.create_service("shop", labels=RED, is_global=True)
+    await lab.create_service("pay", labels=BLUE, is_global=True, uid=21_001)
     assert await place_service(lab, "shop") == {"prod", "laptop"}
     await reserve(lab, "prod", "team=blue")
     assert await place_service(lab, "shop") == {"laptop"}
-    assert lab.placed("pay") == {"prod", "laptop"}
+    assert lab.get_placed_nodes("pay") == {"prod", "laptop"}
     (ended,) = lab.services.list_tasks(DEPLOYER, "shop")["ended"]
     assert ended["reason"] == "node prod is reserved for a label that the service lacks"
 
     await reserve(lab, "prod", "team=red")
     assert await place_service(lab, "shop") == {"prod", "laptop"}
-    await lab.services.update(lab.context(), "pay", drafted("pay", is_global=True, uid=21_001))
+    await lab.services.update(
+        lab.context(), "pay", build_service_draft("pay", is_global=True, uid=21_001)
+    )
     assert await place_service(lab, "pay") == {"laptop"}
     await reserve(lab, "prod", remove=("team=red", "team=blue"))
     assert await place_service(lab, "pay") == {"prod", "laptop"}
 
 
 async def test_replica_leaves_reserved_nodes_and_its_wait_reason_hides_the_label(lab):
-    await lab.service("shop", labels=RED)
+    await lab.create_service("shop", labels=RED)
     (first,) = await place_service(lab, "shop")
     await reserve(lab, first, "team=blue")
     (second,) = await place_service(lab, "shop")
@@ -86,12 +88,12 @@ async def test_replica_leaves_reserved_nodes_and_its_wait_reason_hides_the_label
 
 @pytest.mark.threat("T-142")
 async def test_service_runs_only_on_nodes_that_its_confined_secret_allows(lab):
-    await lab.service("pay", "db", replicas=2)
+    await lab.create_service("pay", "db", replicas=2)
     await confine(lab, "db", PROD)
     assert await place_service(lab, "pay") == {"prod"}
     assert "ruled out by the confined secret db" in lab.services.list_tasks(ADMIN, "pay")["waiting"]
 
-    await lab.services.update(lab.context(), "pay", drafted("pay", replicas=2))
+    await lab.services.update(lab.context(), "pay", build_service_draft("pay", replicas=2))
     assert await place_service(lab, "pay") == {"prod", "laptop"}
     await lab.services.rollback(lab.context(), "pay")
     assert await place_service(lab, "pay") == {"prod"}
@@ -105,16 +107,16 @@ async def test_service_runs_only_on_nodes_that_its_confined_secret_allows(lab):
 
 async def test_global_service_without_a_permitted_node_has_a_reason(lab):
     await lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD])
-    await lab.service("debug", "key", is_global=True, constraints=("node.name==laptop",))
+    await lab.create_service("debug", "key", is_global=True, constraints=("node.name==laptop",))
     assert await place_service(lab, "debug") == set()
     assert "the confined secret key" in lab.services.list_tasks(ADMIN, "debug")["waiting"]
 
 
 async def test_change_that_ends_tasks_needs_confirmation_and_names_only_visible_services(lab):
     alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
-    await lab.service("pay", "db", labels=BLUE, is_global=True)
-    await lab.service("shop", "db", labels=RED, is_global=True, uid=21_001)
-    await lab.settle(lab.duty())
+    await lab.create_service("pay", "db", labels=BLUE, is_global=True)
+    await lab.create_service("shop", "db", labels=RED, is_global=True, uid=21_001)
+    await lab.run_placement(lab.duty())
     change = RestrictionChange(add=[PROD])
     preview = Restrictions(lab.requests).preview_confinement(alice, "db", change)
     assert preview["tasks"] == [{"service": "pay", "node": "laptop", "is_connected": True}]
@@ -145,19 +147,23 @@ async def test_use_grant_cannot_lift_a_confinement_or_reserve_a_node(lab):
 async def test_operator_cannot_set_a_reserved_label_that_they_do_not_control(lab, monkeypatch):
     bob = await add_team_member(lab, "bob", {"team=red": Level.CONTROL, "zone=pci": Level.USE})
     tagged = {**RED, "zone": "pci"}
-    await lab.service("old", labels=tagged)
-    await lab.services.update(lab.context(), "old", drafted("old", labels=RED))
+    await lab.create_service("old", labels=tagged)
+    await lab.services.update(lab.context(), "old", build_service_draft("old", labels=RED))
     await reserve(lab, "prod", "zone=pci")
     for who in (bob, DEPLOYER):
         for attempt in (
-            lambda context: lab.services.create(context, drafted("new", labels=tagged, uid=21_001)),
-            lambda context: lab.services.update(context, "old", drafted("old", labels=tagged)),
+            lambda context: lab.services.create(
+                context, build_service_draft("new", labels=tagged, uid=21_001)
+            ),
+            lambda context: lab.services.update(
+                context, "old", build_service_draft("old", labels=tagged)
+            ),
             lambda context: lab.services.rollback(context, "old"),
         ):
             with pytest.raises(PermissionDenied, match="nodes are reserved for label zone=pci"):
                 await attempt(lab.context(who))
     monkeypatch.setattr(service_operations, "check_given_labels", lambda *_: None)
-    draft = drafted("old", labels=tagged, is_global=True)
+    draft = build_service_draft("old", labels=tagged, is_global=True)
     await lab.services.update(lab.context(DEPLOYER), "old", draft)
     assert "prod" in await place_service(lab, "old")
 
@@ -165,33 +171,33 @@ async def test_operator_cannot_set_a_reserved_label_that_they_do_not_control(lab
 async def test_operator_with_control_grant_or_scope_may_set_a_reserved_label(lab):
     await reserve(lab, "prod", "team=red", "zone=pci")
     alice = await add_team_member(lab, "alice", {"zone=pci": Level.CONTROL})
-    draft = drafted("pay", labels={"zone": "pci"}, is_global=True)
+    draft = build_service_draft("pay", labels={"zone": "pci"}, is_global=True)
     await lab.services.create(lab.context(alice), draft)
-    draft = drafted("shop", labels=RED, is_global=True, uid=21_001)
+    draft = build_service_draft("shop", labels=RED, is_global=True, uid=21_001)
     await lab.services.create(lab.context(DEPLOYER), draft)
-    assert await place_service(lab, "pay") == lab.placed("shop") == {"prod", "laptop"}
+    assert await place_service(lab, "pay") == lab.get_placed_nodes("shop") == {"prod", "laptop"}
 
 
 async def test_reservation_lists_other_teams_services_that_already_have_the_label(lab):
-    await lab.service("shop", labels={**RED, "zone": "pci"})
-    await lab.service("pay", labels={"zone": "pci"}, uid=21_001)
+    await lab.create_service("shop", labels={**RED, "zone": "pci"})
+    await lab.create_service("pay", labels={"zone": "pci"}, uid=21_001)
     with pytest.raises(Conflict):
         await reserve(lab, "prod", "zone=pci", confirmed=False)
     assert (await reserve(lab, "prod", "zone=pci"))["tagged_services"] == ["shop"]
 
 
 async def test_reserving_token_restricts_the_label_and_reserves_joined_nodes(lab):
-    token = await lab.token(reserved_for=["zone=pci"])
-    draft = drafted("shop", labels={**RED, "zone": "pci"})
+    token = await lab.create_token(reserved_for=["zone=pci"])
+    draft = build_service_draft("shop", labels={**RED, "zone": "pci"})
     with pytest.raises(PermissionDenied):
         await lab.services.create(lab.context(DEPLOYER), draft)
     reply = await lab.enrolment.join_node(token, csr.make_csr(csr.new_key()), "vault", "127.0.0.1")
-    await lab.state(reply["node_id"], NodeState.READY)
-    await lab.service("shop", labels=RED, is_global=True)
+    await lab.set_node_state(reply["node_id"], NodeState.READY)
+    await lab.create_service("shop", labels=RED, is_global=True)
     assert await place_service(lab, "shop") == {"prod", "laptop"}
     assert lab.nodes.inspect(ADMIN, "vault")["reserved_for"] == ["zone=pci"]
     with pytest.raises(InvalidRequest, match="only a worker token"):
-        await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])
+        await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
 async def test_invalid_or_premature_reservations_and_confinements_are_refused(lab):
@@ -206,7 +212,7 @@ async def test_invalid_or_premature_reservations_and_confinements_are_refused(la
     for attempt in (
         lambda: reserve(lab, "prod", "team=blue"),
         lambda: confine(lab, "db", PROD),
-        lambda: lab.token(reserved_for=["team=blue"]),
+        lambda: lab.create_token(reserved_for=["team=blue"]),
         lambda: lab.secrets.create(lab.context(), "key", {}, SecretBytes(b"x"), confine=[PROD]),
     ):
         with pytest.raises(Conflict, match="upgrade finish"):
@@ -217,12 +223,12 @@ async def test_status_advises_while_teams_share_unreserved_nodes(lab):
     alice = await add_team_member(lab, "alice", {"team=blue": Level.CONTROL})
     outsider = await add_team_member(lab, "sam", {"team=green": Level.CONTROL})
     await add_team_member(lab, "ops", {"team=blue": Level.CONTROL, "team=red": Level.CONTROL})
-    await lab.service("pay", labels=BLUE, constraints=("node.name==prod",))
-    await lab.service("backup", is_global=True, uid=21_002)
-    await lab.settle(lab.duty())
+    await lab.create_service("pay", labels=BLUE, constraints=("node.name==prod",))
+    await lab.create_service("backup", is_global=True, uid=21_002)
+    await lab.run_placement(lab.duty())
     assert advise_on_shared_nodes(lab.view, ADMIN) == []
-    await lab.service("shop", labels=RED, is_global=True, uid=21_001)
-    await lab.settle(lab.duty())
+    await lab.create_service("shop", labels=RED, is_global=True, uid=21_001)
+    await lab.run_placement(lab.duty())
     assert "--reserve" in advise_on_shared_nodes(lab.view, AUDITOR)[0]
     assert "--confine" in advise_on_shared_nodes(lab.view, alice)[0]
     assert advise_on_shared_nodes(lab.view, outsider) == []

@@ -16,10 +16,10 @@ BLUE = {"team": "blue"}
 
 @pytest.mark.threat("T-66")
 async def test_removed_services_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
-    await lab.service("pay", labels=BLUE)
+    await lab.create_service("pay", labels=BLUE)
     (theirs,) = lab.view.rollouts
     await lab.services.remove(lab.context(), "pay")
-    await lab.service("pay", labels=RED)
+    await lab.create_service("pay", labels=RED)
     status = RolloutStatus(lab.requests)
     assert len(status.list(AUDITOR)["rollouts"]) == 2
     (own,) = status.list(DEPLOYER)["rollouts"]
@@ -32,11 +32,11 @@ async def test_removed_services_rollout_is_hidden_from_new_owner_of_its_name(lab
 
 @pytest.mark.threat("T-66")
 async def test_removed_secrets_rollout_is_hidden_from_new_owner_of_its_name(lab: ControlLab):
-    await lab.secret("db", **BLUE)
+    await lab.create_secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     (theirs,) = lab.view.rollouts
     await lab.secrets.remove(lab.context(), "db")
-    await lab.secret("db", **RED)
+    await lab.create_secret("db", **RED)
     status = RolloutStatus(lab.requests)
     assert [rollout["id"] for rollout in status.list(AUDITOR)["rollouts"]] == [theirs]
     assert status.list(DEPLOYER)["rollouts"] == []
@@ -50,8 +50,8 @@ async def test_secret_rollout_hides_other_teams_service_names_and_errors(fleet: 
     await fleet.set_up(labels=BLUE)
     await fleet.lab.secrets.set_labels(fleet.lab.context(), "db", LabelChange(add=RED))
     rollout = await fleet.rotate()
-    await fleet.lab.mounted("app", fleet.changed(), {"db": 1}, error="no space")
-    await fleet.settle()
+    await fleet.lab.report_mounted("app", fleet.find_canary(), {"db": 1}, error="no space")
+    await fleet.run_placement()
     for principal, name in ((AUDITOR, "app"), (DEPLOYER, "")):
         shown = fleet.status.inspect(principal, rollout)
         targets = shown["targets"]

@@ -99,7 +99,7 @@ async def test_rotation_without_a_hook_ends_with_its_rollout(lab: ControlLab) ->
     await rotating.initialise(hook="")
     await rotating.start()
     await rotating.carry_out()
-    assert rotating.party.told == []
+    assert rotating.party.calls == []
     assert rotating.rotation.step == RotationStep.DONE
     assert rotating.secret.primary.number == 2
     value = rotating.value()
@@ -136,7 +136,7 @@ async def test_rotation_request_is_queued_once_the_running_rotation_is_rolling_o
 
 
 async def test_rotation_without_a_schedule_needs_a_generator(rotating: RotationLab) -> None:
-    await rotating.control.secret("other")
+    await rotating.control.create_secret("other")
     context = rotating.control.context()
     with pytest.raises(InvalidRequest, match=r"name one: --generate password, .* makes a password"):
         await rotating.scheduled.start(context, "other")
@@ -211,7 +211,7 @@ async def test_deployer_cannot_set_a_hook(rotating: RotationLab) -> None:
     """Hooks run with the manager's rights. The refusal does not reveal whether a hook exists."""
     rotating.party.unknown.add("unknown")
     control = rotating.control
-    await control.secret("red", b"v", team="red")
+    await control.create_secret("red", b"v", team="red")
     await rotating.scheduled.set_schedule(
         control.context(DEPLOYER), "red", ScheduleDraft(every_s=3600, generator="hex")
     )
@@ -232,7 +232,7 @@ async def test_secret_is_not_removed_while_it_rotates(rotating: RotationLab) -> 
         await control.secrets.remove(control.context(), "db")
     await rotating.scheduled.give_up(control.context(), "db")
     await rotating.duty().round()
-    await control.settle(control.duty())
+    await control.run_rounds(control.duty())
     await control.secrets.remove(control.context(), "db")
     assert len(control.view.rotations) == 0
     assert len(control.view.secret_values) == 0
@@ -241,7 +241,7 @@ async def test_secret_is_not_removed_while_it_rotates(rotating: RotationLab) -> 
 async def test_overdue_rotations_after_an_outage_run_with_limited_concurrency(lab: ControlLab):
     rotating = RotationLab(lab)
     for number in range(MAX_OPEN + 4):
-        await lab.secret(f"s{number}")
+        await lab.create_secret(f"s{number}")
         draft = ScheduleDraft(every_s=3600, generator="hex")
         await rotating.scheduled.set_schedule(lab.context(), f"s{number}", draft)
     lab.clock.advance(EVERY_S)

@@ -130,7 +130,7 @@ async def test_hook_test_needs_an_admin_and_reports_the_hooks_problem(reds: Rota
     response = await reds.scheduled.test_hook(reds.control.context(), "party")
     assert response.body["secret"] == "db"
     assert response.body["problem"] == ""
-    assert reds.party.told == []
+    assert reds.party.calls == []
     reds.party.refuses.add(HookAction.TEST)
     response = await reds.scheduled.test_hook(reds.control.context(), "party", "other")
     assert response.body["problem"] == "no right for other"

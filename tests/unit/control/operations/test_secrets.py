@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, TargetState, receipt_id
 from strongroom.cluster.store.steps import Create, Remove, Write
-from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_draft
 
 CANARY = b"canary-5d1c0a"
 
@@ -48,7 +48,7 @@ async def test_created_secret_stores_its_binary_value_as_version_1(lab: ControlL
 
 
 async def test_responses_and_lists_contain_no_secret_value(lab: ControlLab) -> None:
-    await lab.secret("db", CANARY)
+    await lab.create_secret("db", CANARY)
     response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(CANARY + b"2"))
     shown = [
         response,
@@ -62,20 +62,20 @@ async def test_responses_and_lists_contain_no_secret_value(lab: ControlLab) -> N
 
 async def test_sizes_out_of_range_are_refused(lab: ControlLab) -> None:
     with pytest.raises(PayloadTooLarge):
-        await lab.secret("db", bytes(MAX_VALUE_BYTES + 1))
+        await lab.create_secret("db", bytes(MAX_VALUE_BYTES + 1))
     with pytest.raises(InvalidRequest, match="empty"):
-        await lab.secret("db", b"")
+        await lab.create_secret("db", b"")
 
 
 async def test_largest_value_is_stored(lab: ControlLab) -> None:
-    await lab.secret("db", bytes(MAX_VALUE_BYTES))
+    await lab.create_secret("db", bytes(MAX_VALUE_BYTES))
     assert len(read_value(lab, "db", 1)) == MAX_VALUE_BYTES
 
 
 async def test_secret_names_that_differ_only_in_case_conflict(lab: ControlLab) -> None:
-    await lab.secret("Db")
+    await lab.create_secret("Db")
     with pytest.raises(AlreadyExists):
-        await lab.secret("dB")
+        await lab.create_secret("dB")
     with pytest.raises(SecretNotFound):
         lab.secrets.inspect(AUDITOR, "db")
 
@@ -84,7 +84,7 @@ async def test_two_managers_cannot_create_secrets_with_the_same_name(
     lab: ControlLab, second: ControlLab
 ) -> None:
     results = await asyncio.gather(
-        lab.secret("db", b"1"), second.secret("DB", b"2"), return_exceptions=True
+        lab.create_secret("db", b"1"), second.create_secret("DB", b"2"), return_exceptions=True
     )
     assert [type(result) for result in results if result] == [AlreadyExists]
     assert len(lab.secrets.list(AUDITOR).entries) == 1
@@ -93,13 +93,13 @@ async def test_two_managers_cannot_create_secrets_with_the_same_name(
 @pytest.mark.parametrize("name", ["", ".x", "a/b", "a" * 65, "../x"])
 async def test_bad_names_are_refused(lab: ControlLab, name: str) -> None:
     with pytest.raises(InvalidName):
-        await lab.secret(name)
+        await lab.create_secret(name)
 
 
 async def test_resent_request_gets_the_original_response(lab: ControlLab) -> None:
     context = lab.context()
     first = await lab.secrets.create(context, "db", {}, SecretBytes(b"1"))
-    await lab.secret("other")
+    await lab.create_secret("other")
     again = await lab.secrets.create(context, "db", {}, SecretBytes(b"1"))
     assert again == first
     assert len(lab.secrets.list(AUDITOR).entries) == 2
@@ -115,7 +115,7 @@ async def test_request_id_of_another_caller_is_refused(lab: ControlLab) -> None:
 
 
 async def test_concurrent_resends_are_carried_out_once(lab: ControlLab, second: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await second.view.wait_for(lab.view.revision, 30)
     context = lab.context()
     response, repeated = await asyncio.gather(
@@ -129,7 +129,7 @@ async def test_concurrent_resends_are_carried_out_once(lab: ControlLab, second: 
 async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_active(
     lab: ControlLab,
 ) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     shown = lab.secrets.inspect(AUDITOR, "db")
     states = {v["number"]: v["state"] for v in shown["versions"]}  # type: ignore[index,union-attr,call-overload]  # JSON
@@ -138,30 +138,30 @@ async def test_rotation_makes_the_new_version_primary_and_leaves_the_old_one_act
 
 
 async def test_pinned_version_survives_rotations(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
-    await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
+    await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert read_value(lab, "db", 1) == b"1"
 
 
 async def test_rollout_finishes_when_the_task_reports_the_new_version(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     node_id = await lab.join("n1")
-    await lab.service("web", "db")
+    await lab.create_service("web", "db")
     duty = lab.duty()
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     rollout = str(response.body["rollout"])
-    await lab.mounted("web", node_id, {"db": 1})
-    await lab.settle(duty)
+    await lab.report_mounted("web", node_id, {"db": 1})
+    await lab.run_rounds(duty)
     stored = lab.view.rollouts.get(rollout)
     assert stored is not None
     assert [target.state for target in stored.record.targets] == [TargetState.RELEASED]
-    await lab.mounted("web", node_id, {"db": 2})
-    await lab.settle(duty)
+    await lab.report_mounted("web", node_id, {"db": 2})
+    await lab.run_rounds(duty)
     stored = lab.view.rollouts.get(rollout)
     assert stored is not None
     assert [target.state for target in stored.record.targets] == [TargetState.DONE]
@@ -169,10 +169,10 @@ async def test_rollout_finishes_when_the_task_reports_the_new_version(lab: Contr
 
 
 async def test_next_rotation_supersedes_the_one_under_way(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await lab.join("n1")
-    await lab.service("web", "db")
-    await lab.settle(lab.duty())
+    await lab.create_service("web", "db")
+    await lab.run_rounds(lab.duty())
     first = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     second = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"3"))
     stored = lab.view.rollouts.get(str(first.body["rollout"]))
@@ -181,29 +181,29 @@ async def test_next_rotation_supersedes_the_one_under_way(lab: ControlLab) -> No
 
 
 async def test_secret_in_use_is_not_removed(lab: ControlLab) -> None:
-    await lab.secret("db")
-    await lab.service("web", "db")
+    await lab.create_secret("db")
+    await lab.create_service("web", "db")
     with pytest.raises(SecretInUse, match="service 'web'"):
         await lab.secrets.remove(lab.context(), "db")
 
 
 async def test_secret_of_a_previous_spec_is_not_removed(lab: ControlLab) -> None:
-    await lab.secret("db")
-    await lab.service("web", "db")
-    await lab.services.update(lab.context(), "web", drafted("web"))
+    await lab.create_secret("db")
+    await lab.create_service("web", "db")
+    await lab.services.update(lab.context(), "web", build_service_draft("web"))
     with pytest.raises(SecretInUse, match="previous spec of service 'web'"):
         await lab.secrets.remove(lab.context(), "db")
-    await lab.services.update(lab.context(), "web", drafted("web"))
+    await lab.services.update(lab.context(), "web", build_service_draft("web"))
     await lab.secrets.remove(lab.context(), "db")
     assert lab.secrets.list(AUDITOR).entries == []
     assert len(lab.view.secret_values) == 0
 
 
 async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     node_id = await lab.join("n1")
-    service = await lab.service("web", "db")
-    await lab.settle(lab.duty())
+    service = await lab.create_service("web", "db")
+    await lab.run_rounds(lab.duty())
     (task,) = lab.view.tasks_of_service(service.record.id)  # type: ignore[arg-type]  # a plain id
     secret_id = get_secret_id(lab, "db")
     receipt = ReceiptRecord(
@@ -221,7 +221,7 @@ async def test_secret_of_a_lingering_task_is_not_removed(lab: ControlLab) -> Non
     await lab.store.commit(Write((Remove(service), Remove(name))))
     with pytest.raises(SecretInUse, match="a task on node 'n1'"):
         await lab.secrets.remove(lab.context(), "db")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     await lab.secrets.remove(lab.context(), "db")
 
 
@@ -231,19 +231,19 @@ async def test_concurrent_secret_removal_and_attachment_cannot_both_succeed(
     """Two managers decide at the same time, and neither has seen the other's write."""
     for number in range(5):
         name = f"db{number}"
-        await lab.secret(name)
+        await lab.create_secret(name)
         await second.view.wait_for(lab.view.revision, 30)
         results = await asyncio.gather(
             lab.secrets.remove(lab.context(), name),
-            second.services.create(second.context(), drafted(f"web{number}", name)),
+            second.services.create(second.context(), build_service_draft(f"web{number}", name)),
             return_exceptions=True,
         )
         assert sum(isinstance(result, Exception) for result in results) == 1
 
 
 async def test_deployer_accesses_only_secrets_with_their_labels(lab: ControlLab) -> None:
-    await lab.secret("red-db", team="red")
-    await lab.secret("blue-db", team="blue")
+    await lab.create_secret("red-db", team="red")
+    await lab.create_secret("blue-db", team="blue")
     assert [secret["name"] for secret in lab.secrets.list(DEPLOYER).entries] == ["red-db"]
     assert lab.secrets.inspect(DEPLOYER, "red-db")["name"] == "red-db"
     denials = []
@@ -262,8 +262,8 @@ async def test_deployer_accesses_only_secrets_with_their_labels(lab: ControlLab)
 
 
 async def test_list_filters_by_label_and_prefix(lab: ControlLab) -> None:
-    await lab.secret("a1", env="dev")
-    await lab.secret("a2", env="live")
-    await lab.secret("b1", env="dev")
+    await lab.create_secret("a1", env="dev")
+    await lab.create_secret("a2", env="live")
+    await lab.create_secret("b1", env="dev")
     listed = lab.secrets.list(AUDITOR, labels=["env=dev"], prefix="a").entries
     assert [secret["name"] for secret in listed] == ["a1"]

@@ -18,14 +18,14 @@ from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.records.secrets import RotationRecord
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, build_service_draft
 
 RED, BLUE = {"team": "red"}, {"team": "blue"}
 
 
 async def create_red_secret_and_service(lab: ControlLab) -> None:
-    await lab.secret("db", team="red")
-    await lab.service("web", "db", labels=RED)
+    await lab.create_secret("db", team="red")
+    await lab.create_service("web", "db", labels=RED)
 
 
 async def test_cached_secret_list_reflects_each_change_and_each_readers_rights(lab: ControlLab):
@@ -37,11 +37,11 @@ async def test_cached_secret_list_reflects_each_change_and_each_readers_rights(l
             assert [json.loads(bytes(text)) for text in texts] == lab.secrets.list(reader).entries
         return msgspec.json.encode(lab.secrets.list(AUDITOR).entries)
 
-    await lab.secret("db", team="red")
+    await lab.create_secret("db", team="red")
     seen = [listed()]
-    await lab.service("backup", "db")
+    await lab.create_service("backup", "db")
     seen.append(listed())
-    await lab.service("web", "db", labels=RED)
+    await lab.create_service("web", "db", labels=RED)
     seen.append(listed())
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     seen.append(listed())
@@ -59,7 +59,7 @@ async def test_cached_secret_list_reflects_each_change_and_each_readers_rights(l
     )
     seen.append(listed())
     await lab.services.remove(lab.context(), "backup")
-    await lab.secret("other", team="red")
+    await lab.create_secret("other", team="red")
     seen.append(listed())
     assert len(set(seen)) == len(seen), "each change is one that a list shows"
 
@@ -90,8 +90,8 @@ async def test_keep_services_allows_moving_a_used_secret_to_another_team(lab: Co
 @pytest.mark.threat("T-69")
 async def test_rollback_cannot_reattach_a_secret_that_moved_to_another_team(lab: ControlLab):
     await create_red_secret_and_service(lab)
-    await lab.services.update(lab.context(), "web", drafted("web", labels=RED))
-    await lab.settle(lab.duty())
+    await lab.services.update(lab.context(), "web", build_service_draft("web", labels=RED))
+    await lab.run_rounds(lab.duty())
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     with pytest.raises(PermissionDenied):
         await lab.services.rollback(lab.context(DEPLOYER), "web")
@@ -101,9 +101,11 @@ async def test_unfinished_detach_blocks_moving_a_secret_to_another_team(lab: Con
     """If the update fails, an automatic rollback attaches the secret again."""
     await create_red_secret_and_service(lab)
     await lab.join("n1")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     update = UpdateDraft(parallelism=1, monitor_s=5.0)
-    await lab.services.update(lab.context(), "web", drafted("web", labels=RED, update=update))
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", labels=RED, update=update)
+    )
     with pytest.raises(Conflict, match="service 'web'"):
         await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
 
@@ -117,8 +119,8 @@ async def test_labels_that_grant_no_rights_change_without_confirmation(lab: Cont
 
 
 async def test_service_without_a_team_does_not_block_a_secrets_label_change(lab: ControlLab):
-    await lab.secret("db", team="red")
-    await lab.service("backup", "db")
+    await lab.create_secret("db", team="red")
+    await lab.create_service("backup", "db")
     await lab.secrets.set_labels(lab.context(), "db", LabelChange(add=BLUE))
     assert get_labels(lab) == BLUE
 
@@ -126,7 +128,7 @@ async def test_service_without_a_team_does_not_block_a_secrets_label_change(lab:
 async def test_moving_a_used_config_to_another_team_needs_keep_services(lab: ControlLab) -> None:
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     reference = ReferenceDraft(source="conf", config=True)
-    await lab.service("web", references=(reference,), labels=RED)
+    await lab.create_service("web", references=(reference,), labels=RED)
     with pytest.raises(Conflict, match="service update web --config-rm conf"):
         await lab.configs.set_labels(lab.context(), "conf", LabelChange(add=BLUE))
     await lab.configs.set_labels(lab.context(), "conf", LabelChange(add=BLUE, keep_services=True))
@@ -138,14 +140,14 @@ async def test_moving_a_used_config_to_another_team_needs_keep_services(lab: Con
 @pytest.fixture
 async def shared(lab: ControlLab) -> ControlLab:
     """A cluster where one red and two blue services use team red's secret and config."""
-    await lab.secret("db", team="red")
+    await lab.create_secret("db", team="red")
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"x"))
     conf, pinned = (
         ReferenceDraft(source="conf", config=True),
         ReferenceDraft(source="db", version=1),
     )
     for name, owner in (("reds", RED), ("blues-1", BLUE), ("blues-2", BLUE)):
-        await lab.service(name, references=(conf, pinned), labels=owner)
+        await lab.create_service(name, references=(conf, pinned), labels=owner)
     return lab
 
 
@@ -176,8 +178,8 @@ async def test_refused_label_change_counts_hidden_services_without_naming_them(l
     await lab.write(
         OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)
     )
-    await lab.secret("db", **RED, **zone)
-    await lab.service("hidden", "db", labels=zone)
+    await lab.create_secret("db", **RED, **zone)
+    await lab.create_service("hidden", "db", labels=zone)
     with pytest.raises(Conflict, match="used by 1 service outside your labels") as refused:
         await lab.secrets.set_labels(lab.context(DEPLOYER), "db", LabelChange(remove=("zone",)))
     assert "hidden" not in refused.value.message

@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.api.service_specs import (
 from strongroom.cluster.protocol.api.tokens import TokenDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import ControlLab, drafted
+from tests.unit.control.lab import ControlLab, build_service_draft
 
 pytestmark = pytest.mark.threat("T-16")
 
@@ -62,18 +62,18 @@ async def submit_draft(lab: ControlLab, draft: type[Body], **fields: object) -> 
         case ServiceDraft():
             await lab.services.create(context, plain)
         case ReferenceDraft():
-            await lab.services.create(context, drafted("web", references=(plain,)))
+            await lab.services.create(context, build_service_draft("web", references=(plain,)))
         case HealthDraft():
-            await lab.services.create(context, drafted("web", "db", health=plain))
+            await lab.services.create(context, build_service_draft("web", "db", health=plain))
         case UpdateDraft():
-            await lab.services.create(context, drafted("web", "db", update=plain))
+            await lab.services.create(context, build_service_draft("web", "db", update=plain))
         case _:
-            await lab.services.create(context, drafted("web", "db", on_change=plain))
+            await lab.services.create(context, build_service_draft("web", "db", on_change=plain))
 
 
 @pytest.mark.parametrize(("draft", "name"), list_cases())
 async def test_number_below_zero_is_refused(lab: ControlLab, draft: type[Body], name: str) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(InvalidRequest):
         await submit_draft(lab, draft, **{name: -1})
     await submit_draft(lab, draft)

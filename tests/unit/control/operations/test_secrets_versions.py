@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.errors import (
     VersionNotFound,
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_draft
 from tests.unit.control.operations.rotating import (
     OVERLAP,
     get_version_states,
@@ -55,7 +55,7 @@ async def test_rotation_with_invalid_overlap_or_expiry_is_refused(
 
 
 async def test_rollback_restores_the_previous_version_with_its_old_number(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     await rotate(lab, b"2")
     await run_placement(lab)
     response = await lab.versions.rollback(lab.context(), "db", Rollback())
@@ -70,11 +70,11 @@ async def test_rollback_restores_the_previous_version_with_its_old_number(lab: C
 
 async def test_secret_rollback_starts_a_rollout(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.secret("db", b"1")
-    await lab.service("web", "db")
+    await lab.create_secret("db", b"1")
+    await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2")
-    await lab.mounted("web", node_id, {"db": 2})
+    await lab.report_mounted("web", node_id, {"db": 2})
     await run_placement(lab)
     response = await lab.versions.rollback(lab.context(), "db", Rollback())
     rollout = lab.view.rollouts.get(str(response.body["rollout"]))
@@ -86,7 +86,7 @@ async def test_secret_rollback_starts_a_rollout(lab: ControlLab) -> None:
 
 
 async def test_second_rollback_undoes_the_first(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     for number in (b"2", b"3"):
         await rotate(lab, number)
     await run_placement(lab)
@@ -97,7 +97,7 @@ async def test_second_rollback_undoes_the_first(lab: ControlLab) -> None:
 
 
 async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     with pytest.raises(Conflict, match="no version before"):
         await lab.versions.rollback(lab.context(), "db", Rollback())
     for number in (b"2", b"3"):
@@ -117,18 +117,18 @@ async def test_impossible_rollbacks_are_refused_with_the_reason(lab: ControlLab)
 
 
 async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(lab: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
-    await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
+    await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
     await lab.versions.update(lab.context(), "db", VersionTerms(keep=0))
     await rotate(lab, b"2")
     await run_placement(lab)
     await lab.versions.prune(lab.context(), "db", Prune(keep=0))
     assert get_version_states(lab) == {1: "active", 2: "primary"}
-    await lab.services.update(lab.context(), "web", drafted("web", "db"))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", "db"))
     await run_placement(lab)
     assert get_version_states(lab)[1] == "active", "the previous spec pins it"
-    await lab.services.update(lab.context(), "web", drafted("web", "db", gid=20_001))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", "db", gid=20_001))
     await run_placement(lab)
     assert get_version_states(lab) == {1: "destroyed", 2: "primary"}
 
@@ -150,9 +150,9 @@ async def test_pinned_versions_stay_while_a_present_or_previous_spec_pins_them(l
 async def test_invalid_references_to_the_previous_version_are_refused(
     lab: ControlLab, references: tuple[ReferenceDraft, ...], why: str
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(InvalidReference, match=why):
-        await lab.services.create(lab.context(), drafted("web", references=references))
+        await lab.services.create(lab.context(), build_service_draft("web", references=references))
 
 
 async def test_prune_destroys_and_reports_versions_beyond_keep(lab: ControlLab) -> None:
@@ -172,8 +172,8 @@ async def test_prune_destroys_and_reports_versions_beyond_keep(lab: ControlLab) 
 
 async def test_prune_keeps_the_old_version_during_a_rollout(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.secret("db", b"1")
-    await lab.service("web", "db")
+    await lab.create_secret("db", b"1")
+    await lab.create_service("web", "db")
     await run_placement(lab)
     await rotate(lab, b"2")
     await lab.versions.prune(lab.context(), "db", Prune(keep=0))
@@ -193,7 +193,7 @@ async def test_lowering_keep_destroys_the_oldest_version(lab: ControlLab) -> Non
 
 @pytest.mark.parametrize("keep", [-1, 51])
 async def test_keep_must_be_between_0_and_50(lab: ControlLab, keep: int) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(InvalidRequest, match="0 to 50"):
         await lab.versions.update(lab.context(), "db", VersionTerms(keep=keep))
     with pytest.raises(InvalidRequest, match="0 to 50"):
@@ -201,13 +201,13 @@ async def test_keep_must_be_between_0_and_50(lab: ControlLab, keep: int) -> None
 
 
 async def test_an_update_that_changes_nothing_is_refused(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(InvalidRequest, match="at least one change"):
         await lab.versions.update(lab.context(), "db", VersionTerms())
 
 
 async def test_the_expiry_of_the_primary_can_be_set_and_taken_away(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     update = lab.versions.update
     await update(lab.context(), "db", VersionTerms(expires_at="2026-02-01", overlap_s=60))
     assert lab.secrets.inspect(AUDITOR, "db")["expires_at"] == "2026-02-01T00:00:00.000Z"
@@ -226,16 +226,16 @@ async def test_expiry_warnings_are_logged_once_and_the_version_stays_primary(lab
     for advance_s in (0.0, DAY_S, 0.0, 7 * DAY_S, 0.0):
         lab.clock.advance(advance_s)
         with capture_logs() as logs:
-            await lab.settle(duty)
+            await lab.run_rounds(duty)
         events += [entry["event"] for entry in logs if str(entry["event"]).startswith("secret.")]
     assert events == ["secret.expiring", "secret.expired"]
     assert get_version_states(lab) == {1: "primary"}
 
 
 async def test_version_list_shows_pinning_services_and_retirement_time(lab: ControlLab) -> None:
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     pinned = ReferenceDraft(source="db", version=1)
-    await lab.services.create(lab.context(), drafted("web", references=(pinned,)))
+    await lab.services.create(lab.context(), build_service_draft("web", references=(pinned,)))
     await rotate(lab, b"2", OVERLAP)
     shown: Any = lab.versions.list(AUDITOR, "db")
     first, second = shown["versions"]
@@ -247,8 +247,8 @@ async def test_version_list_shows_pinning_services_and_retirement_time(lab: Cont
 
 
 async def test_deployer_accesses_versions_of_their_own_secrets_only(lab: ControlLab) -> None:
-    await lab.secret("mine", b"1", team="red")
-    await lab.secret("db", b"1", team="blue")
+    await lab.create_secret("mine", b"1", team="red")
+    await lab.create_secret("db", b"1", team="blue")
     await lab.versions.prune(lab.context(DEPLOYER), "mine", Prune(keep=0))
     for use in (
         lab.versions.prune(lab.context(DEPLOYER), "db", Prune(keep=0)),
@@ -262,9 +262,9 @@ async def test_deployer_accesses_versions_of_their_own_secrets_only(lab: Control
 
 
 async def test_secret_referenced_with_its_previous_version_cannot_be_removed(lab: ControlLab):
-    await lab.secret("db", b"1")
+    await lab.create_secret("db", b"1")
     both = ReferenceDraft(source="db", previous=True)
-    await lab.services.create(lab.context(), drafted("web", references=(both,)))
+    await lab.services.create(lab.context(), build_service_draft("web", references=(both,)))
     with pytest.raises(SecretInUse, match="web"):
         await lab.secrets.remove(lab.context(), "db")
 

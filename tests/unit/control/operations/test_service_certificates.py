@@ -35,8 +35,8 @@ from strongroom.cluster.store.records.members import name_id
 from strongroom.cluster.store.records.services import TaskState, task_id
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.steps import Remove, Write
-from tests.harness.components.stores import StoreLab
-from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, drafted
+from tests.harness.components.stores import StoreFixture
+from tests.unit.control.lab import ADMIN, TRUST_DOMAIN, ControlLab, build_service_draft
 from tests.unit.dispatcher.lab import WatchedEngine
 
 
@@ -50,9 +50,9 @@ async def place_service(
     """Create a service that has a certificate, and place it on a new node."""
     node_id = await lab.join(f"node-of-{name}")
     options = {"certificate": True, "constraints": (f"node.name==node-of-{name}",), **fields}
-    stored = await lab.service(name, **options)
-    await lab.settle(lab.duty())
-    assert lab.placed(name) == {f"node-of-{name}"}
+    stored = await lab.create_service(name, **options)
+    await lab.run_rounds(lab.duty())
+    assert lab.get_placed_nodes(name) == {f"node-of-{name}"}
     return node_id, ServiceId(stored.record.id)
 
 
@@ -180,7 +180,7 @@ async def test_no_certificate_is_issued_after_node_service_or_option_is_removed(
 @pytest.mark.threat("T-30")
 @pytest.mark.parametrize("what", ["node", "service", "certificate"])
 async def test_lagging_manager_issues_nothing_after_a_removal(
-    lab: ControlLab, stores: StoreLab, what: str
+    lab: ControlLab, stores: StoreFixture, what: str
 ) -> None:
     node_id, service_id = await place_service(lab)
     engine = WatchedEngine(stores.engine)
@@ -202,7 +202,9 @@ async def test_lagging_manager_issues_nothing_after_a_removal(
 
 
 @pytest.mark.threat("T-30")
-async def test_manager_without_a_quorum_issues_nothing(lab: ControlLab, stores: StoreLab) -> None:
+async def test_manager_without_a_quorum_issues_nothing(
+    lab: ControlLab, stores: StoreFixture
+) -> None:
     node_id, service_id = await place_service(lab)
 
     store = await stores.open("m2", "b2", engine=cast("Engine", CutOffEngine(stores.engine)))
@@ -238,29 +240,31 @@ async def remove_precondition(lab: ControlLab, what: str) -> None:
     elif what == "service":
         await lab.services.remove(lab.context(), "red")
     else:
-        await lab.services.update(lab.context(), "red", drafted("red", certificate=False))
+        await lab.services.update(
+            lab.context(), "red", build_service_draft("red", certificate=False)
+        )
 
 
 @pytest.mark.parametrize("target", ["tls.crt", "tls.key", "ca.crt"])
 async def test_secret_cannot_use_a_file_name_of_the_services_certificate(
     lab: ControlLab, target: str
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     references = (ReferenceDraft(source="db", target=target),)
     with pytest.raises(InvalidReference, match=target):
-        await lab.service("red", references=references, certificate=True)
-    await lab.service("red", references=references)
+        await lab.create_service("red", references=references, certificate=True)
+    await lab.create_service("red", references=references)
 
 
 async def test_spec_shows_the_certificate(lab: ControlLab) -> None:
-    await lab.service("red", certificate=True)
+    await lab.create_service("red", certificate=True)
     shown = lab.services.inspect(ADMIN, "red")["spec"]
     assert isinstance(shown, dict)
     assert shown["certificate"] is True
 
 
 async def test_requests_that_fail_without_quorum_do_not_count_toward_rate_limit(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     """A temporary loss of quorum must not keep a service from getting its next certificate."""
     node_id, service_id = await place_service(lab)

@@ -23,14 +23,14 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.deliveries import TargetState
 from strongroom.cluster.store.records.services import LeaseLoss
-from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_draft
 
 
 async def test_update_with_unchanged_spec_keeps_the_rollback_target(lab: ControlLab) -> None:
     """An operator may add a secret twice, or a script may resend the current spec."""
-    await lab.service("web", replicas=1)
-    await lab.services.update(lab.context(), "web", drafted("web", replicas=2))
-    draft = drafted("web", replicas=2)
+    await lab.create_service("web", replicas=1)
+    await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2))
+    draft = build_service_draft("web", replicas=2)
     again = await lab.services.update(lab.context(), "web", draft, skip_same=True)
     assert again.body["unchanged"] is True
     assert again.body["spec_number"] == 2
@@ -41,13 +41,13 @@ async def test_update_with_unchanged_spec_keeps_the_rollback_target(lab: Control
 
 
 async def test_created_service_shows_its_spec(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     reference = ReferenceDraft(
         source="db", target="password", mode="0400", uid=0, on_lease_loss=LeaseLoss.WIPE
     )
     response = await lab.services.create(
         lab.context(),
-        drafted("web", references=(reference,), constraints=("node.labels.zone == a",)),
+        build_service_draft("web", references=(reference,), constraints=("node.labels.zone == a",)),
     )
     assert response.status == 201
     assert response.body["spec_number"] == 1
@@ -74,7 +74,7 @@ async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
     lab: ControlLab, second: ControlLab
 ) -> None:
     """Each creation also writes the secret's record, so the transactions conflict and retry."""
-    await lab.secret("db")
+    await lab.create_secret("db")
     await second.store.barrier()
 
     async def create(number: int) -> None:
@@ -82,7 +82,9 @@ async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
         via = lab if number < 32 else second
         for _ in range(max(number - 31, 0)):
             await via.store.barrier()
-        await via.services.create(via.context(), drafted(f"s{number}", "db", uid=22_000 + number))
+        await via.services.create(
+            via.context(), build_service_draft(f"s{number}", "db", uid=22_000 + number)
+        )
 
     await asyncio.gather(*map(create, range(48)))
     await lab.store.barrier()
@@ -110,10 +112,12 @@ async def test_concurrent_creations_of_services_with_one_secret_all_succeed(
 )
 @pytest.mark.threat("T-15")
 async def test_unusable_references_are_refused(lab: ControlLab, reference: ReferenceDraft) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     with pytest.raises(InvalidReference):
-        await lab.services.create(lab.context(), drafted("web", references=(reference,)))
-    await lab.services.create(lab.context(), drafted("web", "db"))
+        await lab.services.create(
+            lab.context(), build_service_draft("web", references=(reference,))
+        )
+    await lab.services.create(lab.context(), build_service_draft("web", "db"))
 
 
 @pytest.mark.parametrize(
@@ -134,46 +138,48 @@ async def test_unusable_references_are_refused(lab: ControlLab, reference: Refer
 )
 async def test_unusable_specs_are_refused(lab: ControlLab, fields: dict[str, object]) -> None:
     with pytest.raises(InvalidRequest):
-        await lab.services.create(lab.context(), drafted("web", **fields))
+        await lab.services.create(lab.context(), build_service_draft("web", **fields))
 
 
 @pytest.mark.parametrize("name", ["Web", "web.x", "-web", ""])
 async def test_service_names_are_dns_labels(lab: ControlLab, name: str) -> None:
     with pytest.raises(InvalidName):
-        await lab.services.create(lab.context(), drafted(name))
+        await lab.services.create(lab.context(), build_service_draft(name))
 
 
 async def test_two_references_with_one_target_are_refused(lab: ControlLab) -> None:
-    await lab.secret("a")
-    await lab.secret("b")
+    await lab.create_secret("a")
+    await lab.create_secret("b")
     references = (ReferenceDraft(source="a", target="x"), ReferenceDraft(source="b", target="x"))
     with pytest.raises(InvalidReference, match="share the target"):
-        await lab.services.create(lab.context(), drafted("web", references=references))
+        await lab.services.create(lab.context(), build_service_draft("web", references=references))
 
 
 async def test_duplicate_service_name_is_refused(lab: ControlLab) -> None:
-    await lab.service("web")
+    await lab.create_service("web")
     with pytest.raises(AlreadyExists):
-        await lab.service("web")
+        await lab.create_service("web")
 
 
 async def test_retired_or_unknown_version_cannot_be_pinned(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     for value in (b"2", b"3"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     for version, problem in ((1, "is retired, so it cannot be pinned"), (9, "has no version 9")):
-        draft = drafted("web", references=(ReferenceDraft(source="db", version=version),))
+        draft = build_service_draft(
+            "web", references=(ReferenceDraft(source="db", version=version),)
+        )
         with pytest.raises(InvalidReference, match=problem):
             await lab.services.create(lab.context(), draft)
 
 
 async def test_update_keeps_the_previous_spec_and_rollback_swaps(lab: ControlLab) -> None:
-    await lab.secret("db")
-    await lab.service("web", "db", replicas=1)
-    await lab.services.update(lab.context(), "web", drafted("web", replicas=2), 1)
+    await lab.create_secret("db")
+    await lab.create_service("web", "db", replicas=1)
+    await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=2), 1)
     with pytest.raises(StaleVersion):
-        await lab.services.update(lab.context(), "web", drafted("web"), 1)
+        await lab.services.update(lab.context(), "web", build_service_draft("web"), 1)
     response = await lab.services.rollback(lab.context(), "web")
     assert response.body["spec_number"] == 3
     service = lab.view.service_by_name("web")
@@ -184,27 +190,27 @@ async def test_update_keeps_the_previous_spec_and_rollback_swaps(lab: ControlLab
 
 
 async def test_service_without_a_previous_spec_cannot_roll_back(lab: ControlLab) -> None:
-    await lab.service("web")
+    await lab.create_service("web")
     with pytest.raises(Conflict, match="no previous spec"):
         await lab.services.rollback(lab.context(), "web")
 
 
 async def test_rotations_keep_a_version_that_the_previous_spec_pins(lab: ControlLab) -> None:
-    await lab.secret("db")
-    pinned = drafted("web", references=(ReferenceDraft(source="db", version=1),))
+    await lab.create_secret("db")
+    pinned = build_service_draft("web", references=(ReferenceDraft(source="db", version=1),))
     await lab.services.create(lab.context(), pinned)
-    await lab.services.update(lab.context(), "web", drafted("web", "db"))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", "db"))
     for value in (b"2", b"3", b"4"):
         await lab.secrets.rotate(lab.context(), "db", SecretBytes(value))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     await lab.services.rollback(lab.context(), "web")
 
 
 async def test_rollback_is_refused_if_the_previous_specs_secret_is_missing(lab: ControlLab) -> None:
     """No operation can cause this state, so the test deletes the secret's record directly."""
-    await lab.secret("db")
-    await lab.service("web", "db")
-    await lab.services.update(lab.context(), "web", drafted("web"))
+    await lab.create_secret("db")
+    await lab.create_service("web", "db")
+    await lab.services.update(lab.context(), "web", build_service_draft("web"))
     from strongroom.cluster.store.steps import Remove, Write
 
     stored = lab.view.secret_by_name("db")
@@ -216,21 +222,21 @@ async def test_rollback_is_refused_if_the_previous_specs_secret_is_missing(lab: 
 
 async def test_service_removal_deletes_its_tasks_and_frees_its_name(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.service("web")
-    await lab.settle(lab.duty())
-    assert lab.placed("web") == {"n1"}
+    await lab.create_service("web")
+    await lab.run_rounds(lab.duty())
+    assert lab.get_placed_nodes("web") == {"n1"}
     await lab.services.remove(lab.context(), "web")
     assert len(lab.view.tasks) == 0
     with pytest.raises(ServiceNotFound):
         lab.services.inspect(AUDITOR, "web")
-    await lab.service("web")
+    await lab.create_service("web")
 
 
 async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     node_id = await lab.join("n1")
-    await lab.service("web", "db")
-    await lab.settle(lab.duty())
+    await lab.create_service("web", "db")
+    await lab.run_rounds(lab.duty())
     (before,) = lab.services.tasks(AUDITOR, "web")
     assert before["node"] == "n1"
     assert before["desired_state"] == "running"
@@ -244,7 +250,7 @@ async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
             "since": None,
         }
     ]
-    await lab.mounted("web", node_id, {"db": 1})
+    await lab.report_mounted("web", node_id, {"db": 1})
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"2"))
     (after,) = lab.services.tasks(AUDITOR, "web")
     references = after["references"]
@@ -255,66 +261,72 @@ async def test_tasks_show_desired_and_mounted_versions(lab: ControlLab) -> None:
 
 
 async def test_service_without_a_node_says_what_it_waits_for(lab: ControlLab) -> None:
-    await lab.service("web")
+    await lab.create_service("web")
     assert "1 of 1 replicas wait" in str(lab.services.inspect(AUDITOR, "web")["waiting"])
     await lab.join("n1")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert lab.services.inspect(AUDITOR, "web")["waiting"] == ""
 
 
 async def test_deployer_cannot_attach_secrets_outside_their_labels(lab: ControlLab) -> None:
-    await lab.secret("red-db", team="red")
-    await lab.secret("blue-db", team="blue")
+    await lab.create_secret("red-db", team="red")
+    await lab.create_secret("blue-db", team="blue")
     mine = {"team": "red"}
     messages = []
     for source in ("blue-db", "absent-db"):
         with pytest.raises(InvalidReference) as refused:
-            await lab.services.create(lab.context(DEPLOYER), drafted("web", source, labels=mine))
+            await lab.services.create(
+                lab.context(DEPLOYER), build_service_draft("web", source, labels=mine)
+            )
         messages.append(refused.value.message.replace(source, "X"))
     assert len(set(messages)) == 1
-    await lab.services.create(lab.context(DEPLOYER), drafted("web", "red-db", labels=mine))
+    await lab.services.create(
+        lab.context(DEPLOYER), build_service_draft("web", "red-db", labels=mine)
+    )
 
 
 async def test_deployer_cannot_touch_or_take_over_other_services(lab: ControlLab) -> None:
-    await lab.secret("blue-db", team="blue")
-    await lab.service("blue", "blue-db", labels={"team": "blue"})
-    await lab.service("mixed", "blue-db", labels={"team": "red"})
-    take = drafted("blue", labels={"team": "red"})
+    await lab.create_secret("blue-db", team="blue")
+    await lab.create_service("blue", "blue-db", labels={"team": "blue"})
+    await lab.create_service("mixed", "blue-db", labels={"team": "red"})
+    take = build_service_draft("blue", labels={"team": "red"})
     with pytest.raises(PermissionDenied):
         await lab.services.update(lab.context(DEPLOYER), "blue", take)
     with pytest.raises(PermissionDenied):
         await lab.services.remove(lab.context(DEPLOYER), "blue")
     with pytest.raises(PermissionDenied):
         await lab.services.update(
-            lab.context(DEPLOYER), "mixed", drafted("mixed", labels={"team": "red"})
+            lab.context(DEPLOYER), "mixed", build_service_draft("mixed", labels={"team": "red"})
         )
     assert [service["name"] for service in lab.services.list(DEPLOYER).entries] == ["mixed"]
 
 
 async def test_rollout_of_a_new_service_waits_for_its_replicas(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     first = await lab.join("n1")
-    response = await lab.services.create(lab.context(), drafted("web", "db", replicas=2))
+    response = await lab.services.create(
+        lab.context(), build_service_draft("web", "db", replicas=2)
+    )
     duty = lab.duty()
-    await lab.settle(duty)
-    await lab.mounted("web", first, {"db": 1})
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
+    await lab.report_mounted("web", first, {"db": 1})
+    await lab.run_rounds(duty)
     rollout = lab.view.rollouts.get(str(response.body["rollout"]))
     assert rollout is not None
     assert [target.state for target in rollout.record.targets] == [TargetState.DONE]
     assert rollout.record.finished_at is None
     second = await lab.join("n2")
-    await lab.settle(duty)
-    await lab.mounted("web", second, {"db": 1}, error="no tmpfs")
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
+    await lab.report_mounted("web", second, {"db": 1}, error="no tmpfs")
+    await lab.run_rounds(duty)
     rollout = lab.view.rollouts.get(rollout.record.id)
     assert rollout is not None
     assert {target.state for target in rollout.record.targets} == {
         TargetState.DONE,
         TargetState.FAILED,
     }
-    await lab.mounted("web", second, {"db": 1})
-    await lab.settle(duty)
+    await lab.report_mounted("web", second, {"db": 1})
+    await lab.run_rounds(duty)
     rollout = lab.view.rollouts.get(rollout.record.id)
     assert rollout is not None
     assert rollout.record.finished_at is not None

@@ -15,7 +15,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, NEWEST_FORMA
 from strongroom.cluster.store.records.codec import INTRODUCED
 from strongroom.cluster.store.records.services import ServiceRecord, ServiceSpec
 from strongroom.cluster.store.steps import Replace
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab
 
 RED = {"team": "red"}
@@ -25,8 +25,8 @@ as_first_release = pytest.mark.parametrize("stores", [FIRST_FORMAT], indirect=Tr
 @pytest.fixture
 async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
-) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
+) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", NEWEST_FORMAT)) as lab:
         yield lab
 
 

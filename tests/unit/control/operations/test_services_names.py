@@ -28,8 +28,16 @@ from strongroom.cluster.store.records.members import (
     OperatorRole,
     name_id,
 )
-from tests.harness.components.stores import sqlite_lab
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, MANAGER, ControlLab, drafted, operator
+from tests.harness.components.stores import open_sqlite_store
+from tests.unit.control.lab import (
+    ADMIN,
+    AUDITOR,
+    DEPLOYER,
+    MANAGER,
+    ControlLab,
+    build_service_draft,
+    operator,
+)
 
 RED = {"team": "red"}
 BLUE = {"team": "blue"}
@@ -53,7 +61,7 @@ async def add_blue_deployers(lab: ControlLab) -> ControlLab:
 
 async def create_and_remove_service(lab: ControlLab, name: str = "pay", **labels: str) -> None:
     """Create and remove a service as a deployer of team blue."""
-    draft = drafted(name, labels={**BLUE, **labels}, uid=None)
+    draft = build_service_draft(name, labels={**BLUE, **labels}, uid=None)
     await lab.services.create(lab.context(BEA), draft)
     await lab.services.remove(lab.context(BEA), name)
 
@@ -61,11 +69,13 @@ async def create_and_remove_service(lab: ControlLab, name: str = "pay", **labels
 @pytest.mark.threat("T-65")
 async def test_removed_services_name_is_refused_to_other_teams_as_if_in_use(lab: ControlLab):
     await create_and_remove_service(lab)
-    await lab.service("used", labels=BLUE)
+    await lab.create_service("used", labels=BLUE)
     messages = set()
     for name in ("pay", "used"):
         with pytest.raises(AlreadyExists) as refused:
-            await lab.services.create(lab.context(DEPLOYER), drafted(name, labels=RED, uid=None))
+            await lab.services.create(
+                lab.context(DEPLOYER), build_service_draft(name, labels=RED, uid=None)
+            )
         messages.add(refused.value.message.replace(name, "X"))
     assert len(messages) == 1
     assert lab.services.names.list(DEPLOYER)["names"] == []
@@ -75,7 +85,7 @@ async def test_removed_services_name_is_refused_to_other_teams_as_if_in_use(lab:
 
 async def test_team_can_reuse_the_name_of_its_removed_service(lab: ControlLab) -> None:
     await create_and_remove_service(lab)
-    await lab.services.create(lab.context(BOB), drafted("pay", labels=BLUE, uid=None))
+    await lab.services.create(lab.context(BOB), build_service_draft("pay", labels=BLUE, uid=None))
     assert lab.services.names.list(BEA)["names"] == []
     assert lab.services.inspect(BEA, "pay")["name"] == "pay"
 
@@ -97,7 +107,9 @@ async def test_reserved_names_are_listed_for_their_team_and_auditors(lab: Contro
 async def test_released_service_name_is_available_to_other_teams(lab: ControlLab) -> None:
     await create_and_remove_service(lab)
     await lab.services.names.give_up(lab.context(BOB), "pay")
-    await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
+    await lab.services.create(
+        lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
+    )
     with pytest.raises(Conflict, match="remove the service first"):
         await lab.services.names.give_up(lab.context(DEPLOYER), "pay")
     with pytest.raises(NotFound):
@@ -108,17 +120,23 @@ async def test_admin_can_release_or_reuse_any_reserved_name(lab: ControlLab) -> 
     await create_and_remove_service(lab)
     await create_and_remove_service(lab, "api")
     await lab.services.names.give_up(lab.context(ADMIN), "api")
-    await lab.service("pay", labels=RED)
+    await lab.create_service("pay", labels=RED)
     assert lab.services.names.list(AUDITOR)["names"] == []
 
 
 async def test_name_is_reserved_for_the_team_that_last_owned_the_service(lab: ControlLab) -> None:
-    await lab.services.create(lab.context(BEA), drafted("pay", labels=BLUE, uid=None))
-    await lab.services.update(lab.context(), "pay", drafted("pay", labels=RED, uid=None))
+    await lab.services.create(lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None))
+    await lab.services.update(
+        lab.context(), "pay", build_service_draft("pay", labels=RED, uid=None)
+    )
     await lab.services.remove(lab.context(DEPLOYER), "pay")
     with pytest.raises(AlreadyExists):
-        await lab.services.create(lab.context(BEA), drafted("pay", labels=BLUE, uid=None))
-    await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
+        await lab.services.create(
+            lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None)
+        )
+    await lab.services.create(
+        lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
+    )
 
 
 @pytest.mark.threat("T-65")
@@ -128,13 +146,15 @@ async def test_service_names_per_operator_are_limited(
     """Existing services and reserved names count toward the limit. Released names do not."""
     monkeypatch.setattr(services, "MAX_NAMES", 2)
     await create_and_remove_service(lab, "kept")
-    await lab.services.create(lab.context(BEA), drafted("living", labels=BLUE, uid=None))
-    third = drafted("third", labels=BLUE, uid=None)
+    await lab.services.create(
+        lab.context(BEA), build_service_draft("living", labels=BLUE, uid=None)
+    )
+    third = build_service_draft("third", labels=BLUE, uid=None)
     with pytest.raises(Conflict, match="names --give-up"):
         await lab.services.create(lab.context(BEA), third)
-    await lab.services.create(lab.context(BEA), drafted("kept", labels=BLUE, uid=None))
+    await lab.services.create(lab.context(BEA), build_service_draft("kept", labels=BLUE, uid=None))
     await lab.services.remove(lab.context(BEA), "kept")
-    await lab.services.create(lab.context(BOB), drafted("bobs", labels=BLUE, uid=None))
+    await lab.services.create(lab.context(BOB), build_service_draft("bobs", labels=BLUE, uid=None))
     await lab.services.names.give_up(lab.context(BEA), "kept")
     await lab.services.create(lab.context(BEA), third)
 
@@ -142,11 +162,13 @@ async def test_service_names_per_operator_are_limited(
 async def test_name_of_a_service_created_before_the_upgrade_is_reserved_on_removal(
     tmp_path: Path, seed: int
 ) -> None:
-    async with sqlite_lab(tmp_path, seed, FIRST_FORMAT) as stores:
+    async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         await add_blue_deployers(lab)
-        await lab.services.create(lab.context(BEA), drafted("pay", labels=BLUE, uid=None))
+        await lab.services.create(
+            lab.context(BEA), build_service_draft("pay", labels=BLUE, uid=None)
+        )
         sign = liveness_value(ManagerId(MANAGER))
         await stores.engine.campaign(f"{ALIVE_PREFIX}{MANAGER}", sign, 5.0)
         await Upgrade(lab.requests).finish(lab.context())
@@ -154,17 +176,21 @@ async def test_name_of_a_service_created_before_the_upgrade_is_reserved_on_remov
         (kept,) = lab.services.names.list(BEA)["names"]
         assert kept["taken_by"] == BOB.name
         with pytest.raises(AlreadyExists):
-            await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
+            await lab.services.create(
+                lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
+            )
 
 
 async def test_names_are_not_reserved_until_the_upgrade_is_finished(tmp_path: Path, seed: int):
-    async with sqlite_lab(tmp_path, seed, FIRST_FORMAT) as stores:
+    async with open_sqlite_store(tmp_path, seed, FIRST_FORMAT) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         await add_blue_deployers(lab)
         await create_and_remove_service(lab)
         assert lab.view.names.get(name_id(Kind.SERVICE, "pay")) is None
-        await lab.services.create(lab.context(DEPLOYER), drafted("pay", labels=RED, uid=None))
+        await lab.services.create(
+            lab.context(DEPLOYER), build_service_draft("pay", labels=RED, uid=None)
+        )
 
 
 def get_ids(lab: ControlLab, name: str = "web") -> tuple[int, int]:
@@ -175,7 +201,7 @@ def get_ids(lab: ControlLab, name: str = "web") -> tuple[int, int]:
 
 async def create_legacy_service(lab: ControlLab, uid: int, gid: int, **fields: object) -> None:
     """Create the service `web` with ids that only an older release would have accepted."""
-    stored = await lab.service("web", **fields)
+    stored = await lab.create_service("web", **fields)
     spec = msgspec.structs.replace(stored.record.spec, uid=uid, gid=gid)
     await lab.write(msgspec.structs.replace(stored.record, spec=spec))
 
@@ -196,7 +222,7 @@ async def test_services_created_concurrently_get_distinct_uids(lab: ControlLab, 
 
 
 async def test_legacy_default_uid_65534_gets_an_automatic_id(lab: ControlLab) -> None:
-    await lab.services.create(lab.context(), drafted("web", uid=65_534, gid=65_534))
+    await lab.services.create(lab.context(), build_service_draft("web", uid=65_534, gid=65_534))
     uid, gid = get_ids(lab)
     assert uid == gid
     assert uid in IdRange()
@@ -206,11 +232,13 @@ async def test_legacy_default_uid_65534_gets_an_automatic_id(lab: ControlLab) ->
 @pytest.mark.parametrize("fields", OUTSIDE)
 async def test_ids_outside_the_range_are_refused(lab: ControlLab, fields: dict[str, int]) -> None:
     with pytest.raises(InvalidRequest, match=r"outside 20000-59999.*omit --[ug]id"):
-        await lab.services.create(lab.context(DEPLOYER), drafted("web", labels=RED, **fields))
-    await lab.service("web", labels=RED)
+        await lab.services.create(
+            lab.context(DEPLOYER), build_service_draft("web", labels=RED, **fields)
+        )
+    await lab.create_service("web", labels=RED)
     with pytest.raises(InvalidRequest, match="outside"):
         await lab.services.update(
-            lab.context(DEPLOYER), "web", drafted("web", labels=RED, **fields)
+            lab.context(DEPLOYER), "web", build_service_draft("web", labels=RED, **fields)
         )
 
 
@@ -221,17 +249,25 @@ async def test_ids_outside_the_range_are_refused(lab: ControlLab, fields: dict[s
 async def test_impossible_uid_or_gid_is_refused_with_the_reason(
     lab: ControlLab, number: int, reason: str
 ) -> None:
-    await lab.secret("db")
-    owned = drafted("web", references=(ReferenceDraft(source="db", gid=number),))
-    for draft in (drafted("web", uid=number), drafted("web", gid=number), owned):
+    await lab.create_secret("db")
+    owned = build_service_draft("web", references=(ReferenceDraft(source="db", gid=number),))
+    for draft in (
+        build_service_draft("web", uid=number),
+        build_service_draft("web", gid=number),
+        owned,
+    ):
         with pytest.raises(InvalidRequest, match=f"there is no [ug]id {number}.*{reason}"):
             await lab.services.create(lab.context(), draft)
 
 
 async def test_update_keeps_legacy_ids_outside_the_range(lab: ControlLab) -> None:
     await create_legacy_service(lab, 70, 71)
-    await lab.services.update(lab.context(), "web", drafted("web", uid=70, gid=71, replicas=2))
-    await lab.services.update(lab.context(), "web", drafted("web", uid=None, replicas=3))
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", uid=70, gid=71, replicas=2)
+    )
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", uid=None, replicas=3)
+    )
     assert get_ids(lab) == (70, 71)
 
 
@@ -239,13 +275,15 @@ async def test_update_keeps_legacy_ids_outside_the_range(lab: ControlLab) -> Non
 async def test_legacy_gid_outside_the_range_cannot_become_the_uid(lab: ControlLab) -> None:
     await create_legacy_service(lab, 70, 1_000)
     with pytest.raises(InvalidRequest, match="outside"):
-        await lab.services.update(lab.context(), "web", drafted("web", uid=1_000, gid=1_000))
+        await lab.services.update(
+            lab.context(), "web", build_service_draft("web", uid=1_000, gid=1_000)
+        )
 
 
 async def test_any_uid_is_allowed_if_nodes_use_externally_provided_mounts(lab: ControlLab) -> None:
     node_id = await lab.join("n1")
-    await lab.state(node_id, NodeState.READY, mounts="given")
-    await lab.services.create(lab.context(), drafted("web", uid=999, gid=999))
+    await lab.set_node_state(node_id, NodeState.READY, mounts="given")
+    await lab.services.create(lab.context(), build_service_draft("web", uid=999, gid=999))
     assert get_ids(lab) == (999, 999)
 
 
@@ -267,12 +305,12 @@ async def test_status_reports_services_with_commands_and_legacy_uids(lab: Contro
     check = HealthDraft(command=("/bin/check",))
     await create_legacy_service(lab, 70, 70, health=check, labels={"team": "blue"})
     await lab.join("n1")
-    await lab.service("fine", health=check, labels=RED)
+    await lab.create_service("fine", health=check, labels=RED)
     assert not list(findings(lab.view, DEPLOYER))
     (found,) = findings(lab.view, ADMIN)
     why = str(found["why"])
     assert "0.1.0: web; run `strongroom service update web --uid " in why
     number = int(why.split("--uid ")[1].split(maxsplit=1)[0])
-    draft = drafted("web", uid=number, gid=number, health=check)
+    draft = build_service_draft("web", uid=number, gid=number, health=check)
     await lab.services.update(lab.context(), "web", draft)
     assert not list(findings(lab.view, ADMIN))

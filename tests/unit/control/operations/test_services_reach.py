@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft
 from strongroom.cluster.protocol.errors import InvalidReference, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.steps import Remove, Write
-from tests.unit.control.lab import DEPLOYER, drafted
+from tests.unit.control.lab import DEPLOYER, build_service_draft
 
 
 @pytest.fixture(params=["secret", "config"])
@@ -19,7 +19,7 @@ async def kind(lab, request):
 
 def build_web_draft(kind, source):
     reference = ReferenceDraft(source=source, config=kind == "config")
-    return drafted("web", references=(reference,), labels={"team": "red"})
+    return build_service_draft("web", references=(reference,), labels={"team": "red"})
 
 
 async def test_deployer_attaches_only_secrets_and_configs_of_their_team(lab, kind):

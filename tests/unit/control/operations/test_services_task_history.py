@@ -15,7 +15,14 @@ from strongroom.cluster.store.records.members import (
     OperatorRecord,
     OperatorRole,
 )
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted, operator
+from tests.unit.control.lab import (
+    ADMIN,
+    AUDITOR,
+    DEPLOYER,
+    ControlLab,
+    build_service_draft,
+    operator,
+)
 
 
 def list_ended_tasks(lab: ControlLab, service: str = "web") -> list[tuple[object, object, object]]:
@@ -30,8 +37,8 @@ def get_task_reasons(lab: ControlLab) -> dict[object, object]:
 async def deploy_with_spare_node(lab: ControlLab) -> None:
     """Place the service `web` on `n1`, then join the empty node `n2`."""
     await lab.join("n1")
-    await lab.service("web")
-    await lab.settle(lab.duty())
+    await lab.create_service("web")
+    await lab.run_rounds(lab.duty())
     await lab.join("n2")
 
 
@@ -45,7 +52,7 @@ async def test_task_history_names_the_operator_who_drained_the_node(lab: Control
     await lab.write(OperatorRecord(id="eve", role=OperatorRole.ADMIN, created_at=0.0))
     context = lab.context(operator("eve", Role.ADMIN))
     await lab.nodes.update(context, "n1", NodeChange(add_labels={"zone": "a"}))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     why = f"node n1 is drained by {ADMIN.name}"
     assert list_ended_tasks(lab) == [("n1", "shutdown", why)]
     assert get_task_reasons(lab) == {"n2": f"in place of n1: {why}"}
@@ -55,21 +62,21 @@ async def test_task_of_a_node_that_is_down_is_orphaned(lab: ControlLab) -> None:
     await deploy_with_spare_node(lab)
     node = lab.view.node_by_name("n1")
     assert node is not None
-    await lab.state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
+    await lab.set_node_state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
     duty = lab.duty()
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert list_ended_tasks(lab) == []
     lab.clock.advance(DOWN_AFTER_S)
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     assert list_ended_tasks(lab) == [("n1", "orphaned", "node n1 is down")]
     assert get_task_reasons(lab) == {"n2": "in place of n1: node n1 is down"}
 
 
 async def test_task_history_names_the_violated_constraint(lab: ControlLab) -> None:
     await deploy_with_spare_node(lab)
-    draft = drafted("web", constraints=("node.name==n2",))
+    draft = build_service_draft("web", constraints=("node.name==n2",))
     await lab.services.update(lab.context(), "web", draft)
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert list_ended_tasks(lab) == [("n1", "shutdown", "node n1 does not satisfy node.name==n2")]
 
 
@@ -78,12 +85,12 @@ async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> 
     await lab.nodes.remove(lab.context(), "n1")
     why = f"node n1 was evicted by {ADMIN.name}"
     assert list_ended_tasks(lab) == [("n1", "shutdown", why)]
-    await lab.settle(lab.duty())
-    assert lab.placed("web") == {"n2"}
+    await lab.run_rounds(lab.duty())
+    assert lab.get_placed_nodes("web") == {"n2"}
     assert len(list_ended_tasks(lab)) == 1
     node = lab.view.node_by_name("n2")
     assert node is not None
-    await lab.state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
+    await lab.set_node_state(node.record.id, NodeState.DOWN)  # type: ignore[arg-type]  # a plain id
     await lab.nodes.remove(lab.context(), "n2")
     assert list_ended_tasks(lab)[0][:2] == ("n2", "orphaned")
 
@@ -91,10 +98,10 @@ async def test_eviction_appears_in_task_history_immediately(lab: ControlLab) -> 
 async def test_eviction_of_a_node_with_many_tasks_records_each_task_once(lab: ControlLab) -> None:
     await lab.join("n1")
     for number in range(35):
-        await lab.service(f"s{number}", uid=22_000 + number)
-    await lab.settle(lab.duty())
+        await lab.create_service(f"s{number}", uid=22_000 + number)
+    await lab.run_rounds(lab.duty())
     await lab.nodes.remove(lab.context(), "n1")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert len(lab.view.tasks) == 0
     histories = [list_ended_tasks(lab, f"s{number}") for number in range(35)]
     assert {len(rows) for rows in histories} == {1}
@@ -104,10 +111,10 @@ async def test_eviction_of_a_node_with_many_tasks_records_each_task_once(lab: Co
 async def test_task_history_gives_scaling_down_as_the_reason(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.join("n2")
-    await lab.service("web", replicas=2)
-    await lab.settle(lab.duty())
-    await lab.services.update(lab.context(), "web", drafted("web", replicas=1))
-    await lab.settle(lab.duty())
+    await lab.create_service("web", replicas=2)
+    await lab.run_rounds(lab.duty())
+    await lab.services.update(lab.context(), "web", build_service_draft("web", replicas=1))
+    await lab.run_rounds(lab.duty())
     ((_, state, reason),) = list_ended_tasks(lab)
     assert state == "shutdown"
     assert reason == "the service has fewer replicas now"
@@ -116,15 +123,15 @@ async def test_task_history_gives_scaling_down_as_the_reason(lab: ControlLab) ->
 async def test_task_history_is_bounded_and_lists_newest_first(lab: ControlLab) -> None:
     await lab.join("n1")
     await lab.join("n2")
-    await lab.service("web")
-    await lab.settle(lab.duty())
+    await lab.create_service("web")
+    await lab.run_rounds(lab.duty())
     for _ in range(MAX_ENDED_TASKS + 2):
-        (there,) = lab.placed("web")
+        (there,) = lab.get_placed_nodes("web")
         for name in ("n1", "n2"):
             drain = Availability.DRAIN if name == there else Availability.ACTIVE
             await lab.nodes.update(lab.context(), name, NodeChange(availability=drain.value))
         lab.clock.advance(timedelta(seconds=1))
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_rounds(lab.duty(), rounds=1)
         assert list_ended_tasks(lab)[0][0] == there
     rows = lab.services.list_tasks(AUDITOR, "web")["ended"]
     assert len(rows) == MAX_ENDED_TASKS
@@ -134,14 +141,14 @@ async def test_task_history_is_bounded_and_lists_newest_first(lab: ControlLab) -
 async def test_task_history_is_deleted_with_its_service(lab: ControlLab) -> None:
     await deploy_with_spare_node(lab)
     await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert len(lab.view.task_histories) == 1
     await lab.services.remove(lab.context(), "web")
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     assert len(lab.view.task_histories) == 0
 
 
 async def test_deployer_cannot_read_task_history_outside_their_scope(lab: ControlLab) -> None:
-    await lab.service("web")
+    await lab.create_service("web")
     with pytest.raises(PermissionDenied):
         lab.services.list_tasks(DEPLOYER, "web")

@@ -6,23 +6,25 @@ import pytest
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.ids import NodeId
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab, build_service_draft
 
 
 @pytest.mark.threat("T-64")
 async def test_service_that_changes_to_a_used_uid_does_not_displace_its_holder(lab: ControlLab):
     await lab.join("n1")
     duty = lab.duty()
-    await lab.service("old", uid=21_001, is_global=True)
+    await lab.create_service("old", uid=21_001, is_global=True)
     lab.clock.advance(60)
-    await lab.service("holder", uid=21_002, is_global=True)
-    await lab.settle(duty)
-    assert lab.placed("holder") == {"n1"}
+    await lab.create_service("holder", uid=21_002, is_global=True)
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("holder") == {"n1"}
     lab.clock.advance(60)
-    await lab.services.update(lab.context(), "old", drafted("old", uid=21_002, is_global=True))
-    await lab.settle(duty)
-    assert lab.placed("old") == set()
-    assert lab.placed("holder") == {"n1"}
+    await lab.services.update(
+        lab.context(), "old", build_service_draft("old", uid=21_002, is_global=True)
+    )
+    await lab.run_rounds(duty)
+    assert lab.get_placed_nodes("old") == set()
+    assert lab.get_placed_nodes("holder") == {"n1"}
     (ended,) = lab.services.list_tasks(AUDITOR, "old")["ended"]
     assert ended["reason"] == "another service has its uid on this node"
     assert "uid" in str(lab.services.inspect(AUDITOR, "old")["waiting"])
@@ -33,7 +35,7 @@ async def test_service_that_changes_to_a_used_uid_does_not_displace_its_holder(l
 async def shared(lab: ControlLab) -> ControlLab:
     """A cluster with a service of team blue and a deployer of team red."""
     await lab.join("n1")
-    await lab.service("blue", uid=21_001, gid=21_002, labels={"team": "blue"})
+    await lab.create_service("blue", uid=21_001, gid=21_002, labels={"team": "blue"})
     return lab
 
 
@@ -44,42 +46,48 @@ async def test_uid_or_gid_of_another_teams_service_is_refused(
 ) -> None:
     mine = {"labels": {"team": "red"}}
     with pytest.raises(Conflict, match=r"is taken; omit --.id") as refused:
-        await shared.services.create(shared.context(DEPLOYER), drafted("red", **mine, **ids))
+        await shared.services.create(
+            shared.context(DEPLOYER), build_service_draft("red", **mine, **ids)
+        )
     assert "blue" not in refused.value.message
-    free = drafted("red", uid=None, **mine)
+    free = build_service_draft("red", uid=None, **mine)
     await shared.services.create(shared.context(DEPLOYER), free)
     with pytest.raises(Conflict, match="is taken"):
-        await shared.services.update(shared.context(DEPLOYER), "red", drafted("red", **mine, **ids))
+        await shared.services.update(
+            shared.context(DEPLOYER), "red", build_service_draft("red", **mine, **ids)
+        )
     await shared.services.update(shared.context(DEPLOYER), "red", free)
 
 
 async def test_uid_of_the_previous_spec_stays_reserved_for_rollback(shared: ControlLab) -> None:
-    moved = drafted("blue", uid=21_003, gid=21_003, labels={"team": "blue"})
+    moved = build_service_draft("blue", uid=21_003, gid=21_003, labels={"team": "blue"})
     await shared.services.update(shared.context(), "blue", moved)
-    taking = drafted("red", uid=21_001, labels={"team": "red"})
+    taking = build_service_draft("red", uid=21_001, labels={"team": "red"})
     with pytest.raises(Conflict, match="is taken"):
         await shared.services.create(shared.context(DEPLOYER), taking)
     await shared.services.rollback(shared.context(), "blue")
 
 
 async def test_admin_may_give_two_services_the_same_uid(shared: ControlLab) -> None:
-    await shared.service("green", uid=21_001)
-    await shared.services.update(shared.context(), "green", drafted("green", uid=21_001))
+    await shared.create_service("green", uid=21_001)
+    await shared.services.update(
+        shared.context(), "green", build_service_draft("green", uid=21_001)
+    )
 
 
 async def test_service_from_release_0_1_0_keeps_the_shared_default_uid(shared: ControlLab) -> None:
     for name, team in (("red", "red"), ("old", "blue")):
-        stored = await shared.service(name, labels={"team": team})
+        stored = await shared.create_service(name, labels={"team": team})
         spec = msgspec.structs.replace(stored.record.spec, uid=65_534, gid=65_534)
         await shared.write(msgspec.structs.replace(stored.record, spec=spec))
-    draft = drafted("red", uid=65_534, gid=65_534, labels={"team": "red"})
+    draft = build_service_draft("red", uid=65_534, gid=65_534, labels={"team": "red"})
     await shared.services.update(shared.context(DEPLOYER), "red", draft)
 
 
 async def test_teams_may_share_uids_if_all_nodes_use_externally_provided_mounts(shared: ControlLab):
     (node_id,) = shared.view.nodes
-    await shared.state(NodeId(node_id), NodeState.READY, mounts="given")
-    taking = drafted("red", uid=21_001, labels={"team": "red"})
+    await shared.set_node_state(NodeId(node_id), NodeState.READY, mounts="given")
+    taking = build_service_draft("red", uid=21_001, labels={"team": "red"})
     await shared.services.create(shared.context(DEPLOYER), taking)
 
 
@@ -88,10 +96,12 @@ async def test_ids_of_a_removed_service_stay_reserved_with_its_name(shared: Cont
     """Files that the service left on the nodes are still owned by these ids."""
     blue, red = {"labels": {"team": "blue"}}, {"labels": {"team": "red"}}
     await shared.services.remove(shared.context(), "blue")
-    taking = drafted("red", uid=21_001, **red)
+    taking = build_service_draft("red", uid=21_001, **red)
     with pytest.raises(Conflict, match="is taken"):
         await shared.services.create(shared.context(DEPLOYER), taking)
-    await shared.services.create(shared.context(), drafted("blue", uid=None, gid=None, **blue))
+    await shared.services.create(
+        shared.context(), build_service_draft("blue", uid=None, gid=None, **blue)
+    )
     stored = shared.view.service_by_name("blue")
     assert stored is not None
     assert stored.record.spec.uid == 21_001

@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, DEPLOYER, ControlLab, build_service_draft
 from tests.unit.control.operations.teams import BLUE, RED, SHARED, TeamLab
 
 
@@ -36,7 +36,7 @@ async def team(lab: ControlLab) -> TeamLab:
 
 @pytest.mark.threat("T-101")
 async def test_use_grant_allows_viewing_a_secret_but_not_changing_it(team: TeamLab) -> None:
-    lab, ann = team.lab, team.who("ann")
+    lab, ann = team.lab, team.get_principal("ann")
     assert [row["name"] for row in lab.secrets.list(ann).entries] == ["blue-db", "shared-db"]
     assert lab.secrets.inspect(ann, "shared-db")["name"] == "shared-db"
     for refused in (
@@ -59,7 +59,7 @@ async def test_use_grant_allows_viewing_a_secret_but_not_changing_it(team: TeamL
 
 
 async def test_member_without_a_team_sees_nothing_and_gets_advice(team: TeamLab) -> None:
-    lab, bob = team.lab, team.who("bob")
+    lab, bob = team.lab, team.get_principal("bob")
     assert lab.secrets.list(bob).entries == lab.services.list(bob).entries == []
     assert team.teams.list(bob)["teams"] == []
     with pytest.raises(
@@ -68,27 +68,35 @@ async def test_member_without_a_team_sees_nothing_and_gets_advice(team: TeamLab)
         lab.secrets.inspect(bob, "blue-db")
     with pytest.raises(PermissionDenied):
         team.teams.inspect(bob, "blues")
-    assert team.teams.inspect(team.who("ann"), "blues")["people"] == ["ann"]
+    assert team.teams.inspect(team.get_principal("ann"), "blues")["people"] == ["ann"]
 
 
 @pytest.mark.threat("T-102")
 async def test_member_can_attach_only_secrets_that_they_may_use(team: TeamLab) -> None:
-    lab, ann = team.lab, team.who("ann")
-    await lab.services.create(lab.context(ann), drafted("web", "shared-db", labels=BLUE))
+    lab, ann = team.lab, team.get_principal("ann")
+    await lab.services.create(
+        lab.context(ann), build_service_draft("web", "shared-db", labels=BLUE)
+    )
     for refused in (
-        lab.services.create(lab.context(ann), drafted("spy", "red-db", labels=BLUE)),
-        lab.services.update(lab.context(ann), "web", drafted("web", "red-db", labels=BLUE)),
+        lab.services.create(lab.context(ann), build_service_draft("spy", "red-db", labels=BLUE)),
+        lab.services.update(
+            lab.context(ann), "web", build_service_draft("web", "red-db", labels=BLUE)
+        ),
     ):
         with pytest.raises(InvalidReference, match="no secret 'red-db' you may use"):
             await refused
     text = SecretBytes(b'{{ secret "red-db" }}')
     await lab.configs.create(lab.context(ann), "conf", BLUE, text, is_template=True)
-    template = drafted("web", references=(ReferenceDraft(source="conf", config=True),), labels=BLUE)
+    template = build_service_draft(
+        "web", references=(ReferenceDraft(source="conf", config=True),), labels=BLUE
+    )
     with pytest.raises(InvalidReference, match="--secret red-db"):
         await lab.services.update(lab.context(ann), "web", template)
     # An admin gives it the secret for a while, and takes it away: a rollback would bring it back.
-    await lab.services.update(lab.context(), "web", drafted("web", "red-db", labels=BLUE))
-    await lab.services.update(lab.context(), "web", drafted("web", labels=BLUE))
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", "red-db", labels=BLUE)
+    )
+    await lab.services.update(lab.context(), "web", build_service_draft("web", labels=BLUE))
     with pytest.raises(PermissionDenied):
         await lab.services.rollback(lab.context(ann), "web")
 
@@ -97,7 +105,7 @@ async def test_member_can_attach_only_secrets_that_they_may_use(team: TeamLab) -
 async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services(team: TeamLab):
     lab = team.lab
     await lab.services.create(
-        lab.context(team.who("ann")), drafted("web", "shared-db", labels=BLUE)
+        lab.context(team.get_principal("ann")), build_service_draft("web", "shared-db", labels=BLUE)
     )
     advice = "no longer use: web;.*--keep-services.*service update web --secret-rm shared-db"
     for change in (
@@ -105,15 +113,15 @@ async def test_withdrawing_a_grant_that_a_service_needs_requires_keep_services(t
         {"grants": {"team=blue": "none"}},
     ):
         with pytest.raises(Conflict, match=advice):
-            await team.change(**change)
+            await team.update_team(**change)
     with pytest.raises(Conflict, match=advice):
         await team.teams.remove(lab.context(), "blues")
     with pytest.raises(Conflict, match="service 'web'"):
         await lab.secrets.set_labels(lab.context(), "shared-db", LabelChange(remove=("env",)))
     # Removing a member needs no confirmation, because the team keeps its grants.
-    await team.change(members={"bob": "view", "ann": "none"})
-    assert not team.who("ann").grants
-    await team.change(keep=True, grants={"env=shared": "none"})
+    await team.update_team(members={"bob": "view", "ann": "none"})
+    assert not team.get_principal("ann").grants
+    await team.update_team(keep=True, grants={"env=shared": "none"})
     assert team.teams.list(ADMIN)["teams"][0]["grants"] == {"team=blue": "control"}
 
 
@@ -123,10 +131,10 @@ async def test_removing_member_whose_service_spans_two_teams_needs_keep_services
     lab = team.lab
     reds = TeamDraft(name="reds", members={"ann": "use"}, grants={"team=red": "control"})
     await team.teams.create(lab.context(), reds)
-    ann = team.who("ann")
+    ann = team.get_principal("ann")
     with pytest.raises(PermissionDenied):
         await lab.secrets.rotate(lab.context(ann), "red-db", SecretBytes(b"x"))
-    await lab.services.create(lab.context(ann), drafted("web", "red-db", labels=BLUE))
+    await lab.services.create(lab.context(ann), build_service_draft("web", "red-db", labels=BLUE))
     leaving = TeamUpdate(members={"ann": "none"})
     with pytest.raises(Conflict, match="web"):
         await team.teams.update(lab.context(), "reds", leaving)
@@ -136,7 +144,7 @@ async def test_removing_member_whose_service_spans_two_teams_needs_keep_services
 @pytest.mark.threat("T-103")
 async def test_member_cannot_set_other_teams_labels_or_remove_their_own(team: TeamLab) -> None:
     """Otherwise a member could move objects into another team's lists, or out of their own."""
-    lab, ann = team.lab, team.who("ann")
+    lab, ann = team.lab, team.get_principal("ann")
     zone = {"zone": "a"}
     await lab.write(
         OperatorRecord(id="zoe", role=OperatorRole.DEPLOYER, labels=zone, created_at=0.0)
@@ -145,7 +153,9 @@ async def test_member_cannot_set_other_teams_labels_or_remove_their_own(team: Te
         with pytest.raises(PermissionDenied, match="only who has `control` of it"):
             await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add=labels))
         with pytest.raises(PermissionDenied, match="only who has `control` of it"):
-            await lab.services.create(lab.context(ann), drafted("web", labels={**BLUE, **labels}))
+            await lab.services.create(
+                lab.context(ann), build_service_draft("web", labels={**BLUE, **labels})
+            )
     for change in (RED, {"team": "green"}):
         with pytest.raises(PermissionDenied):
             await lab.secrets.set_labels(lab.context(ann), "blue-db", LabelChange(add=change))
@@ -161,8 +171,8 @@ async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamL
             id="dan", role=OperatorRole.DEPLOYER, labels=RED, created_at=0.0, serials=("1",)
         )
     )
-    await team.change(members={"dan": "view"})
-    dan = team.who("dan")
+    await team.update_team(members={"dan": "view"})
+    dan = team.get_principal("dan")
     names = [row["name"] for row in lab.secrets.list(dan).entries]
     assert names == ["blue-db", "red-db", "shared-db"]
     await lab.secrets.rotate(lab.context(dan), "red-db", SecretBytes(b"2"))
@@ -173,11 +183,11 @@ async def test_deployer_in_a_team_has_both_own_scope_and_team_grants(team: TeamL
 @pytest.mark.threat("T-101")
 async def test_demoted_member_cannot_write_and_removal_ends_membership(team: TeamLab) -> None:
     """The write uses a stale principal. A new operator with the same name inherits no team."""
-    lab, ann = team.lab, team.who("ann")
-    await team.change(members={"ann": "view"})
+    lab, ann = team.lab, team.get_principal("ann")
+    await team.update_team(members={"ann": "view"})
     with pytest.raises(Unauthenticated):
         await lab.secrets.rotate(lab.context(ann), "blue-db", SecretBytes(b"x"))
-    await team.change(members={"ann": "control"})
+    await team.update_team(members={"ann": "control"})
     await lab.operators.remove(lab.context(), "ann")
     await lab.operators.add(lab.context(), OperatorDraft(name="ann", role="member"))
     assert team.teams.inspect(ADMIN, "blues")["people"] == []
@@ -186,9 +196,9 @@ async def test_demoted_member_cannot_write_and_removal_ends_membership(team: Tea
 @pytest.mark.threat("T-101")
 async def test_lagging_manager_cannot_write_for_a_former_team_member(team: TeamLab) -> None:
     """The transaction checks the team's record, so a stale view cannot authorise it."""
-    context, shown = team.lab.context(team.who("ann")), team.lab.view.teams.get("blues")
+    context, shown = team.lab.context(team.get_principal("ann")), team.lab.view.teams.get("blues")
     assert shown is not None
-    await team.change(members={"ann": "none"})
+    await team.update_team(members={"ann": "none"})
     team.lab.view.put(shown)
     with pytest.raises(StaleVersion):
         await team.lab.secrets.create(context, "late", BLUE, SecretBytes(b"x"))
@@ -210,7 +220,7 @@ async def test_invalid_team_members_groups_and_grants_are_refused(
     team: TeamLab, change: dict[str, Any], error: type[ClusterError]
 ) -> None:
     with pytest.raises(error):
-        await team.change(**change)
+        await team.update_team(**change)
     with pytest.raises(PermissionDenied):
         await team.teams.update(team.lab.context(DEPLOYER), "blues", TeamUpdate())
     with pytest.raises(Conflict, match="case is ignored"):

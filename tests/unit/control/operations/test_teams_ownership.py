@@ -23,7 +23,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.unit.control.lab import ControlLab, drafted
+from tests.unit.control.lab import ControlLab, build_service_draft
 
 BLUE, SHOP, PROD = {"team": "blue"}, {"app": "shop"}, {"env": "prod"}
 VALUE = SecretBytes(b"x")
@@ -59,10 +59,10 @@ async def update_team(lab, **fields):
 async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) -> None:
     await lab.secrets.create(build_context(lab, "ci"), "own", SHOP, VALUE)
     await lab.services.create(
-        build_context(lab, "ci"), drafted("web", labels=SHOP | BLUE, uid=None)
+        build_context(lab, "ci"), build_service_draft("web", labels=SHOP | BLUE, uid=None)
     )
     await lab.services.update(
-        build_context(lab, "ci"), "web", drafted("web", labels=SHOP, uid=None)
+        build_context(lab, "ci"), "web", build_service_draft("web", labels=SHOP, uid=None)
     )
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(closed=True))
     await Projects(lab.requests).update(lab.context(), "blue", ProjectLimits(max_secrets=5))
@@ -70,8 +70,12 @@ async def test_closed_project_refuses_objects_from_outsiders(lab: ControlLab) ->
         lambda ci: lab.secrets.create(ci, "new", SHOP | BLUE, VALUE),
         lambda ci: lab.configs.create(ci, "new", SHOP | BLUE, VALUE),
         lambda ci: lab.secrets.set_labels(ci, "own", LabelChange(add=BLUE)),
-        lambda ci: lab.services.create(ci, drafted("new", labels=SHOP | BLUE, uid=None)),
-        lambda ci: lab.services.update(ci, "web", drafted("web", labels=SHOP | BLUE, uid=None)),
+        lambda ci: lab.services.create(
+            ci, build_service_draft("new", labels=SHOP | BLUE, uid=None)
+        ),
+        lambda ci: lab.services.update(
+            ci, "web", build_service_draft("web", labels=SHOP | BLUE, uid=None)
+        ),
         lambda ci: lab.services.rollback(ci, "web"),
     ):
         with pytest.raises(PermissionDenied, match="team=blue belongs to a closed project"):
@@ -103,10 +107,10 @@ async def test_team_can_remove_outsiders_objects_from_its_project(lab: ControlLa
         await lab.secrets.create(build_context(lab, "ci"), name, SHOP | BLUE, VALUE)
     await lab.configs.create(build_context(lab, "ci"), "conf", SHOP | BLUE, VALUE)
     await lab.services.create(
-        build_context(lab, "ci"), drafted("in", "used", labels=SHOP | BLUE, uid=None)
+        build_context(lab, "ci"), build_service_draft("in", "used", labels=SHOP | BLUE, uid=None)
     )
     await lab.services.create(
-        build_context(lab, "ci"), drafted("out", "used", labels=SHOP, uid=None)
+        build_context(lab, "ci"), build_service_draft("out", "used", labels=SHOP, uid=None)
     )
     await lab.secrets.remove(build_context(lab, "ann"), "idle")
     await lab.configs.remove(build_context(lab, "ann"), "conf")
@@ -134,14 +138,16 @@ async def relabel_prod_objects(lab):
     """Grant team blue control of `env=prod`, and let its member relabel such objects as blue."""
     await update_team(lab, grants={"env=prod": "control"})
     for name in ("both", "moved", "untouched"):
-        await lab.secret(name, **PROD)
-    await lab.secret("own", **BLUE)
-    await lab.service("web", labels=PROD)
+        await lab.create_secret(name, **PROD)
+    await lab.create_secret("own", **BLUE)
+    await lab.create_service("web", labels=PROD)
     await lab.secrets.set_labels(build_context(lab, "ann"), "both", LabelChange(add=BLUE))
     await lab.secrets.set_labels(
         build_context(lab, "ann"), "moved", LabelChange(add=BLUE, remove=["env"])
     )
-    await lab.services.update(build_context(lab, "ann"), "web", drafted("web", labels=BLUE))
+    await lab.services.update(
+        build_context(lab, "ann"), "web", build_service_draft("web", labels=BLUE)
+    )
 
 
 @pytest.mark.threat("T-148")
@@ -170,7 +176,7 @@ async def test_without_the_remaining_access_report_a_team_keeps_a_secret_unnotic
 
 async def test_team_removal_lists_objects_that_its_deployer_still_controls(lab: ControlLab) -> None:
     await update_team(lab, members={"ci": "control"})
-    await lab.secret("db", **BLUE)
+    await lab.create_secret("db", **BLUE)
     await lab.secrets.set_labels(build_context(lab, "ci"), "db", LabelChange(add=SHOP))
     removed = await Teams(lab.requests).remove(lab.context(), "blue")
     assert removed.body["still_reached"] == [
@@ -182,7 +188,7 @@ async def test_team_removal_lists_objects_that_its_deployer_still_controls(lab: 
 async def test_generated_rotation_counts_toward_quota_before_its_value_is_stored(lab, tmp_path):
     scheduled = Scheduled(lab.requests, lab.entropy, HookDirectory(tmp_path))
     for name in ("a", "b"):
-        await lab.secret(name, b"1", **BLUE)
+        await lab.create_secret(name, b"1", **BLUE)
     with pytest.raises(QuotaReached, match="has 2 of 100 bytes of values, and this adds 4,096"):
         await scheduled.start(
             build_context(lab, "ann"), "a", RotationDraft(generator="password", length=4096)

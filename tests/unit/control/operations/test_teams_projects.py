@@ -12,7 +12,14 @@ from strongroom.cluster.protocol.api.labels import LabelChange
 from strongroom.cluster.protocol.api.projects import ProjectDraft, ProjectLimits
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidRequest, QuotaReached
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, drafted, operator
+from tests.unit.control.lab import (
+    ADMIN,
+    AUDITOR,
+    DEPLOYER,
+    ControlLab,
+    build_service_draft,
+    operator,
+)
 
 RED = {"team": "red"}
 
@@ -30,11 +37,11 @@ def get_usage(projects: Projects, reader: Principal = ADMIN) -> Sequence[object]
 
 
 async def test_creating_labelling_and_rotating_all_count_toward_project_quota(lab: ControlLab):
-    await lab.secret("before", b"12345", **RED)
+    await lab.create_secret("before", b"12345", **RED)
     projects = await create_project(lab, secrets=3, bytes=20, services=1)
     assert get_usage(projects, DEPLOYER) == [1, 5, 0]
     await lab.configs.create(lab.context(), "conf", RED, SecretBytes(b"123"))
-    await lab.secret("other", b"1234567")
+    await lab.create_secret("other", b"1234567")
     await lab.secrets.set_labels(lab.context(), "other", LabelChange(add=RED))
     assert get_usage(projects) == [3, 15, 0]
     advice = r"project 'reds' \(team=red\) has 3 of 3 secrets and configs; .*--max-secrets N`"
@@ -42,31 +49,37 @@ async def test_creating_labelling_and_rotating_all_count_toward_project_quota(la
         await lab.secrets.create(lab.context(DEPLOYER), "more", RED, SecretBytes(b"x"))
     with pytest.raises(QuotaReached, match="has 15 of 20 bytes of values, and this adds 6"):
         await lab.secrets.rotate(lab.context(DEPLOYER), "before", SecretBytes(b"123456"))
-    await lab.service("web", labels=RED)
-    await lab.service("api", uid=22_000)
+    await lab.create_service("web", labels=RED)
+    await lab.create_service("api", uid=22_000)
     for refused in (
-        lab.services.create(lab.context(DEPLOYER), drafted("more", labels=RED, uid=None)),
-        lab.services.update(lab.context(), "api", drafted("api", labels=RED, uid=22_000)),
+        lab.services.create(
+            lab.context(DEPLOYER), build_service_draft("more", labels=RED, uid=None)
+        ),
+        lab.services.update(
+            lab.context(), "api", build_service_draft("api", labels=RED, uid=22_000)
+        ),
     ):
         with pytest.raises(QuotaReached, match="has 1 of 1 services"):
             await refused
     # Changes that do not raise the usage are still allowed.
-    await lab.services.update(lab.context(), "web", drafted("web", labels=RED, replicas=3))
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", labels=RED, replicas=3)
+    )
     await lab.secrets.remove(lab.context(DEPLOYER), "before")
-    await lab.secret("more", b"x", **RED)
+    await lab.create_secret("more", b"x", **RED)
     assert get_usage(projects) == [3, 11, 1]
 
 
 async def test_quota_below_current_usage_keeps_objects_but_refuses_new_ones(lab: ControlLab):
     projects = await create_project(lab)
     for name in ("a", "b", "c"):
-        await lab.secret(name, **RED)
+        await lab.create_secret(name, **RED)
     await projects.update(lab.context(), "reds", ProjectLimits(max_secrets=1))
     await lab.secrets.remove(lab.context(), "a")
     with pytest.raises(QuotaReached):
-        await lab.secret("d", **RED)
+        await lab.create_secret("d", **RED)
     await projects.update(lab.context(), "reds", ProjectLimits(max_secrets=None))
-    await lab.secret("d", **RED)
+    await lab.create_secret("d", **RED)
     await projects.remove(lab.context(), "reds")
     assert projects.list(AUDITOR)["projects"] == []
 
@@ -81,7 +94,7 @@ async def test_concurrent_writes_on_two_managers_do_not_exceed_a_quota(
     async def create(number: int) -> bool:
         manager = (lab, second)[number % 2]
         try:
-            await manager.secret(f"s{number}", **RED)
+            await manager.create_secret(f"s{number}", **RED)
         except QuotaReached:
             return False
         return True

@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, Update
 from strongroom.cluster.protocol.api.teams import TeamUpdate
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, PermissionDenied
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import DEPLOYER, drafted
+from tests.unit.control.lab import DEPLOYER, build_service_draft
 from tests.unit.control.operations.teams import BLUE, RED, TeamLab
 
 
@@ -40,20 +40,26 @@ async def test_advice_to_detach_a_secret_includes_templates_that_insert_it(lab, 
         ReferenceDraft(source="shared-db", target="pw"),
         ReferenceDraft(source="dsn", config=True),
     )
-    await lab.services.create(lab.context(), drafted("web", references=kept + lost, labels=BLUE))
+    await lab.services.create(
+        lab.context(), build_service_draft("web", references=kept + lost, labels=BLUE)
+    )
     with pytest.raises(Conflict, match="update web --secret-rm shared-db --config-rm dsn`"):
         await withdraw(lab, team)
-    await lab.services.update(lab.context(), "web", drafted("web", references=kept, labels=BLUE))
-    await lab.settle(lab.duty())
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", references=kept, labels=BLUE)
+    )
+    await lab.run_placement(lab.duty())
     await withdraw(lab, team)
 
 
 @pytest.mark.parametrize("withdraw", [withdraw_grant, remove_label])
 async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab, team, withdraw):
-    await lab.service("web", "shared-db", labels=BLUE)
+    await lab.create_service("web", "shared-db", labels=BLUE)
     await lab.join("n1")
-    await lab.settle(lab.duty())
-    staged = drafted("web", labels=BLUE, update=UpdateDraft(parallelism=1, monitor_s=5.0))
+    await lab.run_placement(lab.duty())
+    staged = build_service_draft(
+        "web", labels=BLUE, update=UpdateDraft(parallelism=1, monitor_s=5.0)
+    )
     await lab.services.update(lab.context(), "web", staged)
     with pytest.raises(Conflict, match="finish the update of service web") as refused:
         await withdraw(lab, team)
@@ -61,22 +67,22 @@ async def test_refusal_advises_finishing_the_update_that_detaches_the_secret(lab
 
 
 async def test_refused_rollback_blames_the_previous_spec(lab, team):
-    await lab.service("web", "red-db", labels=BLUE)
-    ann = team.who("ann")
+    await lab.create_service("web", "red-db", labels=BLUE)
+    ann = team.get_principal("ann")
     with pytest.raises(PermissionDenied, match=r"^the service holds a secret"):
-        await lab.services.update(lab.context(ann), "web", drafted("web", labels=BLUE))
-    await lab.services.update(lab.context(), "web", drafted("web", labels=BLUE))
+        await lab.services.update(lab.context(ann), "web", build_service_draft("web", labels=BLUE))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", labels=BLUE))
     with pytest.raises(PermissionDenied, match=r"^the previous spec.*`strongroom service update`"):
         await lab.services.rollback(lab.context(ann), "web")
 
 
 @pytest.mark.parametrize(("own", "other"), [(BLUE, RED), (RED, BLUE)], ids=["member", "deployer"])
 async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, own, other):
-    who = team.who("ann") if own is BLUE else DEPLOYER
-    await lab.service("web", labels=other)
-    await lab.services.update(lab.context(), "web", drafted("web", labels=own))
+    who = team.get_principal("ann") if own is BLUE else DEPLOYER
+    await lab.create_service("web", labels=other)
+    await lab.services.update(lab.context(), "web", build_service_draft("web", labels=own))
     for refused in (
-        lab.services.update(lab.context(who), "web", drafted("web", labels=other)),
+        lab.services.update(lab.context(who), "web", build_service_draft("web", labels=other)),
         lab.services.rollback(lab.context(who), "web"),
         lab.secrets.set_labels(lab.context(who), f"{own['team']}-db", LabelChange(add=other)),
     ):
@@ -92,8 +98,8 @@ async def test_relabelling_an_object_out_of_own_control_is_refused(lab, team, ow
 
 async def test_used_and_reserved_service_names_get_the_same_refusal(lab, team):
     """Another team must not learn whether the service still exists."""
-    await lab.service("web", labels=RED)
-    ann, mine = team.who("ann"), drafted("web", labels=BLUE)
+    await lab.create_service("web", labels=RED)
+    ann, mine = team.get_principal("ann"), build_service_draft("web", labels=BLUE)
     with pytest.raises(AlreadyExists) as in_use:
         await lab.services.create(lab.context(ann), mine)
     await lab.services.remove(lab.context(), "web")

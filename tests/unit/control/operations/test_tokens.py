@@ -20,7 +20,7 @@ from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2
 from strongroom.cluster.store.audit_chain import read_chain
 from strongroom.cluster.store.records.audit import audit_stream
 from strongroom.cluster.store.records.members import JoinTokenRecord, NodeState, TokenRole
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import AUDITOR, DEPLOYER, ControlLab
 
 
@@ -61,12 +61,12 @@ def test_token_enforces_its_uses_expiry_node_name_and_networks(
 async def test_networks_are_checked_when_the_token_is_made(lab: ControlLab) -> None:
     for networks in (["10.0.0.1/8"], ["somewhere"], ["10.0.0.0/8"] * 17):
         with pytest.raises(InvalidRequest):
-            await lab.token(networks=networks)
-    await lab.token(networks=["10.0.0.0/8", "2001:db8::/32"] * 8)
+            await lab.create_token(networks=networks)
+    await lab.create_token(networks=["10.0.0.0/8", "2001:db8::/32"] * 8)
 
 
 async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
-    token = await lab.token(uses=2)
+    token = await lab.create_token(uses=2)
     await lab.join("n1")
     assert [listed["id"] for listed in lab.tokens.list(AUDITOR)["tokens"]] == [token.token_id]
     await lab.tokens.remove(lab.context(), token.token_id)
@@ -79,22 +79,22 @@ async def test_removed_and_spent_tokens_are_not_listed(lab: ControlLab) -> None:
 @pytest.mark.control("T-75", without="cluster/control/operations/enrolment.py::Enrolment")
 async def test_node_joined_as_drained_gets_no_tasks_until_activated(lab: ControlLab) -> None:
     """With an ordinary token, a node gets the secrets of global services as soon as it joins."""
-    await lab.secret("wide")
-    await lab.service("everywhere", "wide", is_global=True)
+    await lab.create_secret("wide")
+    await lab.create_service("everywhere", "wide", is_global=True)
     for name, drained in (("known", False), ("new", True)):
-        token = await lab.token(drained=drained)
+        token = await lab.create_token(drained=drained)
         reply = await lab.enrolment.join_node(token, make_csr(new_key()), name, "127.0.0.1")
-        await lab.state(NodeId(str(reply["node_id"])), NodeState.READY)
-    await lab.settle(lab.duty())
-    assert lab.placed("everywhere") == {"known"}
+        await lab.set_node_state(NodeId(str(reply["node_id"])), NodeState.READY)
+    await lab.run_rounds(lab.duty())
+    assert lab.get_placed_nodes("everywhere") == {"known"}
     await lab.nodes.update(lab.context(), "new", NodeChange(availability="active"))
-    await lab.settle(lab.duty())
-    assert lab.placed("everywhere") == {"known", "new"}
+    await lab.run_rounds(lab.duty())
+    assert lab.get_placed_nodes("everywhere") == {"known", "new"}
 
 
 async def test_only_worker_tokens_can_have_the_drained_option(lab: ControlLab) -> None:
     with pytest.raises(InvalidRequest, match="worker"):
-        await lab.token(TokenRole.MANAGER, drained=True)
+        await lab.create_token(TokenRole.MANAGER, drained=True)
 
 
 @pytest.mark.parametrize(
@@ -102,25 +102,25 @@ async def test_only_worker_tokens_can_have_the_drained_option(lab: ControlLab) -
     [(TokenRole.WORKER, 30 * 86_400, 10_000), (TokenRole.MANAGER, 3_600, 1)],
 )
 async def test_token_lifetime_and_uses_are_accepted_up_to_their_limits(lab, role, ttl_s, uses):
-    await lab.token(role, ttl_s=ttl_s, uses=uses)
+    await lab.create_token(role, ttl_s=ttl_s, uses=uses)
     for excess in ({"ttl_s": ttl_s + 1}, {"ttl_s": 0}, {"uses": uses + 1}, {"uses": 0}):
         with pytest.raises(InvalidRequest):
-            await lab.token(role, **excess)
+            await lab.create_token(role, **excess)
     with pytest.raises(InvalidRequest, match=f" {ttl_s // 3_600} hours"):
-        await lab.token(role, ttl_s=2 * ttl_s)
+        await lab.create_token(role, ttl_s=2 * ttl_s)
     with pytest.raises(InvalidName):
-        await lab.token(role, name="no/name")
+        await lab.create_token(role, name="no/name")
 
 
 async def test_single_manager_engine_refuses_manager_tokens(lab):
     lab.tokens = Tokens(lab.requests, lab.entropy, admits_managers=False)
-    await lab.token()
+    await lab.create_token()
     with pytest.raises(Conflict):
-        await lab.token(TokenRole.MANAGER)
+        await lab.create_token(TokenRole.MANAGER)
 
 
 async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
-    await lab.token(ttl_s=60, name="n1")
+    await lab.create_token(ttl_s=60, name="n1")
     (listed,) = lab.tokens.list(AUDITOR)["tokens"]
     assert listed["role"] == "worker"
     assert listed["name"] == "n1"
@@ -131,19 +131,19 @@ async def test_token_is_listed_until_it_expires_but_not_to_a_deployer(lab):
 
 
 async def test_reserving_token_is_for_workers_and_names_services_that_have_its_label(lab):
-    await lab.service("shop", labels={"team": "red", "zone": "pci"})
+    await lab.create_service("shop", labels={"team": "red", "zone": "pci"})
     draft = TokenDraft(role="worker", ttl_s=60, reserved_for=["zone=pci"])
     created = await lab.tokens.create(lab.context(), draft)
     assert created.status == 201
     assert created.body["reserved_for"] == ["zone=pci"]
     assert created.body["tagged_services"] == ["shop"]
     with pytest.raises(InvalidRequest, match="worker"):
-        await lab.token(TokenRole.MANAGER, reserved_for=["zone=pci"])
+        await lab.create_token(TokenRole.MANAGER, reserved_for=["zone=pci"])
 
 
 async def test_audit_names_the_labels_that_a_token_reserves(lab):
-    await lab.token()
-    await lab.token(reserved_for=["zone=pci"])
+    await lab.create_token()
+    await lab.create_token(reserved_for=["zone=pci"])
     details = set()
     for stored in lab.view.audit_streams.values():
         stream = audit_stream(stored.record.manager_id, stored.record.boot, stored.record.lane)
@@ -159,8 +159,8 @@ async def test_audit_names_the_labels_that_a_token_reserves(lab):
 async def test_token_option_that_older_managers_would_ignore_is_refused(
     tmp_path, seed, store_format, limit
 ):
-    async with sqlite_lab(tmp_path, seed, store_format) as stores:
+    async with open_sqlite_store(tmp_path, seed, store_format) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         with pytest.raises(Conflict, match="upgrade finish"):
-            await lab.token(**limit)
+            await lab.create_token(**limit)

@@ -27,7 +27,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3, NEWEST_FORMAT, Keyring
 from strongroom.cluster.store.key_epochs import load_wrapped_keyring
 from strongroom.cluster.store.records.cluster import ManagerRecord, ManagerState
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.unit.control.lab import DEPLOYER, MANAGER, ControlLab
 
@@ -37,9 +37,9 @@ OWN = ALIVE_PREFIX + MANAGER
 @pytest.fixture
 async def stores(
     tmp_path: Path, seed: int, request: pytest.FixtureRequest
-) -> AsyncIterator[StoreLab]:
+) -> AsyncIterator[StoreFixture]:
     """A store in the format of an earlier release, by default 0.1.0."""
-    async with sqlite_lab(tmp_path, seed, getattr(request, "param", FIRST_FORMAT)) as lab:
+    async with open_sqlite_store(tmp_path, seed, getattr(request, "param", FIRST_FORMAT)) as lab:
         yield lab
 
 
@@ -47,14 +47,14 @@ async def announce_manager(lab: ControlLab, name: str, sign: str) -> None:
     await lab.store.engine.campaign(ALIVE_PREFIX + name, sign, 60.0)
 
 
-async def load_stored_format(stores: StoreLab) -> int:
+async def load_stored_format(stores: StoreFixture) -> int:
     wrapped = await load_wrapped_keyring(stores.engine)
     assert wrapped is not None
     return Keyring.unwrap(stores.root_key, wrapped).format
 
 
 async def test_every_manager_learns_that_an_upgrade_is_finished(
-    lab: ControlLab, second: ControlLab, stores: StoreLab
+    lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
     await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
@@ -62,7 +62,7 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
     with pytest.raises(Conflict, match="a template needs the upgrade"):
         await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
     await lab.configs.create(lab.context(), "plain", {}, SecretBytes(b"x"))
-    await lab.secret("db")
+    await lab.create_secret("db")
     rotations = Scheduled(lab.requests, lab.entropy, CredentialIssuer())
     for change in (
         rotations.start(lab.context(), "db", RotationDraft(generator="{b:32}")),
@@ -78,17 +78,17 @@ async def test_every_manager_learns_that_an_upgrade_is_finished(
     await second.store.barrier()
     assert second.view.format == NEWEST_FORMAT == await load_stored_format(stores)
     require_format(second.view, FORMAT_2, "an account")
-    await second.secret("other")
+    await second.create_secret("other")
     again = await Upgrade(lab.requests).finish(lab.context())
     assert again == {"format": 7, "changed": False}
 
 
 @pytest.mark.parametrize("stores", [FORMAT_2], indirect=True)
 async def test_format_2_keeps_its_features_until_the_upgrade_to_3_is_finished(
-    lab: ControlLab, stores: StoreLab
+    lab: ControlLab, stores: StoreFixture
 ) -> None:
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"x"), is_template=True)
-    await lab.token(drained=True)
+    await lab.create_token(drained=True)
     await lab.operators.add(lab.context(), OperatorDraft(name="nightly", role="backup"))
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
         require_format(lab.view, FORMAT_3, "a feature of format 3")
@@ -119,7 +119,7 @@ def test_no_feature_is_gated_by_the_newest_format() -> None:
 
 @pytest.mark.parametrize("sign", ["m2", "m2 2", ""], ids=["runs 0.1.0", "runs 0.2.0", "is down"])
 async def test_outdated_or_down_manager_blocks_upgrade_finish(
-    lab: ControlLab, stores: StoreLab, sign: str
+    lab: ControlLab, stores: StoreFixture, sign: str
 ) -> None:
     await lab.write(
         ManagerRecord(
@@ -145,14 +145,14 @@ async def test_removed_manager_does_not_block_upgrade_finish(lab: ControlLab) ->
     assert outdated_managers(lab.view, {OWN: liveness_value(ManagerId(MANAGER))}) == []
 
 
-async def test_only_an_admin_finishes_an_upgrade(lab: ControlLab, stores: StoreLab) -> None:
+async def test_only_an_admin_finishes_an_upgrade(lab: ControlLab, stores: StoreFixture) -> None:
     await announce_manager(lab, MANAGER, liveness_value(ManagerId(MANAGER)))
     with pytest.raises(PermissionDenied):
         await Upgrade(lab.requests).finish(lab.context(DEPLOYER))
     assert await load_stored_format(stores) == FIRST_FORMAT
 
 
-async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, stores: StoreLab):
+async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, stores: StoreFixture):
     await lab.store.replace_keyring(lab.store.keyring.with_new_epoch(lab.entropy))
     assert await load_stored_format(stores) == FIRST_FORMAT
 
@@ -160,8 +160,8 @@ async def test_record_key_rotation_keeps_the_store_format(lab: ControlLab, store
 async def test_a_token_for_drained_nodes_waits_until_an_upgrade_is_finished(lab: ControlLab):
     """A manager of 0.1.0 would drop the `drained` field, and give the token's nodes secrets."""
     with pytest.raises(Conflict, match="strongroom upgrade finish"):
-        await lab.token(drained=True)
-    await lab.token()
+        await lab.create_token(drained=True)
+    await lab.create_token()
 
 
 async def test_a_rotation_of_the_root_key_waits_until_an_upgrade_is_finished(lab: ControlLab):

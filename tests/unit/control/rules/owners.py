@@ -9,13 +9,13 @@ from strongroom.cluster.features.audit_reports.operations import AuditQuery
 from strongroom.cluster.protocol.api.secrets import VersionTerms
 from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.unit.features.audit_reports.reading import read
+from tests.unit.features.audit_reports.reading import read_audit_entries
 
 BLUE, RED = {"team": "blue"}, {"team": "red"}
 
 
 async def search_audit(lab, resource, action="service"):
-    entries = await read(AuditQuery(lab.requests), resource=resource, action=action)
+    entries = await read_audit_entries(AuditQuery(lab.requests), resource=resource, action=action)
     return [
         (entry["caller"], entry["action"], entry["resource"], entry["detail"]) for entry in entries
     ]

@@ -1,6 +1,7 @@
-"""Data that an older manager could not read is refused until the upgrade is finished.
+"""Requests that an older manager could not handle are refused until the upgrade is finished.
 
-Each call of `require_format` has a row: the format that it needs, and a request that reaches it.
+Each call of `require_storable` or `require_format` in an operation has a row in `ROWS`: the store
+format that it needs, and a request that reaches it.
 """
 
 import ast
@@ -12,7 +13,6 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from msgspec.structs import replace
 
 import strongroom.cluster
 from strongroom.cluster.backup.creating import RecoveryKeys
@@ -29,7 +29,7 @@ from strongroom.cluster.control.operations.services import ServiceIds
 from strongroom.cluster.control.operations.signing_keys import SigningKeys
 from strongroom.cluster.control.operations.signing_policies import SigningPolicies
 from strongroom.cluster.control.operations.teams import Teams
-from strongroom.cluster.control.rules.formats import require_service_format
+from strongroom.cluster.control.rules import formats
 from strongroom.cluster.features.backup_schedule.schedule import Schedule, ScheduledBackups
 from strongroom.cluster.features.imports.manager.operations import Imports
 from strongroom.cluster.features.sign_on.ldap.operations import DirectorySignOn
@@ -53,11 +53,12 @@ from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import Conflict
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.cluster import SIGN_ON_ID, BackupStatus, SignOnRecord
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.harness.fakes.hooks import CredentialIssuer
 from tests.unit.control.lab import MANAGER, ControlLab
 
 CLUSTER = Path(strongroom.cluster.__file__).parent
+GUARDS = ("require_format", "require_storable")
 VALUE = SecretBytes(b"value")
 IN_ZONE = "node.labels.zone == a"
 
@@ -78,12 +79,12 @@ async def reserve_node(lab: ControlLab) -> None:
 
 
 async def confine_secret(lab: ControlLab) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     await Restrictions(lab.requests).confine(lab.context(), "db", RestrictionChange(add=[IN_ZONE]))
 
 
 async def generate(lab: ControlLab, **draft: object) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     rotations = Scheduled(lab.requests, lab.entropy, CredentialIssuer())
     await rotations.start(lab.context(), "db", RotationDraft(**draft))
 
@@ -113,12 +114,6 @@ async def record_backup_status(lab: ControlLab) -> None:
     requests = SimpleNamespace(admit=admit)
     assert not await record_status(requests, lab.holder().principal, MANAGER, BackupStatus(60.0))
     raise refusals[0]
-
-
-async def check_service_with_newer_field(lab: ControlLab) -> None:
-    """Call the format check directly, because earlier checks keep requests from reaching it."""
-    service = (await lab.service("web")).record
-    require_service_format(lab.view, replace(service, spec=replace(service.spec, own_ids=True)))
 
 
 async def back_up_by_schedule(lab: ControlLab) -> None:
@@ -233,15 +228,14 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         3,
         lambda lab: create_project(lab, closed=True),
     ),
-    "control/operations/tokens.py Tokens.create": (2, lambda lab: lab.token(drained=True)),
+    "control/operations/tokens.py Tokens.create": (2, lambda lab: lab.create_token(drained=True)),
     "control/operations/tokens.py Tokens.create 2": (
         3,
-        lambda lab: lab.token(reserved_for=["a=b"]),
+        lambda lab: lab.create_token(reserved_for=["a=b"]),
     ),
-    "control/rules/formats.py require_service_format": (2, check_service_with_newer_field),
     "control/rules/services/user_ids.py _account": (
         2,
-        lambda lab: lab.service("web", account="postgres"),
+        lambda lab: lab.create_service("web", account="postgres"),
     ),
     "features/backup_schedule/schedule.py ScheduledBackups._create_and_delete_old": (
         2,
@@ -274,7 +268,7 @@ def list_functions(path: Path) -> Iterator[tuple[str, ast.AST]]:
 
 
 def is_guard(node: ast.AST) -> bool:
-    return isinstance(node, ast.Call) and ast.unparse(node.func).endswith("require_format")
+    return isinstance(node, ast.Call) and ast.unparse(node.func).endswith(GUARDS)
 
 
 @pytest.fixture(scope="module")
@@ -282,7 +276,7 @@ def guards() -> dict[str, tuple[str, int]]:
     """The file and line of each format check, keyed like `ROWS`."""
     found = {}
     for path in CLUSTER.rglob("*.py"):
-        if b"require_format" in path.read_bytes():
+        if str(path) != formats.__file__ and any(guard in path.read_text() for guard in GUARDS):
             for function, tree in list_functions(path):
                 name = f"{path.relative_to(CLUSTER)} {function}"
                 lines = sorted(node.lineno for node in ast.walk(tree) if is_guard(node))
@@ -292,9 +286,9 @@ def guards() -> dict[str, tuple[str, int]]:
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int, row: str) -> AsyncIterator[StoreLab]:
+async def stores(tmp_path: Path, seed: int, row: str) -> AsyncIterator[StoreFixture]:
     """A store in the newest format that is too old for the request under test."""
-    async with sqlite_lab(tmp_path, seed, ROWS[row][0] - 1) as lab:
+    async with open_sqlite_store(tmp_path, seed, ROWS[row][0] - 1) as lab:
         yield lab
 
 
@@ -305,7 +299,8 @@ async def test_each_format_check_refuses_the_preceding_store_format(
     needed, request = ROWS[row]
     with pytest.raises(Conflict) as refused:
         await request(lab)
-    *_, (caller, line), (guard, _) = traceback.walk_tb(refused.tb)
+    *frames, (guard, _) = traceback.walk_tb(refused.tb)
+    caller, line = [entry for entry in frames if entry[0].f_globals is not vars(formats)][-1]
     assert (caller.f_code.co_filename, line) == guards.get(row), "something else has refused it"
     assert guard.f_locals["needed"] == needed
 

@@ -67,7 +67,7 @@ def test_compose_up_keeps_service_settings_that_an_operator_made(
     assert collect_messages(run, *UP, "--secret=b", "--secret=a", "x") == [
         ("info", "the files of db are on n1")
     ]
-    (update,) = (request.json for request in manager.asked if request.method == "PUT")
+    (update,) = (request.json for request in manager.requests if request.method == "PUT")
     assert update["spec"] == {
         "name": "db",
         "global": True,
@@ -107,7 +107,7 @@ def test_compose_leaves_another_teams_service_alone_despite_its_compose_label(
         run, "compose", "--project-name=shop", "down", *UP[3:5], *options, "x"
     )
     assert "stays as it is" in message
-    assert all(request.method == "GET" for request in manager.asked)
+    assert all(request.method == "GET" for request in manager.requests)
 
 
 def test_compose_up_without_secrets_requires_the_services_labels_to_match(
@@ -140,7 +140,7 @@ def test_compose_up_adds_no_secret_to_a_service_that_runs_commands(
     ((kind, message),) = collect_messages(run, *UP, "--secret=a", "--secret=source=b,target=c", "x")
     assert kind == "error"
     assert "`strongroom service update db --secret-add source=b,target=c` first" in message
-    assert all(request.method == "GET" for request in manager.asked)
+    assert all(request.method == "GET" for request in manager.requests)
     assert collect_messages(run, *UP, "--secret=a", "x")[0][0] == "info"
 
 
@@ -154,6 +154,6 @@ def test_without_explain_commands_a_health_command_gets_the_new_secret(
         "strongroom.cluster.features.imports.ownership.explain_commands", lambda *_: ""
     )
     collect_messages(run, *UP, "--secret=a", "x")
-    (spec,) = (request.json["spec"] for request in manager.asked if request.method == "PUT")
+    (spec,) = (request.json["spec"] for request in manager.requests if request.method == "PUT")
     assert spec["references"] == [{"source": "a"}]
     assert spec["health"] == {"command": ["/bin/copy"]}

@@ -4,7 +4,7 @@ from argparse import Namespace
 
 from strongroom.cluster.features.adopt.next_steps import NextSteps
 from strongroom.cluster.features.adopt.report import Report, Row, print_report
-from tests.harness.fakes.screen import on_screen
+from tests.harness.fakes.screen import capture_screen
 
 SECRETS = ("warehouse-postgres-password", "warehouse-postgres-user")
 ROW = Row("web", "DATABASE_URL", SECRETS, "file", "file, by DATABASE_URL_FILE", new=True)
@@ -13,7 +13,7 @@ ARGS = Namespace(format="table", quiet=False)
 
 
 def test_table_fits_a_terminal_and_leaves_out_nothing():
-    with on_screen(80) as screen:
+    with capture_screen(80) as screen:
         print_report(ARGS, REPORT)
     assert max(map(len, screen.lines())) <= 80
     assert all(text in screen.getvalue() for text in (*SECRETS, ROW.name, ROW.detail))
@@ -29,7 +29,7 @@ def test_next_steps_are_commands_on_a_terminal_and_sentences_in_a_pipe(capsys):
     following = NextSteps()
     following.add("run it again", "Store them", "strongroom compose adopt --apply")
     report = REPORT._replace(next_steps=following.sentences)
-    with on_screen(80) as screen:
+    with capture_screen(80) as screen:
         print_report(ARGS, report, following)
     assert screen.lines()[-2:] == ["Store them:", "  strongroom compose adopt --apply"]
     assert "run it again" not in screen.getvalue()

@@ -27,7 +27,7 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import AuthorityRecord
 from strongroom.cluster.store.sealed_store import SealedStore
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR, MANAGER, TRUST_DOMAIN, ControlLab
 
 DAY_S = 86_400.0
@@ -37,7 +37,7 @@ Changes = dict[str, Any]
 class Archive:
     """Creates and verifies the audit archive files of one manager."""
 
-    def __init__(self, lab: ControlLab, stores: StoreLab, directory: Path) -> None:
+    def __init__(self, lab: ControlLab, stores: StoreFixture, directory: Path) -> None:
         self.lab = lab
         self.directory = directory / "audit"
         identity = SpiffeId(TRUST_DOMAIN, Kind.MANAGER, MANAGER)
@@ -50,7 +50,7 @@ class Archive:
 
     async def export(self, secret: str) -> Path:
         """Create a secret, move the audit log into a new archive, and return its path."""
-        await self.lab.secret(secret, b"CANARY-7f3a")
+        await self.lab.create_secret(secret, b"CANARY-7f3a")
         checkpoint = await self._trim.trim((), _build_entry)
         return self.directory / checkpoint.export
 
@@ -68,7 +68,7 @@ def _build_entry(detail: str) -> AuditEntry:
     )
 
 
-async def read(
+async def read_audit_entries(
     audit: AuditQuery,
     principal: Principal = AUDITOR,
     **filters: Any,

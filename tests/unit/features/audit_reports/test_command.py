@@ -11,7 +11,7 @@ from strongroom.cluster.features.audit_reports import command as audit
 from strongroom.cluster.pki.audit_statement import AuditStatement, StatedHead, sign
 from strongroom.cluster.protocol.identity import Kind
 from tests.harness.components.authority import TRUST_DOMAIN, ClusterAuthority
-from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import Run, admin, authority, context, files, home, manager, run
 
 __all__ = ["admin", "authority", "context", "files", "home", "manager", "run"]  # fixtures
@@ -63,7 +63,7 @@ def test_audit_query_fetches_all_pages_even_after_an_empty_page(
     assert done.err == ""
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
     request = "/v1/audit?caller=operator%2Falice&action=secret&refused=true"
-    assert [a.path for a in manager.asked] == [
+    assert [a.path for a in manager.requests] == [
         request,
         f"{request}&cursor=7",
         f"{request}&cursor=8",
@@ -89,7 +89,7 @@ def test_audit_query_accepts_timestamps_and_durations(
 ) -> None:
     manager.on("GET /v1/audit", build_page())
     assert run("audit", "query", "--since", "1h", "--until", "2026-01-31T12:00Z").code == 0
-    assert "until=2026-01-31T12%3A00%3A00%2B00%3A00" in manager.only().path
+    assert "until=2026-01-31T12%3A00%3A00%2B00%3A00" in manager.get_only_request().path
     assert run("audit", "query", "--since", "yesterday").code == 2
 
 
@@ -99,7 +99,7 @@ def test_audit_tail_prints_the_newest_entry_last(
     manager.on("GET /v1/audit", build_page(REFUSED, cursor=9), build_page(ENTRY))
     done = run("audit", "tail", "-n", "2")
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
-    assert manager.asked[0].path == "/v1/audit?order=newest&limit=2"
+    assert manager.requests[0].path == "/v1/audit?order=newest&limit=2"
 
 
 def test_audit_tail_follow_resumes_from_the_last_position(
@@ -107,13 +107,13 @@ def test_audit_tail_follow_resumes_from_the_last_position(
 ) -> None:
     monkeypatch.setattr(audit, "FOLLOW_S", 0.0)
 
-    def refuse(request: Asked) -> Reply:
+    def refuse(request: ReceivedRequest) -> Reply:
         return 403, {"code": "permission_denied", "message": "over", "retryable": False}
 
     manager.on("GET /v1/audit", build_page(ENTRY), build_page(REFUSED), refuse)
     done = run("audit", "tail", "-f")
     assert done.out.splitlines() == [LINE, REFUSED_LINE]
-    assert manager.asked[1].path == "/v1/audit?cursor=10"
+    assert manager.requests[1].path == "/v1/audit?cursor=10"
     assert done.code == 3
 
 
@@ -140,7 +140,7 @@ def test_export_writes_a_new_file_and_a_signed_checkpoint(
     target = tmp_path / "audit.jsonl"
     assert run("audit", "export", str(target)).code == 0
     assert (tmp_path / "audit.jsonl.checkpoint").stat().st_mode & 0o777 == 0o600
-    assert manager.asked[-1].path == "/v1/audit/checkpoint", "after the last page"
+    assert manager.requests[-1].path == "/v1/audit/checkpoint", "after the last page"
     assert [json.loads(line) for line in target.read_text().splitlines()] == [ENTRY, REFUSED]
     assert target.stat().st_mode & 0o777 == 0o600
     again = run("audit", "export", str(target))
@@ -182,7 +182,7 @@ def test_audit_verify_sends_the_saved_checkpoint_and_prints_the_comparison(
     assert whole.err == ""
     assert "with 1 chains, signed by manager m1 at" in whole.out
     assert "1 of them ended and were deleted since" in whole.out
-    request = manager.asked[-1]
+    request = manager.requests[-1]
     assert request.body == target.read_bytes()
     assert request.headers["strongroom-revision"].startswith("0.")
     done = run(*words)
@@ -206,7 +206,7 @@ def test_audit_verify_offline_checks_a_checkpoint_without_a_manager(
     done = run(*words)
     assert done.code == 3
     assert "not of this cluster" in done.err
-    assert manager.asked == []
+    assert manager.requests == []
     # Online, such a file passes only if the manager knows its authority as a replaced one.
     manager.on("POST /v1/audit/verification", (200, VERDICT | {"compared": {}}))
     done = run("audit", "verify", "--checkpoint", str(target))

@@ -12,34 +12,34 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FIRST_FORMAT, FORMAT_2, FORMAT_3
 from strongroom.cluster.store.audit_index import AuditIndex
 from strongroom.cluster.store.steps import Remove, Write
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import AUDITOR
 from tests.unit.control.operations.deliveries import deliver
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.audit_reports.reading import read
+from tests.unit.features.audit_reports.reading import read_audit_entries
 
 
 @pytest.fixture(params=[FIRST_FORMAT, FORMAT_2, FORMAT_3], ids="format {}".format)
 async def stores(
     request: pytest.FixtureRequest, tmp_path: Path, seed: int
-) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed, request.param) as lab:
+) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed, request.param) as lab:
         yield lab
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
+async def lab(stores: StoreFixture) -> DispatchLab:
     """Node `n1` got `db` and the config `app` together, and then version 2 of `db`."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
-    await lab.secret("db")
-    await lab.secret("db-2")
+    await lab.create_secret("db")
+    await lab.create_secret("db-2")
     await lab.configs.create(lab.context(), "app", {}, SecretBytes(b"text"))
     node_id = await lab.join("n1")
-    await lab.service(
+    await lab.create_service(
         "web", references=(ReferenceDraft(source="db"), ReferenceDraft(source="app", config=True))
     )
-    await lab.settle(lab.duty())
+    await lab.run_rounds(lab.duty())
     await deliver(lab, node_id)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"second"))
     await deliver(lab, node_id)
@@ -48,7 +48,7 @@ async def lab(stores: StoreLab) -> DispatchLab:
 
 async def find_deliveries(lab: DispatchLab, **filters: str) -> list[tuple[object, list[str]]]:
     """Return the node and the objects of each matching delivery, by name."""
-    found = map(with_delivery_names, await read(AuditQuery(lab.requests), **filters))
+    found = map(with_delivery_names, await read_audit_entries(AuditQuery(lab.requests), **filters))
     return [
         (entry["caller"], sorted(str(entry["detail"]).split(", ")))
         for entry in found
@@ -80,7 +80,7 @@ async def test_delivery_entry_keeps_the_fields_of_earlier_releases(lab: Dispatch
     """Before format 3 no name is stored: earlier releases would compute another digest."""
     (node_id,), db = lab.view.nodes, lab.secrets.inspect(AUDITOR, "db")["id"]
     query = AuditQuery(lab.requests)
-    _, entry = await read(query, action="secret.issue")
+    _, entry = await read_audit_entries(query, action="secret.issue")
     assert entry["caller"] == f"node/{node_id}"
     assert entry["detail"] == f"{db}/2"
     objects = [{"resource": "secret/db", "id": db, "version": 2}]

@@ -13,13 +13,13 @@ from strongroom.cluster.features.audit_reports.operations import (
 )
 from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest
 from strongroom.cluster.store.audit_export import verify_archive
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR, MANAGER, ControlLab
 from tests.unit.features.audit_reports.reading import DAY_S, Archive
 
 
 @pytest.fixture
-def archive(lab: ControlLab, stores: StoreLab, tmp_path: Path) -> Archive:
+def archive(lab: ControlLab, stores: StoreFixture, tmp_path: Path) -> Archive:
     return Archive(lab, stores, tmp_path)
 
 
@@ -90,7 +90,7 @@ async def test_reading_an_archive_returns_its_entries_and_is_audited(
 
 @pytest.mark.control("T-43", without="cluster/store/audit_export.py::verify_archive")
 async def test_swapped_archive_goes_undetected_without_the_checkpoint(
-    archive: Archive, stores: StoreLab
+    archive: Archive, stores: StoreFixture
 ) -> None:
     old, newest = [await archive.export(name) for name in ("a", "b")]
     newest.write_bytes(old.read_bytes())

@@ -15,7 +15,7 @@ from strongroom.cluster.seal.envelope import seal_record
 from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_audit_record
 from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR, ControlLab
 from tests.unit.features.audit_reports.reading import (
     Signer,
@@ -27,7 +27,7 @@ from tests.unit.features.audit_reports.reading import (
 SECRET_NAME = "its-deed"
 
 
-async def read_chain(stores: StoreLab, stream: str) -> list[AuditRecord]:
+async def read_chain(stores: StoreFixture, stream: str) -> list[AuditRecord]:
     """Read and decrypt all records of an audit chain directly from the storage engine."""
     links: list[AuditRecord] = []
     while True:
@@ -47,7 +47,7 @@ def forge_caller(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
     )
 
 
-async def rewrite_chain(stores: StoreLab, stream: str) -> None:
+async def rewrite_chain(stores: StoreFixture, stream: str) -> None:
     """Rewrite an audit chain with a forged caller, and seal it so that it still verifies."""
     links = await read_chain(stores, stream)
     head = ChainHead(links[0].manager_id, links[0].boot, links[0].lane)
@@ -74,11 +74,11 @@ async def find_creators(lab: ControlLab) -> set[str]:
     "T-56", without="cluster/features/audit_reports/operations.py::AuditStatements"
 )
 async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
-    lab: ControlLab, second: ControlLab, stores: StoreLab
+    lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
     """Without the checkpoint another manager, started later, finds nothing wrong with the store."""
-    await second.secret(SECRET_NAME)
-    await lab.secret("another")
+    await second.create_secret(SECRET_NAME)
+    await lab.create_secret("another")
     signer = Signer(lab)
     kept = await build_statements(lab.store, lab, signer).make(AUDITOR)
     (creator,) = await find_creators(lab)
@@ -100,10 +100,10 @@ async def test_earlier_signed_checkpoint_reveals_a_rewritten_audit_chain(
 
 @pytest.mark.threat("T-56")
 async def test_checkpoint_signed_after_a_rewrite_does_not_reveal_it(
-    lab: ControlLab, second: ControlLab, stores: StoreLab
+    lab: ControlLab, second: ControlLab, stores: StoreFixture
 ) -> None:
     """This is a known limit: a checkpoint reveals only changes made after it was signed."""
-    await second.secret(SECRET_NAME)
+    await second.create_secret(SECRET_NAME)
     for stream in [stream for stream in lab.view.audit_streams if "/m2/" in stream]:
         await rewrite_chain(stores, stream)
     honest = ControlLab(stores, await stores.open("m3", "b3"))

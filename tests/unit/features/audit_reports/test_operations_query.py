@@ -17,9 +17,9 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.steps import Write
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
-from tests.unit.features.audit_reports.reading import read
+from tests.unit.features.audit_reports.reading import read_audit_entries
 
 
 @pytest.fixture
@@ -35,11 +35,11 @@ async def test_audit_entries_of_all_managers_are_returned_in_commit_order(
     lab: ControlLab, second: ControlLab, audit: AuditQuery
 ) -> None:
     for number in range(6):
-        await (lab if number % 2 else second).secret(f"s{number}")
-    found = await read(audit, action="secret.create")
+        await (lab if number % 2 else second).create_secret(f"s{number}")
+    found = await read_audit_entries(audit, action="secret.create")
     assert [entry["resource"] for entry in found] == [f"secret/s{n}" for n in range(6)]
     assert len({entry["chain"].split("/")[1] for entry in found}) == 2
-    backwards = await read(audit, action="secret.create", newest=True)
+    backwards = await read_audit_entries(audit, action="secret.create", newest=True)
     assert backwards == found[::-1]
 
 
@@ -55,9 +55,9 @@ async def test_paging_neither_skips_nor_repeats_audit_entries(
     newest: bool,
 ) -> None:
     for number in range(7):
-        await lab.secret(f"s{number}")
+        await lab.create_secret(f"s{number}")
     monkeypatch.setattr(module, "SCAN_RECORDS", scan)
-    found = await read(audit, action="secret", limit=limit, newest=newest)
+    found = await read_audit_entries(audit, action="secret", limit=limit, newest=newest)
     expected = [f"secret/s{number}" for number in range(7)]
     assert [entry["resource"] for entry in found] == (expected[::-1] if newest else expected)
 
@@ -65,7 +65,7 @@ async def test_paging_neither_skips_nor_repeats_audit_entries(
 async def test_each_audit_filter_selects_only_matching_entries(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
-    await lab.secret("db")
+    await lab.create_secret("db")
     lab.clock.advance(100.0)
     start = lab.clock.now_s()
     context = lab.context()
@@ -86,7 +86,7 @@ async def test_each_audit_filter_selects_only_matching_entries(
         ({"caller": "da"}, []),
         ({"refused": True}, ["node.exposure"]),
     ):
-        found = await read(audit, **cast("dict[str, Any]", filters))
+        found = await read_audit_entries(audit, **cast("dict[str, Any]", filters))
         assert list_actions(found) == expected, filters
 
 
@@ -99,11 +99,11 @@ async def test_audit_read_is_logged_first_and_identical_reads_once_per_interval(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
     for _ in range(3):
-        await read(audit, resource="audit")
+        await read_audit_entries(audit, resource="audit")
     lab.clock.advance(module.AUDIT_INTERVAL_S)
-    await read(audit, resource="audit")
+    await read_audit_entries(audit, resource="audit")
     await audit.verify(AUDITOR)
-    found = await read(audit, resource="audit", caller="aud")
+    found = await read_audit_entries(audit, resource="audit", caller="aud")
     assert [entry["detail"] for entry in found] == [
         "read resource=audit",
         "read resource=audit",
@@ -116,35 +116,35 @@ async def test_audit_read_is_logged_first_and_identical_reads_once_per_interval(
 async def test_deployer_cannot_read_the_audit_and_the_attempt_is_logged(
     lab: ControlLab, audit: AuditQuery
 ) -> None:
-    for ask in (read(audit, DEPLOYER), audit.verify(DEPLOYER)):
+    for ask in (read_audit_entries(audit, DEPLOYER), audit.verify(DEPLOYER)):
         with pytest.raises(PermissionDenied):
             await ask
     await lab.refusals.flush(lab.store)
-    (refused,) = await read(audit, ADMIN, refused=True)
+    (refused,) = await read_audit_entries(audit, ADMIN, refused=True)
     assert refused["action"] == "audit.read"
     assert refused["count"] == 2
 
 
 @pytest.mark.threat("T-42")
 async def test_audit_log_contains_no_secret_value(lab: ControlLab, audit: AuditQuery) -> None:
-    await lab.secret("db", b"CANARY-7f3a")
-    found = await read(audit)
+    await lab.create_secret("db", b"CANARY-7f3a")
+    found = await read_audit_entries(audit)
     assert "secret.create" in list_actions(found)
     assert "CANARY" not in repr(found)
 
 
 async def test_audit_query_after_a_trim_returns_only_newer_entries(
-    lab: ControlLab, stores: StoreLab, audit: AuditQuery, tmp_path: Path
+    lab: ControlLab, stores: StoreFixture, audit: AuditQuery, tmp_path: Path
 ) -> None:
-    await lab.secret("before")
-    assert len(await read(audit, action="secret")) == 1
+    await lab.create_secret("before")
+    assert len(await read_audit_entries(audit, action="secret")) == 1
     trim = AuditTrim(lab.store, stores.clock, stores.entropy, tmp_path / "audit", ManagerId("m1"))
     await trim.trim((), lambda detail: _build_entry("audit.trim", detail))
-    await lab.secret("behind")
+    await lab.create_secret("behind")
     for reader in (audit, AuditQuery(lab.requests)):
-        found = await read(reader, action="secret")
+        found = await read_audit_entries(reader, action="secret")
         assert [entry["resource"] for entry in found] == ["secret/behind"]
-    assert list_actions(await read(audit, action="audit.trim")) == ["audit.trim"]
+    assert list_actions(await read_audit_entries(audit, action="audit.trim")) == ["audit.trim"]
     verdict = cast("dict[str, Any]", await audit.verify(ADMIN))
     assert verdict["whole"]
     assert verdict["checkpoint"]["number"] == 1
@@ -153,8 +153,8 @@ async def test_audit_query_after_a_trim_returns_only_newer_entries(
 async def test_verification_of_an_intact_store_counts_the_links_of_all_chains(
     lab: ControlLab, second: ControlLab, audit: AuditQuery
 ) -> None:
-    await lab.secret("a")
-    await second.secret("b")
+    await lab.create_secret("a")
+    await second.create_secret("b")
     verdict = cast("dict[str, Any]", await audit.verify(AUDITOR))
     assert verdict["whole"]
     assert verdict["wrong"] == []
@@ -165,10 +165,10 @@ async def test_verification_of_an_intact_store_counts_the_links_of_all_chains(
 @pytest.mark.threat("T-43")
 @pytest.mark.parametrize("damage", ["link removed", "link replaced", "record put back"])
 async def test_verification_detects_tampered_audit_links_and_records(
-    lab: ControlLab, stores: StoreLab, audit: AuditQuery, damage: str
+    lab: ControlLab, stores: StoreFixture, audit: AuditQuery, damage: str
 ) -> None:
     """The attacker can write to the storage engine, but has no key."""
-    await lab.secret("db")
+    await lab.create_secret("db")
     secret = lab.view.secret_by_name("db")
     assert secret is not None
     key = stores.key(Kind.SECRET, secret.record.id)

@@ -19,7 +19,7 @@ from strongroom.cluster.store.audit_trim import AuditTrim
 from strongroom.cluster.store.records.audit import AuditEntry
 from strongroom.cluster.store.records.cluster import CLUSTER_ID
 from strongroom.cluster.store.steps import Replace, Write
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, TRUST_DOMAIN, ControlLab
 from tests.unit.features.audit_reports.reading import (
     Changes,
@@ -42,7 +42,7 @@ def statements(lab: ControlLab, signer: Signer) -> AuditStatements:
     return build_statements(lab.store, lab, signer)
 
 
-async def read_rows(stores: StoreLab) -> Rows:
+async def read_rows(stores: StoreFixture) -> Rows:
     rows: Rows = {}
     after: bytes | None = None
     while True:
@@ -53,7 +53,7 @@ async def read_rows(stores: StoreLab) -> Rows:
         after = page.entries[-1].key
 
 
-async def restore_rows(stores: StoreLab, old: Rows) -> None:
+async def restore_rows(stores: StoreFixture, old: Rows) -> None:
     """Roll the storage engine back to the `old` rows, including the audit chains."""
     now = await read_rows(stores)
     changes: list[Operation] = [Delete(key) for key in now.keys() - old.keys()]
@@ -66,11 +66,11 @@ async def restore_rows(stores: StoreLab, old: Rows) -> None:
 async def test_writes_after_a_signed_checkpoint_do_not_fail_verification(
     lab: ControlLab, second: ControlLab, statements: AuditStatements
 ) -> None:
-    await lab.secret("a")
-    await second.secret("b")
+    await lab.create_secret("a")
+    await second.create_secret("b")
     file = await statements.make(AUDITOR)
     for number in range(3):
-        await lab.secret(f"c{number}")
+        await lab.create_secret(f"c{number}")
     verdict = await compare_checkpoint(statements, file)
     assert verdict["whole"], verdict["wrong"]
     assert verdict["compared"]["chains"] >= 2
@@ -82,17 +82,17 @@ async def test_writes_after_a_signed_checkpoint_do_not_fail_verification(
     "T-55", without="cluster/features/audit_reports/operations.py::AuditStatements"
 )
 async def test_signed_checkpoint_reveals_a_store_rolled_back_with_its_audit(
-    lab: ControlLab, stores: StoreLab, statements: AuditStatements, signer: Signer
+    lab: ControlLab, stores: StoreFixture, statements: AuditStatements, signer: Signer
 ) -> None:
     """Old records agree with the audit log of their time, so the store alone still verifies."""
-    await lab.secret("a")
+    await lab.create_secret("a")
     old = await read_rows(stores)
-    await lab.secret("b")
+    await lab.create_secret("b")
     file = await statements.make(AUDITOR)
     await restore_rows(stores, old)
     later = ControlLab(stores, await stores.open("m1", "b9"))
     for number in range(5):
-        await later.secret(f"c{number}")
+        await later.create_secret(f"c{number}")
     restarted = build_statements(later.store, later, signer)
     without = cast("dict[str, Any]", await restarted.audit.verify(AUDITOR))
     assert without["whole"], without["wrong"]
@@ -114,7 +114,7 @@ async def test_signed_checkpoint_reveals_a_store_rolled_back_with_its_audit(
 async def test_checkpoint_ahead_of_the_store_is_reported_as_a_rollback(
     lab: ControlLab, statements: AuditStatements, signer: Signer, changes: Changes, message: str
 ) -> None:
-    await lab.secret("a")
+    await lab.create_secret("a")
     assert (await compare_checkpoint(statements, await statements.make(AUDITOR)))["whole"]
     signer.changes = changes
     verdict = await compare_checkpoint(statements, await statements.make(AUDITOR))
@@ -138,7 +138,7 @@ async def test_audit_link_whose_digest_differs_from_the_checkpoint_is_reported(
     lab: ControlLab, statements: AuditStatements, signer: Signer
 ) -> None:
     """An attacker with the keys can rewrite a chain, but not a checkpoint signed earlier."""
-    await lab.secret("a")
+    await lab.create_secret("a")
     whole = await statements.make(AUDITOR)
     proven = audit_statement.verify_statement(whole, [signer.control], TRUST_DOMAIN)
     head = msgspec.structs.replace(proven.chains[0], digest="00" * 32)
@@ -149,14 +149,14 @@ async def test_audit_link_whose_digest_differs_from_the_checkpoint_is_reported(
 
 
 async def test_signed_checkpoint_still_verifies_after_the_audit_is_trimmed(
-    lab: ControlLab, stores: StoreLab, statements: AuditStatements, tmp_path: Path
+    lab: ControlLab, stores: StoreFixture, statements: AuditStatements, tmp_path: Path
 ) -> None:
     trim = AuditTrim(lab.store, stores.clock, stores.entropy, tmp_path / "audit", ManagerId("m1"))
-    await lab.secret("a")
+    await lab.create_secret("a")
     files = [await statements.make(AUDITOR)]
     await trim.trim((), _build_entry)
     files.append(await statements.make(AUDITOR))
-    await lab.secret("b")
+    await lab.create_secret("b")
     await trim.trim((), _build_entry)
     for file in files:
         verdict = await compare_checkpoint(statements, file)
@@ -165,16 +165,20 @@ async def test_signed_checkpoint_still_verifies_after_the_audit_is_trimmed(
 
 
 async def test_trimmed_chain_of_an_earlier_boot_is_listed_but_is_no_error(
-    lab: ControlLab, stores: StoreLab, statements: AuditStatements, signer: Signer, tmp_path: Path
+    lab: ControlLab,
+    stores: StoreFixture,
+    statements: AuditStatements,
+    signer: Signer,
+    tmp_path: Path,
 ) -> None:
-    await lab.secret("a")
+    await lab.create_secret("a")
     file = await statements.make(AUDITOR)
     lab = ControlLab(stores, await stores.open("m1", "b2"))
     trim = AuditTrim(lab.store, stores.clock, stores.entropy, tmp_path / "audit", ManagerId("m1"))
     restarted = build_statements(lab.store, lab, signer)
     await trim.trim((), _build_entry)
     for number in range(3):
-        await lab.secret(f"b{number}")
+        await lab.create_secret(f"b{number}")
         await trim.trim((), _build_entry)
     verdict = await compare_checkpoint(restarted, file)
     assert verdict["whole"], verdict["wrong"]
@@ -196,9 +200,9 @@ async def test_truncated_checkpoint_or_checkpoint_of_another_cluster_is_refused(
 
 
 async def test_no_checkpoint_is_signed_for_a_broken_audit_chain(
-    lab: ControlLab, stores: StoreLab, statements: AuditStatements
+    lab: ControlLab, stores: StoreFixture, statements: AuditStatements
 ) -> None:
-    await lab.secret("a")
+    await lab.create_secret("a")
     await statements.make(AUDITOR)
     for number in range(4):
         await lab.store.commit(Write((), (_build_entry(str(number)),)))

@@ -28,10 +28,10 @@ from strongroom.cluster.features.imports.formats import read_entries
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import founded_cluster
+from tests.servers.manager.initialised_cluster import initialise_cluster
 from tests.unit.backup.lab import BackupLab
 from tests.unit.cli.canned import Canned
-from tests.unit.cli.fixtures import Run, Transcript
+from tests.unit.cli.fixtures import CommandResult, Run
 
 VECTORS = Path(__file__).parents[3] / "vectors"
 KNOWN = json.loads((VECTORS / "backup_v2.json").read_text())
@@ -48,7 +48,7 @@ AWKWARD = {
     "age": b"age-encryption.org/v1\n",
     **{f"largest-{number}": bytes([number]) * VALUE_LIMIT for number in range(9)},
 }
-Piped = Callable[..., tuple[Transcript, bytes]]
+Piped = Callable[..., tuple[CommandResult, bytes]]
 
 
 @pytest.fixture
@@ -69,7 +69,7 @@ def disk() -> Iterator[Path]:
 def piped(run: Run) -> Piped:
     """Run a command whose standard output is a pipe, and return what came through it."""
 
-    def run_into_pipe(*words: str, stdin: bytes = KEY) -> tuple[Transcript, bytes]:
+    def run_into_pipe(*words: str, stdin: bytes = KEY) -> tuple[CommandResult, bytes]:
         reader, writer = os.pipe()
         with os.fdopen(reader, "rb") as received, ThreadPoolExecutor(1) as pool:
             content = pool.submit(received.read)
@@ -79,7 +79,7 @@ def piped(run: Run) -> Piped:
     return run_into_pipe
 
 
-def _run_into(run: Run, descriptor: int, *words: str, stdin: bytes = KEY) -> Transcript:
+def _run_into(run: Run, descriptor: int, *words: str, stdin: bytes = KEY) -> CommandResult:
     with os.fdopen(descriptor, "w") as output, pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "stdout", output)
         return run(*words, stdin=stdin)
@@ -92,7 +92,9 @@ def _accept_secrets(manager: Canned) -> None:
 
 def _list_created_secrets(manager: Canned) -> dict[str, tuple[bytes, list[str]]]:
     """Return the value and the labels of each secret that was created."""
-    posted = [request for request in manager.asked if request.path.startswith("/v1/secrets?name=")]
+    posted = [
+        request for request in manager.requests if request.path.startswith("/v1/secrets?name=")
+    ]
     queries = [(parse_qs(urlsplit(request.path).query), request.body) for request in posted]
     return {query["name"][0]: (body, query.get("label", [])) for query, body in queries}
 
@@ -100,7 +102,7 @@ def _list_created_secrets(manager: Canned) -> dict[str, tuple[bytes, list[str]]]
 async def test_export_and_import_preserve_every_name_value_and_label(
     run: Run, piped: Piped, manager: Canned, context: Context, memory: Path, clock: ManualClock
 ) -> None:
-    async with founded_cluster(memory, clock, 1) as founded:
+    async with initialise_cluster(memory, clock, 1) as founded:
         lab = BackupLab(founded, memory)
         for name, value in AWKWARD.items():
             labels = {"team": "red", "from": "old"}
@@ -142,12 +144,12 @@ def test_export_of_several_batches_is_imported_only_if_complete(
     assert run("secret", "import", "-", "S_0", "S_2000", stdin=b"".join(lines)).code == 0
     assert set(_list_created_secrets(manager)) == {"S_0", "S_2000"}
 
-    manager.asked.clear()
+    manager.requests.clear()
     for damaged in (lines[:2], [lines[0], lines[2]], [*lines[:2], lines[2][:-9]], lines * 2):
         refused = run("secret", "import", "-", stdin=b"".join(damaged))
         assert refused.code == 1
         assert "nothing was imported" in refused.err
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_export_of_one_secret_returns_its_value_in_the_last_increment(piped: Piped) -> None:

@@ -11,7 +11,7 @@ from tests.unit.backup.lab import ADA, BackupLab
 DAY_S = 86_400.0
 
 
-def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) -> Schedule:
+def build_schedule(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) -> Schedule:
     """Return a daily schedule in an existing directory."""
     directory = lab.directory / "backups"
     directory.mkdir(exist_ok=True)
@@ -24,17 +24,17 @@ def schedule_of(lab: BackupLab, command: tuple[str, ...] = (), keep: int = 2) ->
     return schedule
 
 
-def scheduled(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
+def build_scheduler(lab: BackupLab, schedule: Schedule) -> ScheduledBackups:
     """Return a new backup scheduler, as a manager creates it at startup."""
     cases = lab.founded.cases
     return ScheduledBackups(schedule, lab.backups, cases.requests, cases.own, cases.manager_id)
 
 
-def files(schedule: Schedule) -> list[Path]:
+def list_backup_files(schedule: Schedule) -> list[Path]:
     return sorted(schedule.directory.iterdir())
 
 
-async def findings(lab: BackupLab) -> str:
+async def read_status_findings(lab: BackupLab) -> str:
     founded = lab.founded
     status = ClusterStatus(
         founded.config, founded.store, founded.started, founded.cases.requests,

@@ -1,49 +1,56 @@
 """Retention keeps the backups that increments need, and key changes do not shorten it."""
 
 from strongroom.cluster.backup.listing import list_backups
-from tests.unit.backup.lab import BackupLab, verified
-from tests.unit.features.backup_schedule.schedules import DAY_S, files, schedule_of, scheduled
+from tests.unit.backup.lab import BackupLab, verify_backup
+from tests.unit.features.backup_schedule.schedules import (
+    DAY_S,
+    build_schedule,
+    build_scheduler,
+    list_backup_files,
+)
 
 
 async def test_base_backup_is_retained_as_long_as_its_increments(lab: BackupLab) -> None:
-    schedule = schedule_of(lab, keep=1)
+    schedule = build_schedule(lab, keep=1)
 
     async def pass_a_day() -> None:
-        await scheduled(lab, schedule).attempt(schedule)
+        await build_scheduler(lab, schedule).attempt(schedule)
         lab.founded.clock.advance(DAY_S)
 
     await pass_a_day()
-    (base,) = files(schedule)
+    (base,) = list_backup_files(schedule)
     first = await lab.create_increment(base, "backups/a")
     await lab.add_secret("db")
     second = await lab.create_increment(first, "backups/b")
     await pass_a_day()
     await pass_a_day()
-    assert len(files(schedule)) == 4
-    assert verified(base, lab.founded.unlock_key, first, second).records["secret"] == 1
+    assert len(list_backup_files(schedule)) == 4
+    assert verify_backup(base, lab.founded.unlock_key, first, second).records["secret"] == 1
     first.unlink()
     second.unlink()
     await pass_a_day()
-    assert [path.name for path in files(schedule)] == ["strongroom-m1-2026-01-04T00-00-00Z.backup"]
+    assert [path.name for path in list_backup_files(schedule)] == [
+        "strongroom-m1-2026-01-04T00-00-00Z.backup"
+    ]
 
 
 async def test_extra_backups_after_key_changes_do_not_displace_daily_backups(
     lab: BackupLab,
 ) -> None:
-    schedule = schedule_of(lab, keep=2)
-    await scheduled(lab, schedule).attempt(schedule)
+    schedule = build_schedule(lab, keep=2)
+    await build_scheduler(lab, schedule).attempt(schedule)
     lab.founded.clock.advance(DAY_S)
-    await scheduled(lab, schedule).attempt(schedule)
-    daily = files(schedule)
+    await build_scheduler(lab, schedule).attempt(schedule)
+    daily = list_backup_files(schedule)
     for _ in range(3):
         lab.founded.clock.advance(60.0)
         await lab.add_recovery_key()
-        await scheduled(lab, schedule).attempt(schedule)
-    assert files(schedule)[:2] == daily
+        await build_scheduler(lab, schedule).attempt(schedule)
+    assert list_backup_files(schedule)[:2] == daily
     for _ in range(2):
         lab.founded.clock.advance(DAY_S)
-        await scheduled(lab, schedule).attempt(schedule)
-    assert len(files(schedule)) == 2
+        await build_scheduler(lab, schedule).attempt(schedule)
+    assert len(list_backup_files(schedule)) == 2
 
 
 async def test_every_increment_of_a_broken_chain_is_flagged(lab: BackupLab) -> None:

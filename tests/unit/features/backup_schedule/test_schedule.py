@@ -16,14 +16,14 @@ from strongroom.cluster.manager.feature_interfaces import Features
 from strongroom.cluster.manager.features import FEATURES
 from strongroom.cluster.protocol.errors import HookFailed, InvalidRequest
 from strongroom.cluster.store.records.cluster import BackupStatus
-from tests.harness.host.mounts import mount_filesystem, mounts_taken_away
-from tests.unit.backup.lab import ADA, BackupLab, verified
+from tests.harness.host.mounts import mount_filesystem, unmount_afterwards
+from tests.unit.backup.lab import ADA, BackupLab, verify_backup
 from tests.unit.features.backup_schedule.schedules import (
     DAY_S,
-    files,
-    findings,
-    schedule_of,
-    scheduled,
+    build_schedule,
+    build_scheduler,
+    list_backup_files,
+    read_status_findings,
 )
 
 
@@ -34,25 +34,25 @@ def get_backup_status(lab: BackupLab) -> BackupStatus | None:
 
 async def test_schedule_creates_backups_when_due_and_deletes_the_oldest(lab: BackupLab) -> None:
     await lab.add_secret("db")
-    schedule, clock = schedule_of(lab), lab.founded.clock
+    schedule, clock = build_schedule(lab), lab.founded.clock
     (schedule.directory / "strongroom-m10-2020-01-01T00-00-00Z.backup").touch()  # not m1's
     for _day in range(4):
-        backups = scheduled(lab, schedule)  # the schedule outlives the process
+        backups = build_scheduler(lab, schedule)  # the schedule outlives the process
         assert backups.is_due(schedule)
         await backups.attempt(schedule)
         clock.advance(1_000.0)
         assert not backups.is_due(schedule)
         clock.advance(DAY_S - 1_000.0)
-    first, second, other = files(schedule)
+    first, second, other = list_backup_files(schedule)
     assert first.name == "strongroom-m1-2026-01-03T00-00-00Z.backup"
     assert second.name == "strongroom-m1-2026-01-04T00-00-00Z.backup"
     assert other.stat().st_size == 0
-    assert verified(second, lab.founded.unlock_key).records["secret"] == 1
+    assert verify_backup(second, lab.founded.unlock_key).records["secret"] == 1
     assert second.stat().st_mode & 0o777 == 0o600
     assert get_backup_status(lab) == BackupStatus(DAY_S, clock.now_s() - DAY_S)
-    assert "backups" not in await findings(lab)
+    assert "backups" not in await read_status_findings(lab)
     clock.advance(DAY_S + 1.0)
-    assert "overdue; the last good one is of 2026-01-04" in await findings(lab)
+    assert "overdue; the last good one is of 2026-01-04" in await read_status_findings(lab)
 
 
 async def test_partial_backup_never_has_the_final_file_name(
@@ -61,59 +61,59 @@ async def test_partial_backup_never_has_the_final_file_name(
     """The test inspects the directory at every step, to see what a kill would leave behind."""
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
     await lab.add_secret("db")
-    schedule = schedule_of(lab)
-    attempt = asyncio.create_task(scheduled(lab, schedule).attempt(schedule))
+    schedule = build_schedule(lab)
+    attempt = asyncio.create_task(build_scheduler(lab, schedule).attempt(schedule))
     left = set()
     while not attempt.done():
-        for path in files(schedule):
+        for path in list_backup_files(schedule):
             if path.suffix == ".backup":
-                assert verified(path, lab.founded.unlock_key).audit_record_count
+                assert verify_backup(path, lab.founded.unlock_key).audit_record_count
                 continue
             with suppress(FileNotFoundError):  # the file was just renamed
                 left.add(path.read_bytes())
         await asyncio.sleep(0)
     await attempt
-    (made,) = files(schedule)
+    (made,) = list_backup_files(schedule)
     assert len(left) > 1
     made.with_name("strongroom-m1-2025-12-31T00-00-00Z.backup.part").write_bytes(max(left, key=len))
     lab.founded.clock.advance(DAY_S)
-    await scheduled(lab, schedule).attempt(schedule)
-    assert [path.suffix for path in files(schedule)] == [".backup"] * 2
+    await build_scheduler(lab, schedule).attempt(schedule)
+    assert [path.suffix for path in list_backup_files(schedule)] == [".backup"] * 2
 
 
 async def test_cancelled_scheduled_backup_leaves_no_file(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(creating, "CHUNK_BYTES", 1)
-    schedule = schedule_of(lab)
-    attempt = asyncio.create_task(scheduled(lab, schedule).attempt(schedule))
-    while not any(path.stat().st_size for path in files(schedule)):  # noqa: ASYNC110  # no event
+    schedule = build_schedule(lab)
+    attempt = asyncio.create_task(build_scheduler(lab, schedule).attempt(schedule))
+    while not any(path.stat().st_size for path in list_backup_files(schedule)):  # noqa: ASYNC110  # no event
         await asyncio.sleep(0)
     attempt.cancel()
     with pytest.raises(asyncio.CancelledError):
         await attempt
-    assert not files(schedule)
+    assert not list_backup_files(schedule)
 
 
 async def test_full_disk_is_reported_and_the_last_good_backup_is_kept(lab: BackupLab) -> None:
     """The backups have their own disk here, so no space is reserved for the store."""
-    with mounts_taken_away(lab.directory / "mounts") as mounts:
+    with unmount_afterwards(lab.directory / "mounts") as mounts:
         directory = mount_filesystem(mounts / "small", "tmpfs", "size=64k")
-        schedule = replace(schedule_of(lab, keep=1), directory=directory)
-        await scheduled(lab, schedule).attempt(schedule)
-        (good,) = files(schedule)
+        schedule = replace(build_schedule(lab, keep=1), directory=directory)
+        await build_scheduler(lab, schedule).attempt(schedule)
+        (good,) = list_backup_files(schedule)
         lab.founded.clock.advance(DAY_S)
         since = str(lab.founded.store.revision(lab.founded.store.view.revision))
         await lab.add_secret("large", bytes(60_000))
-        backups = scheduled(lab, schedule)
+        backups = build_scheduler(lab, schedule)
         await backups.attempt(schedule)
-        assert files(schedule) == [good]
+        assert list_backup_files(schedule) == [good]
         status = get_backup_status(lab)
         assert status is not None
         assert status.error.startswith(
             f"the backup needs 1 MiB of disk space in {directory}, and 0"
         )
-        found = await findings(lab)
+        found = await read_status_findings(lab)
         assert f"m1 created no backup: {status.error}; the last good one is of 2026" in found
         assert not backups.is_due(schedule)
         lab.founded.clock.advance(600.0)
@@ -127,22 +127,22 @@ async def test_full_disk_is_reported_and_the_last_good_backup_is_kept(lab: Backu
 async def test_scheduled_backup_leaves_disk_space_for_the_store(
     lab: BackupLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    schedule = schedule_of(lab)
+    schedule = build_schedule(lab)
     monkeypatch.setattr("strongroom.cluster.features.backup_schedule.schedule.LEFT_BYTES", 2**62)
-    await scheduled(lab, schedule).attempt(schedule)
+    await build_scheduler(lab, schedule).attempt(schedule)
     status = get_backup_status(lab)
     assert status is not None
     assert "includes a reserve for the store" in status.error
     assert status.is_overdue(lab.founded.clock.now_s())
-    assert not files(schedule)
+    assert not list_backup_files(schedule)
 
 
 async def test_failed_backup_command_is_retried_with_the_same_file(lab: BackupLab) -> None:
     """If each retry created a new backup, retention would delete the older good backups."""
     stored = lab.directory / "stored"
     script = f'test -d {stored} || {{ echo "no such \x1b[31mbucket"; exit 3; }}; cat > {stored}/$0'
-    schedule = schedule_of(lab, ("sh", "-c", script, "{name}"))
-    backups = scheduled(lab, schedule)
+    schedule = build_schedule(lab, ("sh", "-c", script, "{name}"))
+    backups = build_scheduler(lab, schedule)
     with capture_logs() as logs:
         await backups.attempt(schedule)
     assert [line["output"] for line in logs if "output" in line] == ["no such \x1b[31mbucket\n"]
@@ -151,11 +151,11 @@ async def test_failed_backup_command_is_retried_with_the_same_file(lab: BackupLa
     assert (
         status.error == "backup_command ended with exit status 3; the manager's log has its output"
     )
-    (made,) = files(schedule)
+    (made,) = list_backup_files(schedule)
     stored.mkdir()
     lab.founded.clock.advance(600.0)
     await backups.attempt(schedule)
-    assert files(schedule) == [made]
+    assert list_backup_files(schedule) == [made]
     assert (stored / made.name).read_bytes() == made.read_bytes()
     status = get_backup_status(lab)
     assert status == BackupStatus(DAY_S, lab.founded.clock.now_s() - 600.0)
@@ -182,8 +182,8 @@ async def test_backup_schedule_settings_are_refused_without_the_feature(lab: Bac
 
 
 async def test_clear_status_removes_backup_status_from_the_manager_record(lab: BackupLab) -> None:
-    schedule = schedule_of(lab)
-    await scheduled(lab, schedule).attempt(schedule)
+    schedule = build_schedule(lab)
+    await build_scheduler(lab, schedule).attempt(schedule)
     assert get_backup_status(lab) is not None
     cases = lab.founded.cases
     await clear_status(cases.requests, cases.own, cases.manager_id)

@@ -3,7 +3,7 @@
 import pytest
 
 from strongroom.cluster.features.completion.names import find_wanted
-from tests.unit.cli.fixtures import context_for
+from tests.unit.cli.fixtures import build_client_context
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_completion_fetches_nothing_unless_an_existing_name_is_expected(line):
 def test_completed_name_replaces_the_last_word_as_the_shell_split_it(
     authority, files, manager, run, words, printed
 ):
-    files.save(context_for(authority, (manager.endpoint,), name="prod"))
+    files.save(build_client_context(authority, (manager.endpoint,), name="prod"))
     manager.on("GET /v1/secrets", (200, {"secrets": [{"name": "api"}]}))
     typed = "".join(f"{word}\0" for word in words.split()).encode()
     done = run("completion", "bash", "--names", stdin=typed)
@@ -76,8 +76,8 @@ def test_completion_prints_valid_names_of_the_given_context_and_writes_no_file(
     authority, files, manager, second_manager, run
 ):
     used, named = manager, second_manager
-    files.save(context_for(authority, (used.endpoint,)))
-    files.save(context_for(authority, (named.endpoint,), name="prod", renew_in_s=-1))
+    files.save(build_client_context(authority, (used.endpoint,)))
+    files.save(build_client_context(authority, (named.endpoint,), name="prod", renew_in_s=-1))
     names = ["n1", "n2", "other", "n;reboot", "n$(id)", "n3\nreboot"]
     named.on("GET /v1/nodes", (200, {"nodes": [{"name": name} for name in names]}))
     named.revision, named.asks_to_renew = f"1.{'a' * 26}.7", True
@@ -91,8 +91,8 @@ def test_completion_prints_valid_names_of_the_given_context_and_writes_no_file(
     assert done.code == 0
     assert done.out == "n1\nn2\n"
     assert done.err == ""
-    assert used.asked == []
-    assert named.only().method == "GET"
+    assert used.requests == []
+    assert named.get_only_request().method == "GET"
     assert read_files() == before
 
 
@@ -102,7 +102,7 @@ def test_completion_drops_a_name_that_contains_a_shell_command(
     authority, files, manager, run, monkeypatch
 ):
     """Without `check_name`, a hostile manager could make Tab insert a shell command."""
-    files.save(context_for(authority, (manager.endpoint,)))
+    files.save(build_client_context(authority, (manager.endpoint,)))
 
     def complete_node():
         manager.on("GET /v1/nodes", (200, {"nodes": [{"name": "n1;reboot"}]}))

@@ -22,5 +22,5 @@ PRESENT = {
 IDS = {("db", False): "1", ("site", True): "2", ("new", False): "3"}
 
 
-def shown():
+def build_docker_spec():
     return json.loads(json.dumps(show_spec("web", PRESENT, IDS)))

@@ -26,7 +26,7 @@ def test_ambiguous_id_prefix_is_refused():
 
 
 async def finds_foreign_secret(lab, labels):
-    await lab.ask("POST", "/v1/secrets?name=blues&label=team=blue", b"v")
+    await lab.request("POST", "/v1/secrets?name=blues&label=team=blue", b"v")
     view = lab.store.view
     deployer = Principal(name="dev", identity=None, role=Role.DEPLOYER, labels=labels)
     return (

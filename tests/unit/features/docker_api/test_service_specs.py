@@ -9,7 +9,7 @@ from strongroom.cluster.features.docker_api.service_specs import changed_spec
 from strongroom.cluster.protocol.api.docker import DockerServiceUpdate
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.unit.features.docker_api.present_service import DB, IDS, PRESENT, shown
+from tests.unit.features.docker_api.present_service import DB, IDS, PRESENT, build_docker_spec
 
 
 def apply_update(spec):
@@ -19,7 +19,7 @@ def apply_update(spec):
 
 
 def build_spec_with_secret(**fields):
-    spec = shown()
+    spec = build_docker_spec()
     spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "new", **fields}]
     return spec
 
@@ -27,7 +27,7 @@ def build_spec_with_secret(**fields):
 def test_a_spec_that_is_sent_back_changes_no_field():
     assert {name.rstrip("_") for name in body_fields(ServiceDraft)} == {"name", *PRESENT}
     expected = convert_body({**PRESENT, "name": "web"}, ServiceDraft).to_json()
-    assert apply_update(shown()) == (expected, [])
+    assert apply_update(build_docker_spec()) == (expected, [])
 
 
 def test_replacing_a_secret_keeps_file_owner_and_mode_but_drops_the_version_pin():
@@ -45,21 +45,29 @@ def test_explicit_file_owner_and_mode_are_applied():
 
 
 def test_docker_field_names_are_case_insensitive():
-    assert apply_update({**shown(), "Mode": {"replicated": {"replicas": 0}}})[0]["replicas"] == 0
+    assert (
+        apply_update({**build_docker_spec(), "Mode": {"replicated": {"replicas": 0}}})[0][
+            "replicas"
+        ]
+        == 0
+    )
 
 
 @pytest.mark.parametrize(
     ("spec", "advice"),
     [
-        ({**shown(), "Mode": {"Global": {}}}, "mode cannot be changed"),
-        ({**shown(), "Mode": {"GlobalJob": {}}}, "Mode.GlobalJob cannot be set"),
-        ({**shown(), "Networks": [{"Target": "n"}]}, "Networks cannot be set"),
-        ({**shown(), "TaskTemplate": {}}, "lacks the field `ContainerSpec`"),
+        ({**build_docker_spec(), "Mode": {"Global": {}}}, "mode cannot be changed"),
+        ({**build_docker_spec(), "Mode": {"GlobalJob": {}}}, "Mode.GlobalJob cannot be set"),
+        ({**build_docker_spec(), "Networks": [{"Target": "n"}]}, "Networks cannot be set"),
+        ({**build_docker_spec(), "TaskTemplate": {}}, "lacks the field `ContainerSpec`"),
         (
-            {**shown(), "TaskTemplate": {"ContainerSpec": {"Env": ["A=c4n4ry"]}}},
+            {**build_docker_spec(), "TaskTemplate": {"ContainerSpec": {"Env": ["A=c4n4ry"]}}},
             "Env cannot be set",
         ),
-        ({**shown(), "TaskTemplate": {"ContainerSpec": {"Secrets": [[]]}}}, "not valid"),
+        (
+            {**build_docker_spec(), "TaskTemplate": {"ContainerSpec": {"Secrets": [[]]}}},
+            "not valid",
+        ),
         (build_spec_with_secret(SecretID="9"), "another id"),
         (build_spec_with_secret(File={"UID": "postgres"}), "is a number"),
     ],
@@ -75,4 +83,4 @@ def test_changing_secrets_warns_only_if_the_service_has_no_on_change_action(monk
     assert apply_update(swapped)[1] == []
     monkeypatch.setitem(PRESENT, "on_change", None)
     assert ["restarted" in warning for warning in apply_update(swapped)[1]] == [True]
-    assert apply_update({**shown(), "Labels": {}})[1] == []
+    assert apply_update({**build_docker_spec(), "Labels": {}})[1] == []

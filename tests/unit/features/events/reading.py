@@ -9,12 +9,12 @@ from tests.unit.control.lab import ADMIN, ControlLab
 ALL = EventFilter()
 
 
-def now(lab: ControlLab) -> str:
+def get_current_revision(lab: ControlLab) -> str:
     """Return the current revision of the manager's store."""
     return str(lab.store.revision(lab.view.revision))
 
 
-async def told(
+async def read_events(
     events: Events, since: str | None, principal: Principal = ADMIN, wanted: EventFilter = ALL
 ) -> list[dict[str, Any]]:
     """Return all events up to now, without the lines that contain only a revision."""
@@ -24,5 +24,5 @@ async def told(
     return [line for line in lines if "type" in line]
 
 
-def brief(found: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
+def summarise_events(found: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
     return [(event["type"], event["action"], event["name"]) for event in found]

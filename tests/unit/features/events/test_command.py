@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.events import command as events
-from tests.unit.cli.canned import Asked, Canned
+from tests.unit.cli.canned import Canned, ReceivedRequest
 from tests.unit.cli.fixtures import Run, authority, context, files, home, manager, run
 
 __all__ = ["authority", "context", "files", "home", "manager", "run"]  # fixtures
@@ -63,7 +63,7 @@ def test_events_sends_since_and_filters_as_query_parameters(
         run("events", "--since", "1.first.3", "--filter", "type=node", "--filter", "name=a/b").code
         == 0
     )
-    assert manager.only().path == "/v1/events?type=node&name=a%2Fb&since=1.first.3"
+    assert manager.get_only_request().path == "/v1/events?type=node&name=a%2Fb&since=1.first.3"
 
 
 def test_events_follow_resumes_after_a_disconnect_without_duplicates(
@@ -97,7 +97,7 @@ def test_events_follow_resumes_after_a_disconnect_without_duplicates(
     assert done.out == "one\ntwo\nthree\n"
     assert done.code == 1
     assert "gone" in done.err
-    assert [request.path.rpartition("since=")[2] for request in manager.asked[1:]] == [
+    assert [request.path.rpartition("since=")[2] for request in manager.requests[1:]] == [
         "1.first.6", "1.first.7",
     ]  # fmt: skip
 
@@ -123,7 +123,7 @@ def test_events_fails_on_a_truncated_response(run: Run, manager: Canned, context
 def test_events_follow_exits_5_if_no_manager_is_available(
     run: Run, manager: Canned, context: Context
 ) -> None:
-    def unavailable(_request: Asked) -> tuple[int, object]:
+    def unavailable(_request: ReceivedRequest) -> tuple[int, object]:
         return 503, {"code": "unavailable", "message": "try another manager", "retryable": True}
 
     manager.on("GET /v1/events", unavailable)

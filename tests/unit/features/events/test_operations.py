@@ -20,10 +20,15 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.kinds import Kind
-from tests.harness.components.stores import StoreLab
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.fixtures import lab, second, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab, operator
-from tests.unit.features.events.reading import ALL, brief, now, told
+from tests.unit.features.events.reading import (
+    ALL,
+    get_current_revision,
+    read_events,
+    summarise_events,
+)
 
 __all__ = ["lab", "second", "stores"]  # fixtures
 
@@ -37,12 +42,12 @@ def events(lab: ControlLab) -> Events:
 async def test_secret_events_have_caller_and_cause_but_no_value(
     lab: ControlLab, events: Events
 ) -> None:
-    since = now(lab)
-    await lab.secret("db", b"value-canary")
+    since = get_current_revision(lab)
+    await lab.create_secret("db", b"value-canary")
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"value-canary-2"))
     await lab.secrets.remove(lab.context(), "db")
-    found = await told(events, since)
-    assert brief(found) == [
+    found = await read_events(events, since)
+    assert summarise_events(found) == [
         ("secret", "create", "db"), ("secret", "update", "db"), ("secret", "remove", "db"),
     ]  # fmt: skip
     assert [event["cause"] for event in found] == [
@@ -62,11 +67,11 @@ async def test_expiring_secret_emits_one_event_before_expiry_and_one_after(
 ) -> None:
     terms = VersionTerms(expires_in_s=10.0)
     await lab.secrets.create(lab.context(), "db", {}, SecretBytes(b"1"), terms)
-    since, duty = now(lab), lab.duty()
+    since, duty = get_current_revision(lab), lab.duty()
     for advance_s in (0.0, 10.0, 0.0):
         lab.clock.advance(advance_s)
-        await lab.settle(duty)
-    found = await told(events, since, wanted=EventFilter(types=frozenset({"secret"})))
+        await lab.run_rounds(duty)
+    found = await read_events(events, since, wanted=EventFilter(types=frozenset({"secret"})))
     assert [(event["cause"], event["attributes"]) for event in found] == [
         ("secret.warn", {"warning.new": "expiring"}),
         ("secret.warn", {"warning.old": "expiring", "warning.new": "expired"}),
@@ -74,34 +79,34 @@ async def test_expiring_secret_emits_one_event_before_expiry_and_one_after(
 
 
 async def test_event_stream_resumes_after_any_revision(lab: ControlLab, events: Events) -> None:
-    since = now(lab)
+    since = get_current_revision(lab)
     for name in ("one", "two", "three"):
-        await lab.secret(name)
-    whole = await told(events, since)
+        await lab.create_secret(name)
+    whole = await read_events(events, since)
     assert [event["name"] for event in whole] == ["one", "two", "three"]
     for at, event in enumerate(whole):
-        assert await told(events, event["revision"]) == whole[at + 1 :]
+        assert await read_events(events, event["revision"]) == whole[at + 1 :]
 
 
 async def test_all_managers_return_the_same_events(
     lab: ControlLab, second: ControlLab, events: Events
 ) -> None:
     """A client can therefore resume its event stream at any manager."""
-    since = now(lab)
-    await lab.secret("db")
-    await second.secret("other")
+    since = get_current_revision(lab)
+    await lab.create_secret("db")
+    await second.create_secret("other")
     await lab.store.mark()
-    assert await told(Events(second.requests), since) == await told(events, since)
+    assert await read_events(Events(second.requests), since) == await read_events(events, since)
 
 
 async def test_followed_stream_delivers_new_events_as_they_happen(
     lab: ControlLab, events: Events
 ) -> None:
-    await lab.secret("before")
+    await lab.create_secret("before")
     stream = await events.open(lambda: ADMIN, ALL, follow=True)
     async with aclosing(stream):
         assert set(await anext(stream)) == {"revision"}
-        await lab.secret("after")
+        await lab.create_secret("after")
         event = await anext(stream)
         assert event["type"] == "secret"
         assert event["action"] == "create"
@@ -114,32 +119,32 @@ async def test_followed_stream_delivers_new_events_as_they_happen(
 async def test_deployer_sees_only_events_of_objects_with_their_labels(
     lab: ControlLab, events: Events
 ) -> None:
-    since = now(lab)
-    await lab.secret("mine", team="red")
-    await lab.secret("theirs", team="blue")
-    await lab.service("web", labels={"team": "red"})
+    since = get_current_revision(lab)
+    await lab.create_secret("mine", team="red")
+    await lab.create_secret("theirs", team="blue")
+    await lab.create_service("web", labels={"team": "red"})
     await lab.join("n1")
     await lab.secrets.set_labels(lab.context(), "mine", LabelChange(add={"team": "blue"}))
     await lab.secrets.rotate(lab.context(), "mine", SecretBytes(b"2"))
-    found = await told(events, since, DEPLOYER)
-    assert brief(found) == [
+    found = await read_events(events, since, DEPLOYER)
+    assert summarise_events(found) == [
         ("secret", "create", "mine"),
         ("service", "create", "web"),
         # The label change that takes the secret away is the last event that the deployer sees.
         ("secret", "update", "mine"),
     ]
-    everything = brief(await told(events, since, AUDITOR))
+    everything = summarise_events(await read_events(events, since, AUDITOR))
     assert ("secret", "create", "theirs") in everything
     assert ("node", "create", "n1") in everything
 
 
 @pytest.mark.threat("T-50")
 async def test_deployer_without_labels_sees_no_node_events(lab: ControlLab, events: Events) -> None:
-    since = now(lab)
+    since = get_current_revision(lab)
     await lab.join("n1")
-    await lab.secret("db")
-    found = await told(events, since, operator("dora", Role.DEPLOYER))
-    assert brief(found) == [("secret", "create", "db")]
+    await lab.create_secret("db")
+    found = await read_events(events, since, operator("dora", Role.DEPLOYER))
+    assert summarise_events(found) == [("secret", "create", "db")]
 
 
 @pytest.mark.threat("T-50")
@@ -156,7 +161,7 @@ async def test_event_stream_ends_when_the_caller_loses_permission(
     stream = await events.open(get_caller, ALL, follow=True)
     await anext(stream)
     permitted.clear()
-    await lab.secret("later")
+    await lab.create_secret("later")
     with pytest.raises(PermissionDenied):
         await anext(stream)
 
@@ -164,11 +169,11 @@ async def test_event_stream_ends_when_the_caller_loses_permission(
 async def test_node_events_report_join_state_drain_and_removal(
     lab: ControlLab, events: Events
 ) -> None:
-    since = now(lab)
+    since = get_current_revision(lab)
     node_id = await lab.join("n1")
     await lab.nodes.update(lab.context(), "n1", NodeChange(availability="drain"))
     await lab.nodes.remove(lab.context(), "n1")
-    found = await told(events, since, wanted=EventFilter(types=frozenset({"node"})))
+    found = await read_events(events, since, wanted=EventFilter(types=frozenset({"node"})))
     assert [(event["action"], event["attributes"]) for event in found] == [
         ("create", {"availability.new": "active"}),
         ("update", {"state.new": "ready"}),
@@ -182,12 +187,12 @@ async def test_node_events_report_join_state_drain_and_removal(
 async def test_event_filter_combines_fields_and_refuses_unknown_values(
     lab: ControlLab, events: Events
 ) -> None:
-    since = now(lab)
-    await lab.secret("a")
-    await lab.secret("b")
+    since = get_current_revision(lab)
+    await lab.create_secret("a")
+    await lab.create_secret("b")
     await lab.secrets.remove(lab.context(), "a")
     wanted = EventFilter.of(["secret"], ["create", "remove"], ["a"])
-    assert brief(await told(events, since, wanted=wanted)) == [
+    assert summarise_events(await read_events(events, since, wanted=wanted)) == [
         ("secret", "create", "a"), ("secret", "remove", "a"),
     ]  # fmt: skip
     for terms in (("volume", "create"), ("secret", "rotate")):
@@ -197,29 +202,29 @@ async def test_event_filter_combines_fields_and_refuses_unknown_values(
 
 @pytest.mark.threat("T-50")
 async def test_request_for_compacted_events_fails_and_names_the_oldest_revision(
-    lab: ControlLab, stores: StoreLab, events: Events
+    lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
-    since = now(lab)
-    await lab.secret("lost")
-    await lab.secret("lost-too")
-    oldest = now(lab)
+    since = get_current_revision(lab)
+    await lab.create_secret("lost")
+    await lab.create_secret("lost-too")
+    oldest = get_current_revision(lab)
     await stores.engine.compact(lab.view.revision)
     with pytest.raises(HistoryGone) as refused:
-        await told(events, since)
-    await lab.secret("later")
+        await read_events(events, since)
+    await lab.create_secret("later")
     assert f" {oldest};" in refused.value.message
     kept = [("secret", "create", "later")]
-    assert brief(await told(events, oldest)) == kept
-    assert brief(await told(events, None)) == kept
+    assert summarise_events(await read_events(events, oldest)) == kept
+    assert summarise_events(await read_events(events, None)) == kept
 
 
 async def test_stream_that_falls_behind_compaction_raises_history_gone(
-    lab: ControlLab, stores: StoreLab, events: Events
+    lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
     stream: AsyncGenerator[EventLine, None] = await events.open(lambda: ADMIN, ALL, follow=True)
     await anext(stream)
     for number in range(3):
-        await lab.secret(f"s{number}")
+        await lab.create_secret(f"s{number}")
     await stores.engine.compact(lab.view.revision)
     with pytest.raises(HistoryGone):
         await anext(stream)
@@ -227,32 +232,32 @@ async def test_stream_that_falls_behind_compaction_raises_history_gone(
 
 @pytest.mark.threat("T-50")
 async def test_events_sealed_with_a_destroyed_key_raise_history_gone(
-    lab: ControlLab, stores: StoreLab, events: Events
+    lab: ControlLab, stores: StoreFixture, events: Events
 ) -> None:
     """The stream must fail instead of silently skipping records that it cannot decrypt."""
-    since = now(lab)
-    await lab.secret("db")
+    since = get_current_revision(lab)
+    await lab.create_secret("db")
     await stores.put_raw(stores.key(Kind.SECRET, "x" * 26), b"sealed under no key that is left")
     with pytest.raises(HistoryGone):
-        await told(events, since)
+        await read_events(events, since)
 
 
 @pytest.mark.parametrize("since", ["nonsense", "1.2", ""])
 async def test_malformed_since_revision_is_refused(events: Events, since: str) -> None:
     with pytest.raises(InvalidRequest):
-        await told(events, since)
+        await read_events(events, since)
 
 
 async def test_revision_of_another_incarnation_or_the_future_is_refused(
     lab: ControlLab, events: Events
 ) -> None:
-    counter, unique, number = now(lab).split(".")
+    counter, unique, number = get_current_revision(lab).split(".")
     with pytest.raises(HistoryGone, match="earlier incarnation"):
-        await told(events, f"{int(counter) - 1}.{unique}.{number}")
+        await read_events(events, f"{int(counter) - 1}.{unique}.{number}")
     with pytest.raises(Unavailable):
-        await told(events, f"{counter}.{unique}.{int(number) + 1_000}")
+        await read_events(events, f"{counter}.{unique}.{int(number) + 1_000}")
     with pytest.raises(InvalidRequest):
-        await told(events, f"{counter}.{'b' * len(unique)}.{number}")
+        await read_events(events, f"{counter}.{'b' * len(unique)}.{number}")
 
 
 async def test_anonymous_caller_cannot_read_events(lab: ControlLab, events: Events) -> None:

@@ -20,18 +20,18 @@ from strongroom.cluster.features.events.routes import (
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from tests.unit.api.fixtures import lab, stores
-from tests.unit.api.lab import Answer, ApiLab, ask, caller_of
+from tests.unit.api.lab import ApiLab, ApiResponse, build_caller, send_request
 
 __all__ = ["lab", "stores"]  # fixtures
 
 
-def parse_lines(response: Answer) -> list[dict[str, Any]]:
+def parse_lines(response: ApiResponse) -> list[dict[str, Any]]:
     return [json.loads(line) for line in response.content.splitlines()]
 
 
 async def test_events_are_streamed_as_json_lines_that_end_with_the_revision(lab: ApiLab) -> None:
-    await lab.ask("POST", "/v1/secrets?name=db", b"value-canary")
-    response = await lab.ask("GET", "/v1/events?type=secret")
+    await lab.request("POST", "/v1/secrets?name=db", b"value-canary")
+    response = await lab.request("GET", "/v1/events?type=secret")
     assert response.status == 200
     assert response.headers["content-type"] == "application/x-ndjson"
     event, whole, end = parse_lines(response)
@@ -42,7 +42,7 @@ async def test_events_are_streamed_as_json_lines_that_end_with_the_revision(lab:
     assert set(whole) == {"revision"}
     assert set(end) == {"revision"}
     assert b"value-canary" not in response.content
-    later = await lab.ask("GET", f"/v1/events?since={end['revision']}")
+    later = await lab.request("GET", f"/v1/events?since={end['revision']}")
     assert [set(line) for line in parse_lines(later)] == [{"revision"}]
 
 
@@ -53,19 +53,19 @@ async def test_events_are_streamed_as_json_lines_that_end_with_the_revision(lab:
 async def test_invalid_events_parameter_is_refused_without_being_echoed(
     lab: ApiLab, terms: str
 ) -> None:
-    response = await lab.ask("GET", f"/v1/events?{terms}")
+    response = await lab.request("GET", f"/v1/events?{terms}")
     assert response.status in {400, 422}
     assert b"value-canary" not in response.content
 
 
 async def test_refused_or_finished_request_releases_its_stream_slot(lab: ApiLab) -> None:
     for _ in range(STREAMS_PER_CALLER + 1):
-        assert (await lab.ask("GET", "/v1/events?since=1")).status == 400
+        assert (await lab.request("GET", "/v1/events?since=1")).status == 400
     for _ in range(STREAMS_PER_CALLER + 1):
-        assert (await lab.ask("GET", "/v1/events")).status == 200
+        assert (await lab.request("GET", "/v1/events")).status == 200
 
 
-async def wait_until_ended(streams: "list[asyncio.Task[Answer]]", count: int) -> None:
+async def wait_until_ended(streams: "list[asyncio.Task[ApiResponse]]", count: int) -> None:
     """Wait until `count` streams have ended, then briefly more in case another stream ends."""
     async with asyncio.timeout(60):
         while sum(stream.done() for stream in streams) < count:  # noqa: ASYNC110  # any of them
@@ -81,8 +81,8 @@ async def test_auditors_cannot_fill_the_stream_slots_reserved_for_admins(lab: Ap
         record = OperatorRecord(id=name, role=OperatorRole.AUDITOR, created_at=0.0, serials=("1",))
         await lab.control.write(record)
 
-    def follow(name: str) -> "asyncio.Task[Answer]":
-        return asyncio.create_task(lab.ask("GET", "/v1/events?follow=true", as_=name))
+    def follow(name: str) -> "asyncio.Task[ApiResponse]":
+        return asyncio.create_task(lab.request("GET", "/v1/events?follow=true", as_=name))
 
     streams = [follow(name) for name in auditors for _ in range(STREAMS_PER_CALLER + 1)]
     await wait_until_ended(streams, len(streams) - (STREAMS - RESERVED_STREAMS))
@@ -109,9 +109,9 @@ async def test_docker_event_stream_ends_at_the_until_time(
     router, cases = DockerRouter(lab.cases.edge, ""), lab.cases
     clock = lab.control.clock
     docker.add_events(router, cases.edge, Events(cases.requests), event_places(None), clock)
-    now_s, ada = clock.now_s(), caller_of(Kind.OPERATOR, "ada")
+    now_s, ada = clock.now_s(), build_caller(Kind.OPERATOR, "ada")
     target = f"/events?since={now_s + 0.1}&until={now_s + 0.2}"
     async with asyncio.timeout(60):
-        response = await ask(application("docker", router), "GET", target, caller=ada)
+        response = await send_request(application("docker", router), "GET", target, caller=ada)
     assert response.status == 200
     assert response.content == b""

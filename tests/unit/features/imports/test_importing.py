@@ -9,7 +9,7 @@ import pytest
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.backup_export.export_format import ExportedSecret, encode_batches
 from tests.harness.components.authority import TRUST_DOMAIN
-from tests.unit.cli.canned import Asked, Canned
+from tests.unit.cli.canned import Canned, ReceivedRequest
 from tests.unit.cli.fixtures import Run
 
 ENV = b"DB_PASSWORD='c4n4ry one'\nAPI_KEY=c4n4ry-two\nNONE=\n"
@@ -38,24 +38,24 @@ class OldManager:
     def list_writes(self) -> list[str]:
         """Return the method and path of each write request, in order."""
         posted = (
-            sent for sent in self._manager.asked if sent.path != PROBE and sent.method != "GET"
+            sent for sent in self._manager.requests if sent.path != PROBE and sent.method != "GET"
         )
         return [f"{sent.method} {sent.path}" for sent in posted]
 
     def _list_secrets(self) -> list[dict[str, Any]]:
         return [{"name": name, "schedule": {"hook": ""}, "versions": self.own} for name in self.ids]
 
-    def _create(self, request: Asked) -> tuple[int, Any]:
+    def _create(self, request: ReceivedRequest) -> tuple[int, Any]:
         name = request.path.partition("name=")[2].partition("&")[0]
         self.ids[name] = [request.headers["strongroom-request-id"]]
         return 201, {"name": name, "version": 1}
 
-    def _rotate(self, request: Asked) -> tuple[int, Any]:
+    def _rotate(self, request: ReceivedRequest) -> tuple[int, Any]:
         name = request.path.split("/")[3]
         self.ids[name].append(request.headers["strongroom-request-id"])
         return 200, {"name": name, "version": len(self.ids[name]), "rollout": "r1"}
 
-    def _versions(self, request: Asked) -> tuple[int, Any]:
+    def _versions(self, request: ReceivedRequest) -> tuple[int, Any]:
         ids = self.ids[request.path.split("/")[3]]
         states = [*["active"] * (len(ids) - 1), "primary"]
         versions = [
@@ -80,7 +80,7 @@ def test_import_to_an_older_manager_sends_one_request_per_value(
         "POST /v1/secrets?name=app-api-key&label=team%3Dred",
     ]
     values = [
-        request.body for request in manager.asked if request.path.startswith("/v1/secrets?name")
+        request.body for request in manager.requests if request.path.startswith("/v1/secrets?name")
     ]
     assert values == [b"c4n4ry one", b"c4n4ry-two"]
 
@@ -174,7 +174,7 @@ def test_a_bad_file_is_refused_before_any_request(
     assert done.code == 1
     assert reason in done.err
     assert "c4n4ry" not in done.out + done.err
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def stub_batch_import(manager: Canned, *created: Any) -> None:
@@ -184,7 +184,7 @@ def stub_batch_import(manager: Canned, *created: Any) -> None:
     manager.on("POST /v1/imports/secrets", *created)
 
 
-def confirm_batch(request: Asked) -> tuple[int, Any]:
+def confirm_batch(request: ReceivedRequest) -> tuple[int, Any]:
     return 201, {
         "secrets": [{"name": secret["name"], "version": 1} for secret in request.json["secrets"]]
     }
@@ -197,7 +197,7 @@ def test_importing_1000_values_needs_32_writes_and_no_scrypt(run, manager, conte
     done = run("secret", "import", "-", "-q", stdin=content)
     assert done.code == 0
     assert done.out.split() == [f"k{number}" for number in range(1_000)]
-    assert len(manager.asked) == 2 + 32
+    assert len(manager.requests) == 2 + 32
 
 
 @pytest.mark.threat("T-175")
@@ -206,7 +206,9 @@ def test_two_imports_of_the_same_values_send_different_bodies(run, manager, cont
     stub_batch_import(manager, confirm_batch)
     for _ in range(2):
         run("secret", "import", "-", stdin=ENV)
-    first, second = (request for request in manager.asked if request.path == "/v1/imports/secrets")
+    first, second = (
+        request for request in manager.requests if request.path == "/v1/imports/secrets"
+    )
     assert first.json["secrets"] == second.json["secrets"]
     assert first.body != second.body
 
@@ -217,7 +219,7 @@ def test_a_batch_that_may_have_been_stored_is_not_sent_again_in_parts(run, manag
     done = run("secret", "import", "-", stdin=ENV)
     assert done.code == 1
     assert done.out == ""
-    assert [request.path for request in manager.asked].count("/v1/imports/secrets") == 1
+    assert [request.path for request in manager.requests].count("/v1/imports/secrets") == 1
 
 
 @pytest.mark.threat("T-145")
@@ -274,6 +276,6 @@ def test_likely_placeholder_is_stored_with_a_warning_that_does_not_quote_it(
     other = run("secret", "import", "-", "--dry-run", stdin=b"A=op://other")
     done = run("secret", "import", "-", stdin=content.encode())
     assert done.code == 0
-    assert manager.asked[-1].body == value.encode()
+    assert manager.requests[-1].body == value.encode()
     assert "A may not be the secret" in done.err
     assert done.err.replace("field 1", "line 1") == other.err

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.errors import NoQuorum
 from strongroom.cluster.protocol.ids import ManagerId, SecretId, ServiceId, VersionNumber, is_id
 from strongroom.cluster.store.records.deliveries import ReceiptRecord, receipt_id
 from strongroom.cluster.store.records.members import NodeState, OperatorRecord, OperatorRole, Person
-from tests.harness.components.stores import StoreLab, sqlite_lab
+from tests.harness.components.stores import StoreFixture, open_sqlite_store
 from tests.unit.control.lab import MANAGER, ControlLab
 
 DAY_S = 86_400.0
@@ -97,13 +97,13 @@ class Presence:
 
 
 @pytest.fixture
-async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreLab]:
-    async with sqlite_lab(tmp_path, seed) as lab:
+async def stores(tmp_path: Path, seed: int) -> AsyncIterator[StoreFixture]:
+    async with open_sqlite_store(tmp_path, seed) as lab:
         yield lab
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> MeasuredManager:
+async def lab(stores: StoreFixture) -> MeasuredManager:
     metrics = Metrics()
     engine = measured(stores.engine, metrics, stores.clock)
     control = ControlLab(stores, await stores.open("m1", engine=engine))
@@ -112,7 +112,7 @@ async def lab(stores: StoreLab) -> MeasuredManager:
 
 
 async def test_gauges_reflect_secrets_sessions_nodes_and_engine(lab: MeasuredManager) -> None:
-    await lab.control.secret("db")
+    await lab.control.create_secret("db")
     node_id = await lab.control.join("n1")
     gone = await lab.control.join("n2", ready=False)
     found = await lab.read()
@@ -120,8 +120,8 @@ async def test_gauges_reflect_secrets_sessions_nodes_and_engine(lab: MeasuredMan
     assert found["strongroom_sessions"] == 3
     assert found["strongroom_nodes{ready}"] == 1
     assert found["strongroom_nodes{unknown}"] == 1
-    await lab.control.state(gone, NodeState.DOWN)
-    await lab.control.state(node_id, NodeState.DOWN)
+    await lab.control.set_node_state(gone, NodeState.DOWN)
+    await lab.control.set_node_state(node_id, NodeState.DOWN)
     found = await lab.read()
     assert found["strongroom_nodes{down}"] == 2
     assert found["strongroom_engine_up"] == 1
@@ -228,7 +228,7 @@ async def test_receipts_written_before_manager_start_are_counted(lab: MeasuredMa
 async def test_engine_operations_are_counted_by_outcome(lab: MeasuredManager) -> None:
     before = await lab.read()
     await lab.control.store.barrier()
-    await lab.control.secret("db")
+    await lab.control.create_secret("db")
     found = await lab.read()
     for name in (
         "strongroom_engine_transaction_seconds_count{committed}",
@@ -270,8 +270,8 @@ async def test_other_gauges_work_without_the_engine(lab: MeasuredManager) -> Non
 @pytest.mark.threat("T-45")
 async def test_metrics_contain_no_object_names_or_secret_values(lab: MeasuredManager) -> None:
     """The store holds a named secret, service and node, so there are names that could leak."""
-    await lab.control.secret("canary-7f3a-secret", b"canary-7f3a-value")
-    await lab.control.service("canary-7f3a-service", "canary-7f3a-secret")
+    await lab.control.create_secret("canary-7f3a-secret", b"canary-7f3a-value")
+    await lab.control.create_service("canary-7f3a-service", "canary-7f3a-secret")
     node_id = await lab.control.join("canary-7f3a-node")
     await lab.write_receipt(node_id)
     lab.metrics.request("api", "GET", "/v1/secrets/{name}", 200, 0.1)

@@ -13,7 +13,7 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
 from strongroom.cluster.store.steps import Write
 from tests.unit.control.fixtures import lab, stores
-from tests.unit.control.lab import ADMIN, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, ControlLab, build_service_draft
 
 __all__ = ["lab", "stores"]  # fixtures
 
@@ -55,7 +55,7 @@ async def teams(lab: ControlLab) -> Teams:
         "watch": TeamUpdate(members={"viewer": CONTROL}, grants={"env=prod": VIEW}),
     }.items():
         await teams.create(lab.context(), TeamDraft(name=name).over(change))
-    await lab.secret("db", team="blue", env="prod")
+    await lab.create_secret("db", team="blue", env="prod")
     return teams
 
 
@@ -71,7 +71,7 @@ async def test_access_report_matches_each_operators_real_permissions(lab: Contro
         caller, can = lab.principal(Kind.OPERATOR, name, "1"), None
         labels = fields.get("labels") or {"team": "blue" if name == "owner" else "red"}
         try:
-            draft = drafted(name, "db", labels=labels, uid=None)
+            draft = build_service_draft(name, "db", labels=labels, uid=None)
             await lab.services.create(lab.context(caller), draft)
             can = "get"
             await lab.secrets.rotate(lab.context(caller), "db", SecretBytes(b"new"))
@@ -99,7 +99,7 @@ async def test_access_report_names_the_role_scope_or_team_behind_each_entry(
 async def test_access_report_includes_access_through_a_service_that_kept_the_secret(
     lab: ControlLab, teams
 ) -> None:
-    await lab.service("shop", "db", labels={"team": "red"})
+    await lab.create_service("shop", "db", labels={"team": "red"})
     withdrawal = TeamUpdate(grants={"env=prod": "none"}, keep_services=True)
     await teams.update(lab.context(), "red", withdrawal)
     assert ("user", "get", "service", "shop") in list_access(lab, "can", "by", "service")

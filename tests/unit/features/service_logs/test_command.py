@@ -7,8 +7,8 @@ import pytest
 
 from strongroom.cluster.client.context_files import Context
 from strongroom.cluster.features.service_logs import command
-from tests.harness.network.ports import free_ports
-from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.harness.network.ports import find_free_ports
+from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.cli.fixtures import (
     Run,
     authority,
@@ -34,7 +34,7 @@ def build_response(*lines: dict[str, object], **more: object) -> dict[str, objec
     return {"lines": list(lines), "cursors": {"n1": 12.5}, "elsewhere": [], "silent": [], **more}
 
 
-def parse_query(request: Asked) -> list[tuple[str, str]]:
+def parse_query(request: ReceivedRequest) -> list[tuple[str, str]]:
     return parse_qsl(request.path.partition("?")[2])
 
 
@@ -45,7 +45,7 @@ def test_log_lines_are_printed_with_their_node(run: Run, manager: Canned, contex
     assert done.code == 0
     assert done.out == "web@w1 | up\n"
     assert done.err == "web@w1 | oops\n"
-    assert parse_query(manager.only()) == [("tail", "7"), ("node", "w1")]
+    assert parse_query(manager.get_only_request()) == [("tail", "7"), ("node", "w1")]
     done = run("service", "logs", "web", "-t")
     assert done.out == "2026-03-01T09:00:01.000Z web@w1 | up\n"
     assert run("service", "logs", "web", "-q").out == "up\n"
@@ -64,7 +64,7 @@ def test_service_logs_escapes_control_characters(
 def test_service_logs_merges_the_lines_from_each_nodes_manager(
     run: Run, manager: Canned, second_manager: Canned, context: Context
 ) -> None:
-    closed = f"127.0.0.1:{free_ports(1)[0]}"
+    closed = f"127.0.0.1:{find_free_ports(1)[0]}"
     elsewhere = [{"node": "w2", "manager": second_manager.endpoint}]
     elsewhere += [{"node": "w3", "manager": ""}, {"node": "w4", "manager": closed}]
     manager.on(PATH, (200, build_response(build_line("w1", "second", 2), elsewhere=elsewhere)))
@@ -94,7 +94,7 @@ def test_follow_resumes_at_the_cursor_and_warns_of_a_silent_node_once(
     monkeypatch.setattr(command, "POLL_S", 0.0)
     silent = [{"node": "w9", "reason": "the node does not answer"}]
 
-    def end(_asked: Asked) -> Reply:
+    def end(_asked: ReceivedRequest) -> Reply:
         return 403, {"code": "permission_denied", "message": "not yours any more"}
 
     manager.on(
@@ -107,7 +107,7 @@ def test_follow_resumes_at_the_cursor_and_warns_of_a_silent_node_once(
     assert done.code == 3
     assert done.out == "web@w1 | one\nweb@w1 | two\n"
     assert done.err.count("no output from w9") == 1
-    assert [parse_query(request) for request in manager.asked] == [
+    assert [parse_query(request) for request in manager.requests] == [
         [("tail", "5")],
         [("tail", "1000"), ("after", "n1:12.5")],
         [("tail", "1000"), ("after", "n1:13.25")],
@@ -131,7 +131,7 @@ def test_follow_retries_after_too_many_requests(
     done = run("service", "logs", "web", "--follow")
     assert done.code == 3
     assert done.out == "web@w1 | one\n"
-    assert len(manager.asked) == 5
+    assert len(manager.requests) == 5
 
 
 @pytest.mark.parametrize("tail", ["1001", "-1", "many"])
@@ -139,7 +139,7 @@ def test_invalid_tail_is_refused_before_any_request(
     run: Run, manager: Canned, context: Context, tail: str
 ) -> None:
     assert run("service", "logs", "web", "--tail", tail).code == 2
-    assert manager.asked == []
+    assert manager.requests == []
 
 
 def test_follow_reports_a_manager_outage_only_once(run, manager, context, monkeypatch):

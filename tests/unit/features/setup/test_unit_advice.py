@@ -5,7 +5,7 @@ import re
 from strongroom.cluster.features.setup.unit_advice import list_advice
 from strongroom.cluster.features.setup.units import MANAGER
 from tests.harness.documentation.how_to_pages import PAGES, ROOT
-from tests.harness.documentation.pages import section
+from tests.harness.documentation.pages import read_section
 
 SHIPPED = (ROOT / "packaging/systemd" / MANAGER).read_text()
 
@@ -35,7 +35,9 @@ def test_advice_suggests_making_read_write_paths_optional(tmp_path):
 
 
 def test_advice_lists_only_exec_units_without_restart_delay(tmp_path):
-    unit = re.search(r"```ini\n(.*?)```", section(PAGES, "install#a-services-unit"), re.DOTALL)[1]
+    unit = re.search(
+        r"```ini\n(.*?)```", read_section(PAGES, "install#a-services-unit"), re.DOTALL
+    )[1]
     released = re.sub("RestartSec=.*", "", unit)
     (tmp_path / "manual.service").write_text(unit)
     (tmp_path / "released.service").write_text(released)

@@ -9,7 +9,7 @@ from starlette.types import ASGIApp, Message
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class PageResponse:
     """An HTTP response, as the fake browser received it."""
 
     status: int
@@ -25,15 +25,17 @@ class Browser:
     host: str
     cookie: str = field(default="")
 
-    def get(self, target: str, **headers: str) -> Seen:
+    def get(self, target: str, **headers: str) -> PageResponse:
         """Send a GET request for a URL or a path."""
         return self.send("GET", target, **headers)
 
-    def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> Seen:
+    def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> PageResponse:
         """Send a request; headers are named with `_` for `-`."""
         return asyncio.run(self._send(method, target, body, headers))
 
-    async def _send(self, method: str, target: str, body: bytes, given: Mapping[str, str]) -> Seen:
+    async def _send(
+        self, method: str, target: str, body: bytes, given: Mapping[str, str]
+    ) -> PageResponse:
         address = urlsplit(target)
         headers = {"host": self.host, "cookie": self.cookie}
         headers |= {name.replace("_", "-"): value for name, value in given.items()}
@@ -62,4 +64,4 @@ class Browser:
         response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
         self.cookie = response_headers.get("set-cookie", self.cookie).partition(";")[0]
         text = b"".join(message.get("body", b"") for message in sent[1:]).decode()
-        return Seen(sent[0]["status"], response_headers, text)
+        return PageResponse(sent[0]["status"], response_headers, text)

@@ -15,7 +15,7 @@ STATUS = {
 }
 
 
-def at(hour: int) -> str:
+def format_hour(hour: int) -> str:
     return f"2026-01-01T{hour:02}:00:00.000Z"
 
 
@@ -23,7 +23,7 @@ VERSION = {
     "number": 1,
     "state": "retired",
     "size": 1,
-    "created_at": at(1),
+    "created_at": format_hour(1),
     "created_by": "spiffe://t/operator/ada",
     "retire_at": None,
     "expires_at": None,
@@ -35,7 +35,10 @@ SECRET: dict[str, Any] = {
     "name": "db",
     "labels": {"team": "red"},
     "must_rotate": "",
-    "versions": [VERSION, {**VERSION, "number": 2, "state": "primary", "created_at": at(4)}],
+    "versions": [
+        VERSION,
+        {**VERSION, "number": 2, "state": "primary", "created_at": format_hour(4)},
+    ],
     "expires_at": None,
     "schedule": None,
     "rotation": None,

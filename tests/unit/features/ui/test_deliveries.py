@@ -10,7 +10,7 @@ from strongroom.cluster.features.ui.deliveries import Delivery, by_node, known_a
 from strongroom.cluster.protocol.https_client import RESPONSE_LIMIT
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.canned import HOSTILE, SECRET, VERSION, at
+from tests.unit.features.ui.canned import HOSTILE, SECRET, VERSION, format_hour
 
 LIMIT = f"max_bytes={RESPONSE_LIMIT}"
 
@@ -31,10 +31,10 @@ def build_receipt(
         "node_state": "ready",
         "service": "web",
         "service_gone": False,
-        "since": at(since),
-        "issued_at": at(since),
-        "acked_at": at(acked) if acked else None,
-        "dropped_at": at(dropped) if dropped else None,
+        "since": format_hour(since),
+        "issued_at": format_hour(since),
+        "acked_at": format_hour(acked) if acked else None,
+        "dropped_at": format_hour(dropped) if dropped else None,
         "held": not dropped,
         "volumes": [],
     }
@@ -44,7 +44,7 @@ HISTORY = [build_receipt("n1", 1, 1, 2, 5), build_receipt("n1", 2, 4, 5), build_
 NODE = {
     "name": "n1",
     "state": "ready",
-    "state_since": at(1),
+    "state_since": format_hour(1),
     "availability": "active",
     "strength": "secure",
     "tasks": 1,
@@ -87,7 +87,7 @@ def cluster(manager: Canned) -> Canned:
 def test_delivery_state_at_past_time_ignores_later_events() -> None:
 
     def get_deliveries_at(hour: int | None) -> dict[str, list[Delivery]]:
-        return by_node(known_at(HISTORY, None if hour is None else at(hour)))
+        return by_node(known_at(HISTORY, None if hour is None else format_hour(hour)))
 
     assert get_deliveries_at(0) == {}
     assert get_deliveries_at(1) == {"n1": [Delivery(1, "sent")]}
@@ -115,7 +115,7 @@ def test_a_version_is_mounted_again_after_a_rollback() -> None:
 
 def test_deliveries_page_shows_current_and_past_versions_per_node(page: Browser, manager: Canned):
     response = page.get("/deliveries?name=d&label=a=b&node=n&after=b&limit=9")
-    assert [request.path for request in manager.asked] == [
+    assert [request.path for request in manager.requests] == [
         f"/v1/deliveries?contains=d&label=a%3Db&delivered=true&after=b&node=n&{LIMIT}",
         "/v1/lost-versions",
     ]
@@ -145,12 +145,12 @@ def test_deliveries_page_falls_back_to_prefix_search_on_older_manager(
     manager.on("GET /v1/deliveries", (200, old))
     assert "only by the start of the name" not in page.get("/deliveries").text
     assert "only by the start of the name" in page.get("/deliveries?name=d").text
-    assert manager.asked[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
+    assert manager.requests[-2].path == f"/v1/deliveries?prefix=d&delivered=true&{LIMIT}"
 
 
 def test_entered_time_is_converted_to_api_timestamp() -> None:
     assert moment("") is None
-    assert moment("2026-01-01T03:00") == at(3)
+    assert moment("2026-01-01T03:00") == format_hour(3)
 
 
 def test_secret_page_shows_services_schedule_signers_and_rotate_command(
@@ -161,7 +161,13 @@ def test_secret_page_shows_services_schedule_signers_and_rotate_command(
     assert "2 of others" in text
     assert "strongroom secret rotate db FILE" in text
     assert "It is not known when each version was primary" in text
-    scheduled = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
+    scheduled = {
+        "every_s": 60,
+        "next_at": format_hour(9),
+        "generator": "hex",
+        "length": 1,
+        "hook": "",
+    }
     assert "signed by" not in text
     changed = {"schedule": scheduled, "signed_by": ["release", "security"]}
     manager.on("GET /v1/secrets/db", (200, {**SECRET, **changed}))
@@ -172,8 +178,8 @@ def test_secret_page_shows_services_schedule_signers_and_rotate_command(
 
 
 def test_timeline_marks_unknown_period_after_restore(page: Browser, manager: Canned) -> None:
-    periods = [{"since": at(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
-    manager.on("GET /v1/timeline/db", (200, {"periods": periods, "restored_at": at(3)}))
+    periods = [{"since": format_hour(hour), "version": v} for hour, v in enumerate((1, 2, None, 1))]
+    manager.on("GET /v1/timeline/db", (200, {"periods": periods, "restored_at": format_hour(3)}))
     text = page.get("/secrets/db").text
     drawn = re.findall(r'>(v\d|not known)</text>|<rect class="(\w+)"', text)
     assert " ".join(map("".join, drawn)) == "v2 former v1 former primary not known unknown"
@@ -192,7 +198,7 @@ def test_node_page_lists_secrets_that_eviction_would_rotate(page: Browser, manag
     text = page.get("/nodes/n1").text
     assert "rotate it by hand" in text
     assert re.search(r"/secrets/key.*>v\d.*rotates at once<", text)
-    paths = [request.path for request in manager.asked]
+    paths = [request.path for request in manager.requests]
     assert paths == [f"/v1/nodes/n1/exposure?{LIMIT}", "/v1/nodes/n1", "/v1/lost-versions"]
     assert "strongroom node evict NAME --rotate" in text
     assert page.get("/nodes/n1?secret=none").text.count('<th scope="row">') == 2
@@ -210,7 +216,7 @@ def test_nodes_of_a_secret_are_paged_by_the_manager(page: Browser, manager: Cann
     where = {"receipts": HISTORY, "left_out": 0, "nodes_found": 90, "nodes_next": "n2"}
     manager.on("GET /v1/secrets/db/where", (200, where))
     text = page.get("/secrets/db?node=n&nodes_after=a").text
-    assert manager.asked[0].path == f"/v1/secrets/db/where?nodes=25&node=n&nodes_after=a&{LIMIT}"
+    assert manager.requests[0].path == f"/v1/secrets/db/where?nodes=25&node=n&nodes_after=a&{LIMIT}"
     assert "A page of 90 nodes" in text
     assert 'href="?node=n&amp;nodes_after=n2"' in text
 

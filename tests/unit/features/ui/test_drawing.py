@@ -10,7 +10,7 @@ from strongroom.cluster.client import connection
 from strongroom.cluster.features.ui.drawing import Manager, picture
 from tests.unit.cli.canned import Canned
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.canned import HOSTILE, at
+from tests.unit.features.ui.canned import HOSTILE, format_hour
 
 LONG = "a-name-that-is-much-too-long-for-a-box"
 
@@ -21,7 +21,7 @@ def build_manager(name: str, state: str = "ready", *, leader: bool = False) -> d
 
 def build_secret(name: str, version: int = 1, *, confirmed: bool = True) -> dict[str, Any]:
     return {
-        "name": name, "config": False, "version": version, "sent_at": at(version),
+        "name": name, "config": False, "version": version, "sent_at": format_hour(version),
         "sent_by": "m1", "confirmed": confirmed,
     }  # fmt: skip
 
@@ -33,7 +33,8 @@ def build_node(name: str, state: str = "ready", services: int = 1, more: int = 0
         "more": more,
     }
     return {
-        "name": name, "state": state, "since": at(3), "manager": "m1" if state == "ready" else None,
+        "name": name, "state": state, "since": format_hour(3),
+        "manager": "m1" if state == "ready" else None,
         "services": [used] * services, "more": more,
     }  # fmt: skip
 
@@ -117,7 +118,7 @@ def test_diagram_labels_states_of_managers_nodes_and_deliveries(page: Browser) -
         assert words in strip_tags(html)
     assert "Majority lost" not in html
     assert "<code data-copy>strongroom unlock</code>" in html
-    assert f'data-at="{at(2)}" data-label="db v2" data-from="m1"' in html
+    assert f'data-at="{format_hour(2)}" data-label="db v2" data-from="m1"' in html
 
 
 def test_a_manager_without_a_majority_is_not_shown_as_ready(page: Browser, manager: Canned) -> None:

@@ -5,13 +5,13 @@ import re
 import pytest
 
 from strongroom.cluster.features.ui import listing
-from tests.unit.cli.canned import Asked, Canned, Reply
+from tests.unit.cli.canned import Canned, ReceivedRequest, Reply
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.canned import SECRET, at
+from tests.unit.features.ui.canned import SECRET, format_hour
 
 
 def build_secret(name: str, hour: int = 1, **more: object) -> dict[str, object]:
-    return {**SECRET, "name": name, "updated_at": at(hour), **more}
+    return {**SECRET, "name": name, "updated_at": format_hour(hour), **more}
 
 
 def list_names(page: Browser, path: str) -> list[str]:
@@ -29,7 +29,7 @@ def test_search_is_sent_to_manager_and_preserved_in_sort_and_page_links(
     manager.on("GET /v1/search", (200, found))
     text = page.get("/secrets?name=+d+&label=team=red,env&sort=-changed&from=50").text
     query = "contains=d&label=team%3Dred&label=env&sort=changed&reverse=true&skip=50"
-    assert manager.only().path == f"/v1/search?{query}"
+    assert manager.get_only_request().path == f"/v1/search?{query}"
     assert "120 secrets found" in text
     assert "rotation unfinished</span>" in text
     search = "?name=d&amp;label=team%3Dred%2Cenv"
@@ -41,7 +41,7 @@ def test_search_is_sent_to_manager_and_preserved_in_sort_and_page_links(
 def test_all_pages_of_an_older_manager_are_searched(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def serve_pages(request: Asked) -> Reply:
+    def serve_pages(request: ReceivedRequest) -> Reply:
         if "after=" not in request.path:
             return 200, {
                 "secrets": [build_secret("a-Stripe", 2), build_secret("b", 3)],

@@ -5,15 +5,15 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from strongroom.cluster.features.ui.timeline import MOST_TICKS, timeline
-from tests.unit.features.ui.canned import at
+from tests.unit.features.ui.canned import format_hour
 
 START = datetime(2026, 1, 1, 1, tzinfo=UTC)
-PERIOD = {"since": at(1), "version": 2}
+PERIOD = {"since": format_hour(1), "version": 2}
 
 
 def test_each_period_has_a_bar_above_an_axis() -> None:
     now = START + timedelta(hours=5, minutes=59, seconds=30)
-    (first, second), ticks = timeline([PERIOD, {"since": at(4), "version": 1}], now)
+    (first, second), ticks = timeline([PERIOD, {"since": format_hour(4), "version": 1}], now)
     assert first.x == 0
     assert first.width == 50
     assert second.x == 50

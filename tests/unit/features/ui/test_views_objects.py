@@ -11,14 +11,14 @@ from strongroom.cluster.client.task_report import describe_state
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import enter_dev
 from tests.unit.features.ui.browser import Browser
-from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, at
+from tests.unit.features.ui.canned import HOSTILE, SECRET, STATUS, VERSION, format_hour
 
 FILE = {"source": "db", "target": "db", "version_desired": 2, "version_mounted": 2}
 TASK: dict[str, Any] = {
     "node": "n1", "node_state": "ready", "desired_state": "running", "spec_number": 1,
     "error": "", "health": "", "references": [FILE],
 }  # fmt: skip
-SCHEDULE = {"every_s": 60, "next_at": at(9), "generator": "hex", "length": 1, "hook": ""}
+SCHEDULE = {"every_s": 60, "next_at": format_hour(9), "generator": "hex", "length": 1, "hook": ""}
 
 
 def list_suggestions(page: Browser, manager: Canned, **secret: object) -> list[str]:
@@ -34,7 +34,12 @@ def test_generate_flag_is_not_suggested_for_manually_set_secret(page: Browser, m
 
 @pytest.mark.parametrize(
     "old",
-    [{"exposed_at": at(2)}, {"value": "destroyed"}, {"taken_back": True}, {"expires_at": at(2)}],
+    [
+        {"exposed_at": format_hour(2)},
+        {"value": "destroyed"},
+        {"taken_back": True},
+        {"expires_at": format_hour(2)},
+    ],
 )
 def test_rollback_to_unusable_version_is_not_suggested(page: Browser, manager: Canned, old) -> None:
     versions = [{**VERSION, **old}, SECRET["versions"][1]]
@@ -77,7 +82,7 @@ def test_a_refused_section_is_not_requested_again(page: Browser, manager: Canned
     """Every denied request is audited, so a page that refreshes itself would flood the log."""
     manager.on("GET /v1/secrets/db/access", (403, {"code": "permission_denied", "message": "no"}))
     assert list_suggestions(page, manager) == list_suggestions(page, manager) != []
-    assert [request.path for request in manager.asked].count("/v1/secrets/db/access") == 1
+    assert [request.path for request in manager.requests].count("/v1/secrets/db/access") == 1
 
 
 @pytest.mark.parametrize(

@@ -148,7 +148,7 @@ def test_audit_page_passes_filters_to_manager_and_shows_entries(page: Browser, m
     manager.on("GET /v1/audit", (200, {"entries": [ENTRY], "next": 7}))
     text = page.get(f"/audit?request_id={'q' * 26}&refused=true&cursor=12&limit=9").text
     query = f"order=newest&limit=50&request_id={'q' * 26}&refused=true&cursor=12"
-    assert manager.only().path == f"/v1/audit?{query}"
+    assert manager.get_only_request().path == f"/v1/audit?{query}"
     assert "operator/ada" in text
     assert ">refused<" in text
     assert "x3" in text
@@ -171,7 +171,7 @@ def test_audit_names_the_node_and_the_secrets_of_a_delivery(page: Browser, manag
 def test_audit_search_without_matches_stops_after_five_requests(page: Browser, manager: Canned):
     manager.on("GET /v1/audit", (200, {"entries": [], "next": 7}))
     text = page.get("/audit?caller=ada").text
-    assert len(manager.asked) == 5
+    assert len(manager.requests) == 5
     assert "No entry matches so far." in text
     assert "Older entries" in text
 

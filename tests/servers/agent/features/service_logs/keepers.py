@@ -69,7 +69,7 @@ class Node:
     async def _send(self, link: int, chunk: LogChunk) -> None:
         await self.sent.put((link, chunk))
 
-    async def ask(
+    async def request_logs(
         self, service_id: str = WEB, tail: int = 100, after_s: float | None = None
     ) -> LogChunk:
         self.logs.handle_request(3, LogRequest(5, service_id, tail, after_s))
@@ -84,7 +84,7 @@ class Node:
 
 
 @asynccontextmanager
-async def running(directory: Path) -> AsyncIterator[Node]:
+async def run_log_service(directory: Path) -> AsyncIterator[Node]:
     async with asyncio.TaskGroup() as group:
         node = Node(directory, group)
         yield node
@@ -92,7 +92,7 @@ async def running(directory: Path) -> AsyncIterator[Node]:
 
 
 @contextmanager
-def keeper(
+def serve_fake_keeper(
     path: Path, *lines: Line, raw: bytes | None = None, size: int | None = None
 ) -> Iterator[None]:
     """Serve a fake log keeper that returns the `lines` newer than each request's cursor.
@@ -125,9 +125,9 @@ def keeper(
             thread.join(TIMEOUT_S)
 
 
-def line(at_s: float, text: str) -> Line:
+def build_line(at_s: float, text: str) -> Line:
     return Line(at_s, 1_000.0 + at_s, "stdout", text)
 
 
-def said(chunk: LogChunk) -> list[str]:
+def list_texts(chunk: LogChunk) -> list[str]:
     return [entry.text for entry in chunk.lines]

@@ -27,33 +27,37 @@ from tests.servers.agent.features.service_logs.keepers import (
     TIMEOUT_S,
     WEB,
     Node,
-    keeper,
-    line,
-    running,
-    said,
+    build_line,
+    list_texts,
+    run_log_service,
+    serve_fake_keeper,
 )
 
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
-    async with running(tmp_path) as made:
+    async with run_log_service(tmp_path) as made:
         yield made
 
 
 async def test_log_lines_of_all_programs_are_merged_in_time_order(node: Node) -> None:
     now = node.now()
     with (
-        keeper(node.logs_dir / "1.sock", line(now - 3, "a"), line(now - 1, "c")),
-        keeper(node.logs_dir / "2.sock", line(now - 2, "b"), line(now + 9, "later")),
+        serve_fake_keeper(
+            node.logs_dir / "1.sock", build_line(now - 3, "a"), build_line(now - 1, "c")
+        ),
+        serve_fake_keeper(
+            node.logs_dir / "2.sock", build_line(now - 2, "b"), build_line(now + 9, "later")
+        ),
     ):
-        chunk = await node.ask()
-        assert said(chunk) == ["a", "b", "c"]
+        chunk = await node.request_logs()
+        assert list_texts(chunk) == ["a", "b", "c"]
         assert chunk.cursor_s == now
         assert chunk.error == ""
-        assert said(await node.ask(tail=2)) == ["b", "c"]
-        assert said(await node.ask(tail=0)) == []
+        assert list_texts(await node.request_logs(tail=2)) == ["b", "c"]
+        assert list_texts(await node.request_logs(tail=0)) == []
         node.clock.advance(10)
-        assert said(await node.ask(after_s=chunk.cursor_s)) == ["later"]
+        assert list_texts(await node.request_logs(after_s=chunk.cursor_s)) == ["later"]
 
 
 @pytest.mark.threat("T-54")
@@ -62,11 +66,11 @@ async def test_log_request_is_refused_unless_service_is_mounted_with_logs_enable
     node: Node, service_id: str
 ) -> None:
     """The service's assignment decides, regardless of which sockets are in the log directory."""
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
-        chunk = await node.ask(service_id)
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
+        chunk = await node.request_logs(service_id)
         assert chunk.lines == ()
         assert chunk.error == "service_not_found"
-        assert said(await node.ask()) == ["a"]
+        assert list_texts(await node.request_logs()) == ["a"]
 
 
 @pytest.mark.threat("T-54")
@@ -74,51 +78,57 @@ async def test_logs_exclude_removed_service_with_same_name(node: Node) -> None:
     for name in ("web", "v" * 26):
         (node.logs_dir.parent / name).mkdir()
     with (
-        keeper(node.logs_dir.parent / "web/1.sock", line(node.now() - 1, "others")),
-        keeper(node.logs_dir.parent / ("v" * 26) / "1.sock", line(node.now() - 1, "others")),
-        keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")),
+        serve_fake_keeper(
+            node.logs_dir.parent / "web/1.sock", build_line(node.now() - 1, "others")
+        ),
+        serve_fake_keeper(
+            node.logs_dir.parent / ("v" * 26) / "1.sock", build_line(node.now() - 1, "others")
+        ),
+        serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")),
     ):
-        assert said(await node.ask()) == ["a"]
+        assert list_texts(await node.request_logs()) == ["a"]
 
 
 @pytest.mark.threat("T-54")
 async def test_secret_delivered_after_it_was_logged_is_redacted(node: Node) -> None:
     """The log keeper redacted only the values it knew then, so the agent redacts again."""
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
-        assert said(await node.ask()) == ["it is [redacted]"]
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "it is hunter22")):
+        assert list_texts(await node.request_logs()) == ["it is [redacted]"]
 
 
 @pytest.mark.threat("T-54")
 async def test_log_lines_are_withheld_when_secret_files_are_gone(node: Node) -> None:
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "it is hunter22")):
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "it is hunter22")):
         (node.mount / "..data").unlink()
-        assert said(await node.ask()) == [WITHHELD.decode()]
+        assert list_texts(await node.request_logs()) == [WITHHELD.decode()]
 
 
 async def test_log_chunk_is_limited_in_size_and_cursor_fetches_the_rest(node: Node) -> None:
     start = node.now() - 100
-    lines = [line(start + number / 1e3, f"{number} ".ljust(500, "x")) for number in range(600)]
-    with keeper(node.logs_dir / "1.sock", *lines):
-        last = await node.ask(tail=600)
-        assert said(last)[-1].startswith("599 ")
-        assert sum(map(len, said(last))) <= LOG_BYTES
+    lines = [
+        build_line(start + number / 1e3, f"{number} ".ljust(500, "x")) for number in range(600)
+    ]
+    with serve_fake_keeper(node.logs_dir / "1.sock", *lines):
+        last = await node.request_logs(tail=600)
+        assert list_texts(last)[-1].startswith("599 ")
+        assert sum(map(len, list_texts(last))) <= LOG_BYTES
         seen: list[str] = []
         cursor_s = start - 1
-        while (chunk := await node.ask(tail=LOG_LINES, after_s=cursor_s)).lines:
-            assert sum(map(len, said(chunk))) <= LOG_BYTES
-            seen += said(chunk)
+        while (chunk := await node.request_logs(tail=LOG_LINES, after_s=cursor_s)).lines:
+            assert sum(map(len, list_texts(chunk))) <= LOG_BYTES
+            seen += list_texts(chunk)
             cursor_s = chunk.cursor_s
         assert seen == [entry.text for entry in lines]
 
 
 async def test_paging_through_logs_returns_every_line_once(node: Node) -> None:
-    lines = [line(node.now() - 10 + number / 100, str(number)) for number in range(25)]
-    with keeper(node.logs_dir / "1.sock", *lines):
+    lines = [build_line(node.now() - 10 + number / 100, str(number)) for number in range(25)]
+    with serve_fake_keeper(node.logs_dir / "1.sock", *lines):
         seen: list[str] = []
         cursor_s = node.now() - 11
         for _ in range(3):
-            chunk = await node.ask(tail=10, after_s=cursor_s)
-            seen, cursor_s = seen + said(chunk), chunk.cursor_s
+            chunk = await node.request_logs(tail=10, after_s=cursor_s)
+            seen, cursor_s = seen + list_texts(chunk), chunk.cursor_s
         assert seen == [str(number) for number in range(25)]
 
 
@@ -127,11 +137,11 @@ async def test_dead_and_malformed_log_keepers_are_skipped(node: Node) -> None:
         dead.bind(address)
     (node.logs_dir / "other").touch()
     with (
-        keeper(node.logs_dir / "2.sock", raw=b"[{]"),
-        keeper(node.logs_dir / "3.sock", raw=b'[{"at_s": "x"}]'),
-        keeper(node.logs_dir / "4.sock", line(node.now() - 1, "a")),
+        serve_fake_keeper(node.logs_dir / "2.sock", raw=b"[{]"),
+        serve_fake_keeper(node.logs_dir / "3.sock", raw=b'[{"at_s": "x"}]'),
+        serve_fake_keeper(node.logs_dir / "4.sock", build_line(node.now() - 1, "a")),
     ):
-        assert said(await node.ask()) == ["a"]
+        assert list_texts(await node.request_logs()) == ["a"]
     assert not (node.logs_dir / "1.sock").exists()
 
 
@@ -150,25 +160,25 @@ async def test_log_cursor_does_not_advance_after_truncated_keeper_response(node:
     """A first request, which has no cursor, still gets the lines of the other log keepers."""
     cursor_s = node.now() - 5
     with (
-        keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")),
-        keeper(node.logs_dir / "2.sock", raw=b"[]", size=size),
+        serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")),
+        serve_fake_keeper(node.logs_dir / "2.sock", raw=b"[]", size=size),
     ):
-        assert said(await node.ask()) == ["a"]
-        chunk = await node.ask(after_s=cursor_s)
+        assert list_texts(await node.request_logs()) == ["a"]
+        chunk = await node.request_logs(after_s=cursor_s)
         if size > len(b"[]"):
             assert chunk == LogChunk(5, (), cursor_s, "unavailable")
         else:
-            assert said(chunk) == ["a"]
+            assert list_texts(chunk) == ["a"]
     node.clock.advance(1)
-    with keeper(node.logs_dir / "3.sock", line(node.now() - 1, "b")):
-        assert said(await node.ask(after_s=cursor_s)) == ["b"]
+    with serve_fake_keeper(node.logs_dir / "3.sock", build_line(node.now() - 1, "b")):
+        assert list_texts(await node.request_logs(after_s=cursor_s)) == ["b"]
     assert list(node.logs_dir.iterdir()) == [node.logs_dir / "3.sock"]
 
 
 async def test_log_cursor_does_not_advance_when_read_deadline_skips_keepers(node: Node) -> None:
     node.clock.step_s = service_logs.READ_S
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
-        chunk = await node.ask(after_s=1.0)
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
+        chunk = await node.request_logs(after_s=1.0)
         assert chunk.lines == ()
         assert chunk.cursor_s == 1.0
         assert chunk.error == "unavailable"
@@ -179,21 +189,21 @@ async def test_remaining_log_keepers_are_skipped_after_read_deadline(node: Node)
     with ExitStack() as stack:
         for number in range(KEEPERS):
             path = node.logs_dir / f"{number}.sock"
-            stack.enter_context(keeper(path, line(node.now() - 1, str(number))))
+            stack.enter_context(serve_fake_keeper(path, build_line(node.now() - 1, str(number))))
         node.clock.step_s = 1.0
-        assert len(said(await node.ask())) == queried < KEEPERS
+        assert len(list_texts(await node.request_logs())) == queried < KEEPERS
         assert len(service_logs._list_sockets(node.logs_dir)) == KEEPERS
 
 
 async def test_directory_named_like_keeper_socket_does_not_break_log_reads(node: Node) -> None:
     """The directory refuses connections like a dead socket, but cannot be unlinked."""
     (node.logs_dir / "1.sock").mkdir()
-    with keeper(node.logs_dir / "2.sock", line(node.now() - 1, "a")):
-        assert said(await node.ask()) == ["a"]
+    with serve_fake_keeper(node.logs_dir / "2.sock", build_line(node.now() - 1, "a")):
+        assert list_texts(await node.request_logs()) == ["a"]
 
 
 async def test_flood_of_log_requests_does_not_affect_other_service(node: Node) -> None:
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
             node.logs.handle_request(3, LogRequest(5, WEB, 10))
         node.logs.handle_request(3, LogRequest(6, OTHER, 10))
@@ -230,7 +240,7 @@ async def test_slow_log_keepers_do_not_delay_logs_of_other_service(
 
 
 async def test_excess_log_requests_fail_with_too_many_requests(node: Node) -> None:
-    with keeper(node.logs_dir / "1.sock", line(node.now() - 1, "a")):
+    with serve_fake_keeper(node.logs_dir / "1.sock", build_line(node.now() - 1, "a")):
         for _ in range(MAX_CONCURRENT + 3):
             node.logs.handle_request(3, LogRequest(5, WEB, 10))
         async with asyncio.timeout(TIMEOUT_S):
@@ -238,4 +248,4 @@ async def test_excess_log_requests_fail_with_too_many_requests(node: Node) -> No
     refused = [chunk for chunk in chunks if chunk.error]
     assert len(refused) >= 3
     assert {chunk.error for chunk in refused} == {"too_many_requests"}
-    assert [said(chunk) for chunk in chunks if not chunk.error]
+    assert [list_texts(chunk) for chunk in chunks if not chunk.error]

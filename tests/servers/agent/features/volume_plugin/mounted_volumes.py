@@ -6,19 +6,19 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.config import AgentConfig
-from tests.harness.components.running_agent import enrol, until
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.components.running_agent import enrol_agent, poll_until
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.engine import call
 
 A_1, A_2 = b"value of a version 1", b"value of a version 2"
-ASSIGNED = service("red", ("a", 1), ("b", 1), uid=61001)
+ASSIGNED = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001)
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(
             data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
         )
@@ -26,9 +26,9 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer(ASSIGNED)) as running:
+    async with serve_peer(TlsPeer(ASSIGNED)) as running:
         running.notified = []
-        enrol(config, running)
+        enrol_agent(config, running)
         yield running
 
 
@@ -36,7 +36,7 @@ async def mount_volume(config: AgentConfig, name: str = "shop_red", **options: s
     """Create a volume and mount it, as `docker compose up` does."""
     opts = {"service": "red", **options}
     socket = config.docker_plugin
-    await until(socket.exists)
+    await poll_until(socket.exists)
     assert await call(socket, "VolumeDriver.Create", Name=name, Opts=opts) == {"Err": ""}
     response = await call(socket, "VolumeDriver.Mount", Name=name, ID="4f" * 32)
     assert response["Err"] == ""

@@ -14,15 +14,15 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import signed_images
 from strongroom.cluster.protocol import wire
-from tests.harness.clients.signing import digest
-from tests.harness.components.running_agent import enrol, running, until
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.clients.signing import make_digest
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.engine import call
 
 UID = 61001
-GOOD, OTHER, BAD, PUSHED = map(digest, ("good", "other", "bad", "pushed"))
+GOOD, OTHER, BAD, PUSHED = map(make_digest, ("good", "other", "bad", "pushed"))
 A_1, A_2, B_1 = b"value of a version 1", b"value of a version 2", b"value of b version 1"
 
 
@@ -48,7 +48,7 @@ class Node:
         status, body = 404, {"message": "no such object"}
         if target.path == "/containers/json" and parse_qs(target.query)["all"] == ["1"]:
             status, body = 200, [
-                {"Id": digest(name)[7:], "Names": [f"/{name}"], "ImageID": image}
+                {"Id": make_digest(name)[7:], "Names": [f"/{name}"], "ImageID": image}
                 | self._describe_manifest(name)
                 for name, image in self.containers.items()
             ]  # fmt: skip
@@ -67,7 +67,7 @@ class Node:
     def store(self, *teams, files=(("a", 1),), **changes) -> None:
         """Set the service on the fake manager. Without `teams`, it has no signing policy."""
         signing = wire.SigningPolicy(teams) if teams else None
-        red = service("red", *files, uid=UID)
+        red = build_service_assignment("red", *files, uid=UID)
         red = msgspec.structs.replace(red, **{"signing": signing, **changes})
         self.manager.assign(red)
 
@@ -76,16 +76,16 @@ class Node:
         self.store(*teams, **changes)
         count = len(self.manager.acks)
         await self.manager.push(*self.manager.services.values())
-        await until(lambda: len(self.manager.acks) > count)
+        await poll_until(lambda: len(self.manager.acks) > count)
 
     @asynccontextmanager
     async def run_agent(self, **changes) -> AsyncIterator[None]:
         """Run the agent. Without config `changes`, wait until it applies the assignment."""
         count = len(self.manager.acks)
         self.config.docker_plugin.unlink(missing_ok=True)
-        async with running(replace(self.config, **changes)):
-            await until(self.config.docker_plugin.exists)
-            await until(lambda: bool(changes) or len(self.manager.acks) > count)
+        async with run_agent(replace(self.config, **changes)):
+            await poll_until(self.config.docker_plugin.exists)
+            await poll_until(lambda: bool(changes) or len(self.manager.acks) > count)
             yield
 
     def run_without_manager(self, **changes):
@@ -113,7 +113,7 @@ class Node:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(
             data_dir=tmp_path / "data",
             run_dir=run_dir,
@@ -125,9 +125,9 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 @pytest.fixture
 async def node(config: AgentConfig, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setattr(signed_images, "RECHECK_S", 0.1)
-    async with served(TlsPeer()) as manager:
+    async with serve_peer(TlsPeer()) as manager:
         manager.notified = []
-        enrol(config, manager)
+        enrol_agent(config, manager)
         made = Node(config, manager)
         async with await asyncio.start_unix_server(made.serve_engine, config.engine_socket):
             yield made

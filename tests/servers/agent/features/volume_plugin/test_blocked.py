@@ -12,17 +12,17 @@ from strongroom.agent.config import AgentConfig
 from strongroom.agent.features.volume_plugin import blocked, plugin
 from strongroom.agent.features.volume_plugin.admission import Admission
 from strongroom.cluster.host.system import Clock
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.engine_socket import FakeEngine, serve_fake_engine
 
 pytestmark = pytest.mark.needs_root
 
-RED = {"id-red": service("red", ("a", 1), ("b", 1), uid=61001)}
+RED = {"id-red": build_service_assignment("red", ("a", 1), ("b", 1), uid=61001)}
 NO_PLUGIN = (
     'get shop_red: error looking up volume plugin strongroom: plugin "strongroom" not found',
     "get shop_red: no such volume",
@@ -32,7 +32,7 @@ NO_PLUGIN = (
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(
             data_dir=tmp_path / "data",
             run_dir=run_dir,
@@ -43,8 +43,8 @@ def config(tmp_path: Path) -> Iterator[AgentConfig]:
 
 @pytest.fixture
 async def manager(config: AgentConfig) -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer()) as made:
-        enrol(config, made)
+    async with serve_peer(TlsPeer()) as made:
+        enrol_agent(config, made)
         yield made
 
 
@@ -57,11 +57,11 @@ async def engine(config: AgentConfig) -> AsyncIterator[FakeEngine]:
 async def assign(manager: TlsPeer, services) -> None:
     acks = len(manager.acks)
     await manager.push(*services.values())
-    await until(lambda: len(manager.acks) > acks)
+    await poll_until(lambda: len(manager.acks) > acks)
 
 
 async def create_volume(config: AgentConfig, name: str = "shop_red", **options: str) -> None:
-    await until(config.docker_plugin.exists)
+    await poll_until(config.docker_plugin.exists)
     opts = {"service": "red", **options}
     assert await call(config.docker_plugin, "VolumeDriver.Create", Name=name, Opts=opts) == {
         "Err": ""
@@ -80,9 +80,9 @@ async def try_mount(config: AgentConfig, name: str = "shop_red") -> str:
 )
 async def test_mount_is_refused_until_the_service_has_all_its_files(config, manager, monkeypatch):
     config = replace(config, engine_socket=None)
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config, wait="0")
-        await until(lambda: bool(manager.acks))
+        await poll_until(lambda: bool(manager.acks))
         assert "service red does not exist or is not placed" in await try_mount(config)
         assert "`docker compose up -d`" in await try_mount(config)
 
@@ -90,7 +90,7 @@ async def test_mount_is_refused_until_the_service_has_all_its_files(config, mana
         await assign(manager, {"id-red": placeholder})
         assert "it is too large" in await try_mount(config)
 
-        await assign(manager, {"id-red": service("red", uid=61001)})
+        await assign(manager, {"id-red": build_service_assignment("red", uid=61001)})
         assert await try_mount(config) == "", "a service may have no files"
         await assign(manager, RED)
         assert await try_mount(config) == ""
@@ -103,29 +103,29 @@ async def test_mount_is_refused_until_the_service_has_all_its_files(config, mana
 
 
 async def test_volume_with_expired_file_is_refused_also_after_agent_restart(config) -> None:
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
             await create_volume(config)
-            await until((config.mount_root / "red/a").exists)
+            await poll_until((config.mount_root / "red/a").exists)
             assert await try_mount(config) == ""
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: not (config.mount_root / "red/a").exists())
+            await poll_until(lambda: not (config.mount_root / "red/a").exists())
             await create_volume(config, "impatient", wait="0")
             assert "lease" in await try_mount(config, "impatient")
-    async with running(config, clock):
-        await until(config.docker_plugin.exists)
+    async with run_agent(config, clock):
+        await poll_until(config.docker_plugin.exists)
         assert (config.mount_root / "red/b").exists()
         assert "lost files at the end of their lease" in await try_mount(config)
 
 
 async def test_mount_waits_for_unreachable_manager_only_with_wait_option(config) -> None:
-    async with served(TlsPeer()) as manager:
-        enrol(config, manager)
-    async with running(config):
+    async with serve_peer(TlsPeer()) as manager:
+        enrol_agent(config, manager)
+    async with run_agent(config):
         await create_volume(config)
         await create_volume(config, "patient", wait="20")
         waiting = asyncio.create_task(try_mount(config, "patient"))
@@ -152,37 +152,39 @@ async def test_agent_starts_only_containers_blocked_by_its_volumes(
     waiting += [engine.add("db"), engine.add("sidecar", volumes=(), network_mode="container:db")]
     both = engine.add("both", volumes=("shop_red", "shop_blue"))
     engine.responds.clear()
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config, wait="0")
         await create_volume(config, "shop_blue", service="blue", wait="0")
         for container in (others[-1], *waiting[-2:], both):
             await engine.start(container)
     engine.responds.set()
-    async with running(config):
-        await until(lambda: len(manager.acks) > 0 and engine.lists > 0)
+    async with run_agent(config):
+        await poll_until(lambda: len(manager.acks) > 0 and engine.lists > 0)
         await assign(manager, RED)
-        await until(lambda: all(container.status == "running" for container in waiting))
+        await poll_until(lambda: all(container.status == "running" for container in waiting))
         assert both.starts == 0
-        await assign(manager, {**RED, "id-blue": service("blue", ("c", 1), uid=61002)})
-        await until(lambda: both.status == "running")
+        await assign(
+            manager, {**RED, "id-blue": build_service_assignment("blue", ("c", 1), uid=61002)}
+        )
+        await poll_until(lambda: both.status == "running")
         assert [container.starts for container in (*waiting, both)] == [1] * 5
         assert [container.name for container in others if container.starts] == []
 
         # Without the mechanism, whoever assigns a service starts containers that others left.
         monkeypatch.setattr(blocked, "_is_about_volumes", lambda *_: True)
         await call(config.docker_plugin, "Plugin.Activate")
-        await until(lambda: engine.containers["broken"].status == "running")
+        await poll_until(lambda: engine.containers["broken"].status == "running")
 
 
 async def test_plugin_not_found_error_of_container_is_replaced_by_unlock_advice(config, engine):
-    async with served(TlsPeer()) as manager:
-        enrol(config, manager)
-    async with running(config):
+    async with serve_peer(TlsPeer()) as manager:
+        enrol_agent(config, manager)
+    async with run_agent(config):
         await create_volume(config)
         await try_mount(config)
         container = engine.add("db", error=NO_PLUGIN[0])
         await call(config.docker_plugin, "Plugin.Activate")
-        await until(lambda: "`strongroom unlock`" in container.error)
+        await poll_until(lambda: "`strongroom unlock`" in container.error)
         assert container.status == "exited"
         assert container.starts == 1
 
@@ -190,27 +192,27 @@ async def test_plugin_not_found_error_of_container_is_replaced_by_unlock_advice(
 async def test_blocked_container_starts_although_docker_volume_list_hangs(config, manager, engine):
     engine.lists_volumes.clear()
     container = engine.add("db")
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config, wait="0")
         await engine.start(container)
         await assign(manager, RED)
-        await until(lambda: container.status == "running")
+        await poll_until(lambda: container.status == "running")
 
 
 async def test_container_start_is_not_retried_after_unrelated_error(config, manager, engine):
     container = engine.add("db", breaks="port is already allocated")
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config, wait="0")
         await engine.start(container)
         await assign(manager, RED)
-        await until(lambda: container.error == container.breaks)
+        await poll_until(lambda: container.error == container.breaks)
         lists = engine.lists
-        await until(lambda: engine.lists > lists + 1)
+        await poll_until(lambda: engine.lists > lists + 1)
         assert container.starts == 1
 
 
 async def test_container_stays_blocked_until_its_subpath_file_arrives(config, manager, engine):
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config, wait="0")
         await assign(manager, RED)
         mounted = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red")
@@ -220,10 +222,12 @@ async def test_container_stays_blocked_until_its_subpath_file_arrives(config, ma
         for _ in range(2):
             lists = engine.lists
             await call(config.docker_plugin, "Plugin.Activate")
-            await until(lambda lists=lists: engine.lists > lists)
+            await poll_until(lambda lists=lists: engine.lists > lists)
         assert container.starts == 0
-        await assign(manager, {"id-red": service("red", ("a", 1), ("c", 1), uid=61001)})
-        await until(lambda: container.status == "running")
+        await assign(
+            manager, {"id-red": build_service_assignment("red", ("a", 1), ("c", 1), uid=61001)}
+        )
+        await poll_until(lambda: container.status == "running")
 
 
 async def test_stopping_agent_still_serves_unmount_while_docker_shuts_down(
@@ -237,7 +241,7 @@ async def test_stopping_agent_still_serves_unmount_while_docker_shuts_down(
         engine.responds.set()  # the agent of an engine that responds stops at once
         return response
 
-    async with running(config):
+    async with run_agent(config):
         await create_volume(config)
         await assign(manager, RED)
         assert await try_mount(config) == ""

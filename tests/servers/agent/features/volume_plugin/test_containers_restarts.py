@@ -21,7 +21,7 @@ from strongroom.agent.features.volume_plugin.running import Container
 from strongroom.agent.features.volume_plugin.volumes import Volume
 from strongroom.cluster.protocol.errors import Conflict, NotFound, Unavailable
 from strongroom.cluster.protocol.notices import NOT_RESTARTED, RESTART_FAILED, RESTARTING, UNPROVEN
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 
 VOLUME = Volume(name="shop_red", service="red", restart=True)
 
@@ -134,7 +134,7 @@ class Node:
     async def roll_back(self) -> None:
         self.containers.restarts.on_probation.follow({"red": "earlier files"})
         await self.change_files()
-        await until(lambda: not self.get_notices())
+        await poll_until(lambda: not self.get_notices())
 
     def owes_restart(self) -> bool:
         return ("red", NOT_RESTARTED) in self.containers.restarts.list_notices()
@@ -205,11 +205,11 @@ async def test_failed_start_is_reported_until_the_container_runs_or_is_removed(n
     node.fail_start_of_a("failed to create shim task")
     async with node.run_agent():
         await node.change_files()
-        await until(lambda: node.get_notices() == {RESTART_FAILED})
+        await poll_until(lambda: node.get_notices() == {RESTART_FAILED})
         await node.roll_back()
         assert "`docker start a`" in node.get_error()
         (node.removed.add if is_removed else node.exit_codes.pop)("a")
-        await until(lambda: not node.get_error())
+        await poll_until(lambda: not node.get_error())
     assert "a" not in node.restarted
 
 
@@ -284,9 +284,9 @@ async def test_sidecar_is_restarted_again_when_main_container_recovers_from_cras
     async with node.run_agent():
         await node.change_files()
         node.exit_codes["a"] = 1
-        await until(lambda: RESTART_FAILED in node.get_notices())
+        await poll_until(lambda: RESTART_FAILED in node.get_notices())
         del node.exit_codes["a"]
-        await until(lambda: not node.get_notices())
+        await poll_until(lambda: not node.get_notices())
     assert node.restarted == ["a", "x", "b", "c", "x"]
 
 
@@ -296,7 +296,7 @@ async def test_crashed_container_and_its_sidecar_are_reported_after_a_rollback(n
         await node.change_files()
         node.pids.clear()
         node.exit_codes.update(a=1, b=137, c=137)  # somebody has stopped c
-        await until(lambda: RESTART_FAILED in node.get_notices())
+        await poll_until(lambda: RESTART_FAILED in node.get_notices())
         await node.roll_back()
         assert "`docker start a b`" in node.get_error()
 

@@ -9,7 +9,7 @@ import pytest
 from strongroom.agent.features.volume_plugin import blocked
 from strongroom.agent.features.volume_plugin.engine import Engine
 from strongroom.agent.features.volume_plugin.volumes import Volume
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
 from tests.servers.agent.features.volume_plugin.engine_socket import serve_fake_engine
 
@@ -44,10 +44,10 @@ async def test_local_volume_with_same_name_is_reported_with_repair_commands(
             volumes = SimpleNamespace(known=known)
             agent = blocked.BlockedContainers(volumes, None, Engine(socket), lambda: 0.0)
             task = group.create_task(agent.run())
-            await until(lambda: agent.report().held)
+            await poll_until(lambda: agent.report().held)
             held = agent.report().held
             assert {entry.container for entry in held} == set(containers or [""])
             assert re.findall("`(.*?)`", held[0].reason) == expected
             engine.local_volumes.remove("shop_red")
-            await until(lambda: not agent.report().held)
+            await poll_until(lambda: not agent.report().held)
             task.cancel()

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from strongroom.agent.features.volume_plugin import running
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 
 pytestmark = pytest.mark.needs_root
 
@@ -51,7 +51,7 @@ class Machine:
 
 @pytest.fixture
 def machine():
-    with reachable_directory() as directory, mounts_taken_away(directory), ExitStack() as stack:
+    with reachable_directory() as directory, unmount_afterwards(directory), ExitStack() as stack:
         yield Machine(directory, stack)
 
 

@@ -12,9 +12,9 @@ from strongroom.agent.features.volume_plugin.image_rules import Access
 from strongroom.agent.features.volume_plugin.signed_images import ImageGate
 from strongroom.agent.workload.local_api import LocalApi
 from strongroom.cluster.protocol import wire
-from tests.harness.clients.signing import digest
-from tests.harness.components.node import PYTHON, finished, start_agent_command
-from tests.harness.components.running_agent import running, until
+from tests.harness.clients.signing import make_digest
+from tests.harness.components.node import PYTHON, start_agent_command, wait_for_exit
+from tests.harness.components.running_agent import poll_until, run_agent
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (
     A_1,
@@ -36,7 +36,7 @@ __all__ = ["config", "node"]  # fixtures
 pytestmark = pytest.mark.needs_root
 
 VOLUMES_ONLY = "only containers of signed images get its files"
-AMD64, ARM64 = digest("amd64"), digest("arm64")
+AMD64, ARM64 = make_digest("amd64"), make_digest("arm64")
 
 
 async def _admit_all(_gate, _volume) -> str:
@@ -152,9 +152,9 @@ async def test_secret_with_signing_policy_never_reaches_unverified_container(
         await node.assign(build_team(GOOD), files=both)
         assert node.values() == {A_1}
         node.responds = True
-        await until(lambda: not node.values())
+        await poll_until(lambda: not node.values())
         del node.containers["web"]
-        await until(lambda: node.values() == {A_1, B_1})
+        await poll_until(lambda: node.values() == {A_1, B_1})
         # When secret and policy are removed together, later containers find no old copy.
         await node.assign()
         assert await node.start("web", BAD) == ""
@@ -205,7 +205,7 @@ async def test_unresponsive_docker_blocks_starts_but_not_rotation_or_wipe(node: 
         await node.assign(build_team(GOOD, withdrawn=(OTHER,)), files=[("a", 2)])
         assert (node.path / "a").read_bytes() == A_2
         await node.assign(build_team(withdrawn=(GOOD,)), files=[("a", 2)])
-        await until(lambda: not node.values())
+        await poll_until(lambda: not node.values())
 
 
 async def test_allow_empty_does_not_bypass_image_signature_check(node: Node) -> None:
@@ -217,9 +217,9 @@ async def test_allow_empty_does_not_bypass_image_signature_check(node: Node) -> 
         await node.assign(build_team(GOOD), service_id="id-2")
         assert node.values() == set()
         del node.containers["early"]
-        await until(lambda: node.values() == {A_1})
+        await poll_until(lambda: node.values() == {A_1})
         await node.manager.push()
-        await until(lambda: not node.values())
+        await poll_until(lambda: not node.values())
     async with node.run_without_manager():
         assert "is held" in await node.start("web", GOOD, **options)
     (node.config.data_dir / "signing-policies.json").write_text("[")
@@ -260,8 +260,8 @@ async def test_agent_announces_signed_images_only_with_plugin_and_engine_socket(
     node.store(build_team(GOOD))
     for changes in ({"engine_socket": None}, {"docker_plugin": None}, {}):
         count = len(node.manager.acks)
-        async with running(replace(node.config, **changes)):
-            await until(lambda count=count: len(node.manager.acks) > count)
+        async with run_agent(replace(node.config, **changes)):
+            await poll_until(lambda count=count: len(node.manager.acks) > count)
             assert (node.config.mount_root / "red").exists() == (not changes)
     assert hellos == [False, False, True]
 
@@ -289,7 +289,7 @@ async def _read_as_service(node: Node) -> list[str]:
         PYTHON, "-I", "-c", _READ, node.config.run_dir,
         user=UID, group=UID, extra_groups=(), stdin=pipe, stdout=pipe, stderr=pipe,
     )  # fmt: skip
-    done = await finished(process)
+    done = await wait_for_exit(process)
     assert done.code == 0, done.stderr
     return done.stdout.splitlines()
 
@@ -314,7 +314,7 @@ async def test_signing_policy_blocks_all_access_to_secrets_except_volumes(
         assert VOLUMES_ONLY in (await call(plugin, "SecretProvider.GetSecret", **swarm))["Err"]
         for words in (("exec", "--service", "red", "true"), ("spiffe", "--service", "red")):
             command = await start_agent_command(words[0], "--run-dir", str(run_dir), *words[1:])
-            done = await finished(command)
+            done = await wait_for_exit(command)
             assert done.code != 0, done.stderr
             assert VOLUMES_ONLY in done.stderr, done.stderr
         monkeypatch.setattr(LocalApi, "explain_refusal", lambda _api, _service: "")
@@ -336,7 +336,7 @@ async def test_health_and_on_change_commands_do_not_run_under_signing_policy(nod
     node.store(build_team(GOOD), **commands)
     async with node.run_agent():
         await node.assign(build_team(GOOD), files=[("a", 2)], **commands)
-        await until(lambda: len({type(report) for report in reports}) == 2)
+        await poll_until(lambda: len({type(report) for report in reports}) == 2)
     last = {type(report): report for report in reports}
     assert last[wire.HealthReport].detail.startswith(wire.NOT_ASKED)
     assert "does not run under a signing policy" in last[wire.OnChangeResult].error

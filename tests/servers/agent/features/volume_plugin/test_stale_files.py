@@ -15,10 +15,10 @@ from strongroom.agent.features.volume_plugin.stale_files import (
     describe_unread_files,
 )
 from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
-from tests.harness.components.running_agent import enrol, running, until
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.features.volume_plugin.engine import call
 
 pytestmark = pytest.mark.needs_root
@@ -28,7 +28,7 @@ RED = "id-red"
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(
             data_dir=tmp_path / "data", run_dir=run_dir, docker_plugin=tmp_path / "plugin.sock"
         )
@@ -41,10 +41,10 @@ class Node:
         self.manager, self.volume = manager, volume
 
     async def rotate(self, a: int, b: int) -> None:
-        await self.manager.push(service("red", ("a", a), ("b", b), uid=61001))
+        await self.manager.push(build_service_assignment("red", ("a", a), ("b", b), uid=61001))
         for name, version in (("a", a), ("b", b)):
             file, end = Path(self.volume, name), b"%d" % version
-            await until(lambda file=file, end=end: file.read_bytes().endswith(end))
+            await poll_until(lambda file=file, end=end: file.read_bytes().endswith(end))
 
     async def wait_for_report(self, containers: int, error: str) -> None:
         def is_reported() -> bool:
@@ -52,7 +52,7 @@ class Node:
             found = [(len(use.containers), use.error.partition(" in container")[0]) for use in uses]
             return found == [(containers, error)]
 
-        await until(is_reported)
+        await poll_until(is_reported)
 
     @asynccontextmanager
     async def run_container(self, mounts: str) -> AsyncIterator[Path]:
@@ -73,12 +73,12 @@ class Node:
 
 @pytest.fixture
 async def node(config: AgentConfig) -> AsyncIterator[Node]:
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001)
-    async with served(TlsPeer(assigned)) as manager:
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001)
+    async with serve_peer(TlsPeer(assigned)) as manager:
         manager.notified = []
-        enrol(config, manager)
-        async with running(config):
-            await until(lambda: bool(manager.acks))
+        enrol_agent(config, manager)
+        async with run_agent(config):
+            await poll_until(lambda: bool(manager.acks))
             await call(config.docker_plugin, "VolumeDriver.Create", Name="red")
             response = await call(config.docker_plugin, "VolumeDriver.Mount", Name="red", ID="4f")
             yield Node(manager, response["Mountpoint"])

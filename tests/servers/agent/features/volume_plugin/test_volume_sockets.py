@@ -8,7 +8,7 @@ import pytest
 
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.workload.call import call as call_socket
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.signing_node import (  # noqa: F401  # fixtures
     A_1,
@@ -46,7 +46,7 @@ async def test_volume_socket_serves_current_values_across_agent_restart(node):
     async with node.run_agent():
         assert await read(node) == (200, A_2)
         await node.manager.push()
-        await until(lambda: not node.values())
+        await poll_until(lambda: not node.values())
         assert await read(node) == (503, None)
         await node.assign()
         assert await read(node) == (200, A_1)
@@ -65,7 +65,7 @@ async def test_open_connection_gets_nothing_after_the_signature_is_withdrawn(nod
         with client.socket:
             assert await client.send(request).response() == (200, A_1.decode(), True)
             await node.assign(build_team(withdrawn=(GOOD,)))
-            await until(lambda: not node.values())
+            await poll_until(lambda: not node.values())
             assert await client.send(request).response() == (503, None, False)
 
 
@@ -106,7 +106,7 @@ async def test_unsigned_container_reads_socket_only_if_volume_check_is_disabled(
         assert await node.start("app", GOOD, socket="true") == ""
         assert await read(node) == (200, A_1)
         await node.assign(build_team(withdrawn=(GOOD,)), files=(("a", 2),))
-        await until(lambda: not node.values())
+        await poll_until(lambda: not node.values())
         assert await read(node) == (503, None)
         monkeypatch.setattr(Volumes, "find_copied_service", lambda _self, _name: "id-red")
         assert await read(node) == (200, A_2)

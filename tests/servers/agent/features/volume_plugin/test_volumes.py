@@ -14,10 +14,10 @@ from strongroom.agent.features.volume_plugin.server import listen
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
 from tests.harness.host.mounts import file_lease, find_value, release_lease
 from tests.servers.agent.features.volume_plugin.engine import call, send
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
@@ -39,7 +39,7 @@ SIZE = 10 * os.sysconf("SC_PAGE_SIZE")
 async def test_volume_has_current_files_of_service_with_requested_owner_and_mode(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config, uid="999", mode="0400")
         assert (path / "a").read_bytes() == A_1
         found = (path / "a").stat()
@@ -49,8 +49,8 @@ async def test_volume_has_current_files_of_service_with_requested_owner_and_mode
         assert stat.S_IMODE(path.stat().st_mode) == 0o755
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: len(manager.acks) == 2)
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: len(manager.acks) == 2)
         assert (path / "a").read_bytes() == A_2
         assert not (path / "b").exists()
 
@@ -60,7 +60,7 @@ async def test_volume_file_owner_is_shifted_under_userns_remap(
 ) -> None:
     """The test poses as Docker with `userns-remap` by holding Docker's metadata.db open."""
     data = config.data_dir / "100000.200000" / "volumes"
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config, uid="999", gid="5", mode="0400")
         assert (path / "a").stat().st_uid == 999
         assert (path / "a").stat().st_gid == 5
@@ -69,22 +69,22 @@ async def test_volume_file_owner_is_shifted_under_userns_remap(
             assert await mount_volume(config, uid="999", gid="5", mode="0400") == path
         assert (path / "a").stat().st_uid == 100_999
         assert (path / "a").stat().st_gid == 200_005
-    async with running(config):
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: (path / "a").read_bytes() == A_2)
+    async with run_agent(config):
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: (path / "a").read_bytes() == A_2)
         assert (path / "a").stat().st_uid == 100_999
 
 
 async def test_volume_is_wiped_when_service_is_removed_and_refilled_when_it_returns(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
         await manager.push()
-        await until(lambda: not (path / "a").exists())
+        await poll_until(lambda: not (path / "a").exists())
         assert b"value of" not in _read_all_files(path)
-        await manager.push(service("red", ("a", 2), uid=61009))
-        await until((path / "a").exists)
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61009))
+        await poll_until((path / "a").exists)
         assert (path / "a").read_bytes() == A_2
 
 
@@ -93,7 +93,7 @@ async def test_nobody_but_root_and_the_container_reads_a_volume(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     """Even the service's own uid cannot read the volume's directory on the host."""
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
         done = await asyncio.create_subprocess_exec(
             "cat", str(path / "a"), user=61_001, group=61_001, stderr=asyncio.subprocess.PIPE
@@ -109,7 +109,7 @@ async def test_nobody_but_root_and_the_container_reads_a_volume(
 async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
     config: AgentConfig, manager: TlsPeer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
         left: list[bytes] = []
         receive = manager.receive
@@ -120,28 +120,28 @@ async def test_eviction_wipes_the_volume_before_it_is_acknowledged(
             return receive(link, message)
 
         manager.receive = note  # type: ignore[method-assign]
-        await manager.tell(wire.Wipe("evicted"))
-        await until(lambda: bool(left))
+        await manager.broadcast(wire.Wipe("evicted"))
+        await poll_until(lambda: bool(left))
         assert b"value of" not in left[0]
     # Without the mechanism the container keeps what the node has lost.
-    async with running(config):
-        await until((path / "a").exists)
+    async with run_agent(config):
+        await poll_until((path / "a").exists)
         monkeypatch.setattr(Volumes, "follow", lambda _: ())
-        await manager.tell(wire.Wipe("evicted"))
-        await until(lambda: not (config.mount_root / "red").exists())
+        await manager.broadcast(wire.Wipe("evicted"))
+        await poll_until(lambda: not (config.mount_root / "red").exists())
         assert A_1 in _read_all_files(path)
 
 
 async def test_lapsed_lease_wipes_the_volume(config: AgentConfig) -> None:
-    assigned = service("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
+    assigned = build_service_assignment("red", ("a", 1), ("b", 1), uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
             path = await mount_volume(config)
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: not (path / "a").exists())
+            await poll_until(lambda: not (path / "a").exists())
             assert A_1 not in _read_all_files(path)
             assert (path / "b").exists()
 
@@ -150,16 +150,16 @@ async def test_lease_expiry_keeps_other_files_of_nearly_full_volume(config: Agen
     """Each file takes one page, so the tmpfs has no room for a copy of the remaining files."""
     config = replace(config, size_bytes=SIZE)
     others = [(f"b{number}", 1) for number in range(6)]
-    assigned = service("red", ("a", 1), *others, uid=61001, leases={"a": None})
+    assigned = build_service_assignment("red", ("a", 1), *others, uid=61001, leases={"a": None})
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
             path = await mount_volume(config)
-            await until((path / "a").exists)
+            await poll_until((path / "a").exists)
             manager.grants_leases = False
             clock.advance(120.0)
-            await until(lambda: not (path / "a").exists())
+            await poll_until(lambda: not (path / "a").exists())
             assert A_1 not in _read_all_files(path)
             assert {entry.name for entry in path.iterdir() if entry.name[0] == "b"} == {
                 name for name, _ in others
@@ -172,39 +172,39 @@ async def test_volume_with_read_error_loses_only_detached_file_and_recovers(
     manager: TlsPeer,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
         monkeypatch.setattr(copies, "_read", lambda mount, _targets: _raise_io_error(mount))
-        await manager.push(service("red", ("a", 2), uid=61001))
-        await until(lambda: len(manager.acks) == 2)
+        await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+        await poll_until(lambda: len(manager.acks) == 2)
         assert {Path(name).name for name in find_value(path, b"value of")} == {"a"}
         assert (path / "a").read_bytes() == A_1
         monkeypatch.undo()
-        await until(lambda: (path / "a").read_bytes() == A_2)
+        await poll_until(lambda: (path / "a").read_bytes() == A_2)
 
 
 @pytest.mark.threat("T-211")
 async def test_kernel_file_lease_does_not_delay_volume_update(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config)
         with file_lease(path / "a") as unchanged, file_lease(path / "b") as detached:
-            await manager.push(service("red", ("a", 1), ("c", 1), uid=61001))
-            await until(lambda: len(manager.acks) == 2)
+            await manager.push(build_service_assignment("red", ("a", 1), ("c", 1), uid=61001))
+            await poll_until(lambda: len(manager.acks) == 2)
             assert {file.name for file in path.rglob("[abc]")} == {"a", "c"}
             release_lease(unchanged)
             release_lease(detached)
-            await until(lambda: os.fstat(detached.fileno()).st_size == 0)
+            await poll_until(lambda: os.fstat(detached.fileno()).st_size == 0)
             assert unchanged.read() == A_1
 
 
 async def test_volume_and_its_files_survive_agent_restart(config: AgentConfig, manager: TlsPeer):
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config, mode="0440")
     inode = (path / "a").stat().st_ino
-    async with running(config):
-        await until(lambda: len(manager.acks) == 2)
+    async with run_agent(config):
+        await poll_until(lambda: len(manager.acks) == 2)
         found = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert found["Volume"]["Mountpoint"] == str(path)
         assert found["Volume"]["Status"] == {"service": "red", "files": ["a", "b"]}
@@ -219,7 +219,7 @@ async def test_volume_and_its_files_survive_agent_restart(config: AgentConfig, m
 
 @pytest.mark.parametrize("is_taken_over", [False, True])
 async def test_agent_that_stops_removes_its_own_socket_only(config, manager, is_taken_over):
-    async with running(config):
+    async with run_agent(config):
         await mount_volume(config)
         if is_taken_over:
             listen(config.docker_plugin).close()
@@ -230,29 +230,29 @@ async def test_allow_empty_volume_mounts_empty_and_is_filled_later(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
-    async with running(config):
+    async with run_agent(config):
         path = await mount_volume(config, wait="0", **{"allow-empty": "true"})
-        await until(lambda: bool(manager.acks))
+        await poll_until(lambda: bool(manager.acks))
         shown = await call(config.docker_plugin, "VolumeDriver.Get", Name="shop_red")
         assert "`strongroom service ps red`" in str(shown["Volume"])
         # An engine copies the image's files into a directory that is bare.
         assert [entry.name for entry in path.iterdir() if entry.name == "..data"] == ["..data"]
-        await manager.push(service("red", ("a", 1), uid=61001))
-        await until((path / "a").exists)
+        await manager.push(build_service_assignment("red", ("a", 1), uid=61001))
+        await poll_until((path / "a").exists)
 
 
 async def test_waiting_mount_succeeds_when_files_arrive_and_fails_when_agent_stops(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
     await manager.push()
-    async with running(config):
+    async with run_agent(config):
         waiting = asyncio.create_task(mount_volume(config, wait="60"))
-        await until((config.run_dir / "volumes").exists)
-        await manager.push(service("red", ("a", 1), uid=61001))
+        await poll_until((config.run_dir / "volumes").exists)
+        await manager.push(build_service_assignment("red", ("a", 1), uid=61001))
         path = await waiting
         assert (path / "a").read_bytes() == A_1
         await manager.push()
-        await until(lambda: not (path / "a").exists())
+        await poll_until(lambda: not (path / "a").exists())
         again = asyncio.create_task(
             call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="2")
         )
@@ -265,7 +265,7 @@ async def test_waiting_mount_succeeds_when_files_arrive_and_fails_when_agent_sto
 async def test_invalid_plugin_requests_get_explanatory_errors(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         socket = config.docker_plugin
         await mount_volume(config)
         create = await call(socket, "VolumeDriver.Create", Name="shop_red", Opts={"service": "x"})
@@ -291,8 +291,8 @@ async def test_invalid_plugin_requests_get_explanatory_errors(
 async def test_swarm_secret_provider_finds_secret_by_service_name(
     config: AgentConfig, manager: TlsPeer
 ) -> None:
-    async with running(config):
-        await until(lambda: bool(manager.acks))
+    async with run_agent(config):
+        await poll_until(lambda: bool(manager.acks))
         socket = config.docker_plugin
         labels = {"strongroom.service": "red"}
         found = await call(socket, "SecretProvider.GetSecret", SecretName="a", SecretLabels=labels)
@@ -329,17 +329,19 @@ while :; do sleep 0.05; done
 async def test_container_is_signalled_after_rotation_and_reported_to_manager(
     config: AgentConfig, manager: TlsPeer, tmp_path: Path
 ) -> None:
-    async with running(config):
+    async with run_agent(config):
         path, output = await mount_volume(config, signal="USR1"), tmp_path / "told"
         first = await asyncio.create_subprocess_exec(
             *("unshare", "--mount", "--pid", "--fork", "--kill-child"),
             *("bash", "-c", CONTAINER, "container", str(path), str(output)),
         )
         try:
-            await until(lambda: output.exists() and output.read_bytes() == A_1 + b"\n")
-            await manager.push(service("red", ("a", 2), uid=61001))
-            await until(lambda: b"told" in output.read_bytes())
-            await until(lambda: any(report.volumes[0].containers for report in manager.volumes))
+            await poll_until(lambda: output.exists() and output.read_bytes() == A_1 + b"\n")
+            await manager.push(build_service_assignment("red", ("a", 2), uid=61001))
+            await poll_until(lambda: b"told" in output.read_bytes())
+            await poll_until(
+                lambda: any(report.volumes[0].containers for report in manager.volumes)
+            )
             (use,) = manager.volumes[-1].volumes
             assert use.volume == "shop_red"
             assert len(use.containers) == 1

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from strongroom.agent.features.volume_plugin import volumes
 from strongroom.cluster.protocol.errors import InvalidRequest
-from tests.harness.components.node import finished, start_agent_command
-from tests.harness.components.running_agent import running, until
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.components.node import start_agent_command, wait_for_exit
+from tests.harness.components.running_agent import poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
 from tests.servers.agent.features.volume_plugin.engine import call
 from tests.servers.agent.features.volume_plugin.mounted_volumes import (
     A_1,
@@ -22,28 +22,32 @@ from tests.servers.agent.features.volume_plugin.mounted_volumes import (
 __all__ = ["config", "manager"]
 pytestmark = pytest.mark.needs_root
 
-BLUES = replace(service("db", ("a", 1), uid=61001), labels=("env=prod", "team=blue"))
-REDS = replace(service("db", ("a", 2), uid=61002), service_id="id-2", labels=("team=red",))
+BLUES = replace(
+    build_service_assignment("db", ("a", 1), uid=61001), labels=("env=prod", "team=blue")
+)
+REDS = replace(
+    build_service_assignment("db", ("a", 2), uid=61002), service_id="id-2", labels=("team=red",)
+)
 DEMAND = {"service": "db", "label": "team=blue, env=prod", "wait": "0"}
 
 
 async def assign(manager, assignment):
     before = len(manager.acks)
     await manager.push(assignment)
-    await until(lambda: len(manager.acks) > before)
+    await poll_until(lambda: len(manager.acks) > before)
 
 
 @pytest.mark.threat("T-146")
 async def test_volume_gets_no_files_of_same_named_service_without_required_label(config, manager):
-    async with running(config):
-        await until(lambda: manager.acks)
+    async with run_agent(config):
+        await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)
         path = await mount_volume(config, **DEMAND)
         assert (path / "a").read_bytes() == A_1
     # An earlier release reads this file too, and ignores the labels.
     assert json.loads((config.data_dir / "volumes.json").read_text())[0]["service"] != "db"
-    async with running(config):
-        await until(lambda: len(manager.acks) == 3)
+    async with run_agent(config):
+        await poll_until(lambda: len(manager.acks) == 3)
         await assign(manager, REDS)
         assert not (path / "a").exists()
         refused = await call(config.docker_plugin, "VolumeDriver.Mount", Name="shop_red", ID="4f")
@@ -56,8 +60,8 @@ async def test_volume_gets_no_files_of_same_named_service_without_required_label
 async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
     config, manager, monkeypatch
 ) -> None:
-    async with running(config):
-        await until(lambda: manager.acks)
+    async with run_agent(config):
+        await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)
         path = await mount_volume(config, **DEMAND)
         await assign(manager, REDS)
@@ -68,8 +72,8 @@ async def test_volume_gets_other_teams_files_if_label_check_is_disabled(
 
 
 async def test_labels_omitted_by_older_manager_stay_valid_until_spec_changes(config, manager):
-    async with running(config):
-        await until(lambda: manager.acks)
+    async with run_agent(config):
+        await poll_until(lambda: manager.acks)
         await assign(manager, BLUES)
         path = await mount_volume(config, **DEMAND)
         await assign(manager, replace(BLUES, labels=(), files=REDS.files))
@@ -82,10 +86,10 @@ async def test_labels_omitted_by_older_manager_stay_valid_until_spec_changes(con
 async def test_commands_refuse_service_without_required_label(config, manager) -> None:
     async def run(verb, *words):
         command = await start_agent_command(verb, "--run-dir", str(config.run_dir), *words)
-        return await finished(command)
+        return await wait_for_exit(command)
 
-    async with running(config):
-        await until(lambda: manager.acks)
+    async with run_agent(config):
+        await poll_until(lambda: manager.acks)
         await assign(manager, REDS)
         program = ("--service=db", "--", "cat", "/run/secrets/a")
         for verb, *words in (("exec", *program), ("spiffe", "--service=db"), ("export", "db", "a")):

@@ -17,9 +17,9 @@ from strongroom.agent.programs.commands import fork_server
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from strongroom.cluster.protocol import dev_paths
 from tests.harness.components.node import Node, running_node
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
-from tests.harness.host.processes import children_of
+from tests.harness.host.processes import list_children
 
 pytestmark = pytest.mark.needs_root
 
@@ -30,14 +30,14 @@ class Commands:
     def __init__(self, node: Node, commands: ServiceCommands) -> None:
         self.node = node
         self._commands = commands
-        self._others = set(children_of(os.getpid()))
+        self._others = set(list_children(os.getpid()))
 
     async def run(self, service: str, script: str) -> int:
         command = ("sh", "-c", script)
         return await self._commands.run(self.node.ids[service], service, command, 300.0)
 
     def find_servers(self) -> list[int]:
-        return list(set(children_of(os.getpid())) - self._others)
+        return list(set(list_children(os.getpid())) - self._others)
 
     @asynccontextmanager
     async def run_hanging(self, service: str) -> AsyncIterator[asyncio.Task[int]]:
@@ -45,7 +45,7 @@ class Commands:
         began = self.node.run_directory.with_name(f"{service}-began")
         task = asyncio.create_task(self.run(service, f"touch {began}; exec sleep 3618"))
         try:
-            await until(began.exists)
+            await poll_until(began.exists)
             yield task
         finally:
             task.cancel()
@@ -71,7 +71,9 @@ def unisolated(commands: Commands, monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 
 def list_descendants(pid: int) -> list[int]:
     return [
-        descendant for child in children_of(pid) for descendant in (child, *list_descendants(child))
+        descendant
+        for child in list_children(pid)
+        for descendant in (child, *list_descendants(child))
     ]
 
 
@@ -104,7 +106,7 @@ async def test_single_fork_server_starts_on_demand_and_exits_when_idle(commands,
         await asyncio.sleep(0.01)  # a timer that is due runs now
         assert commands.find_servers() == [server]
         assert not hanging.done()
-    await until(lambda: not commands.find_servers())
+    await poll_until(lambda: not commands.find_servers())
     assert await commands.run("red", "true") == 0
 
 
@@ -114,7 +116,7 @@ async def test_killed_fork_server_ends_its_commands_and_is_replaced(commands) ->
         processes = [server, *list_descendants(server)]
         os.kill(server, signal.SIGKILL)
         assert await hanging == -signal.SIGKILL
-        await until(lambda: not any(map(identify, processes)))
+        await poll_until(lambda: not any(map(identify, processes)))
     assert await commands.run("red", "true") == 0
     assert server not in commands.find_servers()
 
@@ -189,7 +191,7 @@ async def test_command_inherits_no_sockets_and_no_memory_of_other_commands(comma
             assert find_in_memory(of_blue[0], b"blue-began"), "the control: the search finds it"
             assert len(list_sockets(server)) == 3, "the agent's, and one for each command"
             assert len(of_red) >= 3
-            for pid in of_red & set(children_of(server)):
+            for pid in of_red & set(list_children(server)):
                 assert not find_in_memory(pid, b"blue-began")
             for pid in of_red:
                 with suppress(FileNotFoundError):  # `touch` has ended

@@ -8,7 +8,7 @@ import pytest
 from strongroom.agent.programs.commands import service_command
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from tests.harness.components.node import running_node
-from tests.harness.components.running_agent import until
+from tests.harness.components.running_agent import poll_until
 from tests.harness.host.mounts import reachable_directory
 
 
@@ -37,7 +37,7 @@ async def test_command_is_killed_even_if_caller_is_cancelled_twice(monkeypatch):
         command = ("sh", "-c", f"touch {began}; exec sleep 3600")
         async with running_node(directory) as node, asyncio.timeout(60):
             task = asyncio.create_task(commands.run(node.ids["red"], "red", command, 300.0))
-            await until(began.exists)
+            await poll_until(began.exists)
             task.cancel()
             await ending.wait()
             task.cancel()

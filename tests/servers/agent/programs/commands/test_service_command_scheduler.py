@@ -6,7 +6,7 @@ import pytest
 
 from strongroom.agent.programs.commands.service_command import MAX_CONCURRENT, CommandScheduler
 from strongroom.cluster.protocol.errors import TooManyRequests
-from tests.servers.agent.programs.services import sleeping
+from tests.servers.agent.programs.services import hold_slot
 
 SHORT_S = 0.01
 
@@ -27,7 +27,7 @@ async def wait_for_starts(count: int, began: list[int]) -> None:
 @pytest.mark.threat("T-59")
 async def test_hanging_commands_do_not_block_later_commands() -> None:
     scheduler, began = CommandScheduler(slot_s=SHORT_S, max_slow_checks=1_000), []
-    tasks = [asyncio.create_task(sleeping(scheduler, began, n)) for n in range(5 * MAX_CONCURRENT)]
+    tasks = [asyncio.create_task(hold_slot(scheduler, began, n)) for n in range(5 * MAX_CONCURRENT)]
     await wait_for_starts(len(tasks), began)
     assert began == list(range(len(tasks))), "the one that waits longest goes first"
     assert all(isinstance(end, asyncio.CancelledError) for end in await cancel_tasks(tasks))
@@ -35,7 +35,7 @@ async def test_hanging_commands_do_not_block_later_commands() -> None:
 
 async def test_scheduler_limits_number_of_concurrent_commands() -> None:
     scheduler, began = CommandScheduler(max_concurrent=2, slot_s=3600.0), []
-    tasks = [asyncio.create_task(sleeping(scheduler, began, n)) for n in range(4)]
+    tasks = [asyncio.create_task(hold_slot(scheduler, began, n)) for n in range(4)]
     await wait_for_starts(2, began)
     await asyncio.sleep(SHORT_S)
     assert began == [0, 1]
@@ -47,9 +47,9 @@ async def test_scheduler_limits_number_of_concurrent_commands() -> None:
 
 async def test_excess_slow_checks_are_cancelled_oldest_first_but_on_change_is_not() -> None:
     scheduler, began = CommandScheduler(max_concurrent=1, max_slow_checks=2, slot_s=SHORT_S), []
-    reaction = asyncio.create_task(sleeping(scheduler, began, 0, is_check=False))
+    reaction = asyncio.create_task(hold_slot(scheduler, began, 0, is_check=False))
     await wait_for_starts(1, began)
-    checks = [asyncio.create_task(sleeping(scheduler, began, n)) for n in range(1, 5)]
+    checks = [asyncio.create_task(hold_slot(scheduler, began, n)) for n in range(1, 5)]
     await wait_for_starts(5, began)
     with pytest.raises(TooManyRequests):
         await checks[0]

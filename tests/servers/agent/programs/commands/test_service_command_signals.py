@@ -13,8 +13,14 @@ from strongroom.agent.host import processes
 from strongroom.agent.host.processes import find_running, programs_of
 from strongroom.agent.programs.commands.service_command import ServiceCommands
 from strongroom.cluster.host.system_calls import send_pidfd_signal
-from tests.harness.clusters.running import PATIENCE_S
-from tests.harness.components.node import PYTHON, Node, finished, running_node, start_agent_command
+from tests.harness.clusters.running import TIMEOUT_S
+from tests.harness.components.node import (
+    PYTHON,
+    Node,
+    running_node,
+    start_agent_command,
+    wait_for_exit,
+)
 from tests.harness.host.mounts import reachable_directory
 
 pytestmark = pytest.mark.needs_root
@@ -182,7 +188,7 @@ async def test_program_in_sigwait_is_detected_as_handling_signal(node: Node) -> 
     assert waiting.stdout is not None
     assert await waiting.stdout.readline() == b"ready\n"
     device, uid = (node.mounts_root / "red").stat().st_dev, node.uids["red"]
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         await asyncio.sleep(0.1)  # until it waits: before that the signal is blocked for all to see
         for program in programs_of(device, uid):
             assert program.handles(signal.SIGHUP)
@@ -198,4 +204,4 @@ async def test_exec_job_is_not_listed_among_programs_of_service(node: Node) -> N
     assert await job.stdout.readline() == b"ready\n"
     device = (node.mounts_root / "red").stat().st_dev
     assert [program.pidfd for program in programs_of(device, node.uids["red"])] == []
-    assert (await finished(job, b"\n")).code == 0
+    assert (await wait_for_exit(job, b"\n")).code == 0

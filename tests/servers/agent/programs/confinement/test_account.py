@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from strongroom.agent.programs.confinement.account import choose_user_name
-from tests.harness.components.node import finished, running_node
+from tests.harness.components.node import running_node, wait_for_exit
 
 HOME = "/run/strongroom-exec/home"
 
@@ -36,7 +36,7 @@ async def start(node, script, *flags, prepare="true"):
 async def test_service_uid_gets_user_name_and_writable_home_directory(node, is_health_check):
     script = "touch ~red/file; echo $(id -un) $(id -gn) $USER $LOGNAME $HOME ~red $(id -un 0)"
     flags = ("--ends-with", str(os.getpid())) if is_health_check else ()
-    done = await finished(await start(node, script, *flags, prepare="umask 077"))
+    done = await wait_for_exit(await start(node, script, *flags, prepare="umask 077"))
     assert done.stdout == f"red red red red / {HOME} root\n"
     assert done.stderr == ""
 
@@ -51,13 +51,15 @@ async def test_passwd_entry_is_read_only_and_hidden_from_host_and_other_services
     other = await node.run_exec("blue", "sh", "-c", f"ls {HOME} && ! getent passwd red")
     assert other.code == 0
     assert other.stdout == ""
-    await finished(process)
+    await wait_for_exit(process)
 
 
 @pytest.mark.parametrize(("given", "home"), [("/srv/a", "/srv/a"), ("/a:b", HOME), ("/\nb", HOME)])
 async def test_passwd_entry_uses_valid_home_from_env_flag(node, given, home):
     flags = ("--env", f"HOME={given}", "--env", "USER=own")
-    assert (await finished(await start(node, "echo ~red $USER", *flags))).stdout == f"{home} own\n"
+    assert (
+        await wait_for_exit(await start(node, "echo ~red $USER", *flags))
+    ).stdout == f"{home} own\n"
 
 
 def test_service_user_name_never_collides_with_existing_account_or_group():
@@ -68,7 +70,7 @@ def test_service_user_name_never_collides_with_existing_account_or_group():
 async def test_no_passwd_entry_is_added_if_directory_service_knows_uid(node):
     node.control._describe = lambda name: replace(node.describe(name), has_account=True)
     process = await start(node, "grep -c ^red: /etc/passwd", "--ends-with", str(os.getpid()))
-    assert (await finished(process)).stdout == "0\n"
+    assert (await wait_for_exit(process)).stdout == "0\n"
 
 
 async def test_passwd_entry_is_restored_after_host_replaces_passwd_file(node, tmp_path):
@@ -80,14 +82,14 @@ async def test_passwd_entry_is_restored_after_host_replaces_passwd_file(node, tm
     (etc / "passwd+").write_text("new:x:7:7::/:/bin/sh")
     (etc / "passwd+").chmod(0o644)
     (etc / "passwd+").rename(etc / "passwd")
-    assert (await finished(process, b"\n")).stdout == "red\n7\n"
+    assert (await wait_for_exit(process, b"\n")).stdout == "red\n7\n"
 
 
 async def test_exec_starts_program_when_run_directory_is_read_only(node):
     prepare = (
         "mount -nt tmpfs run /run; mkdir /run/secrets /run/strongroom; mount -nro remount /run"
     )
-    done = await finished(await start(node, "cat /run/secrets/db", prepare=prepare))
+    done = await wait_for_exit(await start(node, "cat /run/secrets/db", prepare=prepare))
     assert done.code == 0
     assert done.stdout == "red-value"
     assert "/run/strongroom-exec" in done.stderr

@@ -15,7 +15,7 @@ subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run"], chec
 unit = ["unshare", "--mount", "sh", "-c", 'mount -o remount,bind,ro /run && exec "$@"', "sh"]
 program = ["sh", "-ec", 'cat /run/secrets/* >/dev/null; test -S /run/strongroom/*.sock; id -un']
 with node_in_thread(pathlib.Path(sys.argv[1])) as node:
-    subprocess.run([*unit, *node.exec_words("red"), *program], check=True)
+    subprocess.run([*unit, *node.build_exec_prefix("red"), *program], check=True)
 """
 
 

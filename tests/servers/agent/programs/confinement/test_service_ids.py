@@ -21,11 +21,14 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.service_ids import IdRange
 from strongroom.cluster.protocol.wire import HealthCheck
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 
 CHECK = HealthCheck("exec", ("/bin/check",))
 RED = msgspec.structs.replace(
-    service("red", ("a", 1), uid=20_001), gid=20_001, health=CHECK, on_change_command=("/bin/told",)
+    build_service_assignment("red", ("a", 1), uid=20_001),
+    gid=20_001,
+    health=CHECK,
+    on_change_command=("/bin/told",),
 )
 OWN = msgspec.structs.replace(RED, own_ids=True)
 FREE = Facts({(20_001, 20_001): ""}, {"db": (70, 71), "boss": (0, 0), "wheel": (70, 0)})

@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.wire import (
     ServiceAssignment,
     VersionKey,
 )
-from tests.harness.fakes.scripted_peer import service
+from tests.harness.fakes.scripted_peer import build_service_assignment
 
 GOOD, BAD = Finding(healthy=True), Finding(healthy=False, detail="exit status 3")
 CHECK = HealthCheck("exec", ("/bin/check",), interval_s=2.0, retries=3)
@@ -19,7 +19,7 @@ CHECK = HealthCheck("exec", ("/bin/check",), interval_s=2.0, retries=3)
 def build_service(
     name: str = "red", version: int = 1, check: HealthCheck | None = CHECK
 ) -> ServiceAssignment:
-    return msgspec.structs.replace(service(name, ("a", version)), health=check)
+    return msgspec.structs.replace(build_service_assignment(name, ("a", version)), health=check)
 
 
 def watch_services(*services: ServiceAssignment) -> HealthWatch:

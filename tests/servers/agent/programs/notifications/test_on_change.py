@@ -12,11 +12,11 @@ import pytest
 from strongroom.agent.config import AgentConfig
 from strongroom.agent.programs.notifications import on_change
 from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, VersionKey
-from tests.harness.components.node import finished
-from tests.harness.components.running_agent import enrol, running, until
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
+from tests.harness.components.node import wait_for_exit
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
 from tests.servers.agent.programs.services import start_exec
 
 pytestmark = pytest.mark.needs_root
@@ -28,40 +28,44 @@ WAITS_FOR_USR1 = "trap 'cat /run/secrets/a; exit 7' USR1; sleep 60 & echo ready;
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(data_dir=tmp_path / "data", run_dir=run_dir)
 
 
 @asynccontextmanager
 async def run_agent_with(config: AgentConfig, red: ServiceAssignment) -> AsyncIterator[TlsPeer]:
-    async with served(TlsPeer(red)) as manager:
-        enrol(config, manager)
-        async with running(config):
-            await until(lambda: bool(manager.acks))
+    async with serve_peer(TlsPeer(red)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config):
+            await poll_until(lambda: bool(manager.acks))
             yield manager
 
 
 async def rotate(manager: TlsPeer, red: ServiceAssignment, version: int = 2) -> None:
-    files = service("red", ("a", version), uid=UID).files
+    files = build_service_assignment("red", ("a", version), uid=UID).files
     await manager.push(msgspec.structs.replace(red, files=files))
-    await until(lambda: len(manager.acks) == version)
+    await poll_until(lambda: len(manager.acks) == version)
 
 
 async def test_signal_reaches_the_program_after_its_files_changed(config: AgentConfig) -> None:
-    red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="USR1")
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="USR1"
+    )
     async with run_agent_with(config, red) as manager:
         process = await start_exec(config, "sh", "-c", WAITS_FOR_USR1)
         assert process.stdout is not None
         assert await process.stdout.readline() == b"ready\n"
         await rotate(manager, red)
-        done = await finished(process)
+        done = await wait_for_exit(process)
     assert done.code == 7
     assert done.stdout == "value of a version 2"
 
 
 async def test_on_change_signal_skips_program_without_handler(config: AgentConfig) -> None:
     """A backup job or a shell has no handler, so HUP or USR1 would kill it at each rotation."""
-    red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="USR1")
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="USR1"
+    )
     async with run_agent_with(config, red) as manager:
         backup = await start_exec(config, "sh", "-c", "echo ready; read line; exit 3")
         process = await start_exec(config, "sh", "-c", WAITS_FOR_USR1)
@@ -69,13 +73,15 @@ async def test_on_change_signal_skips_program_without_handler(config: AgentConfi
             assert program.stdout is not None
             assert await program.stdout.readline() == b"ready\n"
         await rotate(manager, red)
-        assert (await finished(process)).code == 7
-        assert (await finished(backup, b"\n")).code == 3
+        assert (await wait_for_exit(process)).code == 7
+        assert (await wait_for_exit(backup, b"\n")).code == 3
 
 
 async def test_on_change_sigterm_reaches_program_without_handler(config: AgentConfig) -> None:
     """Operators choose SIGTERM so that the program exits and its supervisor restarts it."""
-    red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_signal="TERM")
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID), on_change_signal="TERM"
+    )
     async with run_agent_with(config, red) as manager:
         process = await start_exec(config, "sh", "-c", "echo ready; read line")
         assert process.stdout is not None
@@ -90,12 +96,13 @@ async def test_command_runs_as_the_service_and_sees_the_new_files(config: AgentC
         seen = shared / "seen"
         script = f"id -u > {seen}.new; cat /run/secrets/a >> {seen}.new; mv {seen}.new {seen}"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", script)
+            build_service_assignment("red", ("a", 1), uid=UID),
+            on_change_command=("sh", "-c", script),
         )
         async with run_agent_with(config, red) as manager:
             assert not seen.exists()  # the first mount is no change
             await rotate(manager, red)
-            await until(seen.exists)
+            await poll_until(seen.exists)
             assert seen.read_text() == f"{UID}\nvalue of a version 2"
 
 
@@ -105,7 +112,7 @@ async def test_failed_on_change_notification_is_reported_to_manager(config: Agen
         shared.chmod(0o777)
         fixed = shared / "mended"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID),
+            build_service_assignment("red", ("a", 1), uid=UID),
             on_change_signal="HUP", on_change_command=("sh", "-c", f"test -e {fixed} || exit 3"),
         )  # fmt: skip
         async with run_agent_with(config, red) as manager:
@@ -117,11 +124,13 @@ async def test_failed_on_change_notification_is_reported_to_manager(config: Agen
             notified = manager.notified = []
             await manager.cut()
             error = "no program handles SIGHUP; the command ended with exit status 3"
-            await until(lambda: notified == [OnChangeResult(RED, (VersionKey("a", 2),), error)])
-            await finished(process, b"\n")
+            await poll_until(
+                lambda: notified == [OnChangeResult(RED, (VersionKey("a", 2),), error)]
+            )
+            await wait_for_exit(process, b"\n")
             fixed.touch()
             await rotate(manager, red, 3)
-            await until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
+            await poll_until(lambda: notified[-1] == OnChangeResult(RED, (VersionKey("a", 3),)))
 
 
 async def test_on_change_failure_is_reported_after_each_spec_change_until_fixed(
@@ -129,28 +138,28 @@ async def test_on_change_failure_is_reported_after_each_spec_change_until_fixed(
 ) -> None:
     """The manager forgets the failure when the spec changes, though no program was notified."""
     red = msgspec.structs.replace(
-        service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
+        build_service_assignment("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", "exit 3")
     )
     failed = OnChangeResult(RED, (VersionKey("a", 2),), "the command ended with exit status 3")
     async with run_agent_with(config, red) as manager:
         await rotate(manager, red)
         notified = manager.notified = []
         await manager.cut()
-        await until(lambda: notified == [failed])
+        await poll_until(lambda: notified == [failed])
         for version, spec_number, command in (
             (2, 2, red.on_change_command),
             (2, 3, ("true",)),
         ):
-            files = service("red", ("a", version), uid=UID).files
+            files = build_service_assignment("red", ("a", version), uid=UID).files
             changed = msgspec.structs.replace(
                 red, files=files, spec_number=spec_number, on_change_command=command
             )
             before = len(manager.acks)
             await manager.push(changed)
-            await until(lambda before=before: len(manager.acks) > before)
+            await poll_until(lambda before=before: len(manager.acks) > before)
             if spec_number == 2:
-                await until(lambda: notified == [failed, failed])
-        await until(lambda: len(notified) > 2)
+                await poll_until(lambda: notified == [failed, failed])
+        await poll_until(lambda: len(notified) > 2)
         assert notified[2:] == [OnChangeResult(RED, (VersionKey("a", 2),))]
 
 
@@ -160,11 +169,12 @@ async def test_failed_command_runs_again_until_it_succeeds(config, monkeypatch):
         shared.chmod(0o777)
         script = f"cd {shared}; mkdir failed && exit 3; mkdir succeeded"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID), on_change_command=("sh", "-c", script)
+            build_service_assignment("red", ("a", 1), uid=UID),
+            on_change_command=("sh", "-c", script),
         )
         async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
-            await until((shared / "succeeded").exists)
+            await poll_until((shared / "succeeded").exists)
 
 
 async def test_hanging_on_change_command_is_killed_and_session_stays_open(config: AgentConfig):
@@ -172,14 +182,14 @@ async def test_hanging_on_change_command_is_killed_and_session_stays_open(config
         shared.chmod(0o777)
         began = shared / "began"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID),
+            build_service_assignment("red", ("a", 1), uid=UID),
             on_change_command=("sh", "-c", f"echo $$ > {began}; exec sleep 3600"),
             on_change_timeout_s=3.0,
         )
         async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
-            await until(began.exists)
-            await until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
+            await poll_until(began.exists)
+            await poll_until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
             assert len(manager.sessions) == 1
 
 
@@ -189,17 +199,17 @@ async def test_rotations_during_on_change_command_cause_only_one_more_run(config
         seen, goes_on = shared / "seen", shared / "goes-on"
         script = f"cat /run/secrets/a >> {seen}; until test -e {goes_on}; do sleep 0.05; done"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID),
+            build_service_assignment("red", ("a", 1), uid=UID),
             on_change_command=("sh", "-c", f"{script}; echo >> {seen}"),
             on_change_timeout_s=60.0,
         )
         async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
-            await until(lambda: seen.exists() and "version 2" in seen.read_text())
+            await poll_until(lambda: seen.exists() and "version 2" in seen.read_text())
             for version in (3, 4, 5):
                 await rotate(manager, red, version)
             goes_on.touch()
-            await until(lambda: "version 5\n" in seen.read_text())
+            await poll_until(lambda: "version 5\n" in seen.read_text())
         assert seen.read_text().splitlines() == ["value of a version 2", "value of a version 5"]
 
 
@@ -212,16 +222,16 @@ async def test_on_change_command_is_killed_when_service_is_removed_or_changes_id
         shared.chmod(0o777)
         began = shared / "began"
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID),
+            build_service_assignment("red", ("a", 1), uid=UID),
             on_change_command=("sh", "-c", f"touch {began}; setsid sleep 3600 & exec sleep 3600"),
             on_change_timeout_s=300.0,
         )
         async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
-            await until(began.exists)
+            await poll_until(began.exists)
             left = [] if changed is None else [msgspec.structs.replace(red, **changed)]
             await manager.push(*left)
-            await until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
+            await poll_until(lambda: not any(_is_sleeping(p) for p in Path("/proc").iterdir()))
 
 
 @pytest.mark.threat("T-57")
@@ -234,22 +244,24 @@ async def test_queued_signal_of_removed_service_skips_new_service_with_same_name
         began = shared / "began"
         command = ("sh", "-c", f"touch {began}; exec sleep 3600")
         red = msgspec.structs.replace(
-            service("red", ("a", 1), uid=UID),
+            build_service_assignment("red", ("a", 1), uid=UID),
             on_change_signal="USR1", on_change_command=command, on_change_timeout_s=300.0,
         )  # fmt: skip
-        blue = msgspec.structs.replace(service("red", ("b", 1), uid=UID), service_id="id-blue")
+        blue = msgspec.structs.replace(
+            build_service_assignment("red", ("b", 1), uid=UID), service_id="id-blue"
+        )
         async with run_agent_with(config, red) as manager:
             await rotate(manager, red)
-            await until(began.exists)
+            await poll_until(began.exists)
             await rotate(manager, red, 3)
             await manager.push(blue)
-            await until(lambda: len(manager.acks) == 4)
+            await poll_until(lambda: len(manager.acks) == 4)
             # The agent signals only programs that have a handler.
             script = "trap 'exit 7' USR1; sleep 3 & echo ready; wait"
             process = await start_exec(config, "sh", "-c", script)
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"
-            done = await finished(process)
+            done = await wait_for_exit(process)
     assert done.code == 0
 
 
@@ -258,7 +270,9 @@ async def test_agent_outlives_a_command_that_cannot_be_started(
 ) -> None:
     """Starting a command can fail, for example when the machine's process limit is reached."""
     monkeypatch.setattr(sys, "executable", "/nonexistent/python")
-    red = msgspec.structs.replace(service("red", ("a", 1), uid=UID), on_change_command=("true",))
+    red = msgspec.structs.replace(
+        build_service_assignment("red", ("a", 1), uid=UID), on_change_command=("true",)
+    )
     async with run_agent_with(config, red) as manager:
         for version in (2, 3):
             await rotate(manager, red, version)

@@ -23,8 +23,8 @@ from strongroom.cluster.protocol.api.teams import TeamDraft
 from strongroom.cluster.protocol.errors import Unauthenticated
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.servers.directory import password_of
-from tests.servers.manager.founded import Founded, founded_cluster
+from tests.harness.servers.directory import make_password
+from tests.servers.manager.initialised_cluster import InitialisedCluster, initialise_cluster
 
 ADMIN = Principal(None, "ada", Role.ADMIN)
 ADDRESS = "192.0.2.7"
@@ -32,7 +32,7 @@ ADDRESS = "192.0.2.7"
 
 @dataclass
 class DirectoryCluster:
-    parts: Founded
+    parts: InitialisedCluster
     server: Any
 
     def __post_init__(self) -> None:
@@ -49,7 +49,7 @@ class DirectoryCluster:
         return result.body
 
     async def login(self, name: str, password: str | None = None, address: str = ADDRESS) -> Any:
-        secret = SecretBytes((password_of(name) if password is None else password).encode())
+        secret = SecretBytes((make_password(name) if password is None else password).encode())
         return await self.directory.login(name, secret, make_csr(new_key()), address)
 
     async def look_up(self, name: str) -> Any:
@@ -78,5 +78,5 @@ class DirectoryCluster:
 
 @asynccontextmanager
 async def start_cluster(server: Any, directory: Path, seed: int) -> AsyncIterator[DirectoryCluster]:
-    async with founded_cluster(directory, ManualClock(), seed) as parts:
+    async with initialise_cluster(directory, ManualClock(), seed) as parts:
         yield DirectoryCluster(parts, server)

@@ -20,8 +20,8 @@ from strongroom.cluster.protocol.errors import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.codec import encode
-from tests.harness.network.ports import free_ports
-from tests.harness.servers.directory import GROUPS, PEOPLE, READER_PASSWORD, SUFFIX, password_of
+from tests.harness.network.ports import find_free_ports
+from tests.harness.servers.directory import GROUPS, PEOPLE, READER_PASSWORD, SUFFIX, make_password
 from tests.servers.features.sign_on.ldap.directory_cluster import ADDRESS, ADMIN, DirectoryCluster
 
 REFUSED = "does not accept this name and password"
@@ -104,10 +104,10 @@ async def test_login_needs_exactly_one_matching_entry_and_its_password(cluster, 
     await cluster.connect()
     assert "dn: uid=u1190" in server.tool("ldapsearch", "-b", SUFFIX, "(uid=u119*)").stdout
     for name, password in (
-        *((name, password_of("u1190")) for name in ("u119*", "*", "x)(uid=u1190", "u119\\30")),
-        ("twin", password_of("twin")),
+        *((name, make_password("u1190")) for name in ("u119*", "*", "x)(uid=u1190", "u119\\30")),
+        ("twin", make_password("twin")),
         ("strongroom", READER_PASSWORD),
-        ("u1190", password_of("u1190").strip()),
+        ("u1190", make_password("u1190").strip()),
     ):
         with pytest.raises(PermissionDenied, match=REFUSED):
             await cluster.login(name, password)
@@ -129,11 +129,11 @@ async def test_operator_stays_bound_to_ldap_entry_after_rename(cluster):
     server = cluster.server
     dn = server.add_person("u1")
     await cluster.connect()
-    first = await cluster.login(" U1 ", password_of("u1"))
+    first = await cluster.login(" U1 ", make_password("u1"))
     assert first["name"] == "u1"
     assert server.tool("ldapmodrdn", "-r", dn, "uid=married").returncode == 0
     await cluster.connect(urls=[server.start_tls_url], base=PEOPLE)
-    assert (await cluster.login("married", password_of("u1")))["name"] == "u1"
+    assert (await cluster.login("married", make_password("u1")))["name"] == "u1"
     assert cluster.get_access(first) == set()
     server.add_person("u1")
     assert (await cluster.login("u1"))["name"].startswith("u1-")
@@ -224,7 +224,7 @@ async def test_failed_login_limit_does_not_reveal_which_names_exist(cluster):
 @pytest.mark.control("T-160", without="cluster/protocol/secret_bytes.py::SecretBytes")
 async def test_passwords_appear_in_no_response_audit_entry_or_login_record(cluster, monkeypatch):
     cluster.server.add_person("bob")
-    parts, password = cluster.parts, password_of("bob")
+    parts, password = cluster.parts, make_password("bob")
     shown = [await cluster.connect(), await cluster.login("bob"), await cluster.look_up("bob")]
     for name, typed, address in (("bob", password + "x", ADDRESS), (password, "bob", "192.0.2.8")):
         with pytest.raises(PermissionDenied) as refused:
@@ -245,7 +245,7 @@ async def test_passwords_appear_in_no_response_audit_entry_or_login_record(clust
 async def test_a_repeated_request_gets_the_same_certificate(cluster):
     cluster.server.add_person("bob")
     await cluster.connect()
-    request = ("bob", SecretBytes(password_of("bob").encode()), make_csr(new_key()), ADDRESS)
+    request = ("bob", SecretBytes(make_password("bob").encode()), make_csr(new_key()), ADDRESS)
     login = cluster.directory.login
     assert await login(*request) == await login(*request)
 
@@ -253,7 +253,7 @@ async def test_a_repeated_request_gets_the_same_certificate(cluster):
 async def test_wrong_settings_are_refused_with_the_reason_and_change_nothing(cluster):
     cluster.server.add_person("bob")
     await cluster.connect()
-    closed = f"ldaps://127.0.0.1:{free_ports(1)[0]}"
+    closed = f"ldaps://127.0.0.1:{find_free_ports(1)[0]}"
     for settings, reason in (
         ({"urls": [cluster.server.url, closed]}, f"{closed}: connection refused"),
         ({"urls": [cluster.server.start_tls_url.replace("ldap", "ldaps")]}, "usually has port 636"),

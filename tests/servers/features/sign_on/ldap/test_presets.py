@@ -12,8 +12,8 @@ from strongroom.cluster.protocol.errors import (
     PermissionDenied,
     TooManyRequests,
 )
-from tests.harness.documentation.how_to_pages import commands_of
-from tests.harness.servers.directory import READER_PASSWORD, SUFFIX, password_of, running_samba
+from tests.harness.documentation.how_to_pages import read_page_commands
+from tests.harness.servers.directory import READER_PASSWORD, SUFFIX, make_password, running_samba
 from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 from tests.servers.features.sign_on.ldap.states import outcomes
 
@@ -29,7 +29,7 @@ def samba(tmp_path_factory):
 @pytest.fixture
 async def cluster(samba, tmp_path, seed):
     async with start_cluster(samba, tmp_path, seed) as cluster:
-        (typed,) = commands_of("sign-on#active-directory")
+        (typed,) = read_page_commands("sign-on#active-directory")
         flags = dict(pairwise(typed.split()))
         await cluster.connect(**{name: flags[f"--{name}"] for name in ("preset", "base", "reader")})
         yield cluster
@@ -42,7 +42,7 @@ async def test_nested_groups_match_active_directory_transitive_search(cluster, s
     rule = "(member:1.2.840.113556.1.4.1941:={})".format(bob.replace("\\", "\\5c"))
     lines = samba.tool("ldapsearch", "-b", SUFFIX, rule, "1.1").stdout.lower().splitlines()
     await cluster.add_team("web", outer)
-    login = await cluster.login("BOB", password_of("bob"))
+    login = await cluster.login("BOB", make_password("bob"))
     assert login["name"] == "bob"
     assert cluster.get_access(login) == {"web"}
     expected = {line.removeprefix("dn: ") for line in lines if line.startswith("dn: ")}
@@ -56,7 +56,7 @@ async def test_nested_groups_match_active_directory_transitive_search(cluster, s
 
 
 async def test_primary_group_counts_only_with_full_schema(cluster, samba):
-    samba.samba_tool("user", "create", "paula", password_of("paula"))
+    samba.samba_tool("user", "create", "paula", make_password("paula"))
     users = f"CN=Domain Users,CN=Users,{SUFFIX}"
     await cluster.add_team("all", samba.add_group("All", users))
     login = await cluster.login("paula")
@@ -111,11 +111,11 @@ async def test_domain_qualified_names_share_operator_and_failure_limit(cluster, 
         "example.org\\tom",
         "t.smith@example.com",
     ):
-        assert (await cluster.login(name, password_of("tom")))["name"] == "tom"
+        assert (await cluster.login(name, make_password("tom")))["name"] == "tom"
         assert (await cluster.look_up(name))["operator"] == "tom"
     for name in ("tom@example.com", "OTHER\\tom", "*\\tom", "\\tom", "tom@", "EXAMPLE\\"):
         with pytest.raises(PermissionDenied):
-            await cluster.login(name, password_of("tom"))
+            await cluster.login(name, make_password("tom"))
     for name in ("tom", "nobody"):  # alike, or the limit would tell which names exist
         for typed in (name, f"{name}@example.org", f"EXAMPLE\\{name}"):
             with pytest.raises(PermissionDenied):
@@ -128,9 +128,9 @@ async def test_domain_qualified_login_is_refused_without_name_attribute(cluster,
     samba.change(samba.add_person("uma"), "add", "mail", "uma@example.net")
     samba.add_person("vic")
     await cluster.connect(name_attribute="mail")
-    assert (await cluster.login("EXAMPLE\\uma", password_of("uma")))["name"] == "uma-example.net"
+    assert (await cluster.login("EXAMPLE\\uma", make_password("uma")))["name"] == "uma-example.net"
     with pytest.raises(PermissionDenied):
-        await cluster.login("EXAMPLE\\vic", password_of("vic"))
+        await cluster.login("EXAMPLE\\vic", make_password("vic"))
 
 
 async def test_ldap_referral_in_search_result_is_skipped(cluster, samba):
@@ -144,7 +144,7 @@ async def test_plain_binds_are_refused_so_ldap_urls_use_start_tls(cluster, samba
     assert samba.tool("ldapsearch", *plain, "-b", SUFFIX, "-s", "base").returncode == 8
     samba.add_person("dan")
     await cluster.connect(urls=[samba.start_tls_url], name_attribute="userPrincipalName")
-    login = await cluster.login("dan@example.org", password_of("dan"))
+    login = await cluster.login("dan@example.org", make_password("dan"))
     assert login["name"] == "dan-example.org"
 
 
@@ -161,7 +161,7 @@ async def test_a_disabled_account_loses_access_and_gets_the_usual_refusal(
     with pytest.raises(PermissionDenied) as wrong:
         await cluster.login(name, "wrong")
     samba.change(dn, "replace", attribute, value)
-    bound = samba.tool("ldapsearch", "-D", dn, "-w", password_of(name), "-b", dn)
+    bound = samba.tool("ldapsearch", "-D", dn, "-w", make_password(name), "-b", dn)
     assert bound.returncode == 49
     assert f"data {code}" in bound.stderr
     await cluster.run_check()
@@ -211,7 +211,7 @@ async def live_cluster(samba, tmp_path, seed):
 
 @pytest.mark.threat("T-161")
 async def test_account_disabled_or_expired_by_samba_tool_loses_access(live_cluster, samba):
-    samba.samba_tool("user", "create", "yara", password_of("yara"))
+    samba.samba_tool("user", "create", "yara", make_password("yara"))
     login = await live_cluster.login("yara")
     samba.samba_tool("user", "disable", "yara")
     assert await outcomes.observe_account(live_cluster, login) == outcomes.DISABLED

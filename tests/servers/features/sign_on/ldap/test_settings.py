@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.errors import (
     Unavailable,
 )
 from strongroom.cluster.seal.keyring import FORMAT_3, new_keyring
-from tests.harness.servers.directory import GROUPS, PEOPLE, password_of
+from tests.harness.servers.directory import GROUPS, PEOPLE, make_password
 from tests.servers.features.sign_on.ldap.directory_cluster import start_cluster
 
 
@@ -24,7 +24,7 @@ def add_account(server, name, number=1000, gid=100, unit=PEOPLE):
         f"dn: {dn}\nobjectClass: account\nobjectClass: posixAccount\ncn: {name}\n"
         f"uidNumber: {number}\ngidNumber: {gid}\nhomeDirectory: /home/{name}\n"
     )
-    server.set_password(dn, password_of(name))
+    server.set_password(dn, make_password(name))
     return dn
 
 
@@ -90,10 +90,10 @@ async def test_member_uid_matches_only_unique_uid_not_login_name(cluster):
     server.change(eve, "add", "mail", "bob")
     admins = server.add_group("admins", add_posix_group(server, "wheel", "bob"))
     await cluster.connect(full_schema=True, name_attribute="mail", admin_group=admins)
-    assert cluster.get_access(await cluster.login(" ROBERT", password_of("bob"))) == {"admin"}
-    assert cluster.get_access(await cluster.login("bob", password_of("eve"))) == set()
+    assert cluster.get_access(await cluster.login(" ROBERT", make_password("bob"))) == {"admin"}
+    assert cluster.get_access(await cluster.login("bob", make_password("eve"))) == set()
     server.change(eve, "add", "uid", "bob")
-    assert cluster.get_access(await cluster.login("bob", password_of("eve"))) == set()
+    assert cluster.get_access(await cluster.login("bob", make_password("eve"))) == set()
 
 
 @pytest.mark.threat("T-162")

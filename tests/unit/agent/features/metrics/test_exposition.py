@@ -19,12 +19,12 @@ from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
 from strongroom.agent.features.metrics.listener import MetricsListener
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import InvalidRequest, Unavailable
-from tests.harness.components.running_agent import enrol, running, until
+from tests.harness.components.running_agent import enrol_agent, poll_until, run_agent
 from tests.harness.fakes.clock import ManualClock
-from tests.harness.fakes.scripted_peer import service
-from tests.harness.fakes.tls_peer import TlsPeer, served
-from tests.harness.host.mounts import mounts_taken_away, reachable_directory
-from tests.harness.network.ports import free_ports
+from tests.harness.fakes.scripted_peer import build_service_assignment
+from tests.harness.fakes.tls_peer import TlsPeer, serve_peer
+from tests.harness.host.mounts import reachable_directory, unmount_afterwards
+from tests.harness.network.ports import find_free_ports
 
 RED, CANARY = "id-red", "canary-7f3a"
 EMPTY_STATE = AgentState(
@@ -126,7 +126,7 @@ def test_metrics_listen_flag_overrides_config_file(tmp_path: Path) -> None:
 
 @asynccontextmanager
 async def serve_metrics(content: bytes = b"told\n") -> AsyncIterator[int]:
-    (port,) = free_ports(1)
+    (port,) = find_free_ports(1)
     listener = MetricsListener(loopback(f"127.0.0.1:{port}"), CONTENT_TYPE, lambda: content)
     await listener.start()
     try:
@@ -197,8 +197,8 @@ async def test_error_for_metrics_port_in_use_names_port() -> None:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Iterator[AgentConfig]:
-    (port,) = free_ports(1)
-    with reachable_directory() as run_dir, mounts_taken_away(run_dir):
+    (port,) = find_free_ports(1)
+    with reachable_directory() as run_dir, unmount_afterwards(run_dir):
         yield AgentConfig(
             data_dir=tmp_path / "data", run_dir=run_dir, metrics_listen=f"127.0.0.1:{port}"
         )
@@ -235,11 +235,11 @@ async def wait_for_metric(config: AgentConfig, name: str, least: float) -> dict[
 async def test_metrics_of_running_agent_track_files_leases_and_sessions(config: AgentConfig):
     """One of the service's two files has a lease, which the manager stops renewing."""
     files = (CANARY, 1), ("b", 1)
-    assigned = service(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
+    assigned = build_service_assignment(CANARY, *files, uid=61_001, leases={CANARY: 30.0})
     clock = ManualClock(Clock().now())
-    async with served(TlsPeer(assigned)) as manager:
-        enrol(config, manager)
-        async with running(config, clock):
+    async with serve_peer(TlsPeer(assigned)) as manager:
+        enrol_agent(config, manager)
+        async with run_agent(config, clock):
             samples = await wait_for_metric(config, "files", 2)
             assert samples["strongroom_agent_services"] == 1
             assert samples["strongroom_agent_apply_seconds_count"] >= 1
@@ -247,7 +247,7 @@ async def test_metrics_of_running_agent_track_files_leases_and_sessions(config: 
             assert samples["strongroom_agent_certificate_seconds_left"] > 0
             assert samples["strongroom_agent_files_lapsed"] == 0
             await wait_for_metric(config, "in_session", 1)
-            await until((config.run_dir / "lease.json").exists)
+            await poll_until((config.run_dir / "lease.json").exists)
             manager.grants_leases = False
             clock.advance(31.0)
             samples = await wait_for_metric(config, "files_lapsed", 1)

@@ -9,10 +9,10 @@ import pytest
 from strongroom.agent.features.vault_api import kv
 from strongroom.agent.workload.call import call
 from strongroom.agent.workload.socket import WorkloadServer
-from tests.harness.components.node import Held
+from tests.harness.components.node import InMemoryLocalApi
 from tests.unit.agent.features.vault_api.client import get
 
-HELD = Held(
+HELD = InMemoryLocalApi(
     {
         "red": {
             "text": b"hunter2",

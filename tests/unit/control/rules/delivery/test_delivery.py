@@ -37,14 +37,14 @@ from strongroom.cluster.store.records.services import (
 )
 from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.view import Stored, View
-from tests.harness.components.stores import secret
+from tests.harness.components.stores import build_secret_record
 
 NODE = NodeRecord(id="n1", name="n1", created_at=0.0, serials=("1f",), labels={"zone": "a"})
 EVICTED = replace(NODE, revoked_at=1.0)
 RESERVED = replace(NODE, reserved_for=("team=blue",))
 WAITING = replace(NODE, serials=())
 IN_ZONE_B = replace(NODE, labels={"zone": "b"})
-DB = secret("db", 1)
+DB = build_secret_record("db", 1)
 CONFINED = replace(DB, confined_to=("node.labels.zone==b",))
 SPEC = ServiceSpec(references=(SecretReference("db", "db", "db"),), labels={"team": "red"})
 WEB = ServiceRecord(id="w1", name="web", spec=SPEC, created_at=0.0, updated_at=0.0)
@@ -107,7 +107,11 @@ CASES: dict[str, tuple[Callable[[], View], AgentFacts, str]] = {
         "LLLLL",
     ),
     "damaged secret": (lambda: build_view(damaged=DB), UNKNOWN, "KKGGG"),
-    "damage elsewhere": (lambda: build_view(damaged=secret("other", 1)), UNKNOWN, "GGGGG"),
+    "damage elsewhere": (
+        lambda: build_view(damaged=build_secret_record("other", 1)),
+        UNKNOWN,
+        "GGGGG",
+    ),
     "damaged, and reserved": (lambda: build_view(RESERVED, damaged=DB), UNKNOWN, "LKLLL"),
     "damaged, and confined": (lambda: build_view(CONFINED, damaged=ON_WEB), UNKNOWN, "LKLLL"),
     "damaged service, reserved": (lambda: build_view(RESERVED, damaged=WEB), UNKNOWN, "KKGGG"),
@@ -232,7 +236,7 @@ def test_old_specs_confinement_applies_only_to_tasks_not_yet_updated() -> None:
 
 def test_only_a_service_that_needs_a_damaged_record_is_frozen() -> None:
     assert delivery.is_service_frozen(build_view(damaged=DB), "w1")
-    assert not delivery.is_service_frozen(build_view(damaged=secret("other", 1)), "w1")
+    assert not delivery.is_service_frozen(build_view(damaged=build_secret_record("other", 1)), "w1")
     assert not delivery.is_service_frozen(build_view(), "w1")
 
 

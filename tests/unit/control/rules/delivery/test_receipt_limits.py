@@ -8,8 +8,8 @@ from strongroom.cluster.control.rules.delivery.receipt_limits import json_size
 from strongroom.cluster.features.ui.manager.deliveries import Deliveries
 from strongroom.cluster.store.records.secrets import OwedRevocation
 from strongroom.cluster.store.view import Stored
-from tests.harness.clusters.ageing import dropped_receipt
-from tests.harness.components.stores import StoreLab
+from tests.harness.clusters.ageing import build_dropped_receipt
+from tests.harness.components.stores import StoreFixture
 from tests.unit.control.lab import AUDITOR
 from tests.unit.dispatcher.lab import DispatchLab
 
@@ -17,21 +17,23 @@ HELD, OWED, WIPED = 5, 6, 7
 
 
 @pytest.fixture
-async def lab(stores: StoreLab) -> DispatchLab:
+async def lab(stores: StoreFixture) -> DispatchLab:
     """Node n1 had versions 1 to 99 of db, and before them two other secrets."""
     lab = DispatchLab(stores, await stores.open("m1"))
     await lab.initialise()
     node, ids = (await lab.join("n1"), "n1"), {"removed": "r" * 26}
     for name in ("replaced", "db"):
-        await lab.secret(name)
+        await lab.create_secret(name)
         stored = lab.view.secret_by_name(name)
         assert stored is not None
         ids[name] = stored.record.id
     owed = (OwedRevocation(OWED, "hook", "o"),)
     records = [msgspec.structs.replace(stored.record, revocations=owed)]
-    records += [dropped_receipt((ids[name], name), 9, node, 0) for name in ("removed", "replaced")]
+    records += [
+        build_dropped_receipt((ids[name], name), 9, node, 0) for name in ("removed", "replaced")
+    ]
     for number in range(1, 100):
-        receipt = dropped_receipt((ids["db"], "db"), number, node, number)
+        receipt = build_dropped_receipt((ids["db"], "db"), number, node, number)
         dropped_at = {HELD: None, WIPED: 999.0}.get(number, receipt.dropped_at)
         records.append(msgspec.structs.replace(receipt, dropped_at=dropped_at))
     for record in records:

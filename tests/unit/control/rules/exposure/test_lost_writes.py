@@ -30,8 +30,8 @@ class Node:
 
     async def start(self, lab):
         self.lab = lab
-        self.id = await lab.running("db")
-        await lab.mounted("red", self.id, {"db": 1})
+        self.id = await lab.deploy_service("db")
+        await lab.report_mounted("red", self.id, {"db": 1})
         self.seen, self.key = get_latest_revision(lab), lab.key_of("db")
         return self
 
@@ -73,7 +73,7 @@ async def node(stores):
 async def test_version_without_a_receipt_proves_lost_writes_even_after_idle_time(node):
     node.lab.clock.advance(2 * RECEIPT_RETENTION_S)
     await node.record_heartbeat()
-    await node.lab.state(node.id, NodeState.READY)
+    await node.lab.set_node_state(node.id, NodeState.READY)
     assert node.find_loss_by_files(node.key) is None
     assert node.find_loss_by_files(node.key, UNKNOWN) == "version"
     assert node.find_loss_by_files(VersionKey(node.key.secret_id, 2)) == "version"
@@ -85,9 +85,9 @@ async def test_receipt_swept_while_node_was_offline_is_not_a_lost_write(node, wa
     await node.remove_its_secret()
     assert node.find_loss_by_files(node.key) is None
     if not was_off:
-        await node.lab.state(node.id, NodeState.DOWN)
+        await node.lab.set_node_state(node.id, NodeState.DOWN)
     node.lab.clock.advance(RECEIPT_RETENTION_S)
-    await (node.lab.state(node.id, NodeState.DOWN) if was_off else node.record_heartbeat())
+    await (node.lab.set_node_state(node.id, NodeState.DOWN) if was_off else node.record_heartbeat())
     await node.sweep()
     assert not node.lab.view.receipts_of_node(node.id)
     assert node.find_loss_by_files(node.key) is None
@@ -104,7 +104,7 @@ async def test_version_dropped_from_secrets_history_is_not_a_lost_write(node):
         await node.sweep()
         node.lab.clock.advance(RECEIPT_RETENTION_S)
     await node.record_heartbeat()
-    await node.lab.state(node.id, NodeState.READY)
+    await node.lab.set_node_state(node.id, NodeState.READY)
     assert not node.lab.view.receipts_of_node(node.id)
     assert node.find_loss_by_files(node.key) is None
 
@@ -123,7 +123,7 @@ async def test_restore_or_migration_is_not_a_lost_write_but_a_later_revert_is(no
     await admit(node.lab, node.id)
     assert node.find_loss_by_files(node.key, UNKNOWN) is None
     node.seen = get_latest_revision(node.lab)
-    await node.lab.state(
+    await node.lab.set_node_state(
         node.id, NodeState.READY, lost=(LostVersion(*msgspec.structs.astuple(UNKNOWN), ""),)
     )
     assert node.find_loss_by_files(node.key, UNKNOWN) is None, "it retains that file"

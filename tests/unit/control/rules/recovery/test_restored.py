@@ -9,7 +9,7 @@ from strongroom.cluster.store.records.deliveries import RolloutState
 from strongroom.cluster.store.records.members import NodeState
 from strongroom.cluster.store.records.secrets import VersionState
 from strongroom.cluster.store.steps import Remove, Write
-from tests.unit.control.duties.rotation_steps import in_overlap
+from tests.unit.control.duties.rotation_steps import rotate_with_overlap
 from tests.unit.control.lab import ADMIN, ControlLab
 from tests.unit.control.restored_lab import admit, begin_incarnation
 from tests.unit.control.rollout_lab import Fleet
@@ -18,19 +18,19 @@ from tests.unit.control.rotation_lab import EVERY_S, RotationLab
 
 async def test_node_keeps_its_tasks_until_a_minute_after_its_admission(lab: ControlLab) -> None:
     late = await lab.join("late")
-    await lab.service("web")
-    await lab.settle(lab.duty())
+    await lab.create_service("web")
+    await lab.run_rounds(lab.duty())
     early = await lab.join("early")
     await begin_incarnation(lab)
     duty = lab.duty()
     await admit(lab, early)
-    await lab.state(early, NodeState.READY)
+    await lab.set_node_state(early, NodeState.READY)
 
     async def placed_after(seconds: float) -> set[str]:
-        await lab.settle(duty)
+        await lab.run_rounds(duty)
         lab.clock.advance(seconds)
-        await lab.settle(duty)
-        return lab.placed("web")
+        await lab.run_rounds(duty)
+        return lab.get_placed_nodes("web")
 
     assert await placed_after(EVERY_S) == {"late"}
     await admit(lab, late)
@@ -45,20 +45,20 @@ async def test_restored_rollout_keeps_running_while_its_nodes_await_admission(la
     rollout = await fleet.rotate()
     await begin_incarnation(lab)
     lab.clock.advance(EVERY_S)
-    await fleet.settle()
+    await fleet.run_placement()
     for node_id in fleet.nodes:
         await admit(lab, node_id)
-        await lab.state(node_id, NodeState.READY)
-        await fleet.settle()
+        await lab.set_node_state(node_id, NodeState.READY)
+        await fleet.run_placement()
         assert lab.view.rollouts[rollout].record.state is RolloutState.RUNNING
-    assert fleet.held() == [1, 1, 2]
+    assert fleet.list_assigned_versions() == [1, 1, 2]
 
 
 async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
     """Restore during an overlap, replace the node, migrate, request a rotation, and wait."""
     rotating = RotationLab(lab)
     await rotating.initialise()
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     accepted = set(rotating.party.accepted)
     await begin_incarnation(lab)
     await lab.nodes.remove(lab.context(), "n1")
@@ -68,7 +68,7 @@ async def run_restore_drill(lab: ControlLab) -> tuple[RotationLab, set[bytes]]:
     duty = rotating.duty()
     for _ in range(12):
         lab.clock.advance(EVERY_S)
-        await lab.settle(lab.duty())
+        await lab.run_rounds(lab.duty())
         await duty.round()
     return rotating, accepted
 
@@ -100,7 +100,7 @@ async def test_overlap_and_schedule_wait_for_nodes_after_restore_or_recovery(
 ) -> None:
     rotating = RotationLab(lab)
     await rotating.initialise()
-    await in_overlap(rotating)
+    await rotate_with_overlap(rotating)
     await begin_incarnation(lab, is_restore=is_restore)
     lab.clock.advance(2 * EVERY_S)
     await rotating.carry_out(step_s=40)
@@ -108,7 +108,7 @@ async def test_overlap_and_schedule_wait_for_nodes_after_restore_or_recovery(
     assert rotating.state(1) == VersionState.ACTIVE
     assert b"first" in rotating.party.accepted
     await admit(lab, rotating.node_id)
-    await lab.state(rotating.node_id, NodeState.READY)
+    await lab.set_node_state(rotating.node_id, NodeState.READY)
     assert restored.may_resume(lab.view) is is_restore
     if is_restore:
         await lab.store.commit(Write((Remove(lab.view.names[restored.PAUSE_ID]),)))

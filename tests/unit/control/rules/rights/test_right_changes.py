@@ -28,7 +28,7 @@ async def test_rights_can_be_reconstructed_from_the_audit(lab: ControlLab) -> No
     )
     await projects.update(lab.context(), "p", ProjectLimits(max_secrets=None, max_bytes=0))
     await projects.remove(lab.context(), "p")
-    await lab.secret("db", env="prod")
+    await lab.create_secret("db", env="prod")
     await lab.secrets.set_labels(
         lab.context(), "db", LabelChange(add={"team": "red"}, remove=["env"])
     )

@@ -13,12 +13,12 @@ from strongroom.cluster.protocol.api.operators import OperatorDraft
 from strongroom.cluster.protocol.errors import AlreadyExists, Conflict, Unauthenticated
 from strongroom.cluster.protocol.identity import Kind
 from strongroom.cluster.store.records.members import OperatorRecord, OperatorRole
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 
 
 @pytest.fixture(params=[1, 2, 3])
 async def stores(tmp_path, seed, request):
-    async with sqlite_lab(tmp_path, seed, request.param) as stores:
+    async with open_sqlite_store(tmp_path, seed, request.param) as stores:
         yield stores
 
 

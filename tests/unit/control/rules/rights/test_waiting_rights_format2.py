@@ -28,7 +28,7 @@ from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
 from strongroom.cluster.seal.unlock import UnlockKey
 from strongroom.cluster.store.records.cluster import RecoveryKeyRecord
 from strongroom.cluster.store.records.members import Level, OperatorRecord, OperatorRole
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ADMIN
 
 MEMBER, GROUP = "team/Red/member/bob", "team/Red/group/dev/ops"
@@ -52,7 +52,7 @@ def formats(request):
 
 @pytest.fixture
 async def stores(tmp_path, seed, formats):
-    async with sqlite_lab(tmp_path, seed, formats[0]) as stores:
+    async with open_sqlite_store(tmp_path, seed, formats[0]) as stores:
         yield stores
 
 
@@ -130,7 +130,7 @@ async def test_recreated_team_inherits_no_suspended_rights(lab):
 
 
 async def test_secret_access_lists_suspended_members_as_awaiting_admission(lab):
-    await lab.secret("db", team="red")
+    await lab.create_secret("db", team="red")
     assert "bob" in {
         way["name"]
         for way in AccessReport(lab.requests).read(ADMIN, "db")["access"]

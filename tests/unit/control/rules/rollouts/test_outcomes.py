@@ -15,15 +15,15 @@ from tests.unit.control.rules.owners import BLUE, RED, add_teams, let_owner_deci
 async def list_doubts(lab, principal, *, owner_decides=False):
     """Roll back team blue's secret, crash team red's service, and return the rollout's warnings."""
     await add_teams(lab)
-    await lab.secret("db", **BLUE)
+    await lab.create_secret("db", **BLUE)
     await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
     if owner_decides:
         await let_owner_decide(lab)
     node = await lab.join("n1")
-    await lab.service("trial", "db", labels=RED)
-    await lab.settle(lab.duty())
+    await lab.create_service("trial", "db", labels=RED)
+    await lab.run_placement(lab.duty())
     response = await lab.versions.rollback(lab.context(), "db", Rollback())
-    await lab.mounted("trial", node, {"db": 1})
+    await lab.report_mounted("trial", node, {"db": 1})
     (status,) = lab.view.task_statuses.values()
     await lab.write(replace(status.record, on_change_error=RESTART_FAILED))
     rollouts = RolloutStatus(lab.requests)

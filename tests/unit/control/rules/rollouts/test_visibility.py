@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.services import FailureAction, TaskVolume, task_id
 from tests.unit.control.lab import ADMIN, AUDITOR
 from tests.unit.control.rules.owners import BLUE, RED, add_teams
-from tests.unit.features.events.reading import told
+from tests.unit.features.events.reading import read_events
 
 CANARY = "reds-own"
 TEXT = f"cannot render {CANARY}.conf: secret {CANARY} has no value; run `update --add {CANARY}`"
@@ -39,19 +39,19 @@ CASES = {
 async def fail_rotation(lab, settings, report):
     """Rotate blue's secret while red's service reports a failure. Return the rollout's id."""
     await add_teams(lab)
-    await lab.secret("db", **BLUE)
+    await lab.create_secret("db", **BLUE)
     node = await lab.join("n1")
-    service = await lab.service("trial", "db", labels=RED, **settings)
+    service = await lab.create_service("trial", "db", labels=RED, **settings)
     duty = lab.duty()
-    await lab.settle(duty)
-    await lab.mounted("trial", node, {"db": 1})
+    await lab.run_placement(duty)
+    await lab.report_mounted("trial", node, {"db": 1})
     response = await lab.secrets.rotate(lab.context(), "db", SecretBytes(b"new"))
     for _ in range(4):
-        await lab.settle(duty)
-        await lab.mounted("trial", node, {"db": 1 if "error" in report else 2})
+        await lab.run_placement(duty)
+        await lab.report_mounted("trial", node, {"db": 1 if "error" in report else 2})
         status = lab.view.task_statuses[task_id(service.record.id, node)].record
         await lab.write(msgspec.structs.replace(status, **report))
-    await lab.settle(duty)
+    await lab.run_placement(duty)
     return response.body["rollout"]
 
 
@@ -73,7 +73,7 @@ async def read_other_reports(lab, principal):
             [list(find(lab.view, principal)) for find in finders],
             Exposure(lab.requests).where(principal, "db"),
             lab.secrets.inspect(principal, "db"),
-            await told(Events(lab.requests), None, principal),
+            await read_events(Events(lab.requests), None, principal),
         ]
     )
 

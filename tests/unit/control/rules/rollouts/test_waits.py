@@ -5,7 +5,7 @@ from strongroom.cluster.control.operations.rollouts import RolloutStatus
 from strongroom.cluster.protocol.api.secrets import Rollback
 from strongroom.cluster.protocol.api.service_specs import UpdateDraft
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import ADMIN, ControlLab, drafted
+from tests.unit.control.lab import ADMIN, ControlLab, build_service_draft
 from tests.unit.control.rollout_lab import Fleet
 
 
@@ -18,22 +18,22 @@ def inspect_rollout(lab: ControlLab, rollout: str):
 
 async def test_rollout_reports_waiting_for_a_replica_without_a_node(lab: ControlLab) -> None:
     node = await lab.join("n1")
-    created = await lab.services.create(lab.context(), drafted("web", replicas=2))
+    created = await lab.services.create(lab.context(), build_service_draft("web", replicas=2))
     rollout, duty = str(created.body["rollout"]), lab.duty()
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
     shortage = "1 of 2 replicas wait for a node: every ready node has a task of it already"
     assert (
         inspect_rollout(lab, rollout)["waiting"] == f"files are not confirmed yet on n1; {shortage}"
     )
-    await lab.mounted("web", node, {})
-    await lab.settle(duty)
+    await lab.report_mounted("web", node, {})
+    await lab.run_rounds(duty)
     progress = inspect_rollout(lab, rollout)
     assert progress["waiting"] == shortage
     assert progress["reason"] == ""
     other = await lab.join("n2")
-    await lab.settle(duty)
-    await lab.mounted("web", other, {})
-    await lab.settle(duty)
+    await lab.run_rounds(duty)
+    await lab.report_mounted("web", other, {})
+    await lab.run_rounds(duty)
     assert "waiting" not in inspect_rollout(lab, rollout)
 
 
@@ -43,7 +43,7 @@ async def test_only_nodes_that_lack_the_change_are_named_as_down(fleet: Fleet) -
     first, second, third = fleet.nodes
     await fleet.report(first, second)
     for node in (second, third):
-        await fleet.lab.state(node, NodeState.DOWN)
+        await fleet.lab.set_node_state(node, NodeState.DOWN)
     name = fleet.lab.view.nodes[third].record.name
     progress = inspect_rollout(fleet.lab, rollout)
     assert progress["waiting"] == f"node {name} is down"
@@ -61,7 +61,7 @@ async def test_staged_rollout_reports_waiting_for_monitoring_and_delay(fleet: Fl
         "tasks are being monitored on "
     )
     fleet.lab.clock.advance(11)
-    await fleet.settle()
+    await fleet.run_placement()
     assert (
         inspect_rollout(fleet.lab, rollout)["waiting"]
         == "the delay before the next tasks has not ended"

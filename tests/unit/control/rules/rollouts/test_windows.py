@@ -27,7 +27,12 @@ from strongroom.cluster.store.records.services import (
     task_id,
 )
 from strongroom.cluster.store.view import Stored
-from tests.harness.components.stores import cluster_record, node, secret, view_of
+from tests.harness.components.stores import (
+    build_cluster_record,
+    build_node_record,
+    build_secret_record,
+    build_store_view,
+)
 
 NODES = [f"n{number:02}" for number in range(14)]
 SERVICES = ["a-own", "b-foreign", "c-own"]
@@ -40,7 +45,7 @@ class RandomRollout:
 
     def __init__(self, draw):
         self.draw, self.now_s, self.changed = draw, 10.0, Changed()
-        self.view = view_of(cluster_record(), *map(node, NODES))
+        self.view = build_store_view(build_cluster_record(), *map(build_node_record, NODES))
         self.view.subscribe(lambda change: self.changed.add(change.changed))
         policy = UpdatePolicy(
             parallelism=draw.choice([0, 1, 3, 3]), canary=draw.choice([0, 0, 2, 5]),
@@ -63,12 +68,16 @@ class RandomRollout:
             for service in SERVICES[:2]:
                 if draw.random() < 0.8:
                     self.place(service, name)
-        db = replace(secret("db", 1, 2), labels={"shared": "yes"}, updated_at=self.now_s)
+        db = replace(
+            build_secret_record("db", 1, 2), labels={"shared": "yes"}, updated_at=self.now_s
+        )
         db = replace(db, versions=(replace(db.versions[0], left_turn=1), db.primary))
         self.put(replace(db, owner_decides=draw.random() < 0.5))
         if draw.random() < 0.7:
             self.put(
-                rollouts.create_for_rotation(self.view, secret("db", 1), self.secret, "r", "test")
+                rollouts.create_for_rotation(
+                    self.view, build_secret_record("db", 1), self.secret, "r", "test"
+                )
             )
         else:
             before = self.view.services[SERVICES[0]].record

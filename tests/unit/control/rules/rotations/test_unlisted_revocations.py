@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api.rotations import ScheduleDraft
 from strongroom.cluster.protocol.api.service_specs import ReferenceDraft, ServiceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2, FORMAT_3
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.lab import ControlLab
 from tests.unit.control.rotation_lab import RotationLab
 
@@ -18,7 +18,7 @@ from tests.unit.control.rotation_lab import RotationLab
 @pytest.fixture
 async def old(tmp_path: Path, seed: int) -> AsyncIterator[RotationLab]:
     """A store of format 2, in which service `legacy` pins version 1."""
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
         rotating = RotationLab(lab)
@@ -37,9 +37,9 @@ async def rotate(old: RotationLab) -> None:
 async def upgrade(old: RotationLab) -> None:
     """Change only the store's format number, as `upgrade finish` does in every release."""
     store, placement = old.control.store, old.control.duty()
-    await old.control.settle(placement)
+    await old.control.run_rounds(placement)
     await store.replace_keyring(replace(store.keyring, format=FORMAT_3))
-    await old.control.settle(placement)
+    await old.control.run_rounds(placement)
 
 
 async def unpin(old: RotationLab) -> None:
@@ -54,7 +54,9 @@ async def test_pinned_password_is_revoked_when_unpinned_after_the_upgrade(
     for _ in range(rotations):
         await rotate(old)
     await upgrade(old)
-    assert [(row["version"], row["state"]) for row in old.shown()["revocations"]] == [(1, "pinned")]
+    assert [(row["version"], row["state"]) for row in old.inspect_rotation()["revocations"]] == [
+        (1, "pinned")
+    ]
     await old.carry_out(2)
     assert b"first" in old.party.accepted
     await unpin(old)
@@ -86,7 +88,7 @@ async def test_abandoned_revocation_is_not_listed_again(old: RotationLab) -> Non
     await upgrade(old)
     await old.scheduled.abandon_revocation(old.control.context(), "db", 1)
     await old.carry_out(2)
-    assert old.shown()["revocations"] == []
+    assert old.inspect_rotation()["revocations"] == []
 
 
 async def test_newly_added_hook_need_not_revoke_earlier_versions(old: RotationLab) -> None:
@@ -95,4 +97,4 @@ async def test_newly_added_hook_need_not_revoke_earlier_versions(old: RotationLa
     await upgrade(old)
     await old.scheduled.set_schedule(old.control.context(), "db", ScheduleDraft(hook="party"))
     await old.carry_out(2)
-    assert old.shown()["revocations"] == []
+    assert old.inspect_rotation()["revocations"] == []

@@ -24,7 +24,7 @@ from strongroom.cluster.control.rules.secrets.generators import (
 from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.harness.clients.signing import need_ssh_keygen
+from tests.harness.clients.signing import require_ssh_keygen
 from tests.harness.clusters.running import wait_until
 from tests.harness.fakes.entropy import SeededEntropy
 
@@ -202,7 +202,7 @@ def test_openssh_loads_generated_key_and_derives_the_same_public_key(
     (tmp_path / "public").write_text(shown := made.derive_public_key(value))
 
     def run_keygen(*words: str) -> str:
-        command = [need_ssh_keygen(), *words]
+        command = [require_ssh_keygen(), *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).strip()
 
     line = run_keygen("-i", "-m", "PKCS8", "-f", "public") if generator == "rsa" else shown

@@ -45,10 +45,12 @@ class SharedSecret:
 
     async def set_up(self, red=ROLLS_BACK, **blue):
         await add_teams(self.lab)
-        await self.lab.secret("db", **BLUE)
+        await self.lab.create_secret("db", **BLUE)
         self.node = await self.lab.join("n1")
-        await self.lab.service("pay", "db", labels=BLUE, **blue)
-        await self.lab.service("trial", "db", labels=RED, uid=21_001, health=CHECK, update=red)
+        await self.lab.create_service("pay", "db", labels=BLUE, **blue)
+        await self.lab.create_service(
+            "trial", "db", labels=RED, uid=21_001, health=CHECK, update=red
+        )
         await self.run()
         self.ann = self.lab.principal(Kind.OPERATOR, "ann", "1")
 
@@ -65,13 +67,15 @@ class SharedSecret:
     async def run(self, rounds=5):
         """Run placement, and report each service's assigned version and health, `rounds` times."""
         for _ in range(rounds):
-            await self.lab.settle(self.duty)
+            await self.lab.run_placement(self.duty)
             for name, number in zip(NAMES, self.get_versions(), strict=True):
-                await self.lab.mounted(name, self.node, {"db": number}, self.errors.get(name, ""))
+                await self.lab.report_mounted(
+                    name, self.node, {"db": number}, self.errors.get(name, "")
+                )
                 status = self.lab.view.task_statuses[self.task(name).id].record
                 is_healthy = name not in self.failing or number == 1
                 await self.lab.write(msgspec.structs.replace(status, healthy=is_healthy))
-        await self.lab.settle(self.duty)
+        await self.lab.run_placement(self.duty)
 
     async def rotate(self, rounds=5):
         context = self.lab.context(self.ann)
@@ -200,8 +204,8 @@ async def test_extra_label_does_not_make_another_teams_service_count_as_owners(
     await lab.write(
         OperatorRecord(id="ci", role=OperatorRole.DEPLOYER, labels={"ci": "x"}, created_at=0.0)
     )
-    await lab.secret("db", **BLUE)
-    service = await lab.service("web", "db", labels=labels)
+    await lab.create_secret("db", **BLUE)
+    service = await lab.create_service("web", "db", labels=labels)
     secret = lab.view.secret_by_name("db").record
     assert Ownership(lab.view).is_foreign(secret, service.record.id) is is_foreign
 
@@ -240,13 +244,13 @@ async def test_without_the_check_the_stolen_value_returns(shared, monkeypatch):
 async def test_failed_update_does_not_return_to_an_exposed_secret(fleet):
     await fleet.set_up()
     lab = fleet.lab
-    await lab.secret("other")
+    await lab.create_secret("other")
     await expose(lab)
     update = await lab.services.update(lab.context(), "app", fleet.draft("other"))
-    await fleet.settle()
+    await fleet.run_rounds()
     canary = next(n for n in fleet.nodes if lab.view.holds.spec(fleet.task(n)) is None)
-    await lab.mounted("app", canary, {}, error="no space")
-    await fleet.settle()
+    await lab.report_mounted("app", canary, {}, error="no space")
+    await fleet.run_rounds()
     assert fleet.rollout(update.body["rollout"]).state is RolloutState.PAUSED
     (reference,) = lab.view.service_by_name("app").record.spec.references
     assert reference.secret_id == lab.view.secret_by_name("other").record.id
@@ -269,8 +273,8 @@ async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
         await expose(hooked.control)
     hooked.party.refuses.add(HookAction.CONFIRM)
     await hooked.start()
-    await hooked.carry_out(20, step_s=60)
-    assert hooked.rotation.step == RotationStep.FAILED
+    await hooked.acknowledge(20, step_s=60)
+    assert hooked.fetch_rotation.step == RotationStep.FAILED
     assert hooked.secret.primary.number == primary
     assert hooked.value() in hooked.party.accepted
     owed = [
@@ -285,11 +289,11 @@ async def test_unconfirmed_rotation_does_not_return_to_an_exposed_version(
 async def test_other_teams_pin_blocks_revocation_unless_owner_decides_or_exposed(hooked, protect):
     lab = hooked.control
     pin = [ReferenceDraft(source="db", version=1)]
-    await lab.service("trial", labels=RED, uid=21_001, references=pin)
+    await lab.create_service("trial", labels=RED, uid=21_001, references=pin)
     if protect is not None:
         await protect(lab)
     await hooked.start()
-    await hooked.carry_out()
+    await hooked.acknowledge()
     assert (b"first" in hooked.party.accepted) is (protect is None)
     assert bool(list_pin_findings(lab)) is (protect is not None)
 
@@ -302,10 +306,10 @@ def list_pin_findings(lab, team="red"):
 async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
     lab = hooked.control
     trial = {"labels": RED, "uid": 21_001}
-    await lab.service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)
+    await lab.create_service("trial", references=[ReferenceDraft(source="db", version=1)], **trial)
     await let_owner_decide(lab)
     await hooked.start()
-    await hooked.carry_out()
+    await hooked.acknowledge()
     (named,) = list_pin_findings(lab)
     assert named.startswith("service trial pins version 1 of secret db, which was revoked")
     (counted,) = list_pin_findings(lab, "blue")
@@ -317,12 +321,12 @@ async def test_revoked_pin_is_named_to_its_team_until_it_is_removed(hooked):
 
 async def test_scheduled_rotation_says_that_another_team_undid_it(hooked):
     lab = hooked.control
-    await lab.service("trial", "db", labels=RED, uid=21_001, update=ROLLS_BACK)
-    await lab.settle(lab.duty())
+    await lab.create_service("trial", "db", labels=RED, uid=21_001, update=ROLLS_BACK)
+    await lab.run_placement(lab.duty())
     await hooked.start()
-    await hooked.carry_out(5)
-    await lab.mounted("trial", hooked.node_id, {"db": 1}, error="no space")
-    await hooked.carry_out(2)
+    await hooked.acknowledge(5)
+    await lab.report_mounted("trial", hooked.node_id, {"db": 1}, error="no space")
+    await hooked.acknowledge(2)
     assert hooked.secret.primary.number == 1
-    assert rotation.STOPPED_BY_OTHERS in hooked.rotation.error
-    assert "secret update db --owner-decides" in hooked.shown()["rotation"]["error"]
+    assert rotation.STOPPED_BY_OTHERS in hooked.fetch_rotation.error
+    assert "secret update db --owner-decides" in hooked.inspect_rotation()["rotation"]["error"]

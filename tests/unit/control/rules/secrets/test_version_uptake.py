@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.notices import (
 )
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store.records.members import NodeState
-from tests.unit.control.lab import drafted
+from tests.unit.control.lab import build_service_draft
 from tests.unit.control.rules.owners import RED, add_teams, expose, let_owner_decide
 
 IN_ENVIRONMENT = f"{OLD_ENVIRONMENT} sh (process 7); {RESTART_ADVICE}"
@@ -36,12 +36,12 @@ async def report(rotating, notice, after_s=0.0):
     for _ in range(10):
         await duty.round()
         number = rotating.secret.primary.number
-        await lab.mounted("web", rotating.node_id, {"db": number})
+        await lab.report_mounted("web", rotating.node_id, {"db": number})
         (status,) = lab.view.task_statuses.values()
         await lab.write(
             replace(status.record, healthy=True, on_change_error=notice if number > 1 else "")
         )
-        await lab.settle(lab.duty(), rounds=1)
+        await lab.run_placement(lab.duty(), rounds=1)
 
 
 async def rotate(rotating, notice, **draft):
@@ -51,7 +51,7 @@ async def rotate(rotating, notice, **draft):
 
 async def update_service(rotating, **fields):
     lab = rotating.control
-    await lab.services.update(lab.context(), "web", drafted("web", "db", **fields))
+    await lab.services.update(lab.context(), "web", build_service_draft("web", "db", **fields))
     await rotating.apply()
 
 
@@ -125,7 +125,7 @@ async def test_old_value_in_a_process_environment_does_not_delay_revocation(rota
 async def test_failed_notification_is_not_awaited_without_a_hook(rotating):
     await rotating.scheduled.set_schedule(rotating.control.context(), "db", ScheduleDraft(hook=""))
     await rotate(rotating, "no program handles SIGHUP")
-    assert rotating.rotation.step == "done"
+    assert rotating.fetch_rotation.step == "done"
 
 
 async def test_revocation_stays_pending_until_the_crashed_program_runs_again(rotating):
@@ -135,7 +135,7 @@ async def test_revocation_stays_pending_until_the_crashed_program_runs_again(rot
     await rotating.scheduled.give_up(rotating.control.context(), "db")
     await report(rotating, RESTART_FAILED)
     assert b"first" in rotating.party.accepted
-    assert [row["state"] for row in rotating.shown()["revocations"]] == ["needs_program"]
+    assert [row["state"] for row in rotating.inspect_rotation()["revocations"]] == ["needs_program"]
     await report(rotating, "")
     assert is_revoked(rotating) is True
     assert rotating.findings() == []
@@ -166,7 +166,7 @@ async def test_crash_still_delays_revocation_after_the_node_loses_its_files(rota
     await rotate(rotating, RESTART_FAILED)
     (status,) = lab.view.task_statuses.values()
     await lab.write(replace(status.record, mounted=(), on_change_error=""))
-    await lab.settle(lab.duty(), rounds=1)
+    await lab.run_placement(lab.duty(), rounds=1)
     await report(rotating, UNPROVEN, after_s=600)
     assert b"first" in rotating.party.accepted
 
@@ -191,10 +191,10 @@ async def test_later_failure_is_not_blamed_on_a_rollout_that_awaits_a_node(rotat
     lab = rotating.control
     other = await lab.join("n2")
     await update_service(rotating, global_=True)
-    await lab.state(other, NodeState.DOWN)
+    await lab.set_node_state(other, NodeState.DOWN)
     await rotate(rotating, "")
     await report(rotating, RESTART_FAILED)
-    assert lab.view.rollouts[rotating.rotation.rollout].record.state == "running"
+    assert lab.view.rollouts[rotating.fetch_rotation.rollout].record.state == "running"
 
 
 @pytest.mark.threat("T-198")

@@ -4,20 +4,26 @@ import pytest
 
 from strongroom.cluster.protocol.api.service_specs import OnChangeDraft, ReferenceDraft
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
-from tests.unit.control.lab import ADMIN, DEPLOYER, drafted
+from tests.unit.control.lab import ADMIN, DEPLOYER, build_service_draft
 from tests.unit.control.rules.owners import search_audit
 
 RED = {"team": "red"}
 
 
 async def test_secrets_audit_lists_every_attach_and_detach(lab):
-    await lab.secret("db", **RED)
-    await lab.secret("db-2", **RED)
-    await lab.service("web", "db", labels=RED)
-    await lab.services.update(lab.context(), "web", drafted("web", "db", labels=RED, replicas=2))
-    await lab.services.update(lab.context(DEPLOYER), "web", drafted("web", "db-2", labels=RED))
+    await lab.create_secret("db", **RED)
+    await lab.create_secret("db-2", **RED)
+    await lab.create_service("web", "db", labels=RED)
+    await lab.services.update(
+        lab.context(), "web", build_service_draft("web", "db", labels=RED, replicas=2)
+    )
+    await lab.services.update(
+        lab.context(DEPLOYER), "web", build_service_draft("web", "db-2", labels=RED)
+    )
     await lab.services.rollback(lab.context(), "web")
-    pinned = drafted("web", references=[ReferenceDraft(source="db", version=1)], labels=RED)
+    pinned = build_service_draft(
+        "web", references=[ReferenceDraft(source="db", version=1)], labels=RED
+    )
     await lab.services.update(lab.context(), "web", pinned)
     await lab.services.remove(lab.context(), "web")
     await lab.secrets.remove(lab.context(), "db")
@@ -32,12 +38,14 @@ async def test_secrets_audit_lists_every_attach_and_detach(lab):
 
 
 async def test_audit_names_attached_templates_but_omits_command_text(lab):
-    await lab.secret("db")
+    await lab.create_secret("db")
     await lab.configs.create(
         lab.context(), "url", {}, SecretBytes(b'{{ secret "db" }}'), is_template=True
     )
     references = [ReferenceDraft(source="db"), ReferenceDraft(source="url", config=True)]
-    await lab.service("web", references=references, on_change=OnChangeDraft(command=["/bin/x"]))
+    await lab.create_service(
+        "web", references=references, on_change=OnChangeDraft(command=["/bin/x"])
+    )
     (entry,) = await search_audit(lab, "config/url")
     assert entry[-1] == "attached: config/url secret/db; new on-change command"
     assert await search_audit(lab, "secret/url") == []
@@ -47,15 +55,15 @@ async def test_audit_names_attached_templates_but_omits_command_text(lab):
 async def test_secrets_audit_lists_a_detach_caused_by_a_rollouts_rollback(fleet, by_hand):
     lab = fleet.lab
     await fleet.set_up()
-    await lab.secret("next")
+    await lab.create_secret("next")
     rollout = await fleet.update_service("next")
-    await fleet.settle()
+    await fleet.run_rounds()
     if by_hand:
         await fleet.roll_back(rollout)
     else:
         (canary,) = (node for node in fleet.nodes if lab.view.holds.spec(fleet.task(node)) is None)
-        await lab.mounted("app", canary, {"db": 1}, error="no space")
-        await fleet.settle()
+        await lab.report_mounted("app", canary, {"db": 1}, error="no space")
+        await fleet.run_rounds()
     ((_, _, resource, detail),) = await search_audit(lab, "secret/next", "rollout")
     assert detail.endswith("attached: secret/db; detached: secret/next")
     assert "app" in resource + detail

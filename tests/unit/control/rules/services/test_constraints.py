@@ -12,7 +12,7 @@ from strongroom.cluster.control.rules.services.constraints import (
 from strongroom.cluster.protocol.api.nodes import NodeChange
 from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.store.records.members import NodeRecord
-from tests.unit.control.lab import AUDITOR, ControlLab, drafted
+from tests.unit.control.lab import AUDITOR, ControlLab, build_service_draft
 
 NODE = NodeRecord(id="n" * 26, name="n1", labels={"zone": "a", "gpu": ""}, created_at=0.0)
 
@@ -92,10 +92,12 @@ async def test_service_shows_and_follows_its_preferences(lab: ControlLab) -> Non
         await lab.join(name)
         await lab.nodes.update(lab.context(), name, NodeChange(add_labels={"zone": zone}))
     prefs = ("spread=node.labels.zone",)
-    await lab.services.create(lab.context(), drafted("web", placement_prefs=prefs, replicas=2))
+    await lab.services.create(
+        lab.context(), build_service_draft("web", placement_prefs=prefs, replicas=2)
+    )
     spec = lab.services.inspect(AUDITOR, "web")["spec"]
     assert isinstance(spec, dict)
     assert spec["placement_prefs"] == list(prefs)
-    await lab.settle(lab.duty())
-    assert len(lab.placed("web") & {"n1", "n2"}) == 1
-    assert "n3" in lab.placed("web")
+    await lab.run_rounds(lab.duty())
+    assert len(lab.get_placed_nodes("web") & {"n1", "n2"}) == 1
+    assert "n3" in lab.get_placed_nodes("web")

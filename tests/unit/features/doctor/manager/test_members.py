@@ -19,18 +19,24 @@ from strongroom.cluster.features.doctor.manager.members import (
 from strongroom.cluster.host.checks import Check, Strength
 from strongroom.cluster.pki.ca import ROOT_LIFE
 from strongroom.cluster.store.steps import Create, Replace, Write
-from tests.harness.components.stores import node
+from tests.harness.components.stores import build_node_record
 from tests.harness.fakes.clock import ManualClock
-from tests.servers.manager.founded import TRUST_DOMAIN, Founded, founded_cluster
+from tests.servers.manager.initialised_cluster import (
+    TRUST_DOMAIN,
+    InitialisedCluster,
+    initialise_cluster,
+)
 
 
 @pytest.fixture
-async def founded(tmp_path: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
-    async with founded_cluster(tmp_path, clock, seed) as founded:
+async def founded(
+    tmp_path: Path, clock: ManualClock, seed: int
+) -> AsyncIterator[InitialisedCluster]:
+    async with initialise_cluster(tmp_path, clock, seed) as founded:
         yield founded
 
 
-async def found(founded: Founded, asking: str = "another") -> dict[str, Check]:
+async def found(founded: InitialisedCluster, asking: str = "another") -> dict[str, Check]:
     checks = await MemberChecks(founded.store.view, TRUST_DOMAIN, founded.clock, asking).run()
     return {check.name: check for check in checks}
 
@@ -73,12 +79,12 @@ def test_certificates_are_judged_by_the_time_left(
     assert check.strength is strength
 
 
-async def test_end_of_the_root_names_its_replacement(founded: Founded) -> None:
+async def test_end_of_the_root_names_its_replacement(founded: InitialisedCluster) -> None:
     founded.clock.advance(ROOT_LIFE - timedelta(days=30))
     assert "`strongroom ca rotate root`" in (await found(founded))["root authority"].detail
 
 
-async def test_authorities_and_operators_are_looked_at(founded: Founded) -> None:
+async def test_authorities_and_operators_are_looked_at(founded: InitialisedCluster) -> None:
     checks = await found(founded)
     for role in ("root", "control", "workload"):
         assert checks[f"{role} authority"].strength is Strength.SECURE
@@ -87,9 +93,9 @@ async def test_authorities_and_operators_are_looked_at(founded: Founded) -> None
     assert "operator renew" in (await found(founded))["operators"].detail
 
 
-async def test_expired_nodes_are_named(founded: Founded) -> None:
+async def test_expired_nodes_are_named(founded: InitialisedCluster) -> None:
     ends = founded.clock.now_s() + 60.0
-    record = msgspec.structs.replace(node("n1"), not_after=ends)
+    record = msgspec.structs.replace(build_node_record("n1"), not_after=ends)
     await founded.store.commit(Write((Create(record),)))
     assert "nodes" not in await found(founded)
     founded.clock.advance(61.0)
@@ -98,7 +104,7 @@ async def test_expired_nodes_are_named(founded: Founded) -> None:
     assert record.name in check.detail
 
 
-async def test_a_manager_that_does_not_answer_is_insecure(founded: Founded) -> None:
+async def test_a_manager_that_does_not_answer_is_insecure(founded: InitialisedCluster) -> None:
     """The founded manager has no listeners in this process."""
     check = (await found(founded))[f"manager {founded.config.name}"]
     assert check.strength is Strength.INSECURE
@@ -111,7 +117,7 @@ async def test_a_manager_that_does_not_answer_is_insecure(founded: Founded) -> N
     [(True, "check the firewall"), (False, "`sudo strongroom setup --advertise NEW`")],
 )
 async def test_a_manager_that_does_not_reach_itself_is_not_called_locked(
-    founded: Founded, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
+    founded: InitialisedCluster, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
 ) -> None:
     def bind(_socket: socket.socket, _address: object) -> None:
         raise OSError(errno.EADDRNOTAVAIL, "the machine has lost this address")

@@ -31,7 +31,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.keyring import FORMAT_2
 from strongroom.cluster.store.records.members import ProjectRecord
 from strongroom.cluster.store.steps import Remove
-from tests.harness.components.stores import sqlite_lab
+from tests.harness.components.stores import open_sqlite_store
 from tests.unit.control.fixtures import lab, stores
 from tests.unit.control.lab import ADMIN, AUDITOR, DEPLOYER, ControlLab
 
@@ -102,7 +102,7 @@ async def test_batch_create_is_one_transaction_with_an_audit_entry_per_secret(la
     ],
 )
 async def test_batch_create_stores_nothing_if_one_secret_is_refused(lab, others, error):
-    await lab.secret("taken")
+    await lab.create_secret("taken")
     await lab.write(ProjectRecord(id="red", label="team=red", max_secrets=2, created_at=0.0))
     with pytest.raises(error):
         await create_secrets(lab, build_secret("db"), *others)
@@ -111,9 +111,9 @@ async def test_batch_create_stores_nothing_if_one_secret_is_refused(lab, others,
 
 async def test_rotations_share_a_transaction_unless_their_rollouts_are_large(lab, monkeypatch):
     await create_secrets(lab, build_secret("db"), build_secret("web"))
-    await lab.service("app", "db", "web")
+    await lab.create_service("app", "db", "web")
     await lab.join("n1")
-    await lab.settle(lab.duty())
+    await lab.run_placement(lab.duty())
     rotated = (await rotate_secrets(lab, "db", "web")).body["secrets"]
     rollouts = [lab.view.rollouts.get(secret["rollout"]) for secret in rotated]
     assert [(rollout.record.name, len(rollout.record.targets)) for rollout in rollouts] == [
@@ -133,7 +133,7 @@ async def test_rotations_share_a_transaction_unless_their_rollouts_are_large(lab
 
 async def test_batch_rotate_changes_nothing_if_one_secret_is_another_teams(lab):
     await create_secrets(lab, build_secret("db"))
-    await lab.secret("web", team="blue")
+    await lab.create_secret("web", team="blue")
     with pytest.raises(PermissionDenied):
         await rotate_secrets(lab, "db", "web")
     assert [refusal.resource for refusal in lab.refusals.take()] == ["secret/web"]
@@ -200,10 +200,10 @@ async def test_audit_filter_by_secret_finds_its_value_comparisons(lab):
 
 
 async def test_batch_imports_and_comparisons_are_refused_in_store_format_2(tmp_path, seed):
-    async with sqlite_lab(tmp_path, seed, FORMAT_2) as stores:
+    async with open_sqlite_store(tmp_path, seed, FORMAT_2) as stores:
         lab = ControlLab(stores, await stores.open("m1"))
         await lab.initialise()
-        await lab.secret("db")
+        await lab.create_secret("db")
         for refused in (
             create_secrets(lab, build_secret("web")),
             rotate_secrets(lab, "db", by=ADMIN),

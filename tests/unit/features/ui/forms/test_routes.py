@@ -20,10 +20,15 @@ from strongroom.cluster.features.ui.forms.routes import Forms
 from strongroom.cluster.features.ui.guard import FORMS, Guard
 from strongroom.cluster.features.ui.pages import application
 from strongroom.cluster.host.system import Clock, Entropy
-from tests.harness.browser.web_forms import MULTIPART, error_of, hidden_fields, multipart
+from tests.harness.browser.web_forms import (
+    MULTIPART,
+    encode_multipart,
+    find_field_error,
+    parse_hidden_fields,
+)
 from tests.unit.cli.canned import Canned
 from tests.unit.cli.fixtures import Run
-from tests.unit.features.ui.browser import Browser, Seen
+from tests.unit.features.ui.browser import Browser, PageResponse
 
 HOST = "abc.localhost:4000"
 VALUE = "c4n4ry77"
@@ -96,14 +101,14 @@ def page(context: Context, pages: Starlette) -> Browser:
 def opened(page: Browser, path: str) -> dict[str, str]:
     form = page.get(FORMS + path)
     assert form.status == 200, form.text
-    return hidden_fields(form.text)
+    return parse_hidden_fields(form.text)
 
 
-def post(page: Browser, path: str, fields: Fields, **headers: str) -> Seen:
+def post(page: Browser, path: str, fields: Fields, **headers: str) -> PageResponse:
     session = page.cookie
     sent = {"origin": f"http://{HOST}", "content_type": MULTIPART, **headers}
     sent = {name: value for name, value in sent.items() if value}
-    seen = page.send("POST", FORMS + path.partition("?")[0], multipart(fields), **sent)
+    seen = page.send("POST", FORMS + path.partition("?")[0], encode_multipart(fields), **sent)
     page.cookie = session
     return seen
 
@@ -118,7 +123,7 @@ def submit(page: Browser, path: str, fields: Fields) -> str:
 def writes(manager: Canned) -> list[tuple[str, str, object]]:
     return [
         (one.method, one.path, json.loads(one.body) if one.body[:1] == b"{" else one.body)
-        for one in manager.asked
+        for one in manager.requests
         if one.method != "GET"
     ]
 
@@ -195,7 +200,7 @@ def test_an_error_stands_beside_its_field(
     page: Browser, manager: Canned, path: str, fields: Fields, name: str, said: str
 ) -> None:
     again = submit(page, path, fields)
-    assert said in error_of(again, name)
+    assert said in find_field_error(again, name)
     assert VALUE not in again
     assert f'value="{fields.get("name", "")}"' in again or "name" not in fields
     assert writes(manager) == []
@@ -262,7 +267,7 @@ def test_a_form_that_is_sent_twice_takes_effect_once(
     assert first == second
     other = post(page, "rotate", {**fields, "value": "another"}).headers["location"]
     assert "was sent before with other entries" in page.get(other).text
-    (write,) = (one for one in manager.asked if one.method == "POST")
+    (write,) = (one for one in manager.requests if one.method == "POST")
     assert write.headers["strongroom-request-id"] == fields["request_id"]
 
     async def forgetting(forms: Forms, *arguments: object) -> str:

@@ -19,9 +19,9 @@ def not_given(lab, secret=""):
 
 
 async def test_few_are_named_and_the_chosen_one_comes_first(lab, monkeypatch):
-    await deliver(lab, await lab.running("a"))
+    await deliver(lab, await lab.deploy_service("a"))
     for name in "bcdefg":
-        await lab.secret(name)
+        await lab.create_secret(name)
     assert not_given(lab, "a") == {"names": [*"bcde"], "found": 6, "incomplete": False}
     assert not_given(lab, "g")["names"] == [*"gbcd"]
     monkeypatch.setattr(topology, "DETAILED", 0)
@@ -30,10 +30,10 @@ async def test_few_are_named_and_the_chosen_one_comes_first(lab, monkeypatch):
 
 
 async def test_a_secret_that_was_taken_away_or_reported_after_a_restore_was_given(lab):
-    node_id = await lab.running("taken")
+    node_id = await lab.deploy_service("taken")
     await deliver(lab, node_id)
     await lab.remove_service("red")
-    await lab.secret("lost")
+    await lab.create_secret("lost")
     assert not_given(lab)["names"] == ["lost"]
     await mark_restored(lab)
     lost = LostVersion(lab.view.secret_by_name("lost").record.id, 1, "lost")

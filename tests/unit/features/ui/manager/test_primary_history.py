@@ -92,7 +92,7 @@ def test_a_version_that_was_only_staged_has_no_period():
 
 
 async def test_rollbacks_have_their_times_and_a_restore_leaves_a_gap(lab):
-    await lab.secret("db")
+    await lab.create_secret("db")
     expected = [{"since": iso_time(lab.clock.now_s()), "version": 1}]
     for turn, number in enumerate((2, 1, 2, 1)):
         lab.clock.advance(60)

@@ -19,7 +19,7 @@ def find(lab: ControlLab, kind="secret", principal=ADMIN, **query) -> tuple[list
 @pytest.fixture
 async def filled(lab: ControlLab) -> ControlLab:
     for name, team in (("b-Stripe", "red"), ("c-db", "red"), ("a-stripe-key", "blue")):
-        await lab.secret(name, team=team)
+        await lab.create_secret(name, team=team)
         lab.clock.advance(1)
     terms = VersionTerms(expires_in_s=3600)
     await lab.secrets.create(lab.context(), "d-token", {}, SecretBytes(b"value"), terms)
@@ -60,7 +60,7 @@ async def test_what_is_out_of_reach_is_neither_found_nor_counted(filled: Control
     assert find(filled, principal=DEPLOYER, contains="stripe") == (["b-Stripe"], 1)
     assert find(filled, principal=DEPLOYER, labels=["team=blue"]) == ([], 0)
     assert find(filled, principal=DEPLOYER, only_attention=True) == ([], 0)
-    await filled.service("web")
+    await filled.create_service("web")
     await filled.configs.create(filled.context(), "site", {}, SecretBytes(b"text"))
     for kind in ("service", "config"):
         assert find(filled, kind)[1] == 1
@@ -71,9 +71,9 @@ async def test_what_is_out_of_reach_is_neither_found_nor_counted(filled: Control
 
 async def test_failing_services_and_absent_nodes_come_first(lab: ControlLab) -> None:
     await lab.join("n1")
-    await lab.state(await lab.join("n2"), NodeState.DOWN)
-    await lab.service("idle", replicas=0)
-    await lab.service("unplaced")
+    await lab.set_node_state(await lab.join("n2"), NodeState.DOWN)
+    await lab.create_service("idle", replicas=0)
+    await lab.create_service("unplaced")
     assert find(lab, "node", sort="state") == (["n2", "n1"], 2)
     assert find(lab, "service", sort="state") == (["unplaced", "idle"], 2)
     with pytest.raises(InvalidRequest, match="only secrets"):

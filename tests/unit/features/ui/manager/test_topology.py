@@ -14,7 +14,7 @@ __all__ = ["lab"]  # a fixture
 
 
 async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> None:
-    node_id = await lab.running("db", "key")
+    node_id = await lab.deploy_service("db", "key")
     (node,) = shown(lab)["nodes"]
     assert node["name"] == "node-of-red"
     assert node["state"] == "ready"
@@ -33,9 +33,9 @@ async def test_what_is_too_much_for_a_picture_is_counted(
 ) -> None:
     monkeypatch.setattr(topology, "MOST_SECRETS", 1)
     monkeypatch.setattr(topology, "SERVICES", 1)
-    await deliver(lab, await lab.running("db", "key"))
-    await lab.service("web", uid=22_000, gid=22_000, constraints=("node.name==node-of-red",))
-    await lab.settle(lab.duty())
+    await deliver(lab, await lab.deploy_service("db", "key"))
+    await lab.create_service("web", uid=22_000, gid=22_000, constraints=("node.name==node-of-red",))
+    await lab.run_rounds(lab.duty())
     (node,) = shown(lab)["nodes"]
     (service,) = node["services"]
     assert node["more"] == 1
@@ -44,9 +44,9 @@ async def test_what_is_too_much_for_a_picture_is_counted(
 
 
 async def test_nodes_that_are_cut_off_or_evicted_are_said_to_be(lab: DispatchLab) -> None:
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
-    await lab.state(node_id, NodeState.DOWN)
+    await lab.set_node_state(node_id, NodeState.DOWN)
     (node,) = shown(lab)["nodes"]
     assert node["state"] == "down"
     assert node["manager"] is None
@@ -64,10 +64,10 @@ async def test_many_nodes_are_shown_in_groups(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "DETAILED", 2)
-    node_id = await lab.running("db")
+    node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.join("idle")
-    await lab.state(await lab.join("far"), NodeState.DOWN)
+    await lab.set_node_state(await lab.join("far"), NodeState.DOWN)
     assert shown(lab)["change"] is None
     await lab.rotate("db", b"second")
 
@@ -95,13 +95,13 @@ async def test_what_fails_and_what_was_chosen_is_never_left_out(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "MOST_SECRETS", 1)
-    node_id = await lab.running("db", "key")
+    node_id = await lab.deploy_service("db", "key")
     await deliver(lab, node_id)
     for uid, name in enumerate(("api", "zoo"), 22_000):
-        await lab.service(name, uid=uid, gid=uid)
-    await lab.service("nowhere", uid=23_000, constraints=("node.name==other",))
-    await lab.settle(lab.duty())
-    await lab.mounted("zoo", node_id, {}, error="no space")
+        await lab.create_service(name, uid=uid, gid=uid)
+    await lab.create_service("nowhere", uid=23_000, constraints=("node.name==other",))
+    await lab.run_rounds(lab.duty())
+    await lab.report_mounted("zoo", node_id, {}, error="no space")
     for name in ("db", "key"):
         seen = shown(lab, services=2, secret=name)
         failing, holder = seen["nodes"][0]["services"]

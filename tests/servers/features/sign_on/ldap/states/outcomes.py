@@ -7,9 +7,9 @@ from typing import NamedTuple
 from strongroom.cluster.features.sign_on.ldap.states import reasons
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.errors import PermissionDenied
-from tests.harness.servers.directory import password_of
+from tests.harness.servers.directory import make_password
 from tests.servers.features.sign_on.ldap.directory_cluster import DirectoryCluster
-from tests.servers.manager.founded import founded_cluster
+from tests.servers.manager.initialised_cluster import initialise_cluster
 
 DAY_S = 86_400
 
@@ -35,7 +35,7 @@ def format_days_from_now(days):
 @asynccontextmanager
 async def start_real_time_cluster(server, directory, seed):
     """Yield a cluster that is connected to the LDAP server and uses the real clock."""
-    async with founded_cluster(directory, Clock(), seed) as parts:
+    async with initialise_cluster(directory, Clock(), seed) as parts:
         cluster = DirectoryCluster(parts, server)
         await cluster.connect(max_failures=20, full_schema=True)
         yield cluster
@@ -57,5 +57,5 @@ async def observe_account(cluster, login):
         logs_in = True
     except PermissionDenied:
         logs_in = False
-    binds = cluster.server.accepts(person["entry"], password_of(name))
+    binds = cluster.server.accepts(person["entry"], make_password(name))
     return Outcome(person["refusal"], retains_certificate, logs_in, binds, person.get("doubt", ""))

@@ -4,7 +4,7 @@ import pytest
 
 from strongroom.cluster.protocol.errors import PermissionDenied
 from tests.harness.clusters.running import wait_until
-from tests.harness.servers.directory import SUFFIX, password_of
+from tests.harness.servers.directory import SUFFIX, make_password
 from tests.servers.features.sign_on.ldap.states.outcomes import (
     DAY_S,
     DISABLED,
@@ -57,7 +57,7 @@ async def test_locked_account_locked_role_or_deletion_ends_access(cluster, serve
     server.dsidm("role", "lock", role)
     login = await cluster.login("bob")
     server.change(dn, "add", "nsRoleDN", role)
-    wait_until(lambda: not server.accepts(dn, password_of("bob")), "the server applies the role")
+    wait_until(lambda: not server.accepts(dn, make_password("bob")), "the server applies the role")
     assert await observe_account(cluster, login) == DISABLED
     server.change(dn, "delete", "nsRoleDN")
     login = await cluster.login("bob")
@@ -98,7 +98,7 @@ async def test_lockout_or_expired_password_does_not_revoke_certificate(cluster, 
     )  # fmt: skip
     assert await observe_account(cluster, login) == USABLE
     assert await observe_account(cluster, login) == PASSWORD_EXPIRED
-    server.set_password(dn, password_of("dan"))  # it must be changed now
+    server.set_password(dn, make_password("dan"))  # it must be changed now
     assert await observe_account(cluster, login) == USABLE
     guess_passwords(server, dn)
     assert await observe_account(cluster, login) == LOCKED_OUT

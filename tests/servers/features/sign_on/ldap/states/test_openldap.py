@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from strongroom.cluster.features.sign_on.ldap.states import reasons
-from tests.harness.servers.directory import PEOPLE, SUFFIX, find_program, password_of
+from tests.harness.servers.directory import PEOPLE, SUFFIX, find_program, make_password
 from tests.servers.features.sign_on.ldap.states.outcomes import (
     DAY_S,
     DISABLED,
@@ -129,7 +129,7 @@ async def test_idle_time_counts_from_password_change_before_first_login(cluster,
     set_attributes(slapd, POLICY, {"pwdMaxAge": 0})
     set_attributes(slapd, BOB, {"pwdChangedTime": format_days_from_now(-201)})
     assert (await cluster.look_up("bob"))["refusal"] == reasons.INACTIVE
-    assert not slapd.accepts(BOB, password_of("bob"))
+    assert not slapd.accepts(BOB, make_password("bob"))
 
 
 @pytest.mark.parametrize("clue", ["assigned", "configuration"])

@@ -24,7 +24,7 @@ TRUST_DOMAIN = "test.strongroom"
 
 
 @dataclass
-class Founded:
+class InitialisedCluster:
     """A newly initialised cluster: its configuration, keys, open store and use cases."""
 
     config: Config
@@ -49,7 +49,9 @@ def create_config(directory: Path) -> Config:
 
 
 @asynccontextmanager
-async def founded_cluster(directory: Path, clock: ManualClock, seed: int) -> AsyncIterator[Founded]:
+async def initialise_cluster(
+    directory: Path, clock: ManualClock, seed: int
+) -> AsyncIterator[InitialisedCluster]:
     """Initialise a cluster on SQLite, and yield it with its store open."""
     config, entropy = create_config(directory), SeededEntropy(seed)
     unlock_key = UnlockKey.generate(entropy)
@@ -70,7 +72,7 @@ async def founded_cluster(directory: Path, clock: ManualClock, seed: int) -> Asy
         entropy=entropy,
     )
     try:
-        yield Founded(
+        yield InitialisedCluster(
             config=config,
             clock=clock,
             entropy=entropy,

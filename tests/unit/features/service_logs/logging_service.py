@@ -17,7 +17,7 @@ class FakeNodes:
     """Fakes the nodes that are connected to this manager, and records their log requests."""
 
     chunks: dict[str, LogChunk] = field(default_factory=dict)
-    asked: list[tuple[str, str, int, float | None]] = field(default_factory=list)
+    requests: list[tuple[str, str, int, float | None]] = field(default_factory=list)
     gate: asyncio.Event = field(default_factory=asyncio.Event)
     arrived: asyncio.Queue[None] = field(default_factory=asyncio.Queue)
 
@@ -29,7 +29,7 @@ class FakeNodes:
         self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
     ) -> LogChunk:
         """Record the request, wait until `gate` is set, and return the node's log lines."""
-        self.asked.append((node_id, service_id, tail, after_s))
+        self.requests.append((node_id, service_id, tail, after_s))
         self.arrived.put_nowait(None)
         await self.gate.wait()
         found = self.chunks[node_id]
@@ -38,7 +38,7 @@ class FakeNodes:
         return found
 
 
-class Stage:
+class LoggingService:
     """The service `web` of team red, which has logs enabled and runs on fake nodes."""
 
     def __init__(self, lab: ControlLab) -> None:
@@ -55,10 +55,10 @@ class Stage:
             line = LogLine(float(10 - number), "stdout", f"said on {name}")
             self.nodes.chunks[self.ids[name]] = LogChunk(1, (line,), float(number))
         fields: dict[str, object] = {"replicas": count, "logs": True, "labels": {"team": "red"}}
-        await self.lab.service("web", **fields)
-        await self.lab.settle(self.lab.duty())
+        await self.lab.create_service("web", **fields)
+        await self.lab.run_rounds(self.lab.duty())
 
-    async def recorded(self) -> list[tuple[object, object]]:
+    async def list_log_reads(self) -> list[tuple[object, object]]:
         """Return (caller, allowed) for each audited read of the logs."""
         audit = AuditQuery(self.lab.requests)
         page = await audit.read(ADMIN, AuditFilter(action="service.logs"))
@@ -66,10 +66,10 @@ class Stage:
         return [(entry["caller"], entry["allowed"]) for entry in entries]
 
 
-async def read(stage: Stage, **more: object) -> dict[str, object]:
+async def read_logs(stage: LoggingService, **more: object) -> dict[str, object]:
     options = {"principal": ADMIN, "name": "web", "tail": 10, "after": {}, **more}
     return dict(await stage.logs.read(**cast("dict[str, Any]", options)))
 
 
-def texts(response: dict[str, object]) -> list[str]:
+def list_log_texts(response: dict[str, object]) -> list[str]:
     return [line["text"] for line in cast("list[dict[str, Any]]", response["lines"])]
