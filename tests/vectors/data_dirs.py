@@ -19,5 +19,5 @@ def unpack_data_dir(version: str, data_dir: Path) -> None:
 VERSIONS = sorted(path.stem for path in HERE.glob("data_dir_v*.json"))
 
 
-def load_known(version: str) -> dict[str, Any]:
+def load_known_contents(version: str) -> dict[str, Any]:
     return dict(json.loads((HERE / f"{version}.json").read_text()))

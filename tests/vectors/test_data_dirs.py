@@ -10,12 +10,12 @@ import pytest
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.start_check import summarize_chains
 from tests.harness.release.releases import RELEASED
-from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
+from tests.vectors.data_dirs import VERSIONS, load_known_contents, unpack_data_dir
 from tests.vectors.make_data_dir import count_records, open_stopped_store
 
 
 def test_every_release_has_a_stored_data_directory() -> None:
-    assert {load_known(name)["version"] for name in VERSIONS} >= {
+    assert {load_known_contents(name)["version"] for name in VERSIONS} >= {
         release.name for release in RELEASED
     }
 
@@ -24,7 +24,7 @@ def test_every_release_has_a_stored_data_directory() -> None:
 async def test_every_record_and_value_of_released_data_directory_decrypts(
     tmp_path: Path, version: str
 ) -> None:
-    known = load_known(version)
+    known = load_known_contents(version)
     unpack_data_dir(version, tmp_path / "data")
     async with open_stopped_store(tmp_path, known["unlock_key"]) as store:
         found = count_records(store)

@@ -1,4 +1,4 @@
-"""An operator with the client bundle for Docker's programs."""
+"""Starts a cluster and enrols an operator, for tests that use Docker's clients."""
 
 from contextlib import contextmanager
 
@@ -7,7 +7,7 @@ from tests.harness.clusters.running import running_cluster
 
 
 @contextmanager
-def operator_with_docker():
+def start_cluster_with_operator():
     """Yield a cluster with one agent, and a new admin's command line."""
     with running_cluster(agents=1) as cluster:
         ada = CommandLine(cluster.base / "ada")

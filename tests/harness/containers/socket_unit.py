@@ -1,6 +1,6 @@
-"""Starts a program as a socket unit of systemd does: the socket listens when this returns.
+"""Imitates systemd's socket activation: listens on a socket, and passes it to a new program.
 
-`python socket_unit.py SOCKET PROGRAM...`. The engine's machine has no systemd.
+`python socket_unit.py SOCKET PROGRAM...`. The Docker host of the tests has no systemd.
 """
 
 import os

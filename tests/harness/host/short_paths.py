@@ -30,5 +30,5 @@ def create_base_directory() -> str:
 
 
 def remove_base_directory(base: str) -> None:
-    """Remove what can be removed, without entering a filesystem that a test has left mounted."""
+    """Delete the directory `base`, ignoring errors and skipping filesystems still mounted in it."""
     subprocess.run(["rm", "-rf", "--one-file-system", base], stderr=subprocess.DEVNULL, check=False)

@@ -1,4 +1,4 @@
-"""The texts of an exercise that students must not get in advance, in a searchable form."""
+"""Lists an exercise's solution texts, so that tests can check that students do not see them."""
 
 import re
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clients.docker_bundle import start_cluster_with_operator
 
 PACKAGES = Path(__file__).parents[3] / "build/peers-venv/lib"
 SCRIPT = """
@@ -55,7 +55,7 @@ def test_docker_py_manages_the_cluster_with_an_exported_context():
     if not PACKAGES.exists():
         pytest.skip("no clients: run tools/setup_peers.sh")
     (packages,) = PACKAGES.glob("python*/site-packages")
-    with operator_with_docker() as (cluster, ada):
+    with start_cluster_with_operator() as (cluster, ada):
         cluster.create_service("web", 24_401)
         ada.ok("context", "export", "--docker", "bundle")
         lines = (ada.home / "bundle/env.sh").read_text().splitlines()

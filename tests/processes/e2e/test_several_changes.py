@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clients.docker_bundle import start_cluster_with_operator
 from tests.harness.clusters.running import wait_until
 
 CONFINE = "--confine node.labels.env==prod"
@@ -10,7 +10,7 @@ CONFINE = "--confine node.labels.env==prod"
 
 @pytest.fixture(scope="module")
 def site():
-    with operator_with_docker() as (cluster, ada):
+    with start_cluster_with_operator() as (cluster, ada):
         ada.ok("team", "create", "release")
         ada.ok("secret", "create", "db", "--generate", "hex", "--rotate-every", "2d")
         ada.ok("service", "create", "idle", "--replicas", "0")

@@ -1,4 +1,4 @@
-"""`make stories` finds a planted bug on real processes."""
+"""Tests that `make stories`, which runs command sequences on a cluster, finds a planted bug."""
 
 import subprocess
 import sys

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clients.docker_bundle import start_cluster_with_operator
 from tests.harness.clusters.running import AgentProcess, Process, running_cluster, wait_until
 from tests.harness.components.node import PYTHON
 
@@ -120,7 +120,7 @@ def test_vault_clients_read_only_their_own_services_secrets(clients):
 
 
 def test_an_operator_sees_metadata_and_no_value(clients):
-    with operator_with_docker() as (cluster, ada):
+    with start_cluster_with_operator() as (cluster, ada):
         cluster.ok("POST", "/v1/secrets?name=db&label=team=red", b"c4n4ry")
         ada.ok("context", "export", "--docker", "bundle")
         ada.env["BAO_ADDR"] = f"https://{cluster.managers[0].api}"

@@ -14,12 +14,12 @@ from tests.harness.clusters.running import (
     empty_cluster,
     parse_credential,
 )
-from tests.vectors.data_dirs import VERSIONS, load_known, unpack_data_dir
+from tests.vectors.data_dirs import VERSIONS, load_known_contents, unpack_data_dir
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) -> None:
-    known = load_known(version)
+    known = load_known_contents(version)
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
         base.mkdir()
@@ -44,7 +44,7 @@ def test_manager_unlocks_old_data_directory_and_persists_rotation(version: str) 
 def test_unlock_key_of_release_0_1_0_can_be_replaced() -> None:
     """0.1.0 stored only the key's verifier. The manager derives the public key when it unlocks."""
     version = "data_dir_v0_1_0"
-    known = load_known(version)
+    known = load_known_contents(version)
     with empty_cluster() as cluster:
         base = cluster.base / "m1"
         base.mkdir()

@@ -4,14 +4,14 @@ import json
 import subprocess
 import time
 
-from tests.harness.clients.docker_bundle import operator_with_docker
+from tests.harness.clients.docker_bundle import start_cluster_with_operator
 from tests.harness.clusters.command_line import SCRIPTS
 from tests.harness.containers.machine import DOCKER
 from tests.harness.documentation.how_to_pages import read_page_commands
 
 
 def test_docker_cli_runs_the_documented_and_common_swarm_commands():
-    with operator_with_docker() as (cluster, ada):
+    with start_cluster_with_operator() as (cluster, ada):
         programs = ada.home / "bin"
         programs.mkdir()
         (programs / "docker").symlink_to(DOCKER)

@@ -1,4 +1,4 @@
-"""An agent's report of an invalid certificate, during and after an upgrade."""
+"""Tests which store formats record an agent's report of an invalid certificate."""
 
 import pytest
 

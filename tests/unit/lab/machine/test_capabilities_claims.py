@@ -1,4 +1,4 @@
-"""Without root, services can read each other's files, so no text may say that they cannot."""
+"""Tests that the lab's texts promise isolation between services only when run as root."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def test_tour_promises_isolation_with_root() -> None:
 
 @pytest.mark.parametrize("task", TASKS, ids=lambda task: task.name)
 def test_no_exercise_promises_isolation(task) -> None:
-    """An exercise has one text for all machines."""
+    """An exercise shows the same text with and without root, and isolation needs root."""
     texts = [task.text, task.lesson, *load_debrief(task.name).sections.values()]
     texts += [text for step in task.steps for text in (step.text, *step.hints)]
     assert [text for text in texts if find_isolation_claims(text)] == []

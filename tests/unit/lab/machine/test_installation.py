@@ -17,7 +17,9 @@ PYTHON = "'/my venv/python'"
         (set(), f"{PYTHON} -m ensurepip && {PYTHON} -m pip install 'a==1.*'"),
     ],
 )
-def test_advice_uses_only_a_tool_that_is_there(tools, command, tmp_path, monkeypatch) -> None:
+def test_install_advice_uses_pip_uv_or_ensurepip_as_available(
+    tools, command, tmp_path, monkeypatch
+) -> None:
     monkeypatch.setattr(sys, "executable", "/my venv/python")
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.delitem(sys.modules, "pip", raising=False)

@@ -1,4 +1,4 @@
-"""What the lab says of a port that a locked manager holds."""
+"""Tests how the lab reports a port that a locked manager has reserved."""
 
 import os
 
@@ -9,7 +9,7 @@ from strongroom.lab.machine.layout import HOST
 from tests.harness.network.ports import find_free_ports
 
 
-def test_held_port_is_taken_but_does_not_listen():
+def test_reserved_port_is_reported_as_busy_but_not_listening():
     (port,) = find_free_ports(1)
     with reserve_tcp(Address(HOST, port)) as held:
         assert "a locked manager" in ports.busy([port])[port]

@@ -1,4 +1,4 @@
-"""A lab has its directories for itself, whichever checkout it was started from."""
+"""Tests that a lab started from another checkout cannot delete a running lab's directories."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,14 +11,14 @@ from strongroom.lab.runtime import cleanup
 from strongroom.lab.terminal.shell import LabError
 
 
-def start(layout: Layout) -> None:
+def start_lab(layout: Layout) -> None:
     with cleanup.only_lab(layout):
         cleanup.clear_away(layout)
 
 
-@pytest.mark.parametrize("errand", [start, cleanup.reset])
-def test_lab_of_another_checkout_leaves_a_running_one_alone(
-    tmp_path: Path, errand: Callable[[Layout], object]
+@pytest.mark.parametrize("action", [start_lab, cleanup.reset])
+def test_second_checkout_cannot_start_or_reset_while_a_lab_runs(
+    tmp_path: Path, action: Callable[[Layout], object]
 ) -> None:
     running = Layout(tmp_path, tmp_path / "first", tmp_path / "run", 1)
     second = replace(running, state=tmp_path / "second")
@@ -26,8 +26,8 @@ def test_lab_of_another_checkout_leaves_a_running_one_alone(
         running.runtime.mkdir()
         (running.runtime / MARKER).touch()
         with pytest.raises(LabError, match="a lab is already running"):
-            errand(second)
+            action(second)
         assert (running.runtime / MARKER).exists()
-    errand(second)
+    action(second)
     assert not running.runtime.exists()
     assert not running.runtime_lock.exists()

@@ -1,4 +1,4 @@
-"""The lab shows the address of its page, and never an error in its place."""
+"""Tests how the lab starts the web UI and opens it in a browser."""
 
 import io
 import os
@@ -27,7 +27,9 @@ ADDRESS = "http://name.localhost:8000/enter/1"
         ("", "There is no live picture: ui exited"),
     ],
 )
-def test_only_an_address_is_shown_as_one(tmp_path, monkeypatch, program, expected) -> None:
+def test_lab_prints_the_ui_address_or_why_the_ui_failed(
+    tmp_path, monkeypatch, program, expected
+) -> None:
     layout = Layout(None, tmp_path / "state", tmp_path / "run", 0)
     for directory in (layout.config / "strongroom", layout.logs, layout.process_files):
         directory.mkdir(parents=True, exist_ok=True)
@@ -43,7 +45,7 @@ def test_only_an_address_is_shown_as_one(tmp_path, monkeypatch, program, expecte
 
 
 @pytest.mark.needs_root
-def test_browser_under_sudo_is_the_callers(monkeypatch) -> None:
+def test_browser_opened_under_sudo_runs_as_the_invoking_user(monkeypatch) -> None:
     nobody = pwd.getpwnam("nobody")
     with TemporaryDirectory() as name:
         directory = Path(name)

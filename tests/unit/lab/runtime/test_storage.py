@@ -14,7 +14,7 @@ from strongroom.lab.runtime.storage import choose_storage
         ("3.5.5", "3.3.25", None, ()),
     ],
 )
-def test_newer_etcd_is_used_only_without_a_tested_one(
+def test_untested_newer_etcd_is_chosen_only_if_no_tested_version_exists(
     tmp_path, monkeypatch, on_path, unpacked, chosen, more_flags
 ):
     programs = {on_path: tmp_path / "bin/etcd", unpacked: tmp_path / ".tools/etcd-a/usr/bin/etcd"}

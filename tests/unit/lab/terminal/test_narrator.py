@@ -1,4 +1,4 @@
-"""What the lab tells fits the terminal, and no word is cut."""
+"""Tests how the lab's narrator wraps and condenses its terminal output."""
 
 import io
 import os
@@ -17,8 +17,8 @@ from tests.harness.training.tour import find_screen_faults
 WORDS = [f"word{number}" for number in range(60)]
 
 
-def told(columns: int) -> list[str]:
-    """Return the lines of a text, and of a check, on a terminal of this width."""
+def render_on_terminal(columns: int) -> list[str]:
+    """Print a long step and a long check on a terminal of this width, and return the lines."""
     terminal, inside = pty.openpty()
     termios.tcsetwinsize(inside, (24, columns))
     with os.fdopen(inside, "w") as out:
@@ -26,26 +26,28 @@ def told(columns: int) -> list[str]:
         narrator.step("a step", " ".join(WORDS))
         narrator.not_shown("a check", " ".join(WORDS))
     shown = b""
-    with os.fdopen(terminal, "rb", buffering=0) as person, suppress(OSError):
-        while part := person.read(4_096):  # fails at the end: nobody has the terminal any more
+    with os.fdopen(terminal, "rb", buffering=0) as screen, suppress(OSError):
+        while part := screen.read(4_096):  # raises OSError once the closed terminal is empty
             shown += part
     return shown.decode().splitlines()
 
 
 @pytest.mark.parametrize(("columns", "width"), [(80, 80), (200, WIDTH), (0, WIDTH)])
-def test_text_fits_the_terminal(columns: int, width: int) -> None:
-    lines = [line for line in told(columns) if "\x1b" not in line]
+def test_narration_wraps_at_the_terminal_width_without_cutting_words(
+    columns: int, width: int
+) -> None:
+    lines = [line for line in render_on_terminal(columns) if "\x1b" not in line]
     assert width - len("word60 ") < max(map(len, lines)) <= width
     assert [word for line in lines for word in line.split()][: len(WORDS)] == WORDS
 
 
-def test_check_stays_on_one_line_for_programs() -> None:
+def test_check_result_is_not_wrapped_if_output_is_not_a_terminal() -> None:
     out = io.StringIO()
     Narrator(out).not_shown("a check", " ".join(WORDS))
     assert out.getvalue() == f"  NOT SHOWN a check: {' '.join(WORDS)}\n"
 
 
-def test_condensed_step_shows_its_details_only_when_a_check_differs() -> None:
+def test_condensed_step_shows_its_details_only_if_a_check_fails() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.condensed({"LAB": Path("/run/lab")}):
@@ -58,7 +60,7 @@ def test_condensed_step_shows_its_details_only_when_a_check_differs() -> None:
     assert "a detail\n  OK        ready: ['m1', 'm2']\n  DIFFERS   a check" in out.getvalue()
 
 
-def test_condensed_step_counts_what_held_on_one_line() -> None:
+def test_condensed_step_summarises_passed_checks_on_one_line() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.briefly():
@@ -73,7 +75,7 @@ def test_condensed_step_counts_what_held_on_one_line() -> None:
     ]
 
 
-def test_many_lines_of_progress_do_not_push_a_step_off_the_screen() -> None:
+def test_condensed_step_omits_the_middle_of_long_output() -> None:
     out = io.StringIO()
     narrator = Narrator(out)
     with narrator.condensed({}), narrator.highlight():
@@ -82,7 +84,7 @@ def test_many_lines_of_progress_do_not_push_a_step_off_the_screen() -> None:
 
 
 @pytest.mark.parametrize("last", [["--", "wc", "-c", "a b"], ["--flag", "value"]])
-def test_long_command_fits_and_a_shell_reads_the_same_words(last: list[str]) -> None:
+def test_long_command_is_wrapped_and_still_runs_in_a_shell(last: list[str]) -> None:
     for count in range(10, 40):
         out = io.StringIO()
         narrator = Narrator(out)
@@ -111,6 +113,6 @@ def test_long_command_fits_and_a_shell_reads_the_same_words(last: list[str]) -> 
         ("key epoch 1", "an internal term"),
     ],
 )
-def test_judge_of_the_tours_screens_finds_each_fault(text: str, fault: str) -> None:
+def test_find_screen_faults_detects_each_kind_of_unreadable_output(text: str, fault: str) -> None:
     (found,) = find_screen_faults(f"── 1  A step\n{text}")
     assert found.startswith(fault)

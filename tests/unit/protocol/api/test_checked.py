@@ -21,7 +21,7 @@ class Table(TypedDict):
     count: NotRequired[int]
 
 
-def test_unknown_fields_and_values_of_a_newer_manager_stay() -> None:
+def test_response_keeps_unknown_fields_and_values_from_a_newer_manager() -> None:
     sent = {"rows": [{"state": "new", "load": 1, "more": [1]}], "first": None, "more": {}}
     table = checked_response(sent, Table)
     assert table["rows"][0]["state"] == "new"
@@ -29,7 +29,7 @@ def test_unknown_fields_and_values_of_a_newer_manager_stay() -> None:
     assert json.dumps(table) == json.dumps(sent)
 
 
-def test_field_that_an_older_manager_lacks_matters_only_when_it_is_required() -> None:
+def test_missing_response_field_raises_on_indexing_but_not_on_get() -> None:
     table = checked_response({"rows": []}, Table)
     assert table["rows"] == []
     assert table.get("labels") is None
@@ -50,6 +50,6 @@ def test_field_that_an_older_manager_lacks_matters_only_when_it_is_required() ->
         ({"count": "1"}, lambda table: table.get("count"), "count"),
     ],
 )
-def test_field_of_another_type_is_named(sent, read, field: str) -> None:
+def test_response_field_of_the_wrong_type_is_named_in_the_error(sent, read, field: str) -> None:
     with pytest.raises(MalformedMessage, match=f"no valid field {field};"):
         read(checked_response(sent, Table))

@@ -1,4 +1,4 @@
-"""Calling a declared operation gives the request as it goes on the wire."""
+"""Tests how a call to a declared API operation is encoded as an HTTP request."""
 
 import json
 from collections.abc import Sequence
@@ -31,32 +31,32 @@ def change_thing(
     """Change a thing."""
 
 
-def sent(body: Change) -> object:
+def encode_as_json(body: Change) -> object:
     return json.loads(change_thing("a", body=body).encode_body().reveal())
 
 
-def test_names_are_quoted_and_defaults_are_not_sent() -> None:
+def test_request_url_escapes_names_and_omits_default_parameters() -> None:
     assert change_thing("a?b", body=Change(), keep=True, n=None).target == "/v1/things/a%3Fb"
     request = change_thing("a", body=Change(), label=["x=1", "y&"], keep=False, n=0)
     assert request.target == "/v1/things/a?label=x%3D1&label=y%26&keep=false&n=0"
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "\udcff"])
-def test_no_name_selects_another_route(name: str) -> None:
+def test_name_that_is_not_a_valid_path_segment_is_refused(name: str) -> None:
     with pytest.raises(InvalidName):
         change_thing(name, body=Change())
 
 
-def test_only_the_fields_that_were_passed_are_sent() -> None:
-    assert sent(Change(limit=UNSET)) == {}
+def test_request_body_contains_only_explicitly_passed_fields() -> None:
+    assert encode_as_json(Change(limit=UNSET)) == {}
     body = Change(limit=None, global_=False, inner=[Inner(key=b"\xff")])
-    assert sent(body) == {"limit": None, "global": False, "inner": [{"key": "/w=="}]}
+    assert encode_as_json(body) == {"limit": None, "global": False, "inner": [{"key": "/w=="}]}
 
 
-def test_text_that_is_not_utf_8_is_refused() -> None:
+def test_query_parameter_that_is_not_utf_8_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="UTF-8"):
         _ = change_thing("a", body=Change(), label=["\udcff"]).target
 
 
-def test_body_does_not_show_its_fields() -> None:
+def test_str_and_repr_of_a_request_body_hide_field_values() -> None:
     assert "canary" not in f"{Inner(key=b'canary')} {Inner(key=b'canary')!r}"

@@ -1,4 +1,4 @@
-"""Checks of expiry dates and of the managers' clocks."""
+"""Tests the `doctor` checks of certificate expiry and of managers' clocks and reachability."""
 
 import errno
 import socket
@@ -29,20 +29,20 @@ from tests.servers.manager.initialised_cluster import (
 
 
 @pytest.fixture
-async def founded(
+async def cluster(
     tmp_path: Path, clock: ManualClock, seed: int
 ) -> AsyncIterator[InitialisedCluster]:
-    async with initialise_cluster(tmp_path, clock, seed) as founded:
-        yield founded
+    async with initialise_cluster(tmp_path, clock, seed) as cluster:
+        yield cluster
 
 
-async def found(founded: InitialisedCluster, asking: str = "another") -> dict[str, Check]:
-    checks = await MemberChecks(founded.store.view, TRUST_DOMAIN, founded.clock, asking).run()
+async def run_checks(cluster: InitialisedCluster, own_id: str = "another") -> dict[str, Check]:
+    checks = await MemberChecks(cluster.store.view, TRUST_DOMAIN, cluster.clock, own_id).run()
     return {check.name: check for check in checks}
 
 
 @pytest.mark.parametrize(
-    ("told_after_s", "strength", "says"),
+    ("offset_s", "strength", "text"),
     [
         (0.0, Strength.SECURE, "agrees"),
         (-1.9, Strength.SECURE, "agrees"),
@@ -52,18 +52,18 @@ async def found(founded: InitialisedCluster, asking: str = "another") -> dict[st
         (-90.0, Strength.INSECURE, "behind"),
     ],
 )
-def test_clocks_are_compared_by_the_date_header(
-    clock: ManualClock, told_after_s: float, strength: Strength, says: str
+def test_clock_check_grades_the_offset_of_a_managers_date_header(
+    clock: ManualClock, offset_s: float, strength: Strength, text: str
 ) -> None:
-    asked_s = clock.now_s()
-    told = format_datetime(clock.now() + timedelta(seconds=told_after_s), usegmt=True)
-    check = clock_check("m2", {"date": told}, asked_s, asked_s + 0.1)
+    sent_s = clock.now_s()
+    date = format_datetime(clock.now() + timedelta(seconds=offset_s), usegmt=True)
+    check = clock_check("m2", {"date": date}, sent_s, sent_s + 0.1)
     assert check.strength is strength
-    assert says in check.detail
+    assert text in check.detail
 
 
 @pytest.mark.parametrize("headers", [{}, {"date": "yesterday"}])
-def test_an_answer_without_a_time_proves_nothing(headers: dict[str, str]) -> None:
+def test_clock_check_is_weak_without_a_valid_date_header(headers: dict[str, str]) -> None:
     assert clock_check("m2", headers, 0.0, 1.0).strength is Strength.WEAK
 
 
@@ -71,7 +71,7 @@ def test_an_answer_without_a_time_proves_nothing(headers: dict[str, str]) -> Non
     ("left_s", "strength"),
     [(8 * DAY_S, Strength.SECURE), (6 * DAY_S, Strength.WEAK), (0.0, Strength.INSECURE)],
 )
-def test_certificates_are_judged_by_the_time_left(
+def test_expiry_check_grades_a_certificate_by_its_remaining_lifetime(
     clock: ManualClock, left_s: float, strength: Strength
 ) -> None:
     ends = clock.now() + timedelta(seconds=left_s)
@@ -79,34 +79,40 @@ def test_certificates_are_judged_by_the_time_left(
     assert check.strength is strength
 
 
-async def test_end_of_the_root_names_its_replacement(founded: InitialisedCluster) -> None:
-    founded.clock.advance(ROOT_LIFE - timedelta(days=30))
-    assert "`strongroom ca rotate root`" in (await found(founded))["root authority"].detail
+async def test_doctor_advises_ca_rotate_root_before_the_root_expires(
+    cluster: InitialisedCluster,
+) -> None:
+    cluster.clock.advance(ROOT_LIFE - timedelta(days=30))
+    assert "`strongroom ca rotate root`" in (await run_checks(cluster))["root authority"].detail
 
 
-async def test_authorities_and_operators_are_looked_at(founded: InitialisedCluster) -> None:
-    checks = await found(founded)
+async def test_doctor_passes_new_authorities_and_reports_expired_operators(
+    cluster: InitialisedCluster,
+) -> None:
+    checks = await run_checks(cluster)
     for role in ("root", "control", "workload"):
         assert checks[f"{role} authority"].strength is Strength.SECURE
     assert "operators" not in checks
-    founded.clock.advance(31 * DAY_S)
-    assert "operator renew" in (await found(founded))["operators"].detail
+    cluster.clock.advance(31 * DAY_S)
+    assert "operator renew" in (await run_checks(cluster))["operators"].detail
 
 
-async def test_expired_nodes_are_named(founded: InitialisedCluster) -> None:
-    ends = founded.clock.now_s() + 60.0
+async def test_doctor_names_nodes_with_expired_certificates(cluster: InitialisedCluster) -> None:
+    ends = cluster.clock.now_s() + 60.0
     record = msgspec.structs.replace(build_node_record("n1"), not_after=ends)
-    await founded.store.commit(Write((Create(record),)))
-    assert "nodes" not in await found(founded)
-    founded.clock.advance(61.0)
-    check = (await found(founded))["nodes"]
+    await cluster.store.commit(Write((Create(record),)))
+    assert "nodes" not in await run_checks(cluster)
+    cluster.clock.advance(61.0)
+    check = (await run_checks(cluster))["nodes"]
     assert check.strength is Strength.WEAK
     assert record.name in check.detail
 
 
-async def test_a_manager_that_does_not_answer_is_insecure(founded: InitialisedCluster) -> None:
-    """The founded manager has no listeners in this process."""
-    check = (await found(founded))[f"manager {founded.config.name}"]
+async def test_doctor_reports_an_unreachable_manager_as_insecure(
+    cluster: InitialisedCluster,
+) -> None:
+    """The fixture's manager opens no ports, so it is unreachable."""
+    check = (await run_checks(cluster))[f"manager {cluster.config.name}"]
     assert check.strength is Strength.INSECURE
     assert "does not answer" in check.detail
     assert "strongroom unlock" in check.detail
@@ -116,21 +122,21 @@ async def test_a_manager_that_does_not_answer_is_insecure(founded: InitialisedCl
     ("is_own", "advice"),
     [(True, "check the firewall"), (False, "`sudo strongroom setup --advertise NEW`")],
 )
-async def test_a_manager_that_does_not_reach_itself_is_not_called_locked(
-    founded: InitialisedCluster, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
+async def test_manager_that_cannot_reach_itself_gets_network_advice_not_unlock(
+    cluster: InitialisedCluster, monkeypatch: pytest.MonkeyPatch, is_own: bool, advice: str
 ) -> None:
     def bind(_socket: socket.socket, _address: object) -> None:
         raise OSError(errno.EADDRNOTAVAIL, "the machine has lost this address")
 
-    (own,) = founded.store.view.managers.values()
-    with socket.socket() as deaf:
-        deaf.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{deaf.getsockname()[1]}"
+    (own,) = cluster.store.view.managers.values()
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{not_listening.getsockname()[1]}"
         moved = msgspec.structs.replace(own.record, join_address=address)
-        await founded.store.commit(Write((Replace(own, moved),)))
+        await cluster.store.commit(Write((Replace(own, moved),)))
         if not is_own:
             monkeypatch.setattr(socket.socket, "bind", bind)
-        check = (await found(founded, own.record.id))["manager m1"]
+        check = (await run_checks(cluster, own.record.id))["manager m1"]
     assert check.strength is Strength.INSECURE
     assert advice in check.detail
     assert "locked" not in check.detail

@@ -1,4 +1,4 @@
-"""A form's body is read byte for byte, in bounded memory."""
+"""Tests that multipart form bodies are parsed exactly and within size limits."""
 
 import pytest
 from hypothesis import given
@@ -12,7 +12,7 @@ PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"--", b"\0", b"\xff", BOUNDARY
 
 
 @given(st.lists(PIECES).map(b"".join))
-def test_a_file_keeps_every_byte(content: bytes) -> None:
+def test_uploaded_file_is_parsed_byte_for_byte(content: bytes) -> None:
     parts = parse_parts(
         MULTIPART, encode_multipart({"name": "\u00e9", "file": content, "last": ""})
     )
@@ -21,21 +21,21 @@ def test_a_file_keeps_every_byte(content: bytes) -> None:
     assert parts.cut_at == ""
 
 
-def test_a_body_that_ends_early_stores_no_part_of_a_value() -> None:
+def test_truncated_multipart_body_is_refused() -> None:
     body = encode_multipart({"value": "secret"})
     for length in range(len(body) - len("\r\n")):
         with pytest.raises(InvalidRequest):
             parse_parts(MULTIPART, body[:length])
 
 
-def test_a_long_body_names_the_field_in_which_it_was_cut() -> None:
+def test_oversized_body_reports_the_field_that_exceeded_the_limit() -> None:
     body = encode_multipart({"name": "db", "file": bytes(BODY_LIMIT)})[: BODY_LIMIT + 1]
     parts = parse_parts(MULTIPART, body)
     assert parts.texts == {"name": "db"}
     assert parts.cut_at == "file"
 
 
-def test_the_number_of_fields_is_limited() -> None:
+def test_form_with_too_many_fields_is_refused() -> None:
     part, end = encode_multipart({"secret": "a"}).rsplit(b"--" + BOUNDARY.encode(), 1)
     last = b"--" + BOUNDARY.encode() + end
     assert parse_parts(MULTIPART, part * 3 + last).texts == {"secret": "a\na\na"}
@@ -44,6 +44,6 @@ def test_the_number_of_fields_is_limited() -> None:
 
 
 @pytest.mark.parametrize("kind", ["", "text/plain", "application/x-www-form-urlencoded"])
-def test_other_encodings_are_refused(kind: str) -> None:
+def test_content_types_other_than_multipart_are_refused(kind: str) -> None:
     with pytest.raises(InvalidRequest, match="open the form again"):
         parse_parts(kind, encode_multipart({"name": "db"}))

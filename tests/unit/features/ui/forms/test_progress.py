@@ -1,4 +1,4 @@
-"""The page after a form reports success only for a change that has arrived."""
+"""Tests the progress messages that the web UI shows after a form is submitted."""
 
 import pytest
 
@@ -10,7 +10,7 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
 
 
 @pytest.mark.parametrize(
-    ("changes", "tone", "said"),
+    ("changes", "tone", "text"),
     [
         ({}, "good", "arrived on 2 of 2 nodes"),
         ({"reached": 0, "total": 0}, "good", "no running task uses it yet"),
@@ -29,14 +29,16 @@ OWN = {"operation": "o1", "step": "retire", "settled": True, "version": 2}
         ({"state": "failed", "reason": "n1 failed"}, "bad", "ended as failed"),
     ],
 )
-def test_the_state_of_a_rollout(changes: dict[str, object], tone: str, said: str) -> None:
+def test_each_rollout_state_has_its_message_and_severity(
+    changes: dict[str, object], tone: str, text: str
+) -> None:
     line = describe_rollout(ROLLOUT | changes)
     assert line.tone == tone
-    assert said in line.text
+    assert text in line.text
 
 
 @pytest.mark.parametrize(
-    ("started", "rotation", "tone", "said"),
+    ("started", "rotation", "tone", "text"),
     [
         ({}, {}, "good", "version 2 is primary"),
         ({"queued": True}, {}, "warn", "the value is not replaced yet"),
@@ -45,15 +47,15 @@ def test_the_state_of_a_rollout(changes: dict[str, object], tone: str, said: str
         ({}, {"step": "failed", "error": "refused"}, "bad", "the rotation failed: refused"),
     ],
 )
-def test_the_state_of_a_rotation(
-    started: dict[str, object], rotation: dict[str, object], tone: str, said: str
+def test_each_rotation_state_has_its_message_and_severity(
+    started: dict[str, object], rotation: dict[str, object], tone: str, text: str
 ) -> None:
     (line,) = describe_rotation(STARTED | started, {"rotation": OWN | rotation})
     assert line.tone == tone
-    assert said in line.text
+    assert text in line.text
 
 
-def test_an_owed_revocation_is_a_warning() -> None:
+def test_pending_revocation_is_shown_as_a_warning() -> None:
     owed = {"version": 1, "state": "failing", "reason": "no connection"}
     last = describe_rotation(STARTED, {"rotation": OWN, "revocations": [owed]})[-1]
     assert last == ("warn", "version 1 must still be revoked: no connection")

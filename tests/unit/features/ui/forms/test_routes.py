@@ -1,4 +1,4 @@
-"""A form sends what its command sends, once, only from the page, and retains no value."""
+"""Tests the web UI's forms: their requests, errors, and protection against forgery and replay."""
 
 import html
 import json
@@ -36,7 +36,7 @@ AT = "2026-01-01T00:00:00Z"
 Fields = Mapping[str, str | bytes]
 
 
-def secret(primary: int) -> dict[str, object]:
+def build_secret(primary: int) -> dict[str, object]:
     versions = [
         {
             "number": number,
@@ -49,7 +49,7 @@ def secret(primary: int) -> dict[str, object]:
     return {"id": "s1", "name": "db", "labels": {}, "versions": versions, "used_by": []}
 
 
-def service() -> dict[str, object]:
+def build_service() -> dict[str, object]:
     references = [{"source": "db", "target": "pw", "mode": "0400", "config": False}]
     spec = {"references": references, "constraints": [], "labels": {"a": "b"}, "replicas": 2}
     return {"id": "w1", "name": "web", "spec": spec, "previous_spec": None, "spec_number": 7}
@@ -57,16 +57,16 @@ def service() -> dict[str, object]:
 
 @pytest.fixture(autouse=True)
 def objects(manager: Canned) -> None:
-    """The secret db, the service web and the node n1; every write succeeds."""
+    """Make the fake manager serve secret db, service web and node n1, and accept every write."""
     manager.follows_declarations = False
     node = {"id": "i1", "name": "n1", "receipts": [], "eviction": [], "held": 0}
     reads = {
         "secrets": {"secrets": [], "next": None},
-        "secrets/db": secret(2),
-        "secrets/db/versions": secret(2),
+        "secrets/db": build_secret(2),
+        "secrets/db/versions": build_secret(2),
         "secrets/db/where": {"id": "s1", "receipts": []},
         "services": {"services": [], "next": None},
-        "services/web": service(),
+        "services/web": build_service(),
         "services/web/tasks": {"tasks": []},
         "nodes/n1/exposure": node,
     }
@@ -84,47 +84,51 @@ def objects(manager: Canned) -> None:
 
 @pytest.fixture(scope="module")
 def pages() -> Starlette:
-    """Shared, so that the templates are compiled once; each request reads the context anew."""
+    """Return the web application, which the tests share so that its templates compile only once."""
     args = Namespace(context=None, edit=True)
     return application(args, Clock(), lambda drawn: Forms(args, Entropy(), drawn).routes())
 
 
 @pytest.fixture
 def page(context: Context, pages: Starlette) -> Browser:
-    """A browser that has entered a page with forms."""
+    """Return a browser that is logged in to the web UI, with editing enabled."""
     guard = Guard(pages, HOST, Entropy(), posts=[FORMS])
     browser = Browser(guard, HOST)
     browser.get(guard.address)
     return browser
 
 
-def opened(page: Browser, path: str) -> dict[str, str]:
+def open_form(page: Browser, path: str) -> dict[str, str]:
     form = page.get(FORMS + path)
     assert form.status == 200, form.text
     return parse_hidden_fields(form.text)
 
 
-def post(page: Browser, path: str, fields: Fields, **headers: str) -> PageResponse:
+def post_form(page: Browser, path: str, fields: Fields, **headers: str) -> PageResponse:
     session = page.cookie
     sent = {"origin": f"http://{HOST}", "content_type": MULTIPART, **headers}
     sent = {name: value for name, value in sent.items() if value}
-    seen = page.send("POST", FORMS + path.partition("?")[0], encode_multipart(fields), **sent)
+    response = page.send("POST", FORMS + path.partition("?")[0], encode_multipart(fields), **sent)
     page.cookie = session
-    return seen
+    return response
 
 
-def submit(page: Browser, path: str, fields: Fields) -> str:
-    """Return the page that follows a form."""
-    sent = post(page, path, {**opened(page, path), **fields})
+def submit_form(page: Browser, path: str, fields: Fields) -> str:
+    """Open, fill in and submit a form, and return the HTML of the result page."""
+    sent = post_form(page, path, {**open_form(page, path), **fields})
     assert sent.status == 303
     return html.unescape(page.get(sent.headers["location"]).text)
 
 
-def writes(manager: Canned) -> list[tuple[str, str, object]]:
+def list_writes(manager: Canned) -> list[tuple[str, str, object]]:
     return [
-        (one.method, one.path, json.loads(one.body) if one.body[:1] == b"{" else one.body)
-        for one in manager.requests
-        if one.method != "GET"
+        (
+            request.method,
+            request.path,
+            json.loads(request.body) if request.body[:1] == b"{" else request.body,
+        )
+        for request in manager.requests
+        if request.method != "GET"
     ]
 
 
@@ -155,21 +159,21 @@ def writes(manager: Canned) -> list[tuple[str, str, object]]:
         ("remove-service?service=web", {"confirm": "web"}),
     ],
 )  # fmt: skip
-def test_the_shown_command_sends_the_same_request(
+def test_command_shown_after_a_form_sends_the_same_request_as_the_form(
     page: Browser, manager: Canned, run: Run, tmp_path: Path, path: str, fields: Fields
 ) -> None:
-    outcome = submit(page, path, fields)
+    outcome = submit_form(page, path, fields)
     assert 'id="outcome"' in outcome
     shown = re.search(r"<code data-copy>(.*?)</code>", outcome)[1]
-    (by_form,) = writes(manager)
+    (by_form,) = list_writes(manager)
     (tmp_path / "FILE").write_text(VALUE)
     no_wait = [] if path.startswith("remove") else ["--detach"]
     run(*shlex.split(shown.replace("FILE", str(tmp_path / "FILE")))[1:], *no_wait)
-    assert writes(manager) == [by_form, by_form]
+    assert list_writes(manager) == [by_form, by_form]
 
 
 @pytest.mark.parametrize(
-    ("path", "fields", "name", "said"),
+    ("path", "fields", "name", "text"),
     [
         ("new-secret", {"name": "a b", "value": VALUE}, "name", "not valid"),
         ("new-secret", {"name": "db", "labels": "a", "value": VALUE}, "labels", "KEY=VALUE"),
@@ -196,18 +200,18 @@ def test_the_shown_command_sends_the_same_request(
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_an_error_stands_beside_its_field(
-    page: Browser, manager: Canned, path: str, fields: Fields, name: str, said: str
+def test_invalid_input_shows_an_error_at_its_field_and_writes_nothing(
+    page: Browser, manager: Canned, path: str, fields: Fields, name: str, text: str
 ) -> None:
-    again = submit(page, path, fields)
-    assert said in find_field_error(again, name)
+    again = submit_form(page, path, fields)
+    assert text in find_field_error(again, name)
     assert VALUE not in again
     assert f'value="{fields.get("name", "")}"' in again or "name" not in fields
-    assert writes(manager) == []
+    assert list_writes(manager) == []
 
 
 @pytest.mark.parametrize(
-    ("fields", "stored", "said"),
+    ("fields", "stored", "text"),
     [
         ({"value": "a\r\nb\r\n"}, b"a\nb\n", "stored as LF"),
         ({"value": "a\r\nb", "line_ends": "crlf"}, b"a\r\nb", "stored as CRLF"),
@@ -217,11 +221,11 @@ def test_an_error_stands_beside_its_field(
     ],
     ids=["lf", "crlf", "newline", "largest", "file"],
 )
-def test_line_ends_never_change_silently(
-    page: Browser, manager: Canned, fields: Fields, stored: bytes, said: str
+def test_form_reports_how_it_stored_line_endings_and_byte_order_marks(
+    page: Browser, manager: Canned, fields: Fields, stored: bytes, text: str
 ) -> None:
-    assert said in submit(page, "new-secret", {"name": "db", **fields})
-    assert writes(manager)[0][2] == stored
+    assert text in submit_form(page, "new-secret", {"name": "db", **fields})
+    assert list_writes(manager)[0][2] == stored
 
 
 @pytest.mark.threat("T-163")
@@ -237,24 +241,24 @@ def test_line_ends_never_change_silently(
         ({}, {"cookie": "other=1"}),
     ],
 )
-def test_a_form_of_another_site_is_refused(
+def test_form_with_a_wrong_token_origin_or_cookie_is_refused(
     page: Browser, manager: Canned, fields: Fields, headers: dict[str, str]
 ) -> None:
-    own = {**opened(page, "new-secret"), "name": "db", "value": VALUE}
-    assert post(page, "new-secret", {**own, **fields}, **headers).status == 403
-    assert writes(manager) == []
-    assert post(page, "new-secret", own).status == 303
+    own = {**open_form(page, "new-secret"), "name": "db", "value": VALUE}
+    assert post_form(page, "new-secret", {**own, **fields}, **headers).status == 403
+    assert list_writes(manager) == []
+    assert post_form(page, "new-secret", own).status == 303
 
 
 @pytest.mark.control("T-163", without="cluster/features/ui/forms/routes.py::Forms")
-def test_without_the_token_a_form_of_others_is_carried_out(
+def test_forged_form_succeeds_if_the_token_check_is_disabled(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     forged = {"request_id": "a" * 26, "name": "db", "value": VALUE}
-    assert post(page, "new-secret", forged).status == 403
+    assert post_form(page, "new-secret", forged).status == 403
     monkeypatch.setattr(Forms, "_is_own", lambda _forms, _parts: True)
-    post(page, "new-secret", forged)
-    assert len(writes(manager)) == 1
+    post_form(page, "new-secret", forged)
+    assert len(list_writes(manager)) == 1
 
 
 @pytest.mark.threat("T-164")
@@ -262,22 +266,22 @@ def test_without_the_token_a_form_of_others_is_carried_out(
 def test_a_form_that_is_sent_twice_takes_effect_once(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fields = {**opened(page, "rotate?secret=db"), "value": VALUE}
-    first, second = (post(page, "rotate", fields).headers["location"] for _ in range(2))
+    fields = {**open_form(page, "rotate?secret=db"), "value": VALUE}
+    first, second = (post_form(page, "rotate", fields).headers["location"] for _ in range(2))
     assert first == second
-    other = post(page, "rotate", {**fields, "value": "another"}).headers["location"]
+    other = post_form(page, "rotate", {**fields, "value": "another"}).headers["location"]
     assert "was sent before with other entries" in page.get(other).text
-    (write,) = (one for one in manager.requests if one.method == "POST")
+    (write,) = (request for request in manager.requests if request.method == "POST")
     assert write.headers["strongroom-request-id"] == fields["request_id"]
 
-    async def forgetting(forms: Forms, *arguments: object) -> str:
+    async def attempt_without_history(forms: Forms, *arguments: object) -> str:
         forms._attempts.clear()
-        return await remembering(forms, *arguments)
+        return await attempt_once(forms, *arguments)
 
-    remembering = Forms._attempt_once
-    monkeypatch.setattr(Forms, "_attempt_once", forgetting)
-    post(page, "rotate", fields)
-    assert len(writes(manager)) == 2
+    attempt_once = Forms._attempt_once
+    monkeypatch.setattr(Forms, "_attempt_once", attempt_without_history)
+    post_form(page, "rotate", fields)
+    assert len(list_writes(manager)) == 2
 
 
 @pytest.mark.threat("T-166")
@@ -285,15 +289,15 @@ def test_a_form_that_is_sent_twice_takes_effect_once(
 def test_a_stale_form_does_not_replace_a_newer_value(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stale = {**opened(page, "rotate?secret=db"), "value": VALUE}
-    manager.on("GET /v1/secrets/db", (200, secret(3)))
-    again = page.get(post(page, "rotate", stale).headers["location"]).text
+    stale = {**open_form(page, "rotate?secret=db"), "value": VALUE}
+    manager.on("GET /v1/secrets/db", (200, build_secret(3)))
+    again = page.get(post_form(page, "rotate", stale).headers["location"]).text
     assert "has changed since you opened this form" in again
     assert "Version 3" in again
-    assert writes(manager) == []
+    assert list_writes(manager) == []
     monkeypatch.setattr(Submission, "require_unchanged", lambda *_arguments: None)
-    post(page, "rotate", stale)
-    assert len(writes(manager)) == 1
+    post_form(page, "rotate", stale)
+    assert len(list_writes(manager)) == 1
 
 
 @pytest.mark.threat("T-196")
@@ -301,30 +305,32 @@ def test_a_stale_form_does_not_replace_a_newer_value(
 @pytest.mark.parametrize(
     ("kind", "changed"),
     [
-        ("secret", secret(2) | {"id": "created-anew"}),
-        ("secret", secret(3)),
-        ("secret", secret(2) | {"labels": {"team": "blue"}}),
-        ("secret", secret(2) | {"used_by": ["web"], "rollback_only": ["web"]}),
-        ("service", service() | {"id": "created-anew"}),
-        ("service", service() | {"spec_number": 8}),
+        ("secret", build_secret(2) | {"id": "created-anew"}),
+        ("secret", build_secret(3)),
+        ("secret", build_secret(2) | {"labels": {"team": "blue"}}),
+        ("secret", build_secret(2) | {"used_by": ["web"], "rollback_only": ["web"]}),
+        ("service", build_service() | {"id": "created-anew"}),
+        ("service", build_service() | {"spec_number": 8}),
     ],
 )
-def test_only_what_was_previewed_is_removed(page, manager, monkeypatch, kind, changed) -> None:
+def test_removal_is_refused_if_the_object_changed_since_the_preview(
+    page, manager, monkeypatch, kind, changed
+) -> None:
     name = changed["name"]
     path = f"remove-{kind}?{kind}={name}"
-    stale = {**opened(page, path), "confirm": name}
-    assert post(page, path, {**stale, "token": ""}).status == 403
+    stale = {**open_form(page, path), "confirm": name}
+    assert post_form(page, path, {**stale, "token": ""}).status == 403
     manager.on(f"GET /v1/{kind}s/{name}", (200, changed))
-    assert "has changed since" in page.get(post(page, path, stale).headers["location"]).text
-    assert writes(manager) == []
+    assert "has changed since" in page.get(post_form(page, path, stale).headers["location"]).text
+    assert list_writes(manager) == []
     monkeypatch.setattr(Submission, "require_unchanged", lambda *_arguments: None)
-    post(page, path, stale)
-    assert len(writes(manager)) == 1
+    post_form(page, path, stale)
+    assert len(list_writes(manager)) == 1
 
 
 @pytest.mark.threat("T-165")
 @pytest.mark.control("T-165", without="cluster/features/ui/forms/multipart.py::parse_parts")
-def test_no_value_is_retained_with_the_entries(
+def test_remembered_form_submission_contains_no_secret_value(
     page: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retained: list[str] = []
@@ -333,26 +339,26 @@ def test_no_value_is_retained_with_the_entries(
         routes, "_Attempt", lambda *fields: retained.append(repr(fields)) or attempt(*fields)
     )
     fields = {"name": "not valid", "value": VALUE, "file": VALUE}
-    submit(page, "new-secret", fields)
+    submit_form(page, "new-secret", fields)
     assert VALUE not in retained.pop()
     monkeypatch.setattr("strongroom.cluster.features.ui.forms.multipart.VALUE_FIELDS", frozenset())
-    submit(page, "new-secret", fields)
+    submit_form(page, "new-secret", fields)
     assert VALUE in retained.pop()
 
 
-def test_an_unknown_outcome_is_reported_while_no_manager_answers(
+def test_form_reports_an_unknown_outcome_if_no_manager_responds(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "RETRY_UNKNOWN_FOR_S", 0)
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
-    fields = {**opened(page, "rotate?secret=db"), "value": VALUE}
+    fields = {**open_form(page, "rotate?secret=db"), "value": VALUE}
     manager.on("POST /v1/secrets/db/versions", (200, None))
-    location = post(page, "rotate", fields).headers["location"]
+    location = post_form(page, "rotate", fields).headers["location"]
     manager.on("GET /v1/secrets/db", (200, None))
     assert "it is unknown whether the change was made" in page.get(location).text
 
 
-def test_without_edit_there_is_no_form(context: Context) -> None:
+def test_ui_serves_no_forms_without_the_edit_flag(context: Context) -> None:
     plain = Browser(application(Namespace(context=None, edit=False), Clock()), HOST)
     assert plain.get("/edit/new-secret").status == 404
     assert plain.send("POST", "/edit/remove-secret").status == 404
@@ -363,7 +369,9 @@ def test_without_edit_there_is_no_form(context: Context) -> None:
     ("secret_id", "held", "warns"),
     [("s1", [{"node": "n1"}], True), ("s1", [], False), ("other", [{"node": "n1"}], False)],
 )
-def test_rotation_warns_of_a_value_that_only_nodes_have(page, manager, secret_id, held, warns):
+def test_rotate_form_warns_if_nodes_hold_a_version_lost_in_a_restore(
+    page, manager, secret_id, held, warns
+):
     row = {"secret": "db", "secret_id": secret_id, "held": held}
     manager.on("GET /v1/lost-versions", (200, {"lost": [row]}))
     form = page.get("/edit/rotate?secret=db")
@@ -388,8 +396,10 @@ def report_lost_file(manager, name, service, node):
         "/nodes/n1",
     ],
 )
-def test_files_that_a_restore_lost_are_named_where_they_matter(page, manager, path):
-    manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 2, "tasks_running": 2}))
+def test_only_affected_pages_list_files_lost_in_a_restore(page, manager, path):
+    manager.on(
+        "GET /v1/services/web", (200, build_service() | {"tasks_desired": 2, "tasks_running": 2})
+    )
     report_lost_file(manager, "other", "other", "n2")
     unaffected = page.get(path)
     assert unaffected.status == 200
@@ -399,20 +409,20 @@ def test_files_that_a_restore_lost_are_named_where_they_matter(page, manager, pa
 
 
 @pytest.mark.parametrize(("kind", "name"), [("secret", "db"), ("service", "web")])
-def test_removal_says_that_lost_files_stay_until_they_are_discarded(page, manager, kind, name):
+def test_removal_result_lists_lost_versions_while_nodes_hold_them(page, manager, kind, name):
     report_lost_file(manager, "db", "web", "n1")
     form = f"remove-{kind}?{kind}={name}"
-    outcome = post(page, form, {**opened(page, form), "confirm": name}).headers["location"]
+    outcome = post_form(page, form, {**open_form(page, form), "confirm": name}).headers["location"]
     assert "db on n1" in page.get(outcome).text
     manager.on("GET /v1/lost-versions", (200, {"lost": []}))
     assert "db on n1" not in page.get(outcome).text
 
 
-def test_detaching_claims_no_removal_of_a_lost_file(page, manager, files, context):
+def test_detach_result_does_not_claim_to_remove_a_retained_file(page, manager, files, context):
     rollout = {"id": "r1", "done": True, "reached": 1, "total": 1, "targets": []}
     manager.on("GET /v1/rollouts/r1", (200, rollout))
     form = "detach?service=web"
-    outcome = post(page, form, {**opened(page, form), "target": "pw"}).headers["location"]
+    outcome = post_form(page, form, {**open_form(page, form), "target": "pw"}).headers["location"]
     assert "the file is removed from 1 of 1" in page.get(outcome).text
     report_lost_file(manager, "db", "web", "n1")
     assert "the new settings are on 1 of 1" in page.get(outcome).text
@@ -421,7 +431,7 @@ def test_detaching_claims_no_removal_of_a_lost_file(page, manager, files, contex
     assert "the new settings are on 1 of 1" in page.get(outcome).text
 
 
-def test_a_reported_file_has_no_times_and_no_removed_service(page, manager):
+def test_file_reported_after_a_restore_shows_its_delivery_time_as_unknown(page, manager):
     receipt = {"secret": "db", "secret_id": "s1", "version": 2, "node": "n1", "node_id": "i1"}
     receipt |= {"service": "(reported after a restore)", "service_gone": True, "held": True}
     receipt |= {"node_state": "ready", "since": AT, "acked_at": AT, "dropped_at": None}
@@ -441,7 +451,7 @@ def test_removal_of_a_secret_names_the_nodes_that_still_have_it(page, manager):
 
 
 @pytest.mark.parametrize("incomplete", [True, False])
-def test_secret_says_when_its_deliveries_may_be_incomplete(page, manager, incomplete):
+def test_secret_page_warns_if_delivery_records_may_be_incomplete(page, manager, incomplete):
     where = {"id": "s1", "receipts": [], "incomplete": incomplete}
     manager.on("GET /v1/secrets/db/where", (200, where))
     assert ("may have lost records" in page.get("/secrets/db").text) is incomplete
@@ -449,7 +459,7 @@ def test_secret_says_when_its_deliveries_may_be_incomplete(page, manager, incomp
 
 def test_a_second_rollback_does_not_suggest_the_abandoned_version(page, manager) -> None:
     assert "rollback db --to 1" in page.get("/edit/roll-back?secret=db").text
-    rolled_back = secret(2)
+    rolled_back = build_secret(2)
     first, second = rolled_back["versions"]
     first["state"], second["state"] = "primary", "retired"
     for path in ("db", "db/versions"):
@@ -459,20 +469,22 @@ def test_a_second_rollback_does_not_suggest_the_abandoned_version(page, manager)
     assert "It is newer than the present version" in text
 
 
-def test_versions_in_an_eviction_do_not_look_like_a_count(page, manager) -> None:
+def test_evict_form_prefixes_version_numbers_with_v(page, manager) -> None:
     eviction = [{"secret": "db", "versions": [3, 4], "rotates": False}]
     node = {"id": "i1", "name": "n1", "receipts": [], "eviction": eviction, "held": 0}
     manager.on("GET /v1/nodes/n1/exposure", (200, node))
     assert ">v3, v4<" in page.get("/edit/evict?node=n1").text
 
 
-def test_a_file_that_a_node_retains_is_not_called_missing(page: Browser, manager: Canned) -> None:
+def test_service_page_distinguishes_retained_from_missing_files(
+    page: Browser, manager: Canned
+) -> None:
     file = {"source": "db", "target": "pw", "version_desired": 1, "version_mounted": None}
     task = {"node_state": "ready", "desired_state": "running", "references": [file]}
     tasks = [{**task, "node": node} for node in ("n1", "n2")]
     counts = {"tasks_desired": 2, "tasks_running": 2}
     lost = {"secret": "db", "held": [{"node": "n1", "services": ["web"]}]}
-    manager.on("GET /v1/services/web", (200, service() | counts))
+    manager.on("GET /v1/services/web", (200, build_service() | counts))
     manager.on("GET /v1/services/web/tasks", (200, {"tasks": tasks}))
     manager.on("GET /v1/lost-versions", (200, {"lost": [lost]}))
     assert re.findall("pw <span.*?>(.*?)<", page.get("/services/web").text) == [
@@ -481,21 +493,21 @@ def test_a_file_that_a_node_retains_is_not_called_missing(page: Browser, manager
     ]
 
 
-def test_the_page_of_a_service_says_how_to_start_its_program(
-    page: Browser, manager: Canned
-) -> None:
-    manager.on("GET /v1/services/web", (200, service() | {"tasks_desired": 1, "tasks_running": 1}))
+def test_service_page_shows_the_agent_exec_command(page: Browser, manager: Canned) -> None:
+    manager.on(
+        "GET /v1/services/web", (200, build_service() | {"tasks_desired": 1, "tasks_running": 1})
+    )
     shown = page.get("/services/web").text
     assert "<code data-copy>strongroom-agent exec --service web -- PROGRAM</code>" in shown
 
 
-def test_detaching_a_swapped_file_leaves_the_secret_with_its_name(page, manager):
-    swapped = service()
+def test_detach_selects_by_file_name_even_if_a_secret_has_that_name(page, manager):
+    swapped = build_service()
     old = swapped["spec"]["references"][0]
     swapped["spec"]["references"] = [old, {**old, "source": "next", "target": old["source"]}]
     manager.on("GET /v1/services/web", (200, swapped))
     form = "detach?service=web"
     _, second = re.findall(r'name="target"[^>]*value="([^"]+)"', page.get(FORMS + form).text)
-    submit(page, form, {"target": second})
-    ((_, _, sent),) = writes(manager)
+    submit_form(page, form, {"target": second})
+    ((_, _, sent),) = list_writes(manager)
     assert sent["spec"]["references"] == [old]

@@ -1,4 +1,4 @@
-"""The manager's side is tested on a control layer."""
+"""Provides the control layer's fixtures to the tests of the web UI's manager endpoints."""
 
 from tests.unit.control.fixtures import fleet, lab, stores
 

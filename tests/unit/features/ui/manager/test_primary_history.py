@@ -1,4 +1,4 @@
-"""The derived history of a secret against the changes that were really made."""
+"""Tests the reconstruction of which version of a secret was primary at which time."""
 
 from itertools import product
 
@@ -21,7 +21,7 @@ from tests.unit.features.ui.manager.views import mark_restored
 __all__ = ["lab"]  # a fixture
 
 
-def play(primaries, overlap_s=None, keep=50):
+def build_secret(primaries, overlap_s=None, keep=50):
     """Return a secret that had these primary versions, each for 10 seconds."""
     first = versions.first_version(1, 0, "ada")
     secret = SecretRecord(
@@ -36,62 +36,62 @@ def play(primaries, overlap_s=None, keep=50):
     return replace(secret, updated_at=10 * len(primaries))  # a label was changed later
 
 
-def derived(secret, rollouts=()):
-    """Return the version that the history has in the middle of each 10 seconds."""
+def sample_history(secret, rollouts=()):
+    """Derive the secret's history, and return the primary version at 5 s, 15 s, 25 s and so on."""
     history = derive_history(secret, rollouts)
     assert history[-1].version == secret.primary.number
     moments = range(5, secret.updated_at, 10)
     return [[change.version for change in history if change.at <= at][-1] for at in moments]
 
 
-def all_stories(length):
-    stories = [[1]]
+def generate_sequences(length):
+    sequences = [[1]]
     for _ in range(length - 1):
-        stories = [[*s, n] for s in stories for n in range(1, max(s) + 2) if n != s[-1]]
-        yield from stories
+        sequences = [[*s, n] for s in sequences for n in range(1, max(s) + 2) if n != s[-1]]
+        yield from sequences
 
 
 @pytest.mark.parametrize("overlap_s", [None, 0, 13])
-def test_no_sequence_of_rotations_and_rollbacks_is_told_wrongly(overlap_s):
-    for story in all_stories(7):
-        secret = play(story, overlap_s)
-        rollouts = [Change(10 * turn, number) for turn, number in enumerate(story)][1:]
-        assert derived(secret, rollouts) == story
+def test_history_never_shows_a_wrong_version_after_rotations_and_rollbacks(overlap_s):
+    for sequence in generate_sequences(7):
+        secret = build_secret(sequence, overlap_s)
+        rollouts = [Change(10 * turn, number) for turn, number in enumerate(sequence)][1:]
+        assert sample_history(secret, rollouts) == sequence
         for retained in ([], rollouts[-2:], rollouts[::2]):
-            told = zip(derived(secret, retained), story, strict=True)
-            assert all(version in {real, None} for version, real in told), story
+            sampled = zip(sample_history(secret, retained), sequence, strict=True)
+            assert all(version in {real, None} for version, real in sampled), sequence
 
 
-def test_usual_rollbacks_are_known_without_their_rollouts():
-    stories = [1, 2, 3], [1, 2, 1], [1, 2, 1, 3, 4], [1, 2, 1, 3, 1, 4, 1], [1, 2, 3, 2, 1]
-    for story, overlap_s in product(stories, (None, 13)):
-        assert derived(play(story, overlap_s)) == story
+def test_history_of_common_rollbacks_is_derived_without_rollout_records():
+    sequences = [1, 2, 3], [1, 2, 1], [1, 2, 1, 3, 4], [1, 2, 1, 3, 1, 4, 1], [1, 2, 3, 2, 1]
+    for sequence, overlap_s in product(sequences, (None, 13)):
+        assert sample_history(build_secret(sequence, overlap_s)) == sequence
 
 
-def test_an_overwritten_time_is_not_known():
-    assert derived(play([1, 2, 1, 2])) == [1, None, None, 2]
+def test_history_has_a_gap_where_a_second_rollback_overwrote_timestamps():
+    assert sample_history(build_secret([1, 2, 1, 2])) == [1, None, None, 2]
 
 
 @pytest.mark.parametrize("overlap_s", [None, 13])
 @pytest.mark.parametrize(
-    "story",
+    "sequence",
     [[*range(1, 150), 148, 150], [number for new in range(2, 90) for number in (1, new)]],
     ids=["rotations", "failures"],
 )
-def test_forgotten_versions_leave_the_newest_periods_known(story, overlap_s):
-    told = derived(play(story, overlap_s, keep=2))
-    assert all(version in {real, None} for version, real in zip(told, story, strict=True))
-    assert told[1] is None
-    assert told[-12:] == story[-12:]
+def test_recent_history_stays_known_after_old_versions_are_pruned(sequence, overlap_s):
+    sampled = sample_history(build_secret(sequence, overlap_s, keep=2))
+    assert all(version in {real, None} for version, real in zip(sampled, sequence, strict=True))
+    assert sampled[1] is None
+    assert sampled[-12:] == sequence[-12:]
 
 
-def test_a_version_that_was_only_staged_has_no_period():
-    secret = play([1, 2])
+def test_history_omits_a_version_that_was_never_primary():
+    secret = build_secret([1, 2])
     staged = replace(secret.primary, number=3, state=VersionState.RETIRED, created_at=12)
-    assert derived(replace(secret, versions=(*secret.versions, staged))) == [1, 2]
+    assert sample_history(replace(secret, versions=(*secret.versions, staged))) == [1, 2]
 
 
-async def test_rollbacks_have_their_times_and_a_restore_leaves_a_gap(lab):
+async def test_history_shows_rollback_times_and_a_gap_after_a_restore(lab):
     await lab.create_secret("db")
     expected = [{"since": iso_time(lab.clock.now_s()), "version": 1}]
     for turn, number in enumerate((2, 1, 2, 1)):

@@ -1,4 +1,4 @@
-"""The cluster as its picture shows it."""
+"""Tests the data for the web UI's diagram of nodes, services and secrets."""
 
 import pytest
 
@@ -8,14 +8,14 @@ from strongroom.cluster.store.records.members import NodeState
 from tests.unit.control.lab import DEPLOYER
 from tests.unit.control.operations.deliveries import deliver, lab
 from tests.unit.dispatcher.lab import DispatchLab
-from tests.unit.features.ui.manager.views import shown
+from tests.unit.features.ui.manager.views import read_topology
 
 __all__ = ["lab"]  # a fixture
 
 
-async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> None:
+async def test_topology_shows_the_newest_version_sent_to_a_node(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db", "key")
-    (node,) = shown(lab)["nodes"]
+    (node,) = read_topology(lab)["nodes"]
     assert node["name"] == "node-of-red"
     assert node["state"] == "ready"
     assert node["since"] is not None
@@ -23,12 +23,14 @@ async def test_a_node_has_the_newest_version_that_was_sent(lab: DispatchLab) -> 
     await deliver(lab, node_id)
     await lab.rotate("db", b"second")
     await deliver(lab, node_id, ack=False)
-    ((service,),) = (one["services"] for one in shown(lab)["nodes"])
-    seen = {one["name"]: (one["version"], one["confirmed"]) for one in service["secrets"]}
-    assert seen == {"db": (2, False), "key": (1, True)}
+    ((service,),) = (entry["services"] for entry in read_topology(lab)["nodes"])
+    diagram = {
+        entry["name"]: (entry["version"], entry["confirmed"]) for entry in service["secrets"]
+    }
+    assert diagram == {"db": (2, False), "key": (1, True)}
 
 
-async def test_what_is_too_much_for_a_picture_is_counted(
+async def test_topology_counts_services_and_secrets_beyond_its_display_limit(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "MOST_SECRETS", 1)
@@ -36,31 +38,31 @@ async def test_what_is_too_much_for_a_picture_is_counted(
     await deliver(lab, await lab.deploy_service("db", "key"))
     await lab.create_service("web", uid=22_000, gid=22_000, constraints=("node.name==node-of-red",))
     await lab.run_rounds(lab.duty())
-    (node,) = shown(lab)["nodes"]
+    (node,) = read_topology(lab)["nodes"]
     (service,) = node["services"]
     assert node["more"] == 1
     assert len(service["secrets"]) == 1
     assert service["more"] == 1
 
 
-async def test_nodes_that_are_cut_off_or_evicted_are_said_to_be(lab: DispatchLab) -> None:
+async def test_topology_shows_down_and_recently_evicted_nodes(lab: DispatchLab) -> None:
     node_id = await lab.deploy_service("db")
     await deliver(lab, node_id)
     await lab.set_node_state(node_id, NodeState.DOWN)
-    (node,) = shown(lab)["nodes"]
+    (node,) = read_topology(lab)["nodes"]
     assert node["state"] == "down"
     assert node["manager"] is None
     assert len(node["services"]) == 1
     await lab.evict(node_id)
-    (node,) = shown(lab)["nodes"]
+    (node,) = read_topology(lab)["nodes"]
     assert node["state"] == "evicted"
-    assert [one["name"] for one in node["services"]] == ["red"]
+    assert [entry["name"] for entry in node["services"]] == ["red"]
     lab.clock.advance(topology.EVICTED_S)
-    assert shown(lab)["found"] == 0
-    assert shown(lab)["nodes"] == []
+    assert read_topology(lab)["found"] == 0
+    assert read_topology(lab)["nodes"] == []
 
 
-async def test_many_nodes_are_shown_in_groups(
+async def test_topology_groups_the_nodes_of_a_large_cluster(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "DETAILED", 2)
@@ -68,30 +70,30 @@ async def test_many_nodes_are_shown_in_groups(
     await deliver(lab, node_id)
     await lab.join("idle")
     await lab.set_node_state(await lab.join("far"), NodeState.DOWN)
-    assert shown(lab)["change"] is None
+    assert read_topology(lab)["change"] is None
     await lab.rotate("db", b"second")
 
-    def counted() -> tuple[int, int, int]:
-        (group,) = shown(lab)["groups"]
+    def count_group_progress() -> tuple[int, int, int]:
+        (group,) = read_topology(lab)["groups"]
         return group["nodes"], group["wanted"], group["reached"]
 
-    assert counted() == (2, 1, 0)
+    assert count_group_progress() == (2, 1, 0)
     await deliver(lab, node_id)
-    assert counted() == (2, 1, 1)
-    seen = shown(lab)
-    assert seen["change"] == {"secret": "db", "version": 2, "wanted": 1, "reached": 1}
-    assert seen["found"] == 3
-    assert seen["nodes"] == []
-    assert seen["away"] == ["far"]
-    assert seen["away_found"] == 1
+    assert count_group_progress() == (2, 1, 1)
+    diagram = read_topology(lab)
+    assert diagram["change"] == {"secret": "db", "version": 2, "wanted": 1, "reached": 1}
+    assert diagram["found"] == 3
+    assert diagram["nodes"] == []
+    assert diagram["away"] == ["far"]
+    assert diagram["away_found"] == 1
 
 
-async def test_only_readers_of_nodes_see_it(lab: DispatchLab) -> None:
+async def test_deployer_may_not_read_the_topology(lab: DispatchLab) -> None:
     with pytest.raises(PermissionDenied):
         topology.TopologyReader(lab.requests).read(DEPLOYER)
 
 
-async def test_what_fails_and_what_was_chosen_is_never_left_out(
+async def test_topology_always_includes_failing_services_and_the_selected_secret(
     lab: DispatchLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology, "MOST_SECRETS", 1)
@@ -103,15 +105,15 @@ async def test_what_fails_and_what_was_chosen_is_never_left_out(
     await lab.run_rounds(lab.duty())
     await lab.report_mounted("zoo", node_id, {}, error="no space")
     for name in ("db", "key"):
-        seen = shown(lab, services=2, secret=name)
-        failing, holder = seen["nodes"][0]["services"]
+        diagram = read_topology(lab, services=2, secret=name)
+        failing, holder = diagram["nodes"][0]["services"]
         assert failing["name"] == "zoo"
         assert failing["error"] == "no space"
-        assert [one["name"] for one in holder["secrets"]] == [name]
-        assert seen["chosen"] == {"nodes": 1, "services": 1}
-        assert seen["waiting"] == ["nowhere"]
-    assert shown(lab, secret="other")["chosen"] is None
+        assert [entry["name"] for entry in holder["secrets"]] == [name]
+        assert diagram["chosen"] == {"nodes": 1, "services": 1}
+        assert diagram["waiting"] == ["nowhere"]
+    assert read_topology(lab, secret="other")["chosen"] is None
     monkeypatch.setattr(topology, "DETAILED", 0)
-    seen = shown(lab, secret="key")
-    assert seen["failing"] == [{"service": "zoo", "node": "node-of-red", "error": "no space"}]
-    assert seen["change"] == {"secret": "key", "version": 1, "wanted": 1, "reached": 1}
+    diagram = read_topology(lab, secret="key")
+    assert diagram["failing"] == [{"service": "zoo", "node": "node-of-red", "error": "no space"}]
+    assert diagram["change"] == {"secret": "key", "version": 1, "wanted": 1, "reached": 1}

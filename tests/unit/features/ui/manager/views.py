@@ -1,4 +1,4 @@
-"""The cluster as the page's routes show it."""
+"""Helpers that read the web UI's topology data and simulate a restore from backup."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from tests.unit.dispatcher.lab import DispatchLab
 
 
 async def mark_restored(lab):
-    """Change the cluster's record as a restore does, and return its time."""
+    """Change the cluster's record as a restore does, and return the time of the restore."""
     lab.clock.advance(60)
     at, cluster = int(lab.clock.now_s()), lab.view.cluster[CLUSTER_ID].record
     await lab.write(
@@ -21,5 +21,5 @@ async def mark_restored(lab):
     return iso_time(at)
 
 
-def shown(lab: DispatchLab, **asked: Any) -> Any:
-    return topology.TopologyReader(lab.requests).read(AUDITOR, **asked)
+def read_topology(lab: DispatchLab, **query: Any) -> Any:
+    return topology.TopologyReader(lab.requests).read(AUDITOR, **query)
